@@ -11,6 +11,7 @@
 //!   of each product.
 //! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
 //!   check.
+//! * [`property`] identifies the property that a run violates.
 //! * [`inconclusive`] lists the reasons for the verdicts `incomplete` and `vacuous`, and [`note`]
 //!   describes the remarks beside a verdict.
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
@@ -52,6 +53,7 @@ pub mod outcome;
 pub mod plan;
 pub mod preemption;
 pub mod program;
+pub mod property;
 pub mod psql_script;
 pub mod redact;
 pub mod rewrite;
@@ -69,6 +71,7 @@ pub use dialect::{Dialect, Isolation};
 pub use error::{DbError, ErrorClass};
 pub use guarantee::Guarantee;
 pub use outcome::Outcome;
+pub use property::Property;
 pub use session::{
     BatchResult, Column, Elapsed, Host, Notice, QueryResult, Row, Session, Task, TransactionStatus,
 };

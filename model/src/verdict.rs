@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::inconclusive::{IncompleteReason, VacuousReason};
 use crate::note::Note;
 use crate::plan::PlanCoverage;
+use crate::property::Property;
 use crate::schedule::Schedule;
 use crate::scope::Scope;
 
@@ -97,8 +98,8 @@ impl Default for Limits {
 /// A violated property and its counterexample.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The name of the property.
-    pub property: String,
+    /// The property.
+    pub property: Property,
     /// A description in one or two lines, such as the offending rows, a count or a panic message.
     pub detail: String,
     /// The counterexample, minimized as far as the explorer could.

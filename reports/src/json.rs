@@ -188,7 +188,7 @@ pub fn case(result: &CaseResult) -> String {
         expected: &result.expected,
         found: &result.found,
         met: result.as_expected,
-        property: violation.map(|v| v.property.as_str()),
+        property: violation.map(|v| v.property.name()),
         detail: reason.as_deref(),
         explanation: violation.and_then(ExplanationKeys::new),
         notes: &result.notes,
@@ -589,7 +589,7 @@ mod tests {
     #[test]
     fn cases() {
         let violation = Violation {
-            property: "p".into(),
+            property: rowlock_model::Property::Stated("p".into()),
             detail: "d".into(),
             schedule: Schedule {
                 events: events(),

@@ -139,7 +139,7 @@ impl<'a> CoverageKeys<'a> {
         let warnings = coverage.warnings.iter().enumerate();
         let warnings = warnings.map(|(at, warning)| WarningObject {
             kind: "plan-dependent",
-            property: &warning.property,
+            property: warning.property.name(),
             detail: &warning.detail,
             plan: warning.schedule.plans.first().map(PlanObject::new),
             events: warning.schedule.events.len(),

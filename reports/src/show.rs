@@ -1,5 +1,6 @@
 //! Scenarios and schedule files as text, without running them.
 
+use rowlock_model::Property;
 use rowlock_model::verdict::Violation;
 use rowlock_scenarios::pinned::Pinned;
 use rowlock_scenarios::scenario::{Body, Launch, Process, StepAction, Test, When};
@@ -20,7 +21,7 @@ pub fn schedule(path: &str, file: &ScheduleFile, options: &RenderOptions) -> Str
         return format!("{title}  ({target})\n\n{timeline}");
     }
     let violation = Violation {
-        property: file.property.to_string(),
+        property: Property::from_name(&file.property),
         detail: file.detail.to_string(),
         schedule: file.schedule.clone(),
         relevant_events: file.relevant_events.clone(),

@@ -235,7 +235,7 @@ pub(crate) fn framed(
     let mut out = format!(
         "{} {}  {}\n{}  {}\n",
         paint(palette.bad, "violated:"),
-        paint(palette.strong, &violation.property),
+        paint(palette.strong, violation.property.name()),
         paint(palette.dim, &format!("({target})")),
         " ".repeat(7),
         title,
@@ -366,7 +366,7 @@ mod tests {
 
     fn one_owner() -> Violation {
         Violation {
-            property: "one owner".into(),
+            property: rowlock_model::Property::Stated("one owner".into()),
             detail: "`take.affected == 1` happened 2 times, at most 1 is allowed".into(),
             schedule: Schedule {
                 events: vec![take("worker-1"), take("worker-2")],

@@ -19,7 +19,7 @@ fn violation(marks: &str) -> Violation {
         outcome: None,
     };
     Violation {
-        property: "property".into(),
+        property: rowlock_model::Property::Stated("property".into()),
         detail: String::new(),
         schedule: Schedule {
             events: vec![event; marks.len()],

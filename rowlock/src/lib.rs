@@ -320,7 +320,7 @@ pub use rowlock_model::version::{
 };
 pub use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Guarantee, Host, Isolation, Notice,
-    Outcome, QueryResult, Row, Session, Task, TransactionStatus, Value,
+    Outcome, Property, QueryResult, Row, Session, Task, TransactionStatus, Value,
 };
 #[cfg(feature = "_programs")]
 pub use rowlock_program::report;

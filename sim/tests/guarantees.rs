@@ -278,7 +278,7 @@ fn find_anomaly<D: Engine + Clone>(
     programs: &[&'static [&'static str]],
 ) -> Option<String> {
     let found = explore(db, level, programs, &Guarantee::ANOMALIES);
-    found.map(|violation| violation.property)
+    found.map(|violation| violation.property.to_string())
 }
 
 #[test]
@@ -417,7 +417,9 @@ fn compare(filter: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
             .expect("a script");
         let level = cell.settings().expect("a known level");
         let programs = programs(anomaly, &level);
-        let run = |explorer: Option<Box<Violation>>| explorer.map(|violation| violation.property);
+        let run = |explorer: Option<Box<Violation>>| {
+            explorer.map(|violation| violation.property.to_string())
+        };
         let kinds = anomaly_guarantees(&cell.anomaly);
         let found = match (&*cell.engine, &*cell.version) {
             ("SQLite", _) if cell.level.starts_with("WAL") => run(explore_cell(

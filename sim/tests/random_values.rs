@@ -28,7 +28,7 @@ fn has_race<D: Engine + Clone>(db: D, column: &str, statements: &[String]) -> bo
     let explorer = explorer.guarantee(Guarantee::NoRace).allow_no_contention();
     match explorer.run().expect("the exploration runs").verdict {
         Verdict::Holds => false,
-        Verdict::Violated(violation) if violation.property == Guarantee::NoRace.name() => true,
+        Verdict::Violated(violation) if violation.property == Guarantee::NoRace => true,
         other => panic!("{other}"),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::redact;
-use rowlock_model::{ErrorClass, Guarantee, Row, Value};
+use rowlock_model::{ErrorClass, Guarantee, Property, Row, Value};
 use rowlock_oracle::{Differences, Judgment};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::monitor::{EventMonitor, EventState, MonitorResult};
@@ -14,12 +14,6 @@ use super::outcome::{Baseline, Start, is_answer};
 use crate::proxy::Halt;
 use crate::proxy::execution::{Execution, Observation};
 
-/// The property that is violated if a process is blocked forever.
-pub(super) const STUCK: &str = "stuck";
-
-/// The property that is violated if a program exits unsuccessfully.
-pub(super) const FAILURE: &str = "failed";
-
 /// The built-in checks that can be evaluated from outside the server.
 pub(super) const OBSERVABLE: [Guarantee; 3] =
     [Guarantee::NoDeadlock, Guarantee::NoLeak, Guarantee::NoRace];
@@ -27,7 +21,7 @@ pub(super) const OBSERVABLE: [Guarantee; 3] =
 /// A violated property.
 #[derive(Debug)]
 pub(super) struct Finding {
-    pub(super) property: String,
+    pub(super) property: Property,
     pub(super) detail: String,
 }
 
@@ -35,7 +29,7 @@ pub(super) struct Finding {
 pub(super) struct Checks<'a> {
     case: &'a Case,
     /// The only property to check, or `None` for all that the case has.
-    only: Option<&'a str>,
+    only: Option<&'a Property>,
     baseline: &'a Baseline,
     /// The start of the run, if its outcome is compared with `baseline`.
     start: Option<Start>,
@@ -59,7 +53,7 @@ impl<'a> Checks<'a> {
     /// Starts the checks of a run whose processes have not started yet.
     pub(super) fn new(
         case: &'a Case,
-        only: Option<&'a str>,
+        only: Option<&'a Property>,
         baseline: &'a Baseline,
         run: &mut Execution<'_>,
     ) -> Result<Checks<'a>, Halt> {
@@ -80,19 +74,16 @@ impl<'a> Checks<'a> {
         })
     }
 
-    fn is_checked(&self, property: &str) -> bool {
-        match (self.only, property.parse::<Guarantee>()) {
+    fn is_checked(&self, property: &Property) -> bool {
+        match (self.only, property.guarantee()) {
             (Some(only), _) => only == property,
-            (None, Ok(guarantee)) if !self.case.properties.iter().any(|p| *p.name == *property) => {
-                self.case.guarantees.contains(&guarantee)
-            }
-            (None, _) => true,
+            (None, Some(guarantee)) => self.case.guarantees.contains(&guarantee),
+            (None, None) => true,
         }
     }
 
-    fn report(&mut self, property: &str, detail: String) {
-        if self.finding.is_none() && self.is_checked(property) {
-            let property = property.to_owned();
+    fn report(&mut self, property: Property, detail: String) {
+        if self.finding.is_none() && self.is_checked(&property) {
             self.finding = Some(Finding { property, detail });
         }
     }
@@ -102,7 +93,7 @@ impl<'a> Checks<'a> {
         match result {
             MonitorResult::Ok => {}
             MonitorResult::Happened => drop(self.occurred.insert(name)),
-            MonitorResult::Violated(detail) => self.report(&name, detail),
+            MonitorResult::Violated(detail) => self.report(Property::Stated(name.into()), detail),
         }
     }
 
@@ -140,14 +131,14 @@ impl<'a> Checks<'a> {
                         self.excused = Some(label);
                     } else if !is_answer(self.case, process, &answers) {
                         self.failed.get_or_insert(process);
-                        self.report(FAILURE, format!("{label}: {reason}"));
+                        self.report(Property::Failed, format!("{label}: {reason}"));
                     }
                 }
                 Observation::Deadlock(victim) => {
                     let detail = format!("the statement of {victim} was aborted by a deadlock");
-                    self.report(Guarantee::NoDeadlock.name(), detail);
+                    self.report(Guarantee::NoDeadlock.into(), detail);
                 }
-                Observation::Leak(detail) => self.report(Guarantee::NoLeak.name(), detail),
+                Observation::Leak(detail) => self.report(Guarantee::NoLeak.into(), detail),
                 // In a confirmation, it is a difference from the simulator.
                 Observation::InvalidSql(_) if self.only.is_some() => {}
                 Observation::InvalidSql(message) => return Err(Halt::invalid(message)),
@@ -163,9 +154,8 @@ impl<'a> Checks<'a> {
             let (monitor, state) = &self.monitors[at];
             self.report_monitor(at, monitor.at_end(state));
         }
-        let name = Guarantee::NoRace.name();
         if let Some(start) = &self.start
-            && self.is_checked(name)
+            && self.is_checked(&Guarantee::NoRace.into())
         {
             match self
                 .baseline
@@ -173,7 +163,7 @@ impl<'a> Checks<'a> {
             {
                 Judgment::Serial => {}
                 Judgment::AcceptedTwice(warning) => self.warning = Some(warning),
-                Judgment::Race(detail) => self.report(name, detail),
+                Judgment::Race(detail) => self.report(Guarantee::NoRace.into(), detail),
             }
         }
         Ok(self.finding.take())
@@ -202,7 +192,7 @@ impl<'a> Checks<'a> {
             }
         }
         if !waits.is_empty() {
-            self.report(STUCK, waits.join("; "));
+            self.report(Property::Stuck, waits.join("; "));
         }
         self.finding.take()
     }
@@ -214,15 +204,16 @@ impl<'a> Checks<'a> {
     ) -> Result<(), Halt> {
         for property in &self.case.properties {
             let name = &*property.name;
+            let stated = Property::Stated(Arc::clone(&property.name));
             if let Test::Sql(sql) = &property.test
                 && is_due(property.when)
-                && self.is_checked(name)
+                && self.is_checked(&stated)
                 && !self.occurred.contains(name)
             {
                 match (self.query(run, name, &sql.text, &[])?, property.when) {
                     (rows, _) if rows.is_empty() => {}
                     (_, When::Sometimes) => drop(self.occurred.insert(name.to_owned())),
-                    (rows, _) => self.report(name, describe_rows(&rows)),
+                    (rows, _) => self.report(stated, describe_rows(&rows)),
                 }
             }
         }

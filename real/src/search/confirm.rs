@@ -15,13 +15,13 @@ use rowlock_model::program::{START_STEP, WAKE_STEP};
 use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Violation;
-use rowlock_model::{Guarantee, Outcome};
+use rowlock_model::{Guarantee, Outcome, Property};
 use rowlock_program::seed;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
-use super::checks::{Checks, FAILURE, OBSERVABLE, STUCK};
+use super::checks::{Checks, OBSERVABLE};
 use super::differences::{Differences, OtherValues, shape};
 use super::outcome::{Baseline, SerialRuns};
 use super::serializable;
@@ -170,7 +170,7 @@ fn try_confirm(
         return Err(Halt::Limit(reason.to_owned()));
     }
     let points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
-    let evidence = evidence(case, violation);
+    let evidence = evidence(violation);
     let baseline = baseline(database, counterexample, interrupt)?;
     let mut difference = None;
     let mut outcomes = Vec::new();
@@ -191,7 +191,7 @@ fn try_confirm(
                 return Err(Halt::Limit(reason));
             }
             if matches!(
-                guarantee(case, violation),
+                violation.property.guarantee(),
                 Some(Guarantee::CanFinish | Guarantee::NoStarvation)
             ) {
                 let reason = "every statement had the same result, but one run cannot show that a \
@@ -271,8 +271,8 @@ fn baseline(
 ) -> Result<Baseline, Halt> {
     let case = counterexample.case;
     let violation = counterexample.violation;
-    let is_race = guarantee(case, violation) == Some(Guarantee::NoRace);
-    if !is_race && violation.property != FAILURE {
+    let is_race = violation.property == Guarantee::NoRace;
+    if !is_race && violation.property != Property::Failed {
         return Ok(Baseline::default());
     }
     let mut serial = SerialRuns {
@@ -318,7 +318,7 @@ fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
         controls_timers: events
             .iter()
             .any(|e| is_wake(e) || matches!(e.choice, Choice::Advance(_)))
-            || violation.property == STUCK,
+            || violation.property == Property::Stuck,
         seeds: counterexample.seeds(),
         ..Policy::default()
     }
@@ -357,17 +357,8 @@ fn is_handshake(event: &Event) -> bool {
         .any(|statement| statement.is(ProtocolStep::Connect))
 }
 
-/// Returns the built-in check that is violated, unless the user's property has that name.
-fn guarantee(case: &Case, violation: &Violation) -> Option<Guarantee> {
-    let is_declared = case
-        .properties
-        .iter()
-        .any(|p| *p.name == *violation.property);
-    violation.property.parse().ok().filter(|_| !is_declared)
-}
-
-fn evidence(case: &Case, violation: &Violation) -> Evidence {
-    match guarantee(case, violation) {
+fn evidence(violation: &Violation) -> Evidence {
+    match violation.property.guarantee() {
         Some(Guarantee::Serializable) => Evidence::Property,
         Some(guarantee) if !OBSERVABLE.contains(&guarantee) => Evidence::Outcomes,
         _ => Evidence::Property,
@@ -421,7 +412,7 @@ fn attempt<'a>(
     }
     let pauses = Pauses::install(&mut run, &database.runtime, &points, replaces)?;
     let mut checks = Checks::new(case, Some(&violation.property), baseline, &mut run)?;
-    let guarantee = guarantee(case, violation);
+    let guarantee = violation.property.guarantee();
     let is_serializable = guarantee == Some(Guarantee::Serializable);
     if is_serializable {
         run.log_commits();
@@ -449,10 +440,11 @@ fn attempt<'a>(
     }
     let programs_wait = |e: &Event| is_wake(e) || e.statement.iter().any(|s| is_listen(&s.sql));
     follower.ends_idle = !follower.differences.has_diverged && events.iter().any(programs_wait);
-    follower.ends_idle &= guarantee != Some(Guarantee::NoRace) && violation.property != STUCK;
+    follower.ends_idle &=
+        guarantee != Some(Guarantee::NoRace) && violation.property != Property::Stuck;
     let mut reason = None;
     let mut history = None;
-    if !is_violated && evidence(case, violation) == Evidence::Property {
+    if !is_violated && evidence(violation) == Evidence::Property {
         let needs_end = guarantee == Some(Guarantee::NoRace) || is_serializable;
         match follower.drain(&mut checks)? {
             End::Violated => is_violated = true,
@@ -461,7 +453,7 @@ fn attempt<'a>(
                 Some(doubt) => return Err(Halt::Limit(doubt)),
                 None => reason = Some(baseline.acceptance()),
             },
-            End::Unfinished if needs_end || violation.property == STUCK => {
+            End::Unfinished if needs_end || violation.property == Property::Stuck => {
                 let difference = follower.differences.first.iter().map(|d| format!("; {d}"));
                 let reason = "the run did not end".to_owned() + &String::from_iter(difference);
                 return Err(Halt::Limit(reason));
@@ -481,13 +473,16 @@ fn attempt<'a>(
             }
         });
     }
-    if let Some(label) = checks.excused.filter(|_| violation.property == FAILURE) {
+    if let Some(label) = checks
+        .excused
+        .filter(|_| violation.property == Property::Failed)
+    {
         reason = Some(format!(
             "{label} also fails when the processes run one after another"
         ));
     }
     // A program that took another path may fail for an unrelated reason.
-    let is_unrelated = violation.property == FAILURE && differences.has_diverged;
+    let is_unrelated = violation.property == Property::Failed && differences.has_diverged;
     Ok(Attempt {
         is_violated: is_violated && !is_unrelated,
         reason,

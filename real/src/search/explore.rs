@@ -18,13 +18,13 @@ use rowlock_model::note::Note;
 use rowlock_model::observed::Observed;
 use rowlock_model::schedule::{Event, Loss, Schedule};
 use rowlock_model::verdict::{Counts, Exploration, Verdict, Violation};
-use rowlock_model::{Guarantee, Outcome};
+use rowlock_model::{Guarantee, Outcome, Property};
 use rowlock_oracle::{SearchFacts, SerialOutcomes, vacuity};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Process, StepAction, When};
 
 use self::survey::{Sighted, Surveyor};
-use super::checks::{Checks, FAILURE, Finding, OBSERVABLE};
+use super::checks::{Checks, Finding, OBSERVABLE};
 use super::outcome::{Baseline, SerialRuns};
 use super::reduction::{Footprint, Options, Step, Trace, Tracker, Unfolding};
 use super::requests::rejected_request;
@@ -305,7 +305,8 @@ fn search_orders(
             Err(Halt::Error(error)) => return Err(error),
         }
     };
-    let has_failed = matches!(&verdict, Verdict::Violated(found) if found.property == FAILURE);
+    let has_failed =
+        matches!(&verdict, Verdict::Violated(found) if found.property == Property::Failed);
     if has_failed && case.has_programs() && !has_oracle {
         let mut serial = SerialRuns {
             database,

@@ -178,7 +178,7 @@ impl Run {
             steps: steps.collect(),
             trace: violation.trace.as_deref().cloned(),
             violation: Some(Finding {
-                property: violation.property.clone(),
+                property: violation.property.to_string(),
                 detail: violation.detail.clone(),
                 sql: None,
             }),

@@ -8,7 +8,7 @@ pub(crate) mod target;
 use std::thread;
 
 use rowlock_explorer::Explorer;
-use rowlock_model::Guarantee;
+use rowlock_model::Property;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
 use crate::live::Sandbox;
@@ -18,9 +18,6 @@ use crate::verify::{fail, sanitized};
 use crate::{Verify, describe, plans};
 use selected::SelectedCase;
 use servers::{Servers, TimeLimit};
-
-/// The properties that every exploration checks, besides those that a test adds.
-const IMPLICIT_PROPERTIES: [&str; 2] = ["failed", "stuck"];
 
 /// Reruns the counterexample of an exploration on a real server, as `rowlock check --confirm` does.
 ///
@@ -97,10 +94,15 @@ impl Confirm for Explorer {
 fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationReport, Failure> {
     let selected = SelectedCase::new(scenario, &scenario.cases[0]);
     let case = selected.case;
-    let property = violation.property.as_str();
-    let is_query = case.properties.iter().any(|p| *p.name == *property);
-    let is_built_in =
-        IMPLICIT_PROPERTIES.contains(&property) || property.parse::<Guarantee>().is_ok();
+    let property = &violation.property;
+    let is_query = case
+        .properties
+        .iter()
+        .any(|p| property.is_stated_as(&p.name));
+    let is_built_in = matches!(
+        property,
+        Property::Guarantee(_) | Property::Failed | Property::Stuck
+    );
     // A monitor can read rows that no statement returns, so equal results would not confirm it.
     if !is_query && !is_built_in {
         let reason = "only queries and built-in checks can be evaluated on a real server";

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::server_ids::server_ids_in;
-use rowlock_model::{Dialect, Guarantee};
+use rowlock_model::{Dialect, Guarantee, Property};
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_real::search::ConfirmationRun;
 use rowlock_real::server;
@@ -228,19 +228,19 @@ fn missing_evidence(case: &Case, violation: &Violation) -> Option<&'static str> 
     if let Some(property) = case
         .properties
         .iter()
-        .find(|p| *p.name == *violation.property)
+        .find(|p| violation.property.is_stated_as(&p.name))
     {
         let has_query = matches!(&property.test, Test::Event(test) if test.query.is_some());
         return has_query.then_some("the query of the property was not run");
     }
-    match violation.property.parse() {
-        Ok(Guarantee::NoRace | Guarantee::Serializable) => Some("the serial orders were not run"),
-        Ok(Guarantee::NoLeak) => Some("the locks of the sessions were not examined"),
-        Ok(Guarantee::CanFinish | Guarantee::NoStarvation) => {
+    match violation.property.guarantee() {
+        Some(Guarantee::NoRace | Guarantee::Serializable) => Some("the serial orders were not run"),
+        Some(Guarantee::NoLeak) => Some("the locks of the sessions were not examined"),
+        Some(Guarantee::CanFinish | Guarantee::NoStarvation) => {
             Some("one run cannot show that a process never makes progress")
         }
-        Err(_) if violation.property == "stuck" => Some("no timer was given time to expire"),
-        Ok(_) | Err(_) => None,
+        None if violation.property == Property::Stuck => Some("no timer was given time to expire"),
+        Some(_) | None => None,
     }
 }
 

@@ -12,7 +12,7 @@ pub(crate) fn notes(case: &Case, violation: &Violation) -> Vec<String> {
     let property = case
         .properties
         .iter()
-        .find(|property| *property.name == *violation.property);
+        .find(|property| violation.property.is_stated_as(&property.name));
     let Some(Test::Sql(query)) = property.map(|property| &property.test) else {
         return Vec::new();
     };

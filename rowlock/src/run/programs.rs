@@ -58,7 +58,7 @@ pub(super) fn check_case(
         };
         let is_repeated = match &exploration.verdict {
             // A random choice can explain an outcome that no serial run with one seed has.
-            Verdict::Violated(found) if found.property != Guarantee::NoRace.name() => false,
+            Verdict::Violated(found) if found.property != Guarantee::NoRace => false,
             Verdict::Unsupported(_) => false,
             // Another search would stop at once, and could not say what takes so long.
             Verdict::Incomplete(_) if options.programs.must_stop() || interrupt::is_pending() => {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use rowlock_engine::server_ids::server_ids_in;
+use rowlock_model::Property;
 use rowlock_model::verdict::Violation;
 use rowlock_reports::Case as ReportCase;
 use rowlock_scenarios::scenario::{Test, When};
@@ -22,7 +23,7 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
         title: scenario.title.clone(),
         scenario: scenario.source.path.clone(),
         variant: case.variant.clone(),
-        property: violation.property.as_str().into(),
+        property: violation.property.name().into(),
         detail: violation.detail.as_str().into(),
         check: check_query(case, &violation.property),
         database: case.database,
@@ -41,8 +42,11 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
 }
 
 /// Returns the query of `property` if it is one that must return no rows.
-fn check_query(case: &Case, property: &str) -> Option<std::sync::Arc<str>> {
-    let property = case.properties.iter().find(|p| *p.name == *property)?;
+fn check_query(case: &Case, property: &Property) -> Option<std::sync::Arc<str>> {
+    let property = case
+        .properties
+        .iter()
+        .find(|p| property.is_stated_as(&p.name))?;
     match (&property.test, property.when) {
         (Test::Sql(sql), When::Never | When::AtEnd) => Some(sql.text.clone()),
         _ => None,

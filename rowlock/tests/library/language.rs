@@ -180,7 +180,7 @@ fn a_process_that_waits_forever_is_stuck_or_noted() {
             panic!("{found}");
         };
         assert_eq!(
-            (&*violation.property, &*violation.detail),
+            (violation.property.name(), &*violation.detail),
             ("stuck", detail)
         );
     }

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use rowlock_model::Outcome;
 use rowlock_model::schedule::{Choice, Event, Statement};
+use rowlock_model::{Outcome, Property};
 
 use super::compare::{describe, outcomes_match};
 use super::execute::{Effects, EventSource, Operation, PlannedEvent, StepEnd, format_outcome, ok};
@@ -145,7 +145,7 @@ impl EventSource for FileSource<'_> {
         let mut notified = sessions
             .early_responses
             .iter()
-            .filter(|_| &*file.property == "stuck");
+            .filter(|_| *file.property == *Property::Stuck.name());
         if let Some(response) = notified.find(|r| is_notification_wait(&r.request.statement)) {
             finals.push(FinalQuery {
                 sql: Arc::clone(&response.request.statement.sql),

@@ -661,7 +661,10 @@ fn expectations(
 }
 
 /// The properties that the explorer always checks.
-const BUILT_IN: [&str; 2] = ["stuck", "failed"];
+static BUILT_IN: [rowlock_model::Property; 2] = [
+    rowlock_model::Property::Stuck,
+    rowlock_model::Property::Failed,
+];
 
 fn expectation(
     text: &str,
@@ -681,7 +684,7 @@ fn expectation(
                 )
             })?;
             let mut names: Vec<&str> = properties.iter().map(|p| &*p.name).collect();
-            names.extend(BUILT_IN);
+            names.extend(BUILT_IN.iter().map(rowlock_model::Property::name));
             names.extend(Guarantee::ALL.map(Guarantee::name));
             names.extend(rowlock_model::invariants::claim::ALL);
             names.extend(rowlock_model::invariants::guard::ALL);

@@ -728,7 +728,7 @@ impl ActiveExploration {
     pub(crate) fn exploration(&self, mut verdict: Verdict, counts: Counts) -> Exploration {
         // A process that was cut off never finishes, which is no evidence against liveness.
         let is_conclusive = match &verdict {
-            Verdict::Violated(violation) => violation.property != Guarantee::CanFinish.name(),
+            Verdict::Violated(violation) => violation.property != Guarantee::CanFinish,
             Verdict::Unsupported(_) => true,
             _ => false,
         };

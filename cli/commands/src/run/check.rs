@@ -366,7 +366,7 @@ fn meets_expectation(expected: &Expectation, found: &Verdict) -> bool {
     match (expected, found) {
         (Expectation::Holds, Verdict::Holds) => true,
         (Expectation::Holds, Verdict::Incomplete(_)) => found.is_clean_sample(),
-        (Expectation::Violated(name), Verdict::Violated(v)) => **name == v.property,
+        (Expectation::Violated(name), Verdict::Violated(v)) => v.property == **name,
         (Expectation::Vacuous, Verdict::Vacuous(_)) => true,
         (Expectation::Incomplete, Verdict::Incomplete(_)) => true,
         _ => false,

@@ -25,7 +25,7 @@ pub(super) fn add_step_lines(selected: &SelectedCase<'_>, violation: &mut Violat
 /// Returns the line of the violated property, if it is in the file.
 pub(super) fn property_line(selected: &SelectedCase<'_>, violation: &Violation) -> Option<usize> {
     let mut properties = selected.case.properties.iter();
-    let property = properties.find(|property| *property.name == *violation.property)?;
+    let property = properties.find(|property| violation.property.is_stated_as(&property.name))?;
     let offset = match &property.test {
         Test::Sql(sql) => start(sql),
         _ => property.span.start,

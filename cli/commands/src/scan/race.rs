@@ -578,7 +578,7 @@ impl Racing<'_> {
         tables.sort();
         tables.dedup();
         let mut sighting = Sighting {
-            class: if violation.property == Guarantee::NoRace.name() {
+            class: if violation.property == Guarantee::NoRace {
                 Class::WrongRows
             } else {
                 Class::Error

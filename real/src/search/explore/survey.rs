@@ -11,7 +11,7 @@ use rowlock_model::observed::Observed;
 use rowlock_model::schedule::{Choice, Statement, StatementKind};
 use rowlock_model::sql_text::{Verb, is_named};
 use rowlock_model::verdict::{Counts, Verdict, Violation};
-use rowlock_model::{DbError, ErrorClass, Guarantee, Outcome};
+use rowlock_model::{DbError, ErrorClass, Guarantee, Outcome, Property};
 use rowlock_oracle::SerialOutcomes;
 use rowlock_scenarios::Case;
 
@@ -20,7 +20,7 @@ use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Purpose};
 use crate::proxy::http::KnownTurn;
 use crate::proxy::{Errors, Halt, Interrupt, ProxyError};
-use crate::search::checks::{Checks, FAILURE, Finding};
+use crate::search::checks::{Checks, Finding};
 use crate::search::outcome::Baseline;
 use crate::search::{Search, SearchLimits, Trial};
 
@@ -263,8 +263,13 @@ fn diagnose(
     finding: &Finding,
     cache: &str,
 ) -> (Symptom, Option<usize>) {
-    if finding.property != Guarantee::NoRace.name() {
-        let sent = failed_statement(run, checks.failed.filter(|_| finding.property == FAILURE));
+    if finding.property != Guarantee::NoRace {
+        let sent = failed_statement(
+            run,
+            checks
+                .failed
+                .filter(|_| finding.property == Property::Failed),
+        );
         let symptom = Symptom {
             tables: sent
                 .as_ref()

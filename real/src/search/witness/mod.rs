@@ -17,12 +17,12 @@ use rowlock_model::inspection::{TableState, Trace};
 use rowlock_model::observed::{Observed, RowChange, Subject};
 use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
 use rowlock_model::sql_text::fold;
-use rowlock_model::{BatchResult, Dialect, ErrorClass, Guarantee, Row, Value, sql_text};
+use rowlock_model::{BatchResult, Dialect, ErrorClass, Guarantee, Property, Row, Value, sql_text};
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
-use super::checks::{Checks, FAILURE, STUCK};
+use super::checks::Checks;
 use super::reduction::{Analysis, Reach};
 use crate::client::Backend;
 use crate::proxy::connection::{Connection, Running};
@@ -218,7 +218,7 @@ impl Execution<'_> {
         &mut self,
         case: &Case,
         checks: &Checks<'_>,
-        property: &str,
+        property: &Property,
     ) -> Option<Witness> {
         let mut witness = self.listeners.detach::<Witness>()?;
         witness.is_finished = self.is_finished();
@@ -231,14 +231,18 @@ impl Execution<'_> {
         for (name, item) in self.list_tables().ok()? {
             witness.watch(name, item);
         }
-        witness.subject = match case.properties.iter().position(|p| *p.name == *property) {
+        witness.subject = match case
+            .properties
+            .iter()
+            .position(|p| property.is_stated_as(&p.name))
+        {
             Some(at) => witness.subject_of(&case.properties[at].test, at),
-            None if property == FAILURE => Subject::Failure,
-            None if property == STUCK => Subject::Waits,
-            None if property == Guarantee::NoDeadlock.name() => {
+            None if *property == Property::Failed => Subject::Failure,
+            None if *property == Property::Stuck => Subject::Waits,
+            None if *property == Guarantee::NoDeadlock => {
                 Subject::Steps(Vec::from_iter(locks::victim(&self.events)))
             }
-            None if property == Guarantee::NoRace.name() => match checks.differences(self) {
+            None if *property == Guarantee::NoRace => match checks.differences(self) {
                 Some(found) if found.tables.is_empty() => {
                     let lines = witness.reports.iter();
                     let repeated = lines.filter(|(text, _)| found.events.contains(text));

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::Outcome;
 use rowlock_model::schedule::{Choice, Event};
+use rowlock_model::{Outcome, Property};
 
 use super::program::{Client, Expectation, Program, Recorded, Request, RequestKind};
 use super::round::{Cue, Patience};
@@ -14,9 +14,6 @@ use crate::replay::signals::local_action;
 use crate::scenario::Case;
 use crate::schedule::ScheduleFile;
 use crate::script::Script;
-
-/// The property that is violated when a process stays blocked forever.
-const STUCK: &str = "stuck";
 
 /// Stands for the session of a request that uses none.
 const NO_SESSION: usize = usize::MAX;
@@ -56,7 +53,7 @@ impl Recording {
             recording.add_file_event(file, at, event);
         }
         // Any other counterexample can end before a waiter that has its lock resumes.
-        if &*file.property != STUCK {
+        if *file.property != *Property::Stuck.name() {
             for ((process, _), index) in std::mem::take(&mut recording.in_flight) {
                 recording.recorded(process).requests[index].expected = Expectation::Any;
             }

@@ -3,7 +3,7 @@
 use rowlock_model::note::{Note, NoteKind, Setting};
 use rowlock_model::sql_text::statements;
 use rowlock_model::verdict::{Bounds, Verdict};
-use rowlock_model::{DbError, Dialect, ErrorClass};
+use rowlock_model::{DbError, Dialect, ErrorClass, Property};
 
 use super::{Coverage, DeclaredStep, SleepCoverage, StatementCoverage};
 use crate::explorer::ActiveExploration;
@@ -47,7 +47,7 @@ impl ActiveExploration {
         let dialect = self.global.db.dialect();
         match verdict {
             Verdict::Holds | Verdict::Vacuous(_) => {}
-            Verdict::Violated(violation) if violation.property == "stuck" => {
+            Verdict::Violated(violation) if violation.property == Property::Stuck => {
                 return self
                     .coverage()
                     .iter()

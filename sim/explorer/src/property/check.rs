@@ -5,7 +5,7 @@ use rowlock_engine::database::{BoxedEngine, ServerEvent, StatementId};
 use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::SqlOwner;
-use rowlock_model::{Row, Value};
+use rowlock_model::{Property, Row, Value};
 
 use super::monitor::{PropertyKind, StateProperty};
 use crate::error::ExploreError;
@@ -132,7 +132,7 @@ impl PropertyChecker {
             }
             TerminalKind::Stuck if !self.allow_blocked_forever => {
                 return Err(PathAbort::Violation {
-                    property: "stuck".to_owned(),
+                    property: Property::Stuck,
                     detail: global.describe_stuck(),
                 });
             }
@@ -174,7 +174,7 @@ impl PropertyChecker {
             self.occurred[at] = true;
             if property.kind != PropertyKind::Sometimes {
                 return Err(PathAbort::Violation {
-                    property: property.name.clone(),
+                    property: Property::Stated(property.name.as_str().into()),
                     detail: describe_rows(&rows),
                 });
             }

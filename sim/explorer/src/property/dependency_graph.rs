@@ -534,7 +534,7 @@ impl GlobalState {
         let state = Rc::clone(&history.state);
         let detail = self.describe_cycle(&state, &anomaly);
         Err(PathAbort::Violation {
-            property: anomaly.guarantee.name().to_owned(),
+            property: anomaly.guarantee.into(),
             detail,
         })
     }

@@ -13,7 +13,7 @@ impl GlobalState {
         match held.filter(|held| !held.is_empty()) {
             None => Ok(()),
             Some(held) => Err(PathAbort::Violation {
-                property: Guarantee::NoLeak.name().to_owned(),
+                property: Guarantee::NoLeak.into(),
                 detail: format!(
                     "all processes have finished, but a server connection of the pooler \
                      still holds {}",
@@ -43,7 +43,7 @@ impl GlobalState {
             }
             if !held.is_empty() {
                 return Err(PathAbort::Violation {
-                    property: Guarantee::NoLeak.name().to_owned(),
+                    property: Guarantee::NoLeak.into(),
                     detail: format!(
                         "{} has finished but still holds {}",
                         self.session_name(at),

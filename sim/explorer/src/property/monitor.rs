@@ -8,7 +8,7 @@ use std::hash::Hash;
 use rowlock_engine::database::{Response, StatementId};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
-use rowlock_model::{DbError, ErrorClass, Row, Value};
+use rowlock_model::{DbError, ErrorClass, Guarantee, Property, Row, Value};
 
 use crate::state::hash::{Digests, digest_of};
 
@@ -102,6 +102,12 @@ pub trait Monitor {
     /// Returns the name of the property.
     fn name(&self) -> &str;
 
+    /// Returns the property that a violation names. Only a built-in check overrides this.
+    #[doc(hidden)]
+    fn property(&self) -> Property {
+        Property::Stated(self.name().into())
+    }
+
     /// Returns the state before the first event.
     fn initial_state(&self) -> Self::State;
 
@@ -155,6 +161,7 @@ pub trait Monitor {
 /// A type-erased [`Monitor`] whose states are interned as integers.
 pub(crate) trait DynMonitor {
     fn name(&self) -> &str;
+    fn property(&self) -> Property;
     fn must_happen(&self) -> bool;
     fn checks_end(&self) -> bool;
     fn observe(
@@ -195,6 +202,10 @@ impl<M: Monitor> InternedMonitor<M> {
 impl<M: Monitor> DynMonitor for InternedMonitor<M> {
     fn name(&self) -> &str {
         self.monitor.name()
+    }
+
+    fn property(&self) -> Property {
+        self.monitor.property()
     }
 
     fn must_happen(&self) -> bool {
@@ -277,7 +288,11 @@ impl Monitor for NoDeadlock {
     type State = ();
 
     fn name(&self) -> &str {
-        "no deadlock"
+        Guarantee::NoDeadlock.name()
+    }
+
+    fn property(&self) -> Property {
+        Guarantee::NoDeadlock.into()
     }
 
     fn initial_state(&self) {}

@@ -26,9 +26,9 @@ use std::hash::Hash;
 use rowlock_engine::database::{BoxedEngine, Progress, Request, Response};
 use rowlock_engine::trace::{TraceEvent, TraceLevel, VolatileInputs};
 use rowlock_engine::world::Digest;
-use rowlock_model::ErrorClass;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::SessionId;
+use rowlock_model::{ErrorClass, Guarantee};
 use rustc_hash::FxHashMap;
 
 use super::serial_order::{LoggedTransaction, SerialOrderSearch, table_contents};
@@ -37,7 +37,7 @@ use crate::state::global::{GlobalState, PathAbort, open_session};
 use crate::state::hash::{Digests, digest_of, mix};
 
 /// The name of the property.
-pub(crate) const NAME: &str = rowlock_model::Guarantee::Serializable.name();
+pub(crate) const NAME: &str = Guarantee::Serializable.name();
 
 /// The id of an interned log. Id 0 is the empty log.
 type LogId = u32;
@@ -485,7 +485,7 @@ impl GlobalState {
         match result? {
             None => Ok(()),
             Some(detail) => Err(PathAbort::Violation {
-                property: NAME.to_owned(),
+                property: Guarantee::Serializable.into(),
                 detail,
             }),
         }

@@ -2,16 +2,15 @@
 
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
-use rowlock_model::Guarantee;
 use rowlock_model::cause::Cause;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_model::{Guarantee, Property};
 
 use super::tables::without_sessions;
 use super::{Recorder, Rerun, Subject};
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::property::check::PropertyChecker;
 use crate::search::replay::ReplayResult;
-use crate::state::deliver::FAILED;
 use crate::state::global::GlobalState;
 
 impl Explorer {
@@ -55,7 +54,7 @@ impl ActiveExploration {
         }
         let mut recorder = self.global.start_recording();
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
-        recorder.anomaly = anomalies.find(|anomaly| anomaly.name() == violation.property);
+        recorder.anomaly = anomalies.find(|anomaly| violation.property == *anomaly);
         let replayed = self
             .global
             .replay_schedule(&mut self.checks, schedule, Some(recorder));
@@ -124,22 +123,30 @@ impl GlobalState {
     }
 
     /// Returns what a violated property looked at. `counted` holds the events of its monitor.
-    fn subject(&mut self, property: &str, checks: &PropertyChecker, counted: &[usize]) -> Subject {
-        if let Some(query) = checks.properties.iter().find(|p| p.name == property) {
-            return Subject::Query(query.sql.clone());
-        }
-        if self.monitors.iter().any(|m| m.name() == property) {
-            return Subject::Steps(counted.to_vec());
-        }
-        match Guarantee::ALL.into_iter().find(|g| g.name() == property) {
-            Some(Guarantee::NoRace) => self
+    fn subject(
+        &mut self,
+        property: &Property,
+        checks: &PropertyChecker,
+        counted: &[usize],
+    ) -> Subject {
+        match property {
+            Property::Stated(name) => match checks.properties.iter().find(|p| p.name == **name) {
+                Some(query) => Subject::Query(query.sql.clone()),
+                None => Subject::Steps(counted.to_vec()),
+            },
+            Property::Guarantee(Guarantee::NoRace) => self
                 .race_differences()
                 .map_or(Subject::Other, Subject::Outcome),
-            Some(Guarantee::Serializable) => Subject::Cycle(Guarantee::ANOMALIES.to_vec()),
-            Some(kind) if Guarantee::ANOMALIES.contains(&kind) => Subject::Cycle(vec![kind]),
-            None if property == FAILED => Subject::Failure,
-            None if property == "stuck" => Subject::Waits,
-            _ => Subject::Other,
+            Property::Guarantee(Guarantee::Serializable) => {
+                Subject::Cycle(Guarantee::ANOMALIES.to_vec())
+            }
+            Property::Guarantee(kind) if Guarantee::ANOMALIES.contains(kind) => {
+                Subject::Cycle(vec![*kind])
+            }
+            Property::Guarantee(Guarantee::NoDeadlock) => Subject::Steps(counted.to_vec()),
+            Property::Failed => Subject::Failure,
+            Property::Stuck => Subject::Waits,
+            Property::Guarantee(_) | Property::Panic => Subject::Other,
         }
     }
 }

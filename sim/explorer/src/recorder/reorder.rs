@@ -12,13 +12,12 @@ use rowlock_engine::limits;
 use rowlock_engine::trace::{TraceEvent, is_same_version};
 use rowlock_model::schedule::{Choice, Event, SessionId};
 use rowlock_model::verdict::Limits;
-use rowlock_model::{Outcome, Row};
+use rowlock_model::{Outcome, Property, Row};
 
 use super::tables::join_updates;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::search::replay::response_outcome;
 use crate::state::choices::{is_fault, is_work};
-use crate::state::deliver::FAILED;
 use crate::state::global::{GlobalMark, GlobalState, PathAbort};
 
 /// The number of statements at which the session is held back.
@@ -48,7 +47,7 @@ pub(super) struct Reordering {
 pub(super) struct Rerun<'a> {
     pub(super) global: &'a mut GlobalState,
     pub(super) checks: &'a mut PropertyChecker,
-    pub(super) property: &'a str,
+    pub(super) property: &'a Property,
     pub(super) events: &'a [Event],
     /// The state before each event.
     pub(super) marks: &'a [GlobalMark],
@@ -88,9 +87,12 @@ impl Rerun<'_> {
             let mut seen = None;
             let is_avoided = match self.hold_back(step, &others, &mut seen) {
                 Ok(Some(())) => true,
-                Err(PathAbort::Violation { property, .. }) if property == self.property => false,
+                Err(PathAbort::Violation { property, .. }) if property == *self.property => false,
                 // A program may well fail if the row that it expects is gone.
-                Err(PathAbort::Violation { property, .. }) if property == FAILED => true,
+                Err(PathAbort::Violation {
+                    property: Property::Failed,
+                    ..
+                }) => true,
                 Ok(None) | Err(_) => break,
             };
             let seen = seen.map(|seen| (step, seen));

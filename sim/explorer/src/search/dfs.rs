@@ -5,6 +5,7 @@ mod tasks;
 use std::ops::ControlFlow;
 
 use rowlock_engine::database::MemoMode;
+use rowlock_model::Property;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Unsupported};
 
@@ -435,9 +436,12 @@ impl<'a> Search<'a> {
             return Err(abort);
         };
         // Distinguish it from the same state without the violation.
-        let salt = property.bytes().fold(1u128 << 127 | 1, |salt, byte| {
-            salt.rotate_left(9) ^ u128::from(byte)
-        });
+        let salt = property
+            .name()
+            .bytes()
+            .fold(1u128 << 127 | 1, |salt, byte| {
+                salt.rotate_left(9) ^ u128::from(byte)
+            });
         let key = StateKey::from(self.global.fingerprint() ^ salt);
         let Arrival { state, visit, .. } = self.arrive(key);
         if let Visit::First = visit {
@@ -449,7 +453,7 @@ impl<'a> Search<'a> {
         Ok(state)
     }
 
-    fn record_violation(&mut self, state: u32, property: &str) {
+    fn record_violation(&mut self, state: u32, property: &Property) {
         if self.result.violations.is_empty() {
             let more = self.result.transitions.max(BEYOND_VIOLATION);
             match self.until {
@@ -464,7 +468,7 @@ impl<'a> Search<'a> {
         }
         if let Some(outcomes) = &mut self.result.outcomes {
             let path = path_of(&self.stack);
-            let entry = outcomes.violated.entry(property.to_owned());
+            let entry = outcomes.violated.entry(property.to_string());
             entry.or_insert_with(|| self.global.describe_path(&path));
         }
         self.result.violations.push(state);
@@ -548,7 +552,7 @@ impl<'a> Search<'a> {
                 // When collecting all outcomes, continue past the violation.
                 (Err(PathAbort::Violation { property, .. }), Some(outcomes)) => {
                     let path = path_of(&self.stack);
-                    let entry = outcomes.violated.entry(property);
+                    let entry = outcomes.violated.entry(property.to_string());
                     entry.or_insert_with(|| self.global.describe_path(&path));
                 }
                 (checked, _) => checked?,

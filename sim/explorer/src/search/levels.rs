@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use rowlock_engine::interrupt;
+use rowlock_model::Property;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::schedule::Choice;
@@ -437,7 +438,7 @@ impl ActiveExploration {
             .global
             .replay_schedule(&mut self.checks, &violation.schedule, None);
         self.global.undo_to(mark);
-        let is_same = |(property, _): &(String, String)| *property == violation.property;
+        let is_same = |(property, _): &(Property, String)| *property == violation.property;
         replayed
             .ok()
             .filter(|replayed| replayed.violation.as_ref().is_some_and(is_same))

@@ -3,12 +3,12 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use rowlock_engine::{interrupt, limits, panics};
+use rowlock_model::Property;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
-use crate::state::deliver::FAILED;
 use crate::state::global::GlobalState;
 use crate::state::trie::NodeId;
 
@@ -33,7 +33,7 @@ impl Explorer {
                 let mut found = search(run, &limits)?;
                 let verdict = &found.as_mut().verdict;
                 if scope.has_programs
-                    && matches!(verdict, Verdict::Violated(v) if v.property == FAILED)
+                    && matches!(verdict, Verdict::Violated(v) if v.property == Property::Failed)
                 {
                     run.check_setup()?;
                 }

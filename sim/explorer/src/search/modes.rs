@@ -4,10 +4,10 @@ use std::ops::ControlFlow;
 
 use rowlock_engine::database::Abstraction;
 use rowlock_engine::{interrupt, limits};
-use rowlock_model::Guarantee;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Verdict, Violation};
+use rowlock_model::{Guarantee, Property};
 
 use super::dfs::{OnProgress, Search, StopCondition};
 use crate::error::ExploreError;
@@ -52,7 +52,7 @@ impl ActiveExploration {
     fn canonical_counterexample(
         &mut self,
         path: Vec<Choice>,
-        property: &str,
+        property: &Property,
     ) -> Result<Vec<Choice>, ExploreError> {
         let used = |kind: fn(&Choice) -> bool| path.iter().filter(|c| kind(c)).count() as u32;
         let all = self.global.state.budget;
@@ -95,7 +95,7 @@ impl ActiveExploration {
         let Some((other, complete)) = found else {
             return Ok(path);
         };
-        let same = self.counterexample(&other)?.property == property;
+        let same = self.counterexample(&other)?.property == *property;
         let smaller = complete || self.global.cost(&other) < self.global.cost(&path);
         Ok(if same && smaller { other } else { path })
     }
@@ -167,7 +167,7 @@ impl ActiveExploration {
                     interrupt::suspended(|| self.global.replay(&mut self.checks, &path))?;
                 Some(Verdict::Violated(Box::new(Violation {
                     output: replayed.output,
-                    property: guarantee.name().to_owned(),
+                    property: guarantee.into(),
                     detail,
                     schedule: replayed.schedule,
                     relevant_events,

@@ -5,7 +5,7 @@ use rowlock_model::inspection::Trace;
 use rowlock_model::preemption::PausePoint;
 use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Choice, Event, RequestId, Schedule};
-use rowlock_model::{Outcome, QueryResult};
+use rowlock_model::{Outcome, Property, QueryResult};
 
 use super::levels::{LongestPause, PauseLog};
 use crate::error::ExploreError;
@@ -22,7 +22,7 @@ pub struct ReplayResult {
     /// The events with their statements and outcomes, up to the first violation.
     pub schedule: Schedule,
     /// The violated property and a description of the violation.
-    pub violation: Option<(String, String)>,
+    pub violation: Option<(Property, String)>,
     /// The indexes of the events that are relevant to the violation.
     pub relevant_events: Vec<usize>,
     /// The label of each external program that printed something, with its output.
@@ -222,17 +222,17 @@ impl GlobalState {
     /// if it triggered the violation (`was_aborted`).
     fn relevant_events(
         &self,
-        property: &str,
+        property: &Property,
         histories: &[Vec<u32>],
         was_aborted: bool,
     ) -> Vec<usize> {
-        let is_anomaly = |g: &rowlock_model::Guarantee| g.name() == property;
+        let is_anomaly = |guarantee: &rowlock_model::Guarantee| property == guarantee;
         if let Some(history) = &self.state.history
             && rowlock_model::Guarantee::ANOMALIES.iter().any(is_anomaly)
         {
             return history.cycle_events.clone();
         }
-        let Some(monitor) = self.monitors.iter().position(|m| m.name() == property) else {
+        let Some(monitor) = self.monitors.iter().position(|m| m.property() == *property) else {
             return Vec::new();
         };
         let events = histories.len() - 1;

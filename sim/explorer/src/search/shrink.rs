@@ -7,6 +7,7 @@
 //! Events are then moved next to others of their process, or swapped with their neighbors, as long
 //! as that makes the schedule smaller.
 
+use rowlock_model::Property;
 use rowlock_model::schedule::Choice;
 
 use crate::error::ExploreError;
@@ -28,7 +29,7 @@ impl GlobalState {
         &mut self,
         checks: &mut PropertyChecker,
         best: &mut Vec<Choice>,
-        property: &str,
+        property: &Property,
     ) -> Result<(), ExploreError> {
         let mut attempts = ATTEMPTS_MAX;
         loop {
@@ -70,7 +71,7 @@ impl GlobalState {
         &mut self,
         checks: &mut PropertyChecker,
         best: &mut Vec<Choice>,
-        property: &str,
+        property: &Property,
         attempts: &mut u32,
     ) -> Result<(), ExploreError> {
         let mut size = best.len().div_ceil(2);
@@ -93,7 +94,7 @@ impl GlobalState {
         &mut self,
         checks: &mut PropertyChecker,
         best: &mut Vec<Choice>,
-        property: &str,
+        property: &Property,
         attempts: &mut u32,
     ) -> Result<(), ExploreError> {
         let mut at = 1;
@@ -132,7 +133,7 @@ impl GlobalState {
         checks: &mut PropertyChecker,
         best: &mut Vec<Choice>,
         other: &[Choice],
-        property: &str,
+        property: &Property,
         attempts: &mut u32,
     ) -> Result<bool, ExploreError> {
         let Some(remaining) = attempts.checked_sub(1) else {
@@ -155,7 +156,7 @@ impl GlobalState {
         &mut self,
         checks: &mut PropertyChecker,
         path: &[Choice],
-        property: &str,
+        property: &Property,
     ) -> Result<Option<Vec<Choice>>, ExploreError> {
         let mark = self.mark();
         let mut taken = Vec::new();
@@ -188,7 +189,7 @@ impl GlobalState {
             Some(PathAbort::Error(error)) => Err(error),
             Some(PathAbort::Violation {
                 property: found, ..
-            }) if found == property => Ok(Some(taken)),
+            }) if found == *property => Ok(Some(taken)),
             _ => Ok(None),
         }
     }

@@ -4,6 +4,7 @@
 //! replay would miss that moment. Usually any time in a longer span will do, and its middle is the
 //! most likely to be reproduced.
 
+use rowlock_model::Property;
 use rowlock_model::schedule::Choice;
 
 use crate::property::check::PropertyChecker;
@@ -20,7 +21,7 @@ impl GlobalState {
         &mut self,
         checks: &mut PropertyChecker,
         path: &mut Vec<Choice>,
-        property: &str,
+        property: &Property,
     ) -> bool {
         // A program would have to be run again for each attempt.
         if !self.config.has_clock_budget || self.config.has_programs {
@@ -31,7 +32,9 @@ impl GlobalState {
         let mut fails = |path: &Vec<Choice>| {
             self.replay(checks, path).is_ok_and(|replayed| {
                 replayed.schedule.events.len() == path.len()
-                    && replayed.violation.is_some_and(|(name, _)| name == property)
+                    && replayed
+                        .violation
+                        .is_some_and(|(found, _)| found == *property)
             })
         };
         for at in (0..path.len()).rev() {

@@ -552,7 +552,7 @@ impl<'a> DporSearch<'a> {
             Ok(()) => Ok(true),
             Err(PathAbort::Violation { property, .. }) => {
                 let path = self.path();
-                let entry = self.outcomes.violated.entry(property);
+                let entry = self.outcomes.violated.entry(property.to_string());
                 entry.or_insert_with(|| self.global.describe_path(&path));
                 self.violation.get_or_insert(path);
                 Ok(false)

@@ -158,7 +158,7 @@ impl Enumeration<'_> {
             Err(PathAbort::Violation { property, .. }) => {
                 let global = &*self.global;
                 let path = &self.path;
-                let entry = self.outcomes.violated.entry(property);
+                let entry = self.outcomes.violated.entry(property.to_string());
                 entry.or_insert_with(|| global.describe_path(path));
                 Ok(false)
             }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use rowlock_model::Property;
+
 use super::global::{
     ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState, Timer, open_session,
 };
@@ -14,9 +16,6 @@ use crate::runtime::{Completion, ProcessInput};
 /// The number of consecutive rounds without a request after which a step function is considered to
 /// be spinning.
 const EMPTY_ROUNDS_MAX: u32 = 1_000;
-
-/// The property that a process violates by ending with an error.
-pub(crate) const FAILED: &str = "failed";
 
 impl GlobalState {
     /// Delivers an event to a process and advances it to its next trie node.
@@ -190,14 +189,14 @@ impl GlobalState {
         );
         self.update_timers(process);
         self.tally_node(process);
-        let failed = |property: &str, detail: &str| PathAbort::Violation {
-            property: property.to_owned(),
+        let failed = |property: Property, detail: &str| PathAbort::Violation {
+            property,
             detail: format!("{}: {detail}", self.config.actors[process].name),
         };
         if let Some(error) = self.tries[trie].node(id).failure()
             && !self.is_answer(process)
         {
-            return Err(failed(FAILED, error));
+            return Err(failed(Property::Failed, error));
         }
         match &self.tries[trie].node(id).finish {
             None => Ok(None),
@@ -219,9 +218,9 @@ impl GlobalState {
                 message: message.clone(),
                 span: span.clone(),
             })),
-            Some(Completion::Panicked(message)) => Err(failed("panic", message)),
+            Some(Completion::Panicked(message)) => Err(failed(Property::Panic, message)),
             Some(Completion::TaskDeadlock) => Err(failed(
-                "stuck",
+                Property::Stuck,
                 "its tasks are blocked on each other, not on the database",
             )),
             Some(Completion::Stuck(detail)) => Err(PathAbort::Error(ExploreError::Actor {

@@ -14,7 +14,7 @@ use rowlock_engine::trace::{TraceEvent, TraceLevel};
 use rowlock_model::program::coarse_time;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::{Bounds, SqlOwner, Unsupported};
-use rowlock_model::{DbError, ErrorClass};
+use rowlock_model::{DbError, ErrorClass, Property};
 use rustc_hash::FxHashMap;
 
 use super::clock_experiment::ClockExperimentCache;
@@ -163,7 +163,7 @@ pub(crate) struct GlobalMark {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PathAbort {
     /// A property is violated.
-    Violation { property: String, detail: String },
+    Violation { property: Property, detail: String },
     /// A process uses a feature that the simulator does not support.
     Unsupported(Unsupported),
     /// The exploration itself failed.

@@ -140,7 +140,7 @@ impl GlobalState {
             MonitorResult::Happened => self.findings.occurred[at] = true,
             MonitorResult::Violated(detail) => {
                 return Err(PathAbort::Violation {
-                    property: self.monitors[at].name().to_owned(),
+                    property: self.monitors[at].property(),
                     detail,
                 });
             }

@@ -127,7 +127,7 @@ fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_,
             trials.known.insert(error.code.clone(), error.class);
         }
     }
-    trials.excuses_deadlocks = violation.property != Guarantee::NoDeadlock.name()
+    trials.excuses_deadlocks = violation.property != Guarantee::NoDeadlock
         && !trials.known.values().any(|c| *c == ErrorClass::Deadlock);
     // Each further search of a program takes seconds.
     let wanted = if case.has_programs() { 1 } else { FOUND_MAX };

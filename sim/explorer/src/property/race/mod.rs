@@ -10,11 +10,11 @@ mod tally;
 use std::sync::Arc;
 
 use rowlock_engine::database::{Progress, Request, Response};
-use rowlock_model::Guarantee;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::verdict::{Exploration, Verdict};
+use rowlock_model::{Guarantee, Property};
 use rowlock_oracle::{
     Access, Answer, AnswerKind, Differences, Judgment, Oracle, Overwrite, Participant, Run,
     SerialRun, Table,
@@ -26,7 +26,6 @@ use self::tally::Tally;
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::program::ProcessSpec;
-use crate::state::deliver::FAILED;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 
 const NAME: &str = Guarantee::NoRace.name();
@@ -99,7 +98,7 @@ impl GlobalState {
     pub(crate) fn start_checking_setup(&mut self, specs: &[ProcessSpec]) -> Result<(), PathAbort> {
         let started = self.start();
         if let Err(PathAbort::Violation { property, .. }) = &started
-            && property == FAILED
+            && *property == Property::Failed
             && let Some(error) = serial::failure_at_start(self, specs)
         {
             return Err(error.into());
@@ -334,7 +333,7 @@ impl GlobalState {
             }
         });
         detail.map_or(Ok(()), |detail| {
-            let property = NAME.to_owned();
+            let property = Guarantee::NoRace.into();
             Err(PathAbort::Violation { property, detail })
         })
     }
@@ -386,7 +385,7 @@ impl ActiveExploration {
                 let advice = "state what must never happen instead; for example, ";
                 vec![Note::hint(advice).setting(Setting::WorkerProperty, "")]
             }
-            Verdict::Violated(violation) if violation.property == NAME => {
+            Verdict::Violated(violation) if violation.property == Guarantee::NoRace => {
                 let advice = "if the difference is harmless, ";
                 vec![Note::hint(advice).setting(Setting::IgnoreColumn, "")]
             }
