@@ -20,16 +20,14 @@ use rowlock_model::{Dialect, Guarantee, Isolation};
 use crate::error::ExploreError;
 use crate::memo::Memoized;
 use crate::program::{ExternalProgram, ProcessResult, ProcessSpec, StepResult, Worker};
-use crate::property::check::PropertyChecker;
-use crate::property::dependency_graph::History;
-use crate::property::monitor::{
-    DynMonitor, InternedMonitor, Monitor, NoDeadlock, PropertyKind, StateProperty,
-};
-use crate::property::race::RaceCheck;
+use crate::progress::OnProgress;
+use crate::property::check::{PropertyChecker, PropertyKind, StateProperty};
+use crate::property::monitors::NoDeadlock;
+use crate::property::step::BuiltInChecks;
 use crate::reduction::abstraction::{StateAbstraction, usage_options};
 use crate::reduction::reduce::{InjectedBug, Reducer, Reductions};
 use crate::reduction::symmetry::Symmetry;
-use crate::search::dfs::{OnProgress, Search, SearchResult, StopCondition};
+use crate::search::dfs::{Search, SearchResult, StopCondition};
 use crate::search::levels::MINIMIZE_RUNS;
 use crate::search::modes::MINIMIZE_STATES_MAX;
 use crate::search::parallel::{Parallelism, Spawner};
@@ -37,7 +35,10 @@ use crate::search::plan_share::PlanShare;
 use crate::search::random::Random;
 use crate::search::replay::ReplayResult;
 use crate::state::global::{GlobalState, PathAbort};
+use crate::state::history::History;
 use crate::state::learned::Counters;
+use crate::state::monitor::{DynMonitor, InternedMonitor, Monitor};
+use crate::state::outcome::OutcomeTracker;
 use crate::state::trie::Trie;
 
 /// A model checker for concurrent processes that share one database.
@@ -520,7 +521,14 @@ impl Explorer {
         }
         // SQLite has no server. The operating system releases the locks of a dead process.
         let prompt = self.detect_crashes_immediately || self.db.dialect() == Dialect::Sqlite;
-        let global = GlobalState::new(self.db, &self.specs, &self.bounds, self.monitors, prompt);
+        let global = GlobalState::new(
+            self.db,
+            &self.specs,
+            &self.bounds,
+            self.monitors,
+            &BuiltInChecks,
+            prompt,
+        );
         let mut output = Vec::new();
         let started = global.and_then(|mut global| {
             global.db.track_only_observed();
@@ -529,7 +537,7 @@ impl Explorer {
                 mode => mode,
             };
             if self.guarantees.contains(&Guarantee::NoRace) {
-                global.race = Some(RaceCheck::new(&self.specs, self.ignored));
+                global.race = Some(OutcomeTracker::new(&self.specs, self.ignored));
                 // A memoized step does not tell whether it has written.
                 global.config.memo_mode = MemoMode::Off;
             }

@@ -9,7 +9,7 @@
 //!   choices, undo and a fingerprint. A *trie* caches a program's behavior after each history, so
 //!   the code is polled once per history. The state *graph* is analyzed after the search to find
 //!   the smallest counterexample and to count the interleavings covered.
-//! * `property` checks invariants, monitors, serializability and liveness.
+//! * `property` checks invariants, races, serializability and liveness on what the state records.
 //! * `reduction` prunes the state space with sleep sets and symmetry.
 //! * [`memo`] memoizes the steps of a simulated server.
 //! * `search` contains the exhaustive and random searches, and replays and shrinks
@@ -40,6 +40,7 @@ mod error;
 mod explorer;
 pub mod memo;
 mod program;
+mod progress;
 mod property;
 mod recorder;
 mod reduction;
@@ -51,25 +52,25 @@ mod state;
 #[cfg(feature = "selfcheck")]
 pub mod toy;
 
-pub use coverage::{DeclaredStep, abbreviate};
+pub use coverage::abbreviate;
 pub use error::ExploreError;
 pub use explorer::{DetailedExploration, Explorer};
 pub use program::{
-    Control, Cutoff, ExternalProgram, Failure, ProcessResult, ProcessSpec, StepResult, Worker,
+    Control, Cutoff, DeclaredStep, ExternalProgram, Failure, ProcessResult, ProcessSpec,
+    StepResult, Worker,
 };
-pub use property::monitor::{
-    CommittedState, FnMonitor, Monitor, MonitorResult, NoDeadlock, Observation, ObservationKind,
-};
+pub use progress::{OnProgress, Progress};
+pub use property::monitors::{FnMonitor, NoDeadlock};
 pub use recorder::{Recorder, explain_observed};
 pub use reduction::reduce::Reductions;
 pub use rowlock_oracle::{SerialOutcomes, output_tail};
-pub use search::dfs::{OnProgress, Progress};
-pub use search::levels::LongestPause;
 pub use search::parallel::Spawner;
+pub use search::pauses::LongestPause;
 pub use search::plan_share::{PlanLog, PlanShare};
 pub use search::random::Random;
 pub use search::replay::ReplayResult;
 pub use search::strategy::Strategy;
+pub use state::monitor::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 #[cfg(feature = "selfcheck")]
 pub use {
     reduction::reduce::InjectedBug, search::outcomes::OutcomeSet,

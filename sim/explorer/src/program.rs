@@ -10,10 +10,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::call_stack::CallStack;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::note::Note;
 use rowlock_model::{Host, Isolation};
 
-use crate::coverage::DeclaredStep;
 use crate::runtime::{Completion, Program, RequestOrigin, SimHost, SimSession, Start};
 
 /// The resources given to one process.
@@ -198,6 +198,27 @@ pub trait ExternalProgram {
     /// Returns the place from which it sent each of these requests, which is empty if it is unknown.
     /// This may start the program again, which has no effect on the other methods.
     fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack>;
+}
+
+/// A step that a process is known to have, whether or not it ever runs.
+#[derive(Clone, Debug, Default)]
+pub struct DeclaredStep {
+    /// The name that the process passes to `Host::name_step`.
+    pub name: Arc<str>,
+    /// The source text of the condition under which the step runs.
+    pub condition: Option<Arc<str>>,
+    /// The source text of its SQL.
+    pub sql: Option<Arc<str>>,
+    /// Whether the step only closes a session, so that it makes no request.
+    pub closes_session: bool,
+    /// Whether the process continues after any error of the step.
+    pub continues_on_error: bool,
+    /// Whether the process retries after a deadlock in the step.
+    pub retries_deadlock: bool,
+    /// The notification or signal that the step takes, waits for or sends.
+    pub action: Option<ClientAction>,
+    /// Whether the process counts as finished while it is blocked in `action`.
+    pub may_wait_forever: bool,
 }
 
 /// The specification of one process, or of several identical ones.

@@ -13,7 +13,6 @@ mod vacuity;
 use std::sync::Arc;
 
 use rowlock_engine::database::Response;
-use rowlock_model::client_action::ClientAction;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::{DbError, Dialect, ErrorClass};
 use rustc_hash::FxHashMap;
@@ -22,27 +21,6 @@ pub use self::notes::abbreviate;
 use crate::program::ProcessSpec;
 use crate::runtime::{Completion, HostRequest, HostResponse, Label, Sleep};
 use crate::state::trie::{Node, Trie};
-
-/// A step that a process is known to have, whether or not it ever runs.
-#[derive(Clone, Debug, Default)]
-pub struct DeclaredStep {
-    /// The name that the process passes to `Host::name_step`.
-    pub name: Arc<str>,
-    /// The source text of the condition under which the step runs.
-    pub condition: Option<Arc<str>>,
-    /// The source text of its SQL.
-    pub sql: Option<Arc<str>>,
-    /// Whether the step only closes a session, so that it makes no request.
-    pub closes_session: bool,
-    /// Whether the process continues after any error of the step.
-    pub continues_on_error: bool,
-    /// Whether the process retries after a deadlock in the step.
-    pub retries_deadlock: bool,
-    /// The notification or signal that the step takes, waits for or sends.
-    pub action: Option<ClientAction>,
-    /// Whether the process counts as finished while it is blocked in `action`.
-    pub may_wait_forever: bool,
-}
 
 /// The actions of the instances of one process, over all explored runs.
 pub(crate) struct Coverage<'a> {

@@ -5,8 +5,9 @@ use rowlock_model::sql_text::statements;
 use rowlock_model::verdict::{Bounds, Verdict};
 use rowlock_model::{DbError, Dialect, ErrorClass, Property};
 
-use super::{Coverage, DeclaredStep, SleepCoverage, StatementCoverage};
+use super::{Coverage, SleepCoverage, StatementCoverage};
 use crate::explorer::ActiveExploration;
+use crate::program::DeclaredStep;
 
 /// The SQL functions that read the clock, across all dialects, and the binding that does.
 const CLOCK_READS: [&str; 11] = [

@@ -4,7 +4,7 @@ use rowlock_model::inconclusive::VacuousReason;
 use rowlock_oracle::{SearchFacts, vacuity};
 
 use crate::explorer::ActiveExploration;
-use crate::property::monitor::PropertyKind;
+use crate::property::check::PropertyKind;
 
 impl ActiveExploration {
     /// Returns the reason why the result is vacuous, if it is.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use rowlock_model::Guarantee;
 
-use super::dependency_graph::{HistoryState, Scan, TransactionStatus, Version};
+use crate::state::history::{HistoryState, Scan, TransactionStatus, Version};
 
 /// The kind of a dependency between two transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

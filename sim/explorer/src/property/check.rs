@@ -1,14 +1,13 @@
 //! Checks state properties (invariants, end conditions and reachability queries) and classifies
 //! terminal states.
 
-use rowlock_engine::database::{BoxedEngine, ServerEvent, StatementId};
+use rowlock_engine::database::{BoxedEngine, StatementId};
 use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::schedule::Choice;
-use rowlock_model::verdict::SqlOwner;
 use rowlock_model::{Property, Row, Value};
 
-use super::monitor::{PropertyKind, StateProperty};
 use crate::error::ExploreError;
+use crate::state::describe::describe_query;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::stops::MARGIN_MICROS;
 use crate::state::trie::Action;
@@ -22,6 +21,28 @@ pub(crate) enum TerminalKind {
     Truncated,
     /// A process is blocked forever.
     Stuck,
+}
+
+/// The condition that a property places on its query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PropertyKind {
+    /// The query returns no rows in any state.
+    Never,
+    /// The query returns a row in at least one state.
+    Sometimes,
+    /// The query returns no rows once all processes have finished.
+    AtEnd,
+}
+
+/// A property of the committed state, expressed as a query.
+#[derive(Clone, Debug)]
+pub(crate) struct StateProperty {
+    pub(crate) name: String,
+    pub(crate) kind: PropertyKind,
+    pub(crate) sql: String,
+    pub(crate) query: StatementId,
+    /// Whether the query was observed to depend on more than committed data.
+    pub(crate) reads_uncommitted: bool,
 }
 
 /// The properties that are expressed as SQL queries.
@@ -183,11 +204,6 @@ impl PropertyChecker {
     }
 }
 
-/// Describes the query of a property for the report of an interrupt or a panic.
-pub(crate) fn describe_query(property: &str, sql: &str) -> String {
-    interrupt::describe_statement(SqlOwner::Property(property.to_owned()), sql)
-}
-
 fn describe_value(value: &Value) -> String {
     const MAX_BYTES_SHOWN: usize = 500;
     let mut text = value.to_string();
@@ -216,20 +232,6 @@ fn describe_rows(rows: &[Row]) -> String {
 }
 
 impl GlobalState {
-    /// Checks that every waiting session has a blocker. Otherwise the simulator has missed a
-    /// wake-up or a deadlock, and the search would skip the executions that follow it.
-    pub(crate) fn check_blockers(&self) -> Result<(), PathAbort> {
-        let Some(session) = self.db.waiter_without_blocker() else {
-            return Ok(());
-        };
-        let name = self.session_name(self.connection_index(session));
-        let wait = self.db.waits().into_iter().find(|w| w.session == session);
-        let object = wait.map_or_else(|| "a lock".to_owned(), |wait| wait.object);
-        Err(PathAbort::Error(ExploreError::Internal(format!(
-            "{name} waits for {object}, but no session blocks it"
-        ))))
-    }
-
     /// Classifies a state in which no work is enabled.
     pub(crate) fn terminal_kind(&mut self) -> TerminalKind {
         if self.is_complete() {
@@ -249,18 +251,6 @@ impl GlobalState {
         self.db.deadlines(&mut deadlines);
         let last = deadlines.into_iter().max();
         last.is_some_and(|last| !self.server_events_at(last + MARGIN_MICROS).is_empty())
-    }
-
-    /// Returns the server events that would be enabled if the clock showed this time.
-    pub(crate) fn server_events_at(&mut self, micros: i64) -> Vec<ServerEvent> {
-        let mark = self.mark();
-        if micros != self.db.now_micros() {
-            self.db.set_now_micros(micros);
-        }
-        let mut events = Vec::new();
-        self.db.pending(&mut events);
-        self.undo_to(mark);
-        events
     }
 
     /// Describes each blocked process and the lock that it waits for.

@@ -3,7 +3,7 @@
 
 use rowlock_model::Guarantee;
 
-use crate::state::global::{ClientState, GlobalState, PathAbort, Phase};
+use crate::state::global::{ClientState, GlobalState, PathAbort};
 
 impl GlobalState {
     /// Checks for resources left on a pooler's server connections once all processes have finished.
@@ -25,10 +25,7 @@ impl GlobalState {
 
     /// Checks for resources that a finished process holds permanently. Closed or lost sessions are
     /// exempt, because the server releases their resources when it detects the disconnect.
-    pub(crate) fn check_leaks(&self, process: usize) -> Result<(), PathAbort> {
-        if !self.config.no_leak || self.state.processes[process].phase != Phase::Done {
-            return Ok(());
-        }
+    pub(super) fn check_leaks(&self, process: usize) -> Result<(), PathAbort> {
         for (at, conn) in self.state.connections.iter().enumerate() {
             let server = self.server_id(at);
             let is_owned = usize::from(conn.process) == process && conn.client == ClientState::Open;

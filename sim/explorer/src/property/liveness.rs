@@ -20,7 +20,7 @@ use rustc_hash::FxHashMap;
 use super::overtime::{OvertimeSearch, Prospect};
 use super::starvation::{self, StarvationKind};
 use crate::error::ExploreError;
-use crate::search::dfs::{OnProgress, Progress};
+use crate::progress::{OnProgress, Progress};
 use crate::state::choices::is_fault;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::graph;

@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 
 use rowlock_engine::database::{BoxedEngine, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{QueryResult, Row};
+use rowlock_model::{Guarantee, QueryResult, Row};
 
-use super::serializability::{LoggedStatement, NAME, Transaction};
 use crate::error::ExploreError;
+use crate::runtime::response_outcome;
 use crate::state::global::PathAbort;
+use crate::state::transaction_log::LoggedTransaction;
+
+const NAME: &str = Guarantee::Serializable.name();
 
 /// The maximum number of order prefixes to try. There are exponentially many.
 const TRIED_MAX: usize = 50_000;
@@ -60,9 +63,6 @@ fn is_equivalent(a: &Response, b: &Response) -> bool {
         _ => false,
     }
 }
-
-/// A transaction with its statements.
-pub(crate) type LoggedTransaction = (Transaction, Vec<LoggedStatement>);
 
 /// The search for a serial order.
 pub(crate) struct SerialOrderSearch<'a> {
@@ -185,8 +185,8 @@ impl SerialOrderSearch<'_> {
                 Progress::Done(response) => {
                     return Some(format!(
                         "`{text}` returns {} instead of {}",
-                        crate::search::replay::response_outcome(&response),
-                        crate::search::replay::response_outcome(expected)
+                        response_outcome(&response),
+                        response_outcome(expected)
                     ));
                 }
                 Progress::Blocked | Progress::Paused => return Some(format!("`{text}` waits")),

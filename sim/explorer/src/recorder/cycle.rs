@@ -8,7 +8,7 @@ use rowlock_model::schedule::SessionId;
 
 use super::tables::Tables;
 use crate::property::adya::{DependencyKind, Edge};
-use crate::property::dependency_graph::HistoryState;
+use crate::state::history::HistoryState;
 
 /// Returns the shortest cycle among the committed transactions, preferring one of the kind
 /// `anomaly`. Without one, returns a stale read that spans two transactions of a session, if there

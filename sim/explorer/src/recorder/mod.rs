@@ -23,8 +23,8 @@ use self::cause::{Accesses, Server, SideEffects, Subject};
 pub use self::observed::explain_observed;
 use self::reorder::Rerun;
 use self::tables::{Tables, join_updates, without_sessions};
-use crate::property::dependency_graph::History;
 use crate::state::global::GlobalMark;
+use crate::state::history::History;
 
 /// Builds the [`Trace`] of one run, whose steps the caller executes.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ use rowlock_oracle::Differences;
 
 use super::cause::{self, Accesses, Server, Subject};
 use super::tables::Tables;
-use crate::property::dependency_graph::History;
+use crate::state::history::History;
 
 /// Adds the cause and the relevant events to a violation whose trace names its sessions.
 pub fn explain_observed(violation: &mut Violation, observed: &Observed) {

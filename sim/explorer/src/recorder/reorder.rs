@@ -16,7 +16,7 @@ use rowlock_model::{Outcome, Property, Row};
 
 use super::tables::join_updates;
 use crate::property::check::{PropertyChecker, TerminalKind};
-use crate::search::replay::response_outcome;
+use crate::runtime::response_outcome;
 use crate::state::choices::{is_fault, is_work};
 use crate::state::global::{GlobalMark, GlobalState, PathAbort};
 

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use rowlock_engine::database::Renaming;
 use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary, View};
 use rowlock_engine::world::Digest;
-use rowlock_model::Value;
 use rowlock_model::program::coarse_time;
 use rowlock_model::schedule::{Choice, SessionId};
 use rowlock_model::server_id::UUID_NODE;
@@ -481,18 +480,5 @@ impl GlobalState {
             is_inert && self.monitors_ignore(*choice)
         });
         choices
-    }
-
-    /// Returns whether a value contains the name of a process or a generated UUID.
-    pub(crate) fn contains_identifier(&mut self, value: &Value) -> bool {
-        match value {
-            Value::Text(text) if text.ends_with(UUID_NODE) => self
-                .db
-                .abstract_state()
-                .is_some_and(|server| server.drawn_uuid(text.as_bytes()).is_some()),
-            Value::Text(text) => self.config.actors.iter().any(|actor| actor.name == *text),
-            Value::Array(items) => items.iter().any(|item| self.contains_identifier(item)),
-            _ => false,
-        }
     }
 }

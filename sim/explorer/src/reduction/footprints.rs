@@ -11,7 +11,7 @@ use rowlock_engine::database::Footprint;
 use rustc_hash::FxHashMap;
 
 use crate::state::graph::PackedChoice;
-use crate::state::visited::lock;
+use crate::state::visited::{SleepSetId, lock};
 
 /// The id of an interned footprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -24,66 +24,6 @@ impl FootprintId {
     /// Returns the id as an index.
     pub(crate) fn index(self) -> usize {
         self.0 as usize
-    }
-}
-
-/// An explorer object that can appear in a footprint. The ids lie in a range that engines rarely
-/// use. A collision only makes independent steps appear dependent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ExplorerObject {
-    /// A process, including its requests, sessions and timers.
-    Process(usize),
-    /// The remaining budget for one kind of fault.
-    Budget(Fault),
-    /// The numbering of sessions.
-    Sessions,
-    /// The state of a monitor.
-    Monitor(usize),
-    /// The current time, used by new sleeps and by code that reads its clock.
-    Time,
-    /// An object that every clock advance writes. A search assumes that it is never written in
-    /// order to assume that the clock never advances.
-    Advances,
-    /// The pending signals of all processes.
-    Signals,
-}
-
-/// The kinds of faults that have a budget.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
-    Crash,
-    Kill,
-    Loss,
-    Cancel,
-    Preemption,
-    Delay,
-}
-
-const EXPLORER_PREFIX: u64 = 0xf0f0_f0f0;
-
-impl ExplorerObject {
-    /// Returns the object's id in a footprint.
-    pub(crate) fn id(self) -> u64 {
-        let (kind, at) = match self {
-            ExplorerObject::Process(at) => (1, at),
-            ExplorerObject::Budget(fault) => (2, fault as usize),
-            ExplorerObject::Sessions => (3, 0),
-            ExplorerObject::Monitor(at) => (4, at),
-            ExplorerObject::Time => (5, 0),
-            ExplorerObject::Advances => (6, 0),
-            ExplorerObject::Signals => (7, 0),
-        };
-        EXPLORER_PREFIX << 32 | kind << 24 | at as u64
-    }
-
-    /// Returns whether an object id refers to a monitor's state.
-    pub(crate) fn is_monitor(id: u64) -> bool {
-        id >> 24 == (ExplorerObject::Monitor(0).id() >> 24)
-    }
-
-    /// Returns whether an object id refers to a fault budget.
-    pub(crate) fn is_budget(id: u64) -> bool {
-        id >> 24 == (ExplorerObject::Budget(Fault::Crash).id() >> 24)
     }
 }
 
@@ -141,15 +81,6 @@ impl FootprintInterner {
     pub(crate) fn bytes(&self) -> u64 {
         (self.list.len() * 200 + self.conflicts.capacity() * 16) as u64
     }
-}
-
-/// The id of an interned sleep set. Id 0 is the empty set.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct SleepSetId(u32);
-
-impl SleepSetId {
-    /// The empty sleep set.
-    pub(crate) const EMPTY: SleepSetId = SleepSetId(0);
 }
 
 /// Interns sleep sets.

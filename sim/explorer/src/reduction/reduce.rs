@@ -29,15 +29,15 @@ use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 use rustc_hash::FxHashSet;
 
 use super::abstraction::StateAbstraction;
-use super::footprints::{
-    ExplorerObject, FootprintId, FootprintInterner, SharedSleepSets, SleepSetId, SleepSets,
-};
+use super::footprints::{FootprintId, FootprintInterner, SharedSleepSets, SleepSets};
 use super::symmetry::{Permutation, Symmetry};
 use crate::state::choices::RequestSite;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::graph::PackedChoice;
 use crate::state::hash::mix;
+use crate::state::object::ExplorerObject;
 use crate::state::trie::sole_statement;
+use crate::state::visited::SleepSetId;
 
 /// The state-space reductions that the exhaustive search uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,10 +8,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Waker;
 
+use rowlock_engine::database::Response;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{ProtocolStep, Statement, StatementKind};
-use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, Value};
+use rowlock_model::{BatchResult, DbError, Dialect, Outcome, QueryResult, Value};
 
 /// Identifies a request in the recording of an external program.
 #[doc(hidden)]
@@ -452,4 +453,17 @@ pub(super) fn with<R>(work: impl FnOnce(&mut Mailbox) -> R) -> Option<R> {
 /// Like [`with`], but panics outside a poll.
 pub(super) fn with_current<R>(work: impl FnOnce(&mut Mailbox) -> R) -> R {
     with(work).expect("a simulated session or host is used outside of its process")
+}
+
+/// Converts a response to a schedule outcome. For a script, this is its error or its last result.
+pub(crate) fn response_outcome(response: &Response) -> Outcome {
+    match response {
+        Response::Exec(result) => Outcome::from_result(result),
+        Response::Batch(Err(error)) => Outcome::Failed(error.clone()),
+        Response::Batch(Ok(batch)) => match (&batch.error, batch.replies.last()) {
+            (Some(error), _) => Outcome::Failed(error.clone()),
+            (None, Some(query_result)) => Outcome::Done(query_result.clone()),
+            (None, None) => Outcome::Done(QueryResult::default()),
+        },
+    }
 }

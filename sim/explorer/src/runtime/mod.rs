@@ -19,5 +19,7 @@ mod rewriting;
 pub(crate) use executor::{Completion, PollResult, ProcessInput, Program, RunningProcess, Start};
 pub use handles::{SimHost, SimSession, SimTask};
 pub use mailbox::{Activity, Novelty, RequestOrigin};
-pub(crate) use mailbox::{EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep, Wake};
+pub(crate) use mailbox::{
+    EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep, Wake, response_outcome,
+};
 pub use rowlock_model::rewrite::{Rewrite, Rewriter, TransactionState};

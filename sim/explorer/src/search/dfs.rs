@@ -12,43 +12,14 @@ use rowlock_model::verdict::{Limits, Unsupported};
 use self::tasks::Member;
 use super::outcomes::OutcomeSet;
 use crate::error::ExploreError;
+use crate::progress::{OnProgress, Progress};
 use crate::property::check::{PropertyChecker, TerminalKind};
-use crate::reduction::footprints::SleepSetId;
 use crate::reduction::reduce::{Reducer, Restart, SleepEntry};
 use crate::reduction::symmetry::Symmetry;
 use crate::state::global::{GlobalMark, GlobalState, PathAbort};
 use crate::state::graph::{PackedChoice, StateGraph};
 use crate::state::hash::StateKey;
-use crate::state::visited::{Arrival, Visit, Visited};
-
-/// A progress report of a search.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// The number of distinct states so far.
-    pub states: u64,
-    /// The number of transitions so far.
-    pub transitions: u64,
-    /// The number of events on the current path.
-    pub depth: u32,
-    /// The number of executions so far, in the random mode.
-    pub executions: u64,
-    /// The estimated memory usage in bytes.
-    pub memory_bytes: u64,
-}
-
-impl Progress {
-    /// Passes the report to the callback. Returns the reason to stop if the callback requests it or
-    /// the memory limit is exceeded.
-    pub(crate) fn report(&self, memory_max: u64, progress: &mut OnProgress<'_>) -> Option<String> {
-        let is_full = self.memory_bytes > memory_max;
-        progress(self)
-            .break_value()
-            .or_else(|| is_full.then(|| format!("{memory_max} bytes of memory")))
-    }
-}
-
-/// A progress callback. It may stop the search by returning a reason, such as `time`.
-pub type OnProgress<'a> = dyn FnMut(&Progress) -> ControlFlow<String> + 'a;
+use crate::state::visited::{Arrival, SleepSetId, Visit, Visited};
 
 /// The number of transitions between progress reports.
 const REPORT_EVERY: u64 = 1_024;

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use rowlock_engine::interrupt;
 use rowlock_model::Property;
@@ -15,14 +14,13 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::scope::{DelayLevel, duration_text};
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
-use super::dfs::{OnProgress, Progress};
+use super::pauses::LongestPause;
 use super::replay::ReplayResult;
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
 use crate::program::ExternalProgram;
-use crate::state::global::GlobalState;
+use crate::progress::{OnProgress, Progress};
 use crate::state::learned::{Fact, UnreachedDeadline};
-use crate::state::programs::START_REQUEST;
 
 /// The number of delays that must be explored unless the bounds name one.
 pub(crate) const REQUIRED_DELAYS: u32 = 1;
@@ -53,68 +51,6 @@ const SHORTER_ADVANCES: [i64; 15] = [
 /// A search for one bound on preemptions and one on delays.
 type Pass<'a, T> =
     dyn FnMut(&mut ActiveExploration, &mut OnProgress<'_>) -> Result<T, ExploreError> + 'a;
-
-/// The longest pause of a process in a run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LongestPause {
-    /// The label of the process.
-    pub process: Arc<str>,
-    /// The length of the pause, in microseconds.
-    pub micros: i64,
-    /// Whether the process had not started.
-    pub is_late_start: bool,
-    /// Whether it has still not started at the end of the run, so that the pause only let time pass.
-    pub is_absent: bool,
-}
-
-/// Measures the pauses of a run.
-#[derive(Default)]
-pub(super) struct PauseLog {
-    /// For each process, the length of its current pause.
-    current: Vec<i64>,
-    longest: Option<LongestPause>,
-}
-
-impl PauseLog {
-    /// Adds a choice that has just been applied.
-    pub(super) fn record(&mut self, global: &GlobalState, choice: Choice) {
-        self.current.resize(global.state.processes.len(), 0);
-        for (process, micros) in self.current.iter_mut().enumerate() {
-            let is_paused = global.state.processes[process].pause.is_paused();
-            // A process that goes on without a late start had started before its pause.
-            let goes_on = matches!(choice, Choice::Step(own, request)
-                if usize::from(own.0) == process && request.0 != START_REQUEST);
-            match choice {
-                _ if !is_paused && !goes_on => *micros = 0,
-                Choice::Advance(by) => *micros += by,
-                _ => {}
-            }
-            let is_late_start = global.is_at_start(process) && !goes_on;
-            // A late start comes with the pause of another process, and is the less surprising.
-            let is_longer =
-                |old: &LongestPause| (*micros, !is_late_start) > (old.micros, !old.is_late_start);
-            if *micros > 0 && self.longest.as_ref().is_none_or(is_longer) {
-                self.longest = Some(LongestPause {
-                    process: Arc::clone(&global.config.actors[process].name),
-                    micros: *micros,
-                    is_late_start,
-                    is_absent: is_late_start,
-                });
-            }
-            let name = &global.config.actors[process].name;
-            if let Some(longest) = self.longest.as_mut().filter(|old| old.process == *name) {
-                longest.is_absent &= is_late_start;
-            }
-            if !is_paused {
-                *micros = 0;
-            }
-        }
-    }
-
-    pub(super) fn longest(self) -> Option<LongestPause> {
-        self.longest
-    }
-}
 
 fn is_finding(exploration: &Exploration) -> bool {
     let verdict = &exploration.verdict;

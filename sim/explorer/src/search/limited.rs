@@ -4,13 +4,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use rowlock_engine::{interrupt, limits, panics};
 use rowlock_model::Property;
-use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
-use crate::state::global::GlobalState;
-use crate::state::trie::NodeId;
 
 /// The number of choices that the report of a panic lists.
 const CHOICES_SHOWN: usize = 100;
@@ -77,32 +74,5 @@ impl ActiveExploration {
             }
             resume_unwind(payload)
         })
-    }
-}
-
-impl GlobalState {
-    /// Describes the choice that was applied last, with its statement if it has one.
-    pub(crate) fn describe_step(&self, choice: Choice) -> String {
-        let request = self.effects.process.zip(self.effects.request);
-        let described = request
-            .and_then(|(process, (node, at))| self.describe_request(process.into(), node, at));
-        described.unwrap_or_else(|| self.describe(choice))
-    }
-
-    /// Describes the pending request `at` of a node, if it is a statement.
-    pub(crate) fn describe_request(
-        &self,
-        process: usize,
-        node: NodeId,
-        at: usize,
-    ) -> Option<String> {
-        let actor = &self.config.actors[process];
-        let node = self.tries[actor.trie].node(node);
-        let owner = match &node.pending[at].label {
-            Some(step) => format!("step `{step}` of process `{}`", actor.name),
-            None => format!("process `{}`", actor.name),
-        };
-        let sql = node.host_request(at).sql()?;
-        Some(interrupt::describe_statement(owner, sql))
     }
 }

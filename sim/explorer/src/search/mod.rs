@@ -8,6 +8,7 @@ pub(crate) mod modes;
 pub(crate) mod outcomes;
 pub(crate) mod parallel;
 mod passes;
+pub(crate) mod pauses;
 pub(crate) mod plan_share;
 pub(crate) mod plans;
 pub(crate) mod random;

@@ -9,9 +9,10 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Verdict, Violation};
 use rowlock_model::{Guarantee, Property};
 
-use super::dfs::{OnProgress, Search, StopCondition};
+use super::dfs::{Search, StopCondition};
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
+use crate::progress::OnProgress;
 use crate::property::liveness::{LivenessChecker, LivenessResult};
 use crate::state::choices::is_fault;
 use crate::state::global::Budget;

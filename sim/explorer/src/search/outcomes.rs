@@ -6,7 +6,6 @@ use std::hash::Hash;
 
 use rowlock_engine::database::{Abstraction, BoxedEngine, StatementId};
 use rowlock_engine::world::Digest;
-use rowlock_model::schedule::Choice;
 
 use crate::explorer::ActiveExploration;
 use crate::state::global::{GlobalState, PathAbort};
@@ -76,10 +75,5 @@ impl GlobalState {
         self.db.set_row_order(order);
         self.db.set_clock_abstraction(clock);
         result
-    }
-
-    /// Describes each choice of a path in readable form.
-    pub(crate) fn describe_path(&self, path: &[Choice]) -> Vec<String> {
-        path.iter().map(|choice| self.describe(*choice)).collect()
     }
 }

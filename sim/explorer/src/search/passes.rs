@@ -5,9 +5,9 @@
 use rowlock_model::inconclusive::SearchStage;
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
-use super::dfs::OnProgress;
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
+use crate::progress::OnProgress;
 use crate::state::global::{Budget, GlobalState, PathAbort};
 use crate::state::learned::Counters;
 

@@ -15,9 +15,9 @@ use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::plan::{PlanChoice, PlanMode, UnexploredPlan};
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 
-use super::dfs::{OnProgress, Progress};
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
+use crate::progress::{OnProgress, Progress};
 use crate::state::global::GlobalState;
 
 impl Explorer {

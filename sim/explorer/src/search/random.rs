@@ -6,11 +6,11 @@ use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
 
-use super::dfs::{OnProgress, Progress};
 use super::levels::REQUIRED_DELAYS;
 use super::strategy::{Coverage, Scheduler, Strategy};
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
+use crate::progress::{OnProgress, Progress};
 use crate::property::check::PropertyChecker;
 use crate::state::choices::is_work;
 use crate::state::global::{Budget, GlobalState, PathAbort};

@@ -1,17 +1,16 @@
 //! Replays a sequence of choices and records the effect of each.
 
-use rowlock_engine::database::Response;
 use rowlock_model::inspection::Trace;
 use rowlock_model::preemption::PausePoint;
 use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Choice, Event, RequestId, Schedule};
-use rowlock_model::{Outcome, Property, QueryResult};
+use rowlock_model::{Outcome, Property};
 
-use super::levels::{LongestPause, PauseLog};
+use super::pauses::{LongestPause, PauseLog};
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::recorder::Recorder;
-use crate::runtime::RequestOrigin;
+use crate::runtime::{RequestOrigin, response_outcome};
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::programs::START_REQUEST;
 use crate::state::trie::NodeId;
@@ -337,50 +336,6 @@ impl GlobalState {
         names
     }
 
-    /// Describes a choice in readable form.
-    pub(crate) fn describe(&self, choice: Choice) -> String {
-        let process = |p: rowlock_model::schedule::ProcessId| match self
-            .config
-            .actors
-            .get(usize::from(p.0))
-        {
-            Some(actor) => actor.name.to_string(),
-            None => format!("process {}", p.0),
-        };
-        let session = |s: rowlock_model::schedule::SessionId| match self
-            .state
-            .connections
-            .get(usize::from(s.0))
-        {
-            Some(_) => self.session_name(usize::from(s.0)).to_string(),
-            None => format!("session {}", s.0),
-        };
-        match choice {
-            Choice::Step(p, r) => format!("{} request {}", process(p), r.0),
-            Choice::Resume(s) => format!("{} resumes", session(s)),
-            Choice::Continue(s) => format!("{} continues", session(s)),
-            Choice::Route(s, backend) => {
-                format!("{} is given server connection {}", session(s), backend + 1)
-            }
-            Choice::Deadlock(s) => format!("{} finds a deadlock", session(s)),
-            Choice::Expire(s) => format!("a timer of {}", session(s)),
-            Choice::Crash(p) => format!("{} crashes", process(p)),
-            Choice::DetectDisconnect(s) => {
-                format!("the server detects the disconnect of {}", session(s))
-            }
-            Choice::Kill(s) => format!("{} is killed", session(s)),
-            Choice::LoseConnection(p, r, loss) => {
-                format!("{} request {} lost: {loss}", process(p), r.0)
-            }
-            Choice::RunLate(s) => format!("the late statement of {}", session(s)),
-            Choice::Advance(by) => format!("the clock advances by {by} us"),
-            Choice::Cancel(p, r) => format!("{} request {} canceled", process(p), r.0),
-            Choice::Preempt(run, point) => {
-                format!("{} until point {point}", self.describe(run.into()))
-            }
-        }
-    }
-
     fn describe_all(&self, choices: &[Choice]) -> String {
         match choices {
             [] => "nothing".to_owned(),
@@ -399,18 +354,5 @@ fn is_enabled(choice: Choice, enabled: &[Choice], has_clock_budget: bool) -> boo
             by > 0 && (has_clock_budget || enabled.iter().any(|c| matches!(c, Choice::Advance(_))))
         }
         choice => enabled.contains(&choice),
-    }
-}
-
-/// Converts a response to a schedule outcome. For a script, this is its error or its last result.
-pub(crate) fn response_outcome(response: &Response) -> Outcome {
-    match response {
-        Response::Exec(result) => Outcome::from_result(result),
-        Response::Batch(Err(error)) => Outcome::Failed(error.clone()),
-        Response::Batch(Ok(batch)) => match (&batch.error, batch.replies.last()) {
-            (Some(error), _) => Outcome::Failed(error.clone()),
-            (None, Some(query_result)) => Outcome::Done(query_result.clone()),
-            (None, None) => Outcome::Done(QueryResult::default()),
-        },
     }
 }

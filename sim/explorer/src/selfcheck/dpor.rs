@@ -18,10 +18,10 @@ use rowlock_model::verdict::Unsupported;
 
 use super::enumeration::OutcomeHasher;
 use crate::error::ExploreError;
+use crate::progress::{OnProgress, Progress};
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::reduction::footprints::{FootprintId, FootprintInterner};
 use crate::reduction::reduce::InjectedBug;
-use crate::search::dfs::{OnProgress, Progress};
 use crate::search::outcomes::OutcomeSet;
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};

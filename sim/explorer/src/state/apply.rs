@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rowlock_engine::database::{Footprint, Progress, Request, Response, ServerEvent, SubmitResult};
 use rowlock_engine::interrupt;
 use rowlock_engine::protocol::{ClientReply, SessionReport};
-use rowlock_engine::trace::{TraceLevel, Tracer};
+use rowlock_engine::trace::{TraceEvent, TraceLevel, Tracer};
 use rowlock_model::ErrorClass;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{Choice, Loss, ProcessId, Run, SessionId};
@@ -18,10 +18,10 @@ use super::global::{
 };
 use super::hash::digest_of;
 use super::learned::Fact;
+use super::object::{ExplorerObject, Fault};
 use super::programs::START_REQUEST;
 use super::trie::{Action, NodeId};
 use crate::error::ExploreError;
-use crate::reduction::footprints::{ExplorerObject, Fault};
 use crate::runtime::{HostResponse, ProcessInput};
 
 impl GlobalState {
@@ -788,6 +788,41 @@ impl GlobalState {
                     self.effects.response = Some(response);
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that every waiting session has a blocker. Otherwise the simulator has missed a
+    /// wake-up or a deadlock, and the search would skip the executions that follow it.
+    pub(crate) fn check_blockers(&self) -> Result<(), PathAbort> {
+        let Some(session) = self.db.waiter_without_blocker() else {
+            return Ok(());
+        };
+        let name = self.session_name(self.connection_index(session));
+        let wait = self.db.waits().into_iter().find(|w| w.session == session);
+        let object = wait.map_or_else(|| "a lock".to_owned(), |wait| wait.object);
+        Err(PathAbort::Error(ExploreError::Internal(format!(
+            "{name} waits for {object}, but no session blocks it"
+        ))))
+    }
+
+    /// Adds the reads and writes of the last step to the history, and checks for anomalies if a
+    /// transaction ended.
+    fn extend_history(&mut self) -> Result<(), PathAbort> {
+        let Some(history) = &mut self.state.history else {
+            return Ok(());
+        };
+        let lost = self.traces.iter().find_map(|(_, trace)| match trace {
+            TraceEvent::Untraced(feature) => Some(*feature),
+            _ => None,
+        });
+        if let Some(feature) = lost.or(self.db.tracer().is_none().then_some("this database")) {
+            return Err(PathAbort::unsupported(format!(
+                "anomaly detection for {feature}"
+            )));
+        }
+        if history.add(&self.traces, self.config.first_session) {
+            self.step_checks.check_history(self)?;
         }
         Ok(())
     }

@@ -13,8 +13,8 @@ use super::config::Actor;
 use super::global::{
     ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState, connection_lost_error,
 };
+use super::object::ExplorerObject;
 use super::trie::{Action, Pending};
-use crate::reduction::footprints::ExplorerObject;
 use crate::runtime::{HostResponse, ProcessInput};
 
 /// The number of bits per signal in [`ProcessState::signals`].

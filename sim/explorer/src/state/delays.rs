@@ -30,10 +30,10 @@ use rustc_hash::FxBuildHasher;
 use super::choices::is_work;
 use super::global::{Budget, GlobalState, Phase, ProcessState};
 use super::learned::{Fact, UnreachedDeadline};
+use super::object::{ExplorerObject, Fault};
 use super::programs::START_REQUEST;
 use super::stops::MARGIN_MICROS;
 use super::trie::{Action, Pending};
-use crate::reduction::footprints::{ExplorerObject, Fault};
 use crate::runtime::{Activity, Novelty};
 
 /// For how many more periods of polling idle programs wait for deadlines in the database in one run. A

@@ -8,9 +8,9 @@ use super::global::{
     ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState, Timer, open_session,
 };
 use super::learned::Fact;
+use super::object::ExplorerObject;
 use super::trie::{Action, NodeId, Pending, PollContext};
 use crate::error::ExploreError;
-use crate::reduction::footprints::ExplorerObject;
 use crate::runtime::{Completion, ProcessInput};
 
 /// The number of consecutive rounds without a request after which a step function is considered to
@@ -114,7 +114,7 @@ impl GlobalState {
             if self.config.rounds > 0 {
                 if old.rounds + 1 >= self.config.rounds {
                     self.end_process(process, Phase::Done);
-                    return self.check_leaks(process);
+                    return self.check_finished(process);
                 }
                 let rounds = old.rounds + 1;
                 self.set_process(process, ProcessState { rounds, ..old });
@@ -194,7 +194,7 @@ impl GlobalState {
             detail: format!("{}: {detail}", self.config.actors[process].name),
         };
         if let Some(error) = self.tries[trie].node(id).failure()
-            && !self.is_answer(process)
+            && !self.step_checks.is_answer(self, process)
         {
             return Err(failed(Property::Failed, error));
         }
@@ -207,7 +207,7 @@ impl GlobalState {
                 // server.
                 if self.node(process).pending.is_empty() {
                     self.end_process(process, Phase::Done);
-                    self.check_leaks(process)?;
+                    self.check_finished(process)?;
                     if self.config.actors[process].is_external {
                         self.close_connections(process);
                     }
@@ -311,5 +311,13 @@ impl GlobalState {
                 );
             }
         }
+    }
+
+    /// Runs the checks of a process that may have finished.
+    fn check_finished(&self, process: usize) -> Result<(), PathAbort> {
+        if self.config.no_leak && self.state.processes[process].phase == Phase::Done {
+            self.step_checks.check_leaks(self, process)?;
+        }
+        Ok(())
     }
 }

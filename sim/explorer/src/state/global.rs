@@ -21,15 +21,15 @@ use super::clock_experiment::ClockExperimentCache;
 use super::config::{Actor, Config};
 use super::delays::{Pause, grid_steps};
 use super::hash::mix;
+use super::history::History;
 use super::learned::{Counters, Fact, Findings, Learned};
+use super::monitor::DynMonitor;
+use super::object::ExplorerObject;
+use super::outcome::OutcomeTracker;
+use super::transaction_log::TransactionLogs;
 use super::trie::{NodeId, PollContext, Trie};
 use crate::error::ExploreError;
 use crate::program::ProcessSpec;
-use crate::property::dependency_graph::History;
-use crate::property::monitor::DynMonitor;
-use crate::property::race::RaceCheck;
-use crate::property::serializability::SerializabilityChecker;
-use crate::reduction::footprints::ExplorerObject;
 
 /// The lifecycle phase of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub(crate) struct ProcessState {
     pub(crate) signals: u32,
     /// Whether it is paused while the clock advances. See [`super::delays`].
     pub(crate) pause: Pause,
-    /// The digest of its part of the outcome, or 0 if it has none. See `property::race`.
+    /// The digest of its part of the outcome, or 0 if it has none. See [`super::outcome`].
     pub(crate) tally: u64,
     /// A copy of [`Node::sole_request`](super::trie::Node::sole_request) for its node, cached
     /// because every state reads it.
@@ -206,6 +206,19 @@ impl From<ExploreError> for PathAbort {
     }
 }
 
+/// The decisions that a step needs before it can end. Apart from monitors, this is the only way in
+/// which the state calls the properties. A step in which none of these events occurs makes no call.
+pub(crate) trait StepChecks {
+    /// Returns whether the failure of a process is its answer, and not a violation.
+    fn is_answer(&self, global: &GlobalState, process: usize) -> bool;
+
+    /// Checks a process that has just finished, if [`Config::no_leak`] is set.
+    fn check_leaks(&self, global: &GlobalState, process: usize) -> Result<(), PathAbort>;
+
+    /// Checks [`State::history`] after a transaction has ended.
+    fn check_history(&self, global: &mut GlobalState) -> Result<(), PathAbort>;
+}
+
 /// The effects of the last choice, recorded for monitors and schedules.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StepEffects {
@@ -229,8 +242,9 @@ pub(crate) struct GlobalState {
     pub(crate) counters: Counters,
     pub(crate) learned: Learned,
     pub(crate) findings: Findings,
-    /// The serial outcomes, if `no race` is checked.
-    pub(crate) race: Option<Box<RaceCheck>>,
+    pub(super) step_checks: &'static dyn StepChecks,
+    /// The facts about outcomes, if `no race` is checked.
+    pub(crate) race: Option<Box<OutcomeTracker>>,
 
     // Tables and caches. Each thread has its own, so no fingerprint may contain their ids.
     pub(crate) tries: Vec<Trie>,
@@ -263,7 +277,7 @@ pub(crate) struct State {
     pub(crate) budget: Budget,
     pub(crate) monitor_states: Vec<u32>,
     /// The logs of committed transactions, if serializability is checked.
-    pub(crate) serial: Option<Box<SerializabilityChecker>>,
+    pub(crate) serial: Option<Box<TransactionLogs>>,
     /// The history of reads and writes, if anomalies are checked.
     pub(crate) history: Option<Box<History>>,
     /// The number of connections that are lost or closed.
@@ -300,6 +314,7 @@ impl GlobalState {
         specs: &[ProcessSpec],
         bounds: &Bounds,
         monitors: Vec<Box<dyn DynMonitor>>,
+        step_checks: &'static dyn StepChecks,
         detect_crashes_immediately: bool,
     ) -> Result<GlobalState, PathAbort> {
         let total =
@@ -402,6 +417,7 @@ impl GlobalState {
                 occurred: vec![false; monitors.len()],
                 ..Findings::default()
             },
+            step_checks,
             race: None,
             tries,
             monitors,

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use rowlock_engine::{interrupt, panics};
 use rowlock_model::Value;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
+use rowlock_model::server_id::UUID_NODE;
 
+use super::describe::describe_query;
 use super::global::{GlobalState, PathAbort, StepEffects};
 use super::learned::Fact;
-use crate::property::check::describe_query;
-use crate::property::monitor::{CommittedState, MonitorResult, Observation, ObservationKind};
-use crate::reduction::footprints::ExplorerObject;
+use super::monitor::{CommittedState, MonitorResult, Observation, ObservationKind};
+use super::object::ExplorerObject;
 
 impl GlobalState {
     /// Passes the observations of the last choice to the monitors.
@@ -149,5 +150,18 @@ impl GlobalState {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a value contains the name of a process or a generated UUID.
+    fn contains_identifier(&mut self, value: &Value) -> bool {
+        match value {
+            Value::Text(text) if text.ends_with(UUID_NODE) => self
+                .db
+                .abstract_state()
+                .is_some_and(|server| server.drawn_uuid(text.as_bytes()).is_some()),
+            Value::Text(text) => self.config.actors.iter().any(|actor| actor.name == *text),
+            Value::Array(items) => items.iter().any(|item| self.contains_identifier(item)),
+            _ => false,
+        }
     }
 }

@@ -14,8 +14,8 @@ use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 use super::global::{
     ClientState, Connection, GlobalState, PathAbort, Phase, open_session, reopen_session,
 };
+use super::object::ExplorerObject;
 use super::trie::{Action, Pending};
-use crate::reduction::footprints::ExplorerObject;
 use crate::runtime::{HostResponse, ProcessInput, Wake};
 
 /// The request of the step in which a program that has done nothing yet starts at the current time.

@@ -17,8 +17,8 @@ use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::Choice;
 
 use super::global::{Budget, GlobalState, ProcessState, Timer};
+use super::object::ExplorerObject;
 use super::stops::MARGIN_MICROS;
-use crate::reduction::footprints::ExplorerObject;
 use crate::runtime::HostRequest;
 
 /// The duration from which a sleep never ends, in microseconds: 100 years. Programs use such

@@ -4,6 +4,7 @@
 //! that span still matters if a step stores it, because a lease that is renewed late lasts longer
 //! than one that is renewed early. So the clock stops at both ends of the span.
 
+use rowlock_engine::database::ServerEvent;
 use rowlock_model::Dialect;
 use rowlock_model::schedule::Choice;
 
@@ -139,5 +140,17 @@ impl GlobalState {
         {
             out.push(choice);
         }
+    }
+
+    /// Returns the server events that would be enabled if the clock showed this time.
+    pub(crate) fn server_events_at(&mut self, micros: i64) -> Vec<ServerEvent> {
+        let mark = self.mark();
+        if micros != self.db.now_micros() {
+            self.db.set_now_micros(micros);
+        }
+        let mut events = Vec::new();
+        self.db.pending(&mut events);
+        self.undo_to(mark);
+        events
     }
 }

@@ -31,9 +31,8 @@ use crate::error::ExploreError;
 use crate::program::ProcessSpec;
 use crate::runtime::{
     Completion, EmittedEvent, HostRequest, HostResponse, Label, Novelty, Observed, PollResult,
-    ProcessInput, Program, RequestOrigin, RunningProcess, Wake,
+    ProcessInput, Program, RequestOrigin, RunningProcess, Wake, response_outcome,
 };
-use crate::search::replay::response_outcome;
 
 /// The id of a trie node, which identifies one history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

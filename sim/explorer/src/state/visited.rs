@@ -12,7 +12,15 @@ use hashbrown::HashTable;
 use rowlock_model::schedule::Choice;
 
 use super::hash::StateKey;
-use crate::reduction::footprints::SleepSetId;
+
+/// The id of an interned sleep set. Id 0 is the empty set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct SleepSetId(pub(crate) u32);
+
+impl SleepSetId {
+    /// The empty sleep set.
+    pub(crate) const EMPTY: SleepSetId = SleepSetId(0);
+}
 
 /// The states that a search has visited.
 #[derive(Debug)]

@@ -1,70 +1,23 @@
 //! Implements the guarantee `no race`: every run must end like one in which the processes run one
 //! after another. `rowlock_oracle` compares the outcomes, `serial` produces the serial runs, and
-//! `tally` keeps the part of an outcome that is not in the database.
+//! `state::outcome` records the facts of a run.
 
-mod accesses;
 mod outcomes;
 mod serial;
-mod tally;
 
-use std::sync::Arc;
-
-use rowlock_engine::database::{Progress, Request, Response};
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_model::{Guarantee, Property};
-use rowlock_oracle::{
-    Access, Answer, AnswerKind, Differences, Judgment, Oracle, Overwrite, Participant, Run,
-    SerialRun, Table,
-};
-use rustc_hash::FxHashMap;
+use rowlock_oracle::{AnswerKind, Differences, Judgment, Oracle, Overwrite, Run};
 
-use self::serial::{SerialRuns, Step};
-use self::tally::Tally;
+use self::serial::SerialRuns;
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::program::ProcessSpec;
-use crate::state::global::{GlobalState, PathAbort, Phase};
-
-const NAME: &str = Guarantee::NoRace.name();
-
-/// The state of the check. Undo does not affect it.
-#[derive(Default)]
-pub(crate) struct RaceCheck {
-    ignore: Vec<String>,
-    specs: Vec<ProcessSpec>,
-    tallies: FxHashMap<u64, Tally>,
-    /// The names of the columns, by the query that reads a table.
-    columns: FxHashMap<String, Arc<[Arc<str>]>>,
-    initial: Arc<[Table]>,
-    start_micros: i64,
-    /// The plans that the serial runs have used, once there are any runs.
-    plans: Option<Vec<PlanChoice>>,
-    /// The serial runs and the steps of the first complete one, until the perturbed run has
-    /// repeated it.
-    awaiting_perturbed_run: Option<(Vec<SerialRun>, Vec<Step>)>,
-    oracle: Option<Oracle>,
-    /// The serial runs in which all processes have run, once the perturbed run has.
-    complete_runs: Vec<Run>,
-    /// Why there is no oracle, unless the serial runs are still in progress.
-    pub(crate) shortfall: Option<VacuousReason>,
-    warning: Option<String>,
-    /// The accesses on the current path, and the length of the path at each.
-    accesses: Vec<Access>,
-    access_steps: Vec<usize>,
-}
-
-impl RaceCheck {
-    pub(crate) fn new(specs: &[ProcessSpec], ignore: Vec<String>) -> Box<RaceCheck> {
-        Box::new(RaceCheck {
-            ignore,
-            specs: specs.to_vec(),
-            ..RaceCheck::default()
-        })
-    }
-}
+use crate::state::global::{GlobalState, PathAbort};
+use crate::state::outcome::OutcomeTracker;
 
 impl Explorer {
     /// Leaves a table (`audit_log`) or a column (`account.last_login`) out of the outcomes that
@@ -106,79 +59,6 @@ impl GlobalState {
         started
     }
 
-    fn race(&mut self) -> &mut RaceCheck {
-        self.race.as_mut().expect("outcomes are compared")
-    }
-
-    /// Returns the names of the columns of a query.
-    fn column_names(&mut self, sql: &str, count: usize) -> Arc<[Arc<str>]> {
-        if let Some(names) = self.race().columns.get(sql).filter(|n| n.len() >= count) {
-            return Arc::clone(names);
-        }
-        let mark = self.db.mark();
-        let session = self.db.connect(None);
-        let query = format!("{sql} LIMIT 0");
-        let request = Request::Exec(self.db.prepare(&query), [].into());
-        let names: Arc<[Arc<str>]> = match self.db.submit(session, &request) {
-            Progress::Done(Response::Exec(Ok(result))) if result.columns.len() >= count => {
-                result.columns.iter().map(|c| Arc::clone(&c.name)).collect()
-            }
-            _ => (1..=count).map(|n| format!("column{n}").into()).collect(),
-        };
-        self.db.undo_to(mark);
-        self.race()
-            .columns
-            .insert(sql.to_owned(), Arc::clone(&names));
-        names
-    }
-
-    fn read_tables(&mut self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Table>, PathAbort> {
-        let mut tables = Vec::new();
-        for name in self.db.tables() {
-            let plain = name.trim_start_matches("ONLY ").replace(['"', '`'], "");
-            if !is_wanted(&plain) {
-                continue;
-            }
-            let sql = format!("SELECT {} FROM {name}", self.db.select_list(&name));
-            let query = self.db.prepare(&sql);
-            let rows = self.db.query(query, &[]);
-            let rows = rows.map_err(|error| PathAbort::from_query_error(NAME, error))?;
-            tables.push(Table {
-                name: plain.into(),
-                columns: self.column_names(&sql, rows.first().map_or(0, |row| row.len())),
-                rows,
-            });
-        }
-        Ok(tables)
-    }
-
-    /// Returns the outcome of the current state.
-    fn current_run(&mut self) -> Result<Run, PathAbort> {
-        let mut events = Vec::new();
-        let mut processes = Vec::new();
-        for process in 0..self.state.processes.len() {
-            let mut tally = self.tally(process);
-            if tally.answers.is_empty() && self.state.processes[process].phase == Phase::Done {
-                tally.answers.push(Answer::success());
-            }
-            events.append(&mut tally.events);
-            let trie = self.config.actors[process].trie;
-            processes.extend((!tally.answers.is_empty()).then(|| Participant {
-                group: self.race().specs[trie].name.as_str().into(),
-                answers: tally.answers,
-                writes: tally.writes,
-            }));
-        }
-        Ok(Run {
-            tables: self.read_tables(|_| true)?,
-            initial: Arc::clone(&self.race().initial),
-            events,
-            processes,
-            start_micros: self.race().start_micros,
-            end_micros: self.db.now_micros(),
-        })
-    }
-
     /// Runs the processes one after another from the current state, which must be the initial one.
     /// With `defers_perturbed_run`, generated keys are recognized only after
     /// [`run_perturbed`](Self::run_perturbed).
@@ -194,10 +74,10 @@ impl GlobalState {
         let race = self.race();
         race.initial = initial.into();
         race.start_micros = now;
-        race.oracle = None;
-        race.shortfall = None;
-        race.awaiting_perturbed_run = None;
-        race.plans.get_or_insert_default();
+        race.baseline.oracle = None;
+        race.baseline.shortfall = None;
+        race.baseline.awaiting_perturbed_run = None;
+        race.baseline.plans.get_or_insert_default();
         let found = SerialRuns::collect(self)?;
         // A random value can equal the one that it replaces, so even the number of changes varies.
         let defers_perturbed_run =
@@ -210,14 +90,16 @@ impl GlobalState {
         let mut programs = race.specs.iter().filter_map(|spec| spec.external.as_ref());
         let cutoff = programs.find_map(|program| program.cutoff());
         match (found.into_complete(), cutoff) {
-            (Err(reason), _) => race.shortfall = Some(reason),
-            (_, Some(cutoff)) => race.shortfall = Some(VacuousReason::NotExercised(cutoff.reason)),
+            (Err(reason), _) => race.baseline.shortfall = Some(reason),
+            (_, Some(cutoff)) => {
+                race.baseline.shortfall = Some(VacuousReason::NotExercised(cutoff.reason))
+            }
             (Ok((runs, steps)), None) => {
                 if defers_perturbed_run {
-                    let oracle = Oracle::new(&runs, &[], &race.ignore);
-                    race.oracle = Some(oracle.map_err(ExploreError::Setup)?);
+                    let oracle = Oracle::new(&runs, &[], &race.baseline.ignore);
+                    race.baseline.oracle = Some(oracle.map_err(ExploreError::Setup)?);
                 }
-                race.awaiting_perturbed_run = Some((runs, steps));
+                race.baseline.awaiting_perturbed_run = Some((runs, steps));
             }
         }
         if defers_perturbed_run {
@@ -232,23 +114,26 @@ impl GlobalState {
         let Some((runs, steps)) = self
             .race
             .as_mut()
-            .and_then(|race| race.awaiting_perturbed_run.take())
+            .and_then(|race| race.baseline.awaiting_perturbed_run.take())
         else {
             return Ok(());
         };
         let perturbed = serial::repeat_with_key_gaps(self, &steps)?;
         let redrawn = serial::repeat_with_other_draws(self, &steps)?;
         let race = self.race();
-        let oracle = Oracle::new(&runs, perturbed.as_slice(), &race.ignore);
-        race.oracle = Some(oracle.map_err(ExploreError::Setup)?.with_draws(&redrawn));
+        let oracle = Oracle::new(&runs, perturbed.as_slice(), &race.baseline.ignore);
+        race.baseline.oracle = Some(oracle.map_err(ExploreError::Setup)?.with_draws(&redrawn));
         let complete = runs.into_iter().filter(|serial| serial.is_complete);
-        race.complete_runs = complete.map(|serial| serial.run).collect();
+        race.baseline.complete_runs = complete.map(|serial| serial.run).collect();
         Ok(())
     }
 
     /// Repeats the serial runs if they have used other plans, which may choose other rows.
     pub(crate) fn update_serial_runs(&mut self, plans: &[PlanChoice]) {
-        let used = self.race.as_mut().and_then(|race| race.plans.as_mut());
+        let used = self
+            .race
+            .as_mut()
+            .and_then(|race| race.baseline.plans.as_mut());
         let Some(used) = used.filter(|used| *used != plans) else {
             return;
         };
@@ -257,13 +142,13 @@ impl GlobalState {
             // The search meets the same error.
             let reason = "the serial runs fail with this plan".to_owned();
             let race = self.race();
-            race.oracle = None;
-            race.shortfall = Some(VacuousReason::NotExercised(reason));
+            race.baseline.oracle = None;
+            race.baseline.shortfall = Some(VacuousReason::NotExercised(reason));
         }
     }
 
     /// Returns whether the failure of a process is its answer, and not a violation.
-    pub(crate) fn is_answer(&self, process: usize) -> bool {
+    pub(super) fn is_answer(&self, process: usize) -> bool {
         let answers = self.node(process).answers();
         let Some(race) = self.race.as_ref().filter(|_| !answers.is_empty()) else {
             return false;
@@ -272,16 +157,17 @@ impl GlobalState {
         let is_serial = |o: &Oracle| o.fails_serially(group, &self.tally(process).answers);
         answers.iter().all(|a| a.kind != AnswerKind::Unhandled)
             || race
+                .baseline
                 .oracle
                 .as_ref()
-                .map_or(race.shortfall.is_none(), is_serial)
+                .map_or(race.baseline.shortfall.is_none(), is_serial)
     }
 
     /// Returns the parts of the current outcome that [`check_race`](Self::check_race) objects to.
     pub(crate) fn race_differences(&mut self) -> Option<Differences> {
         self.race.as_ref()?;
         let run = self.current_run().ok()?;
-        let mut differences = self.race().oracle.as_ref()?.differences(&run);
+        let mut differences = self.race().baseline.oracle.as_ref()?.differences(&run);
         if let Some(Overwrite::Lost { table, .. }) = self.overwrite(&run)
             && differences == Differences::default()
         {
@@ -297,7 +183,11 @@ impl GlobalState {
 
     /// Compares the outcome of a state in which all processes have ended with the serial ones.
     pub(crate) fn check_race(&mut self) -> Result<(), PathAbort> {
-        if self.race.as_ref().is_none_or(|race| race.oracle.is_none()) {
+        if self
+            .race
+            .as_ref()
+            .is_none_or(|race| race.baseline.oracle.is_none())
+        {
             return Ok(());
         }
         let tallies = || (0..self.state.processes.len()).filter_map(|p| self.stored_tally(p));
@@ -307,24 +197,24 @@ impl GlobalState {
         }
         let run = self.current_run()?;
         let race = self.race();
-        let Some(oracle) = &race.oracle else {
+        let Some(oracle) = &race.baseline.oracle else {
             return Ok(());
         };
         let detail = if is_disturbed {
             oracle.repeated_call(&run)
-        } else if race.awaiting_perturbed_run.is_some() && oracle.has_serial_counts(&run) {
+        } else if race.baseline.awaiting_perturbed_run.is_some() && oracle.has_serial_counts(&run) {
             None
         } else {
             match oracle.judge(&run) {
                 Judgment::Serial => None,
                 Judgment::AcceptedTwice(warning) => {
-                    race.warning.get_or_insert(warning);
+                    race.baseline.warning.get_or_insert(warning);
                     None
                 }
                 Judgment::Race(detail) => Some(detail),
             }
         };
-        let is_compared = !is_disturbed && race.awaiting_perturbed_run.is_none();
+        let is_compared = !is_disturbed && race.baseline.awaiting_perturbed_run.is_none();
         let detail = detail.or_else(|| match is_compared.then(|| self.overwrite(&run))?? {
             Overwrite::Lost { detail, .. } => Some(detail),
             Overwrite::Undecided(_) => {
@@ -337,13 +227,23 @@ impl GlobalState {
             Err(PathAbort::Violation { property, detail })
         })
     }
+
+    /// Looks for a lost update on the current path that `run`, its outcome, cannot show.
+    fn overwrite(&mut self, run: &Run) -> Option<Overwrite> {
+        self.truncate_accesses(self.state.path.len());
+        let race = self.race.as_ref()?;
+        race.baseline
+            .oracle
+            .as_ref()?
+            .overwrite(run, &race.accesses, self.db.dialect())
+    }
 }
 
 impl ActiveExploration {
     /// Returns the result if the processes never exit and only the default guarantees are checked.
     /// A search could then take long, and would not find a race.
     pub(crate) fn without_search(&self) -> Option<Exploration> {
-        let reason = self.global.race.as_ref()?.shortfall.clone()?;
+        let reason = self.global.race.as_ref()?.baseline.shortfall.clone()?;
         let is_default = self
             .guarantees
             .iter()
@@ -359,7 +259,7 @@ impl ActiveExploration {
         if self.global.race.is_some() {
             return Ok(());
         }
-        self.global.race = Some(RaceCheck::new(&self.specs, Vec::new()));
+        self.global.race = Some(OutcomeTracker::new(&self.specs, Vec::new()));
         let found = SerialRuns::collect(&mut self.global);
         self.global.race = None;
         let error = found.ok().and_then(|found| found.setup_error(&self.specs));
@@ -370,9 +270,9 @@ impl ActiveExploration {
     pub(crate) fn race_shortfall(&self) -> Option<VacuousReason> {
         let race = self.global.race.as_ref()?;
         let is_undecided = self.global.findings.has_undecided_overwrite;
-        let oracle = race.oracle.as_ref().filter(|_| is_undecided);
+        let oracle = race.baseline.oracle.as_ref().filter(|_| is_undecided);
         let doubt = oracle.map(|oracle| VacuousReason::Uncompared(oracle.undecided_overwrite()));
-        race.shortfall.clone().or(doubt)
+        race.baseline.shortfall.clone().or(doubt)
     }
 
     /// Returns the remarks of the check on a verdict.
@@ -390,8 +290,8 @@ impl ActiveExploration {
                 vec![Note::hint(advice).setting(Setting::IgnoreColumn, "")]
             }
             Verdict::Holds => {
-                let blind_spot = race.oracle.as_ref().and_then(Oracle::blind_spot);
-                let texts = race.warning.clone().into_iter().chain(blind_spot);
+                let blind_spot = race.baseline.oracle.as_ref().and_then(Oracle::blind_spot);
+                let texts = race.baseline.warning.clone().into_iter().chain(blind_spot);
                 texts.map(Note::coverage).collect()
             }
             _ => Vec::new(),

@@ -18,8 +18,11 @@ impl Explorer {
         let race = *global.race.take()?;
         Some(SerialOutcomes {
             tables: race.initial,
-            is_endless: matches!(race.shortfall, Some(VacuousReason::NoSerialEnd(_))),
-            runs: race.oracle.map(|oracle| (race.complete_runs, oracle)),
+            is_endless: matches!(race.baseline.shortfall, Some(VacuousReason::NoSerialEnd(_))),
+            runs: race
+                .baseline
+                .oracle
+                .map(|oracle| (race.baseline.complete_runs, oracle)),
         })
     }
 }

@@ -19,6 +19,7 @@ use crate::program::ProcessSpec;
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::learned::Fact;
+use crate::state::outcome::baseline::Step;
 use crate::state::trie::Action;
 
 /// The number of steps after which a turn counts as endless, for a program and for other code. A
@@ -40,14 +41,6 @@ const REDRAWS: u64 = 16;
 
 /// The number of draws by which the random values of those repetitions are apart.
 const REDRAW_DISTANCE: u64 = 4_099;
-
-/// A step of a serial run.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Step {
-    Take(Choice),
-    /// The next sleep or timeout of this process ends.
-    Wait(usize),
-}
 
 /// What a process has experienced in a turn.
 #[derive(Clone, Debug, Default)]
@@ -422,7 +415,7 @@ pub(super) fn repeat_with_other_draws(
 fn repeat(global: &mut GlobalState, steps: &[Step]) -> Result<Option<Run>, PathAbort> {
     let counters = global.counters;
     // An unsuccessful exit is accepted while there is no oracle.
-    global.race().oracle = None;
+    global.race().baseline.oracle = None;
     let mut follow = || {
         for step in steps {
             let has_followed = match *step {

@@ -11,8 +11,8 @@ use rowlock_model::schedule::{Event, Statement};
 use rowlock_model::{Dialect, Outcome, QueryResult, Row};
 
 use super::start_of;
-use crate::property::dependency_graph::{HistoryState, Scan, TransactionStatus};
 use crate::recorder::tables::{Tables, trace_and_commit, trace_statement};
+use crate::state::history::{HistoryState, Scan, TransactionStatus};
 
 /// The largest product of the numbers of reads and writes that is analyzed.
 const MAX_PAIRS: usize = 4_000_000;

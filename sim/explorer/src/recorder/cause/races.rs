@@ -10,8 +10,8 @@ use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
 use super::accesses::{Accesses, Read, Target, Write};
 use super::{Derivation, Effects, error_class, faults, process, start_of};
 use crate::property::adya::{DependencyKind, Edge};
-use crate::property::dependency_graph::TransactionStatus;
 use crate::recorder::reorder::{Reordering, SeenWrite};
+use crate::state::history::TransactionStatus;
 
 /// The largest number of stale reads that are compared.
 const MAX_STALE_READS: usize = 200;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rowlock_model::schedule::Choice;
 
 use super::{Frame, NO_STATE, REPORT_EVERY, Search, SearchResult, Stop, StopCondition};
+use crate::progress::Progress;
 use crate::search::outcomes::OutcomeSet;
 use crate::search::parallel::round::{Branch, Ending, Knowledge, Path, Round, Step, Task};
 use crate::state::global::{GlobalMark, PathAbort};
@@ -122,7 +123,7 @@ impl Search<'_> {
     }
 
     fn explore_task(&mut self, task: Task, root: GlobalMark, round: &Round) -> Result<(), Ending> {
-        let progress = &mut |report: &super::Progress| {
+        let progress = &mut |report: &Progress| {
             round.add_progress(REPORT_EVERY, report.depth);
             ControlFlow::Continue(())
         };

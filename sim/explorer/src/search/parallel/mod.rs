@@ -27,9 +27,10 @@ use rowlock_model::verdict::Limits;
 
 use self::replica::{Job, Report};
 use self::round::{Ending, Path, Round};
-use super::dfs::{OnProgress, Progress, Search, SearchResult, StopCondition};
+use super::dfs::{Search, SearchResult, StopCondition};
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
+use crate::progress::{OnProgress, Progress};
 use crate::reduction::reduce::Reducer;
 use crate::state::learned::Counters;
 use crate::state::visited::lock;

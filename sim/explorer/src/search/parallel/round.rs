@@ -9,9 +9,9 @@ use rowlock_engine::dataflow::UsageSummary;
 use rowlock_engine::discovery;
 use rowlock_model::schedule::Choice;
 
+use crate::progress::Progress;
 use crate::reduction::footprints::SharedSleepSets;
 use crate::reduction::reduce::PortableSleepEntry;
-use crate::search::dfs::Progress;
 use crate::state::global::GlobalState;
 use crate::state::visited::{SharedTable, lock};
 

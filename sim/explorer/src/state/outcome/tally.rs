@@ -10,26 +10,26 @@ use crate::state::global::{GlobalState, ProcessState};
 use crate::state::hash::digest_of;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Tally {
-    pub(super) events: Vec<Event>,
-    pub(super) answers: Vec<Answer>,
+pub(crate) struct Tally {
+    pub(crate) events: Vec<Event>,
+    pub(crate) answers: Vec<Answer>,
     /// See [`Participant::writes`](rowlock_oracle::Participant::writes).
-    pub(super) writes: u32,
+    pub(crate) writes: u32,
     /// Whether the run has had a fault or a jump of the clock. Only calls to services and
     /// unhandled errors then count.
-    pub(super) is_disturbed: bool,
+    pub(crate) is_disturbed: bool,
 }
 
 impl GlobalState {
     /// Returns the tally of a process, unless it has none yet.
-    pub(super) fn stored_tally(&self, process: usize) -> Option<&Tally> {
+    pub(crate) fn stored_tally(&self, process: usize) -> Option<&Tally> {
         self.race
             .as_ref()?
             .tallies
             .get(&self.state.processes[process].tally)
     }
 
-    pub(super) fn tally(&self, process: usize) -> Tally {
+    pub(crate) fn tally(&self, process: usize) -> Tally {
         self.stored_tally(process).cloned().unwrap_or_default()
     }
 

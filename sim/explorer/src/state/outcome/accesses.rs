@@ -7,13 +7,16 @@
 use std::sync::Arc;
 
 use rowlock_engine::database::Response;
-use rowlock_oracle::{Access, Oracle, Overwrite, Run};
+use rowlock_oracle::{Access, Oracle};
 
 use crate::state::global::GlobalState;
 
 impl GlobalState {
     fn watched_tables(&self) -> impl Iterator<Item = &Arc<str>> {
-        let oracle = self.race.as_ref().and_then(|race| race.oracle.as_ref());
+        let oracle = self
+            .race
+            .as_ref()
+            .and_then(|race| race.baseline.oracle.as_ref());
         oracle.into_iter().flat_map(Oracle::watches)
     }
 
@@ -64,14 +67,5 @@ impl GlobalState {
         {
             self.push_access(Access::Commit((process, conn.into()), tables));
         }
-    }
-
-    /// Looks for a lost update on the current path that `run`, its outcome, cannot show.
-    pub(super) fn overwrite(&mut self, run: &Run) -> Option<Overwrite> {
-        self.truncate_accesses(self.state.path.len());
-        let race = self.race.as_ref()?;
-        race.oracle
-            .as_ref()?
-            .overwrite(run, &race.accesses, self.db.dialect())
     }
 }

@@ -1,5 +1,5 @@
 //! Records the transaction history of the current path: the row versions that each transaction read
-//! and wrote. The history is checked for Adya's dependency cycles among committed transactions.
+//! and wrote. `property::anomalies` checks it for Adya's dependency cycles.
 //!
 //! A version is identified by its row image (see [`rowlock_engine::trace`]), and the versions of a
 //! row form a chain in write order. This yields three kinds of dependencies:
@@ -15,7 +15,6 @@
 //! transactions by session, so that commuting steps reach the same fingerprint.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::hash::Hash;
 use std::rc::Rc;
 
@@ -27,9 +26,6 @@ use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Guarantee, Row};
 use rustc_hash::FxHashMap;
-
-use super::adya::Anomaly;
-use crate::state::global::{GlobalState, PathAbort};
 
 /// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -135,7 +131,8 @@ struct TraceContext<'a> {
 /// The history of the current path, with undo support.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    guarantees: Vec<Guarantee>,
+    /// The anomalies to look for. Without any, the history serves an explanation.
+    pub(crate) guarantees: Vec<Guarantee>,
     state: Rc<HistoryState>,
     undo_stack: Vec<Rc<HistoryState>>,
     hash: u128,
@@ -499,76 +496,5 @@ impl HistoryState {
     /// Returns whether a version is committed and was not rolled back.
     pub(crate) fn is_installed(&self, version: &Version) -> bool {
         !version.undone && self.is_committed(version.writer)
-    }
-}
-
-impl GlobalState {
-    /// Adds the reads and writes of the last step to the history, and checks for anomalies if a
-    /// transaction ended.
-    pub(crate) fn extend_history(&mut self) -> Result<(), PathAbort> {
-        let Some(history) = &mut self.state.history else {
-            return Ok(());
-        };
-        let lost = self.traces.iter().find_map(|(_, trace)| match trace {
-            TraceEvent::Untraced(feature) => Some(*feature),
-            _ => None,
-        });
-        if let Some(feature) = lost.or(self.db.tracer().is_none().then_some("this database")) {
-            return Err(PathAbort::unsupported(format!(
-                "anomaly detection for {feature}"
-            )));
-        }
-        if !history.add(&self.traces, self.config.first_session) {
-            return Ok(());
-        }
-        let Some(anomaly) = history.state.find_anomaly(&history.guarantees) else {
-            return Ok(());
-        };
-        let mut events: Vec<usize> = Vec::new();
-        for edge in &anomaly.edges {
-            events.extend([edge.events.0 as usize, edge.events.1 as usize]);
-        }
-        events.sort_unstable();
-        events.dedup();
-        history.cycle_events = events;
-        let state = Rc::clone(&history.state);
-        let detail = self.describe_cycle(&state, &anomaly);
-        Err(PathAbort::Violation {
-            property: anomaly.guarantee.into(),
-            detail,
-        })
-    }
-
-    /// Describes a dependency cycle in terms of transactions and event numbers.
-    fn describe_cycle(&self, state: &HistoryState, anomaly: &Anomaly) -> String {
-        let mut counts: BTreeMap<usize, u32> = BTreeMap::new();
-        for transaction in &state.transactions {
-            let count = counts.entry(transaction.conn).or_default();
-            *count = (*count).max(transaction.number);
-        }
-        let name = |at: usize| {
-            let transaction = &state.transactions[at];
-            let name = self.session_name(transaction.conn);
-            match counts.get(&transaction.conn) {
-                Some(1) | None => name.to_string(),
-                Some(_) => format!("transaction {} of {name}", transaction.number),
-            }
-        };
-        let mut text = String::new();
-        for edge in &anomaly.edges {
-            if !text.is_empty() {
-                text.push_str("; ");
-            }
-            let _ = write!(
-                text,
-                "{} (event {}) {} {} (event {})",
-                name(edge.from),
-                edge.events.0 + 1,
-                edge.kind.text(),
-                name(edge.to),
-                edge.events.1 + 1
-            );
-        }
-        text
     }
 }

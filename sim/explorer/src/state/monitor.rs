@@ -1,16 +1,16 @@
-//! Properties that are checked during exploration: monitors over events, and queries over the
-//! committed state.
+//! The interface of monitors, which observe the events of a run. Their states are part of the global
+//! state.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::Hash;
 
-use rowlock_engine::database::{Response, StatementId};
+use rowlock_engine::database::Response;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
-use rowlock_model::{DbError, ErrorClass, Guarantee, Property, Row, Value};
+use rowlock_model::{DbError, Property, Row, Value};
 
-use crate::state::hash::{Digests, digest_of};
+use super::hash::{Digests, digest_of};
 
 /// An event that is passed to a monitor.
 #[derive(Clone, Copy, Debug)]
@@ -255,137 +255,5 @@ impl<M: Monitor> DynMonitor for InternedMonitor<M> {
             self.states.push(after);
         }
         (number, result)
-    }
-}
-
-/// The condition that a property places on its query.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PropertyKind {
-    /// The query returns no rows in any state.
-    Never,
-    /// The query returns a row in at least one state.
-    Sometimes,
-    /// The query returns no rows once all processes have finished.
-    AtEnd,
-}
-
-/// A property of the committed state, expressed as a query.
-#[derive(Clone, Debug)]
-pub(crate) struct StateProperty {
-    pub(crate) name: String,
-    pub(crate) kind: PropertyKind,
-    pub(crate) sql: String,
-    pub(crate) query: StatementId,
-    /// Whether the query was observed to depend on more than committed data.
-    pub(crate) reads_uncommitted: bool,
-}
-
-/// Checks that no statement fails as a deadlock victim.
-#[derive(Clone, Copy, Debug)]
-pub struct NoDeadlock;
-
-impl Monitor for NoDeadlock {
-    type State = ();
-
-    fn name(&self) -> &str {
-        Guarantee::NoDeadlock.name()
-    }
-
-    fn property(&self) -> Property {
-        Guarantee::NoDeadlock.into()
-    }
-
-    fn initial_state(&self) {}
-
-    fn observe(
-        &self,
-        (): &mut (),
-        observation: &Observation<'_>,
-        _: &mut CommittedState<'_>,
-    ) -> MonitorResult {
-        if is_deadlock(observation) {
-            MonitorResult::Violated(format!(
-                "a statement of {} is aborted to break a deadlock",
-                observation.name
-            ))
-        } else {
-            MonitorResult::Ok
-        }
-    }
-
-    fn ignores(&self, observation: &Observation<'_>) -> bool {
-        !is_deadlock(observation)
-    }
-
-    fn is_symmetric(&self) -> bool {
-        true
-    }
-}
-
-fn is_deadlock(observation: &Observation<'_>) -> bool {
-    let ObservationKind::Statement {
-        response: Some(response),
-        ..
-    } = observation.kind
-    else {
-        return false;
-    };
-    let error = response.error();
-    error.is_some_and(|error| error.class == ErrorClass::Deadlock)
-}
-
-/// A stateless monitor defined by a closure.
-pub struct FnMonitor<F> {
-    name: String,
-    must_happen: bool,
-    observe: F,
-}
-
-impl<F: Fn(&Observation<'_>) -> MonitorResult> FnMonitor<F> {
-    /// Creates a monitor that calls `observe` for each event.
-    pub fn new(name: impl Into<String>, observe: F) -> FnMonitor<F> {
-        FnMonitor {
-            name: name.into(),
-            must_happen: false,
-            observe,
-        }
-    }
-
-    /// Requires the closure to report `Happened` at least once.
-    #[must_use]
-    pub fn must_happen(mut self) -> FnMonitor<F> {
-        self.must_happen = true;
-        self
-    }
-}
-
-impl<F> Debug for FnMonitor<F> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FnMonitor")
-            .field("name", &self.name)
-            .finish()
-    }
-}
-
-impl<F: Fn(&Observation<'_>) -> MonitorResult> Monitor for FnMonitor<F> {
-    type State = ();
-
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn initial_state(&self) {}
-
-    fn observe(
-        &self,
-        (): &mut (),
-        observation: &Observation<'_>,
-        _: &mut CommittedState<'_>,
-    ) -> MonitorResult {
-        (self.observe)(observation)
-    }
-
-    fn must_happen(&self) -> bool {
-        self.must_happen
     }
 }

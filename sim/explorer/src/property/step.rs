@@ -1,0 +1,20 @@
+//! Connects the checks that must decide in the middle of a step to the state.
+
+use crate::state::global::{GlobalState, PathAbort, StepChecks};
+
+/// The checks of the built-in guarantees.
+pub(crate) struct BuiltInChecks;
+
+impl StepChecks for BuiltInChecks {
+    fn is_answer(&self, global: &GlobalState, process: usize) -> bool {
+        global.is_answer(process)
+    }
+
+    fn check_leaks(&self, global: &GlobalState, process: usize) -> Result<(), PathAbort> {
+        global.check_leaks(process)
+    }
+
+    fn check_history(&self, global: &mut GlobalState) -> Result<(), PathAbort> {
+        global.check_anomalies()
+    }
+}

@@ -1,0 +1,129 @@
+//! Tracks the outcome of the current run: its rows, and the events and answers of its processes.
+//!
+//! This module only records facts. `property::race` compares them with those of the serial runs.
+
+mod accesses;
+pub(crate) mod baseline;
+mod tally;
+
+use std::sync::Arc;
+
+use rowlock_engine::database::{Progress, Request, Response};
+use rowlock_model::Guarantee;
+use rowlock_oracle::{Access, Answer, Participant, Run, Table};
+use rustc_hash::FxHashMap;
+
+use self::baseline::Baseline;
+use self::tally::Tally;
+use super::global::{GlobalState, PathAbort, Phase};
+use crate::program::ProcessSpec;
+
+/// What is kept in order to tell the outcome of a run. Undo does not affect it.
+#[derive(Default)]
+pub(crate) struct OutcomeTracker {
+    pub(crate) specs: Vec<ProcessSpec>,
+    /// The rows and the time at which every run starts.
+    pub(crate) initial: Arc<[Table]>,
+    pub(crate) start_micros: i64,
+    pub(crate) baseline: Baseline,
+    tallies: FxHashMap<u64, Tally>,
+    /// The names of the columns, by the query that reads a table.
+    columns: FxHashMap<String, Arc<[Arc<str>]>>,
+    /// The accesses on the current path, and the length of the path at each.
+    pub(crate) accesses: Vec<Access>,
+    access_steps: Vec<usize>,
+}
+
+impl OutcomeTracker {
+    pub(crate) fn new(specs: &[ProcessSpec], ignore: Vec<String>) -> Box<OutcomeTracker> {
+        Box::new(OutcomeTracker {
+            specs: specs.to_vec(),
+            baseline: Baseline {
+                ignore,
+                ..Baseline::default()
+            },
+            ..OutcomeTracker::default()
+        })
+    }
+}
+
+impl GlobalState {
+    /// Returns the tracker, which must exist.
+    pub(crate) fn race(&mut self) -> &mut OutcomeTracker {
+        self.race.as_mut().expect("outcomes are compared")
+    }
+
+    /// Returns the names of the columns of a query.
+    fn column_names(&mut self, sql: &str, count: usize) -> Arc<[Arc<str>]> {
+        if let Some(names) = self.race().columns.get(sql).filter(|n| n.len() >= count) {
+            return Arc::clone(names);
+        }
+        let mark = self.db.mark();
+        let session = self.db.connect(None);
+        let query = format!("{sql} LIMIT 0");
+        let request = Request::Exec(self.db.prepare(&query), [].into());
+        let names: Arc<[Arc<str>]> = match self.db.submit(session, &request) {
+            Progress::Done(Response::Exec(Ok(result))) if result.columns.len() >= count => {
+                result.columns.iter().map(|c| Arc::clone(&c.name)).collect()
+            }
+            _ => (1..=count).map(|n| format!("column{n}").into()).collect(),
+        };
+        self.db.undo_to(mark);
+        self.race()
+            .columns
+            .insert(sql.to_owned(), Arc::clone(&names));
+        names
+    }
+
+    /// Returns the committed rows of the tables whose names are wanted.
+    pub(crate) fn read_tables(
+        &mut self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<Table>, PathAbort> {
+        let mut tables = Vec::new();
+        for name in self.db.tables() {
+            let plain = name.trim_start_matches("ONLY ").replace(['"', '`'], "");
+            if !is_wanted(&plain) {
+                continue;
+            }
+            let sql = format!("SELECT {} FROM {name}", self.db.select_list(&name));
+            let query = self.db.prepare(&sql);
+            let rows = self.db.query(query, &[]);
+            let rows =
+                rows.map_err(|error| PathAbort::from_query_error(Guarantee::NoRace.name(), error))?;
+            tables.push(Table {
+                name: plain.into(),
+                columns: self.column_names(&sql, rows.first().map_or(0, |row| row.len())),
+                rows,
+            });
+        }
+        Ok(tables)
+    }
+
+    /// Returns the outcome of the current state.
+    pub(crate) fn current_run(&mut self) -> Result<Run, PathAbort> {
+        let mut events = Vec::new();
+        let mut processes = Vec::new();
+        for process in 0..self.state.processes.len() {
+            let mut tally = self.tally(process);
+            if tally.answers.is_empty() && self.state.processes[process].phase == Phase::Done {
+                tally.answers.push(Answer::success());
+            }
+            events.append(&mut tally.events);
+            let trie = self.config.actors[process].trie;
+            processes.extend((!tally.answers.is_empty()).then(|| Participant {
+                group: self.race().specs[trie].name.as_str().into(),
+                answers: tally.answers,
+                writes: tally.writes,
+            }));
+        }
+        Ok(Run {
+            tables: self.read_tables(|_| true)?,
+            initial: Arc::clone(&self.race().initial),
+            events,
+            processes,
+            start_micros: self.race().start_micros,
+            end_micros: self.db.now_micros(),
+        })
+    }
+}
