@@ -1,4 +1,4 @@
-//! Checks the crate graph, the packages, and the vocabulary.
+//! Checks the crate graph, the layers within crates, the packages, and the vocabulary.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -51,6 +51,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("xtask", ""),
 ];
 
+/// The layers within crates: a `src` directory, a directory in it, and one that the latter must not use.
+const FORBIDDEN_IMPORTS: &[(&str, &str, &str)] = &[
+    ("sim/explorer/src", "state", "property"),
+    ("sim/explorer/src", "state", "reduction"),
+    ("sim/explorer/src", "state", "search"),
+    ("real/src", "proxy", "search"),
+];
+
 /// Names and phrases that the project no longer uses, each with its replacement.
 const RETIRED: &[(&str, &str)] = &[
     ("--anytime", "the default search"),
@@ -101,6 +109,152 @@ fn crates_depend_only_on_lower_layers() {
         }
     }
     report(&problems);
+}
+
+/// Checks [`FORBIDDEN_IMPORTS`]. A method that one directory adds to a type of another needs no import,
+/// so calls of such methods count too.
+#[test]
+fn directories_do_not_use_higher_layers() {
+    let sources = with_extension("rs");
+    let mut problems = Vec::new();
+    for (crate_root, lower, higher) in FORBIDDEN_IMPORTS {
+        let files_in = |directory: &str| {
+            let directory = Path::new(crate_root).join(directory);
+            let found = sources.iter().filter(|file| file.starts_with(&directory));
+            let found: Vec<_> = found.map(|file| (file, read(file))).collect();
+            assert!(!found.is_empty(), "{} has no code", directory.display());
+            found
+        };
+        let lower_files = files_in(lower);
+        let own_methods: BTreeSet<Method> = lower_files
+            .iter()
+            .flat_map(|(_, text)| methods(text))
+            .collect();
+        let own_types: BTreeSet<&str> = own_methods.iter().map(|m| m.owner.as_str()).collect();
+        let mut added_methods = Vec::new();
+        for (_, text) in files_in(higher) {
+            added_methods.extend(methods(&text));
+        }
+        added_methods.retain(|added| {
+            own_types.contains(added.owner.as_str())
+                && own_methods.iter().all(|own| own.name != added.name)
+        });
+        for (file, text) in &lower_files {
+            let code = joined_code(text);
+            let depth = module_depth(file.strip_prefix(crate_root).unwrap());
+            if names_module(&code, depth, higher) {
+                problems.push(format!("{}: may not import `{higher}`", file.display()));
+            }
+            for Method { owner, name } in &added_methods {
+                if code.contains(&format!("self.{name}(")) {
+                    problems.push(format!(
+                        "{}: may not call `{owner}::{name}`, which is in `{higher}`",
+                        file.display()
+                    ));
+                }
+            }
+        }
+    }
+    report(&problems);
+}
+
+#[test]
+fn imports_are_recognized_in_every_form() {
+    for (code, expected) in [
+        ("use crate::search::dfs::Search;", true),
+        ("use crate::search;", true),
+        ("use crate::{error::Error, search::{a, b}};", true),
+        ("let x = super::super::search::run();", true),
+        ("use super::search::run;", false),
+        ("use crate::searches::run;", false),
+        ("use crate::state::{a, search};", false),
+        ("use crate::{state::{a, search}, b};", false),
+        ("/// See [`crate::search`].", false),
+    ] {
+        let found = names_module(&joined_code(code), 2, "search");
+        assert_eq!(found, expected, "{code}");
+    }
+}
+
+/// A function in an inherent `impl` block.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Method {
+    owner: String,
+    name: String,
+}
+
+fn methods(source: &str) -> Vec<Method> {
+    let mut found = Vec::new();
+    for item in syn::parse_file(source).unwrap().items {
+        if let syn::Item::Impl(block) = item
+            && block.trait_.is_none()
+            && let syn::Type::Path(owner) = &*block.self_ty
+            && let Some(owner) = owner.path.segments.last()
+        {
+            for item in &block.items {
+                if let syn::ImplItem::Fn(function) = item {
+                    found.push(Method {
+                        owner: owner.ident.to_string(),
+                        name: function.sig.ident.to_string(),
+                    });
+                }
+            }
+        }
+    }
+    found
+}
+
+/// Joins the lines that are not comments, so that a path or a call that rustfmt has wrapped is found.
+fn joined_code(source: &str) -> String {
+    let lines = source.lines().map(str::trim);
+    lines.filter(|line| !line.starts_with("//")).collect()
+}
+
+/// Returns how many times `super` leads from a file, relative to `src`, to the root of its crate.
+fn module_depth(file: &Path) -> usize {
+    file.components().count() - usize::from(file.ends_with("mod.rs"))
+}
+
+/// Returns whether `code`, at the given depth, has a path into a top-level module of its crate.
+fn names_module(code: &str, depth: usize, module: &str) -> bool {
+    let is_module = |path: &str| {
+        let mut words = path
+            .trim_start()
+            .split(|c: char| !c.is_alphanumeric() && c != '_');
+        words.next() == Some(module)
+    };
+    let roots = ["crate::".to_owned(), "super::".repeat(depth)];
+    let mut paths = roots.iter().flat_map(|root| {
+        let starts = code.match_indices(root.as_str());
+        starts.map(|(at, root)| &code[at + root.len()..])
+    });
+    paths.any(|path| match path.strip_prefix('{') {
+        Some(group) => group_members(group).into_iter().any(is_module),
+        None => is_module(path),
+    })
+}
+
+/// Returns the members of a group in a `use` declaration. `group` starts after its opening brace.
+fn group_members(group: &str) -> Vec<&str> {
+    let mut members = Vec::new();
+    let mut start = 0;
+    let mut nesting = 0;
+    for (at, character) in group.char_indices() {
+        match (character, nesting) {
+            (',', 0) => {
+                members.push(&group[start..at]);
+                start = at + 1;
+            }
+            ('}', 0) => {
+                members.push(&group[start..at]);
+                break;
+            }
+            ('{', _) => nesting += 1,
+            ('}', _) => nesting -= 1,
+            _ => {}
+        }
+    }
+    members
 }
 
 /// A service links the claim library, but nothing that only tests need. Together with
