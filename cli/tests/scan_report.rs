@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use expect_test::expect;
 use rowlock::internals::model::call_stack::StackFrame;
+use rowlock::internals::model::finding::Finding;
 use rowlock::internals::reports::html;
 use rowlock::run::{Scenario, Source};
 use rowlock_commands::report::scan::{
-    Class, Coverage, Findings, Race, RaceReport, ScanReport, Sighting, formats, text,
+    Coverage, FindingKind, Findings, Race, RaceReport, ScanReport, Sighting, formats, text,
 };
 use rowlock_commands::report::{CaseReport, Palette, RenderOptions, Status};
 use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
@@ -46,10 +47,9 @@ fn lost_update() -> CaseReport {
     check(&scenario, &scenario.cases[0], &options)
 }
 
-fn sighting(class: Class, table: &str, place: Option<(u32, &str)>) -> Sighting {
+fn sighting(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Sighting {
     Sighting {
-        class,
-        tables: vec![table.to_owned()],
+        finding: Finding::new(kind, [table]),
         place: place.map(|(line, function)| StackFrame {
             path: "bank.py".to_owned(),
             line,
@@ -93,7 +93,13 @@ fn scan_of(races: Vec<RaceReport>) -> ScanReport {
 
 /// Returns a scan with every class and every kind of coverage. `shift` is added to the line numbers.
 fn bank(shift: u32) -> ScanReport {
-    let wrong = |table| sighting(Class::WrongRows, table, Some((12 + shift, "withdraw")));
+    let wrong = |table| {
+        sighting(
+            FindingKind::WrongRows,
+            table,
+            Some((12 + shift, "withdraw")),
+        )
+    };
     let explained = Sighting {
         report: Some(lost_update()),
         ..wrong("account")
@@ -105,13 +111,13 @@ fn bank(shift: u32) -> ScanReport {
     scan_of(vec![
         race(
             &["POST /users"],
-            vec![sighting(Class::Error, "users", Some((3 + shift, "")))],
+            vec![sighting(FindingKind::Error, "users", Some((3 + shift, "")))],
         ),
         race(&["POST /deposit", "POST /withdraw"], vec![wrong("ledger")]),
         race(&["POST /withdraw"], vec![explained]),
         race(
             &["DELETE /cards/{id}"],
-            vec![sighting(Class::AcceptedTwice, "card", None)],
+            vec![sighting(FindingKind::AcceptedTwice, "card", None)],
         ),
         with(Coverage::Skipped("it hangs".to_owned()), "POST /upload"),
         with(Coverage::CutShort("time is up".to_owned()), "POST /import"),
@@ -324,9 +330,9 @@ fn a_baseline_survives_new_lines_and_partial_updates() {
     let partial = scan_of(vec![race(
         &["POST /a#b"],
         vec![
-            sighting(Class::WrongRows, "audit", Some((12, "withdraw"))),
-            sighting(Class::Error, "users", Some((40, ""))),
-            sighting(Class::EffectTwice, "mail", Some((50, "send"))),
+            sighting(FindingKind::WrongRows, "audit", Some((12, "withdraw"))),
+            sighting(FindingKind::Error, "users", Some((40, ""))),
+            sighting(FindingKind::EffectTwice, "mail", Some((50, "send"))),
         ],
     )]);
     assert_eq!(Findings::new(&partial, &keys).new.len(), 3);

@@ -24,6 +24,8 @@ pub enum IncompleteReason {
     Program(String),
     /// The guarantee `can finish` was neither proved nor refuted.
     Undecided,
+    /// The search stopped at a violation, so there may be others.
+    AtViolation,
     /// A single schedule was replayed instead of a search.
     OneSchedule,
     /// All executions of a random search ran, and none violated a property.
@@ -69,6 +71,14 @@ impl IncompleteReason {
         let cause = Box::new(self);
         IncompleteReason::At { cause, stage }
     }
+
+    /// Returns the reason without the stages.
+    pub fn cause(&self) -> &IncompleteReason {
+        match self {
+            IncompleteReason::At { cause, .. } => cause.cause(),
+            other => other,
+        }
+    }
 }
 
 fn write_coverage(f: &mut fmt::Formatter<'_>, coverage: Option<&str>) -> fmt::Result {
@@ -87,6 +97,7 @@ impl fmt::Display for IncompleteReason {
                 "`can finish` is undecided: in some runs, processes keep sleeping or waiting \
                  however much time passes",
             ),
+            IncompleteReason::AtViolation => f.write_str("the search stopped at its first finding"),
             IncompleteReason::OneSchedule => f.write_str("only one schedule was run"),
             IncompleteReason::Sampled {
                 executions,

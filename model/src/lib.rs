@@ -14,6 +14,7 @@
 //! * [`property`] identifies the property that a run violates.
 //! * [`inconclusive`] lists the reasons for the verdicts `incomplete` and `vacuous`, and [`note`]
 //!   describes the remarks beside a verdict.
+//! * [`finding`] tells the violations of one case apart.
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
 //! * [`client_action`] describes the steps that send no SQL, such as waiting for a notification.
 //! * [`plan`] describes the alternative query plans of a statement.
@@ -41,6 +42,7 @@ pub mod client_action;
 pub mod comparisons;
 pub mod dialect;
 pub mod error;
+pub mod finding;
 pub mod guarantee;
 pub mod http;
 pub mod inconclusive;

@@ -12,8 +12,15 @@ use crate::verdict::Bounds;
 /// process; 2 preemptions; 3 alternative plans`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
-    /// The simulated server and its version.
+    /// The server and its version.
     pub server: String,
+    /// What has executed the statements.
+    #[serde(default)]
+    pub backend: BackendKind,
+    /// The number of times per run that the search has switched away from a process that could have sent
+    /// its next statement, or `None` if it has covered any number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub switches: Option<u32>,
     /// The name of each kind of process and its number of instances.
     pub processes: Vec<(String, usize)>,
     /// How HTTP requests were distributed over servers, if some processes are HTTP servers.
@@ -60,6 +67,28 @@ pub struct Scope {
     pub compares_outcomes: bool,
     /// The number of random schedules that were run, or `None` if the search was systematic.
     pub random_runs: Option<u64>,
+}
+
+/// What executes the statements of a search.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BackendKind {
+    /// A simulated server.
+    #[default]
+    Simulator,
+    /// A real server. It chooses among waiters and among plans itself, and its statements are not
+    /// preempted, so `holds` covers less than on the simulator.
+    Server,
+}
+
+impl BackendKind {
+    /// Returns whether its runs are those of a real server, which need no replay.
+    pub fn is_real(self) -> bool {
+        match self {
+            BackendKind::Simulator => false,
+            BackendKind::Server => true,
+        }
+    }
 }
 
 /// The level of delays that a search of programs has finished.
@@ -154,6 +183,7 @@ impl Scope {
         clauses.push(match bounds.sleeps {
             _ if self.has_virtual_time => "threads of programs not explored".to_owned(),
             _ if self.has_programs => "timers and threads of programs not explored".to_owned(),
+            _ if self.backend.is_real() => "timers not explored".to_owned(),
             0 => "no sleeps".to_owned(),
             sleeps => counted(sleeps, "sleep", "sleeps") + each,
         });
@@ -177,6 +207,12 @@ impl Scope {
             None => "default plans only".to_owned(),
             Some(count) => counted(count, "alternative plan", "alternative plans"),
         });
+        if let Some(count) = self.switches {
+            clauses.push(counted(count, "switch", "switches") + " between processes");
+        }
+        if self.backend.is_real() {
+            clauses.push("the real server chose among waiters".to_owned());
+        }
         if self.delayed_purge {
             clauses.push("immediate and delayed purge".to_owned());
         }

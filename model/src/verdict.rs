@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::finding::Finding;
 use crate::inconclusive::{IncompleteReason, VacuousReason};
 use crate::note::Note;
 use crate::plan::PlanCoverage;
@@ -117,6 +118,28 @@ pub struct Violation {
     /// The server's state at each step, if the explorer was asked to record it.
     #[serde(skip)]
     pub trace: Option<Box<crate::inspection::Trace>>,
+    /// What distinguishes it from other violations. A property that the user states has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finding: Option<Finding>,
+    /// The index of the event that is the late write, or the statement that failed, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blamed_event: Option<usize>,
+    /// The status of each HTTP response with the target of a redirect, in the order of the processes.
+    /// It is empty if they were not recorded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub answers: Vec<String>,
+}
+
+impl Violation {
+    /// Returns the place in the program that sent the [blamed event](Self::blamed_event).
+    pub fn blamed_frame(&self) -> Option<&crate::call_stack::StackFrame> {
+        self.stacks.get(&self.blamed_event?)?.first()
+    }
+
+    /// Returns whether it fails a check, as opposed to being worth a remark.
+    pub fn is_failing(&self) -> bool {
+        self.finding.as_ref().is_none_or(Finding::is_failing)
+    }
 }
 
 /// Statistics of an exploration. They are exact and identical on every run.
@@ -143,6 +166,10 @@ pub struct Counts {
     /// complete and nothing was pruned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interleavings: Option<Interleavings>,
+    /// The number of orders of statements that a real server has run. Every other order differs from one
+    /// of them only by exchanging independent statements or identical programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub orders: Option<u64>,
     /// The number of hits for each coverage mark.
     pub marks: BTreeMap<String, u64>,
 }
@@ -268,11 +295,48 @@ impl fmt::Display for Verdict {
     }
 }
 
+/// What a search has concluded apart from the violations that it has found.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Remainder {
+    /// Nothing, because it has stopped at its first violation.
+    #[default]
+    Unknown,
+    /// Every other interleaving within the bounds is correct.
+    Holds,
+    /// It has covered every interleaving, but the others show nothing.
+    Vacuous(VacuousReason),
+    /// It has gone on, but has not covered every interleaving.
+    Incomplete(IncompleteReason),
+}
+
+impl From<Verdict> for Remainder {
+    fn from(verdict: Verdict) -> Remainder {
+        match verdict {
+            Verdict::Holds => Remainder::Holds,
+            Verdict::Violated(_) => Remainder::Unknown,
+            Verdict::Vacuous(reason) => Remainder::Vacuous(reason),
+            Verdict::Incomplete(reason) => Remainder::Incomplete(reason),
+            unsupported @ Verdict::Unsupported(_) => {
+                Remainder::Incomplete(IncompleteReason::Stopped(unsupported.to_string()))
+            }
+        }
+    }
+}
+
 /// The complete result of an exploration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exploration {
-    /// The verdict.
+    /// The verdict. If there are several violations, it holds the most severe.
     pub verdict: Verdict,
+    /// The further violations, from the most severe to the least. No two have the same
+    /// [`finding`](Violation::finding). Only a search that goes on after a violation has any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<Violation>,
+    /// The conclusion apart from the violations, if the verdict is `violated`. See
+    /// [`verdict_without_violations`](Self::verdict_without_violations).
+    #[serde(default)]
+    pub remainder: Remainder,
     /// The bounds within which the verdict applies.
     pub bounds: Bounds,
     /// The search statistics.
@@ -291,11 +355,53 @@ impl Exploration {
     pub fn new(verdict: Verdict, scope: Scope) -> Exploration {
         Exploration {
             verdict,
+            others: Vec::new(),
+            remainder: Remainder::Unknown,
             bounds: scope.bounds.clone(),
             counts: Counts::default(),
             scope,
             notes: Vec::new(),
             plans: PlanCoverage::default(),
+        }
+    }
+
+    /// Adds distinct violations that the search has passed on its way to the current verdict. The most
+    /// severe of all becomes the verdict, if it [fails a check](Violation::is_failing).
+    pub fn add_violations(&mut self, violations: impl IntoIterator<Item = Violation>) {
+        let mut all = std::mem::take(&mut self.others);
+        all.extend(violations);
+        match std::mem::replace(&mut self.verdict, Verdict::Holds) {
+            Verdict::Violated(violation) => all.insert(0, *violation),
+            other if all.iter().any(Violation::is_failing) => self.remainder = other.into(),
+            other => self.verdict = other,
+        }
+        all.sort_by(|a, b| a.finding.cmp(&b.finding));
+        if let Some(worst) = all.iter().position(Violation::is_failing) {
+            self.verdict = Verdict::Violated(Box::new(all.remove(worst)));
+        }
+        self.others = all;
+    }
+
+    /// Returns all violations, from the most severe to the least.
+    pub fn violations(&self) -> impl Iterator<Item = &Violation> {
+        let worst = match &self.verdict {
+            Verdict::Violated(violation) => Some(&**violation),
+            _ => None,
+        };
+        worst.into_iter().chain(&self.others)
+    }
+
+    /// Returns the verdict that remains if all violations are accepted. It is never `violated`, and it
+    /// is `holds` only if the search has gone on to its end.
+    pub fn verdict_without_violations(&self) -> Verdict {
+        if !matches!(self.verdict, Verdict::Violated(_)) {
+            return self.verdict.clone();
+        }
+        match self.remainder.clone() {
+            Remainder::Unknown => Verdict::Incomplete(IncompleteReason::AtViolation),
+            Remainder::Holds => Verdict::Holds,
+            Remainder::Vacuous(reason) => Verdict::Vacuous(reason),
+            Remainder::Incomplete(reason) => Verdict::Incomplete(reason),
         }
     }
 }
@@ -313,5 +419,47 @@ impl fmt::Display for Exploration {
 impl AsMut<Exploration> for Exploration {
     fn as_mut(&mut self) -> &mut Exploration {
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::finding::FindingKind;
+
+    fn violation(kind: FindingKind) -> Violation {
+        Violation {
+            property: crate::Guarantee::NoRace.into(),
+            detail: String::new(),
+            schedule: Schedule::default(),
+            relevant_events: Vec::new(),
+            output: Vec::new(),
+            stacks: BTreeMap::new(),
+            trace: None,
+            finding: Some(Finding::of(kind)),
+            blamed_event: None,
+            answers: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn the_worst_violation_is_the_verdict_and_the_old_verdict_remains() {
+        for rest in [Verdict::Holds, Verdict::stopped("time is up")] {
+            let mut found = Exploration::new(rest.clone(), Scope::default());
+            found.add_violations([FindingKind::Error, FindingKind::WrongRows].map(violation));
+            let worst = Box::new(violation(FindingKind::WrongRows));
+            assert_eq!(found.verdict, Verdict::Violated(worst));
+            assert_eq!(found.others, [violation(FindingKind::Error)]);
+            assert_eq!(found.verdict_without_violations(), rest);
+        }
+    }
+
+    #[test]
+    fn a_search_that_stopped_at_a_violation_never_holds() {
+        let verdict = Verdict::Violated(Box::new(violation(FindingKind::Error)));
+        let mut found = Exploration::new(verdict, Scope::default());
+        found.add_violations([violation(FindingKind::WrongRows)]);
+        let stopped = Verdict::Incomplete(IncompleteReason::AtViolation);
+        assert_eq!(found.verdict_without_violations(), stopped);
     }
 }

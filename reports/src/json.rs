@@ -599,6 +599,9 @@ mod tests {
             output: Vec::new(),
             stacks: Default::default(),
             trace: None,
+            finding: None,
+            blamed_event: None,
+            answers: Vec::new(),
         };
         let text = [
             case(&case_of(Some(Verdict::Violated(Box::new(violation))))),

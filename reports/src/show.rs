@@ -28,6 +28,9 @@ pub fn schedule(path: &str, file: &ScheduleFile, options: &RenderOptions) -> Str
         output: Vec::new(),
         stacks: Default::default(),
         trace: None,
+        finding: None,
+        blamed_event: None,
+        answers: Vec::new(),
     };
     let replay = format!("rowlock replay {path} --on {}", file.database);
     terminal::violation(&file.title, &target, &violation, &replay, options)

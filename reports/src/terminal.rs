@@ -376,6 +376,9 @@ mod tests {
             output: Vec::new(),
             stacks: Default::default(),
             trace: None,
+            finding: None,
+            blamed_event: None,
+            answers: Vec::new(),
         }
     }
 

@@ -29,6 +29,9 @@ fn violation(marks: &str) -> Violation {
         output: Vec::new(),
         stacks: Default::default(),
         trace: None,
+        finding: None,
+        blamed_event: None,
+        answers: Vec::new(),
     }
 }
 

@@ -302,6 +302,7 @@ pub use rowlock_explorer::{
     Monitor, MonitorResult, Observation, ObservationKind, OnProgress, ProcessResult, ProcessSpec,
     Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
 };
+pub use rowlock_model::finding::{Finding, FindingKind};
 pub use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 pub use rowlock_model::note::{Note, NoteKind, Setting};
 pub use rowlock_model::plan::{
@@ -311,9 +312,10 @@ pub use rowlock_model::preemption::{PausePoint, PointKind, PreemptionPoint};
 pub use rowlock_model::schedule::{
     Choice, Event, Granularity, ProcessId, Run, Schedule, SessionId,
 };
-pub use rowlock_model::scope::Scope;
+pub use rowlock_model::scope::{BackendKind, Scope};
 pub use rowlock_model::verdict::{
-    Bounds, Counts, Exploration, Interleavings, Limits, SqlOwner, Unsupported, Verdict, Violation,
+    Bounds, Counts, Exploration, Interleavings, Limits, Remainder, SqlOwner, Unsupported, Verdict,
+    Violation,
 };
 pub use rowlock_model::version::{
     DatabaseName, DefaultVersions, MariaDbVersion, PostgresVersion, ServerVersion, VersionError,

@@ -313,6 +313,9 @@ fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Explorati
         output: replayed.output,
         stacks: Default::default(),
         trace: replayed.trace,
+        finding: None,
+        blamed_event: None,
+        answers: Vec::new(),
     };
     let text = terminal::violation(
         &file.title,

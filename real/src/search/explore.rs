@@ -724,6 +724,9 @@ impl<'a> Explorer<'a> {
                 },
                 relevant_events: Vec::new(),
                 trace: None,
+                finding: None,
+                blamed_event: None,
+                answers: Vec::new(),
             }));
         }
         if let Some(outcomes) = &mut self.outcomes {

@@ -6,33 +6,9 @@ use std::path::Path;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::verdict::Violation;
 
-use super::{Class, Coverage, Group, Race, RaceReport, ScanReport, Sighting};
+use super::{Coverage, FindingKind, Group, Race, RaceReport, ScanReport, Sighting};
 use crate::location::decisive_frame;
 use crate::status::Status;
-
-impl Class {
-    /// The classes that fail a scan, and that a baseline can accept.
-    pub const FAILING: [Class; 3] = [Class::WrongRows, Class::EffectTwice, Class::Error];
-
-    /// Returns its name in a baseline and in JSON, such as `wrong-rows`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Class::WrongRows => "wrong-rows",
-            Class::EffectTwice => "effect-twice",
-            Class::Error => "error",
-            Class::AcceptedTwice => "accepted-twice",
-        }
-    }
-
-    pub(super) fn words(self) -> &'static str {
-        match self {
-            Class::WrongRows => "Wrong data",
-            Class::EffectTwice => "Repeated side effect",
-            Class::Error => "Failed request",
-            Class::AcceptedTwice => "Accepted twice",
-        }
-    }
-}
 
 impl Race {
     /// Returns its routes as one phrase.
@@ -56,12 +32,12 @@ impl Sighting {
             },
             _ => race.name(),
         };
-        let tables = if self.tables.is_empty() {
+        let tables = if self.finding.tables.is_empty() {
             "-".to_owned()
         } else {
-            self.tables.join(",")
+            self.finding.tables.join(",")
         };
-        let words = [self.class.name(), &tables, &place];
+        let words = [self.finding.kind.name(), &tables, &place];
         let words = Vec::from_iter(words.into_iter().flat_map(str::split_whitespace));
         words.join(" ").replace('#', "%23")
     }
@@ -133,7 +109,7 @@ impl<'a> Finding<'a> {
     /// Returns its class and its pattern, such as `Wrong data (lost update)`.
     pub(super) fn kind(&self) -> String {
         let trace = self.violation().and_then(|v| v.trace.as_ref());
-        let words = self.sighting.class.words();
+        let words = self.sighting.finding.kind.words();
         match trace.and_then(|trace| trace.cause.pattern) {
             Some(pattern) => format!("{words} ({})", pattern.name()),
             None => words.to_owned(),
@@ -158,8 +134,11 @@ impl<'a> Finding<'a> {
 
     /// Returns the tables that only the other sightings name, in alphabetical order.
     pub(super) fn other_tables(&self) -> Vec<&'a str> {
-        let tables = self.others.iter().flat_map(|(_, other)| &other.tables);
-        let tables = tables.filter(|table| !self.sighting.tables.contains(table));
+        let tables = self
+            .others
+            .iter()
+            .flat_map(|(_, other)| &other.finding.tables);
+        let tables = tables.filter(|table| !self.sighting.finding.tables.contains(table));
         Vec::from_iter(BTreeSet::from_iter(tables.map(String::as_str)))
     }
 
@@ -196,7 +175,7 @@ pub struct Findings<'a> {
     pub new: Vec<Finding<'a>>,
     /// The findings whose sightings are all in the baseline.
     pub accepted: Vec<Finding<'a>>,
-    /// The findings of [`Class::AcceptedTwice`].
+    /// The findings of [`FindingKind::AcceptedTwice`].
     pub minor: Vec<Finding<'a>>,
     /// The number of entries of the baseline that match no sighting.
     pub unmatched: usize,
@@ -207,7 +186,7 @@ pub struct Findings<'a> {
 impl<'a> Findings<'a> {
     /// Groups the sightings. `baseline` has the [keys](Sighting::key) of the accepted ones.
     pub fn new(scan: &'a ScanReport, baseline: &BTreeSet<String>) -> Findings<'a> {
-        let mut groups: BTreeMap<(Class, Group), [Vec<_>; 2]> = BTreeMap::new();
+        let mut groups: BTreeMap<(FindingKind, Group), [Vec<_>; 2]> = BTreeMap::new();
         let mut unmatched = baseline.clone();
         let of_race = |race: &'a RaceReport| race.sightings.iter().map(|s| s.group(&race.race));
         let all = BTreeSet::from_iter(scan.races.iter().flat_map(of_race));
@@ -216,8 +195,10 @@ impl<'a> Findings<'a> {
                 let key = sighting.key(&race.race);
                 unmatched.remove(&key);
                 // The class comes first, because it ranks the findings.
-                let group =
-                    groups.entry((sighting.class, shared_group(&race.race, sighting, &all)));
+                let group = groups.entry((
+                    sighting.finding.kind,
+                    shared_group(&race.race, sighting, &all),
+                ));
                 group.or_default()[usize::from(baseline.contains(&key))].push((race, sighting));
             }
         }
@@ -226,7 +207,7 @@ impl<'a> Findings<'a> {
         let mut minor = Vec::new();
         for ((class, _), [unknown, known]) in groups {
             match class {
-                Class::AcceptedTwice => minor.extend(Finding::new([unknown, known].concat())),
+                FindingKind::AcceptedTwice => minor.extend(Finding::new([unknown, known].concat())),
                 _ if unknown.is_empty() => accepted.extend(Finding::new(known)),
                 _ => new.extend(Finding::new(unknown)),
             }

@@ -56,7 +56,7 @@ pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
 pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> String {
     let results = findings.new.iter().map(|finding| {
         let mut result = sarif::result(&annotation(finding), finding.violation(), resolve);
-        result["ruleId"] = format!("scan/{}", finding.sighting.class.name()).into();
+        result["ruleId"] = format!("scan/{}", finding.sighting.finding.kind.name()).into();
         result
     });
     let is_complete = findings.is_whole() && findings.status() != Status::Inconclusive;
@@ -149,11 +149,11 @@ fn finding_object(finding: &Finding<'_>, status: &'static str) -> String {
         schema: SCHEMA,
         r#type: "finding",
         status,
-        class: sighting.class.name(),
+        class: sighting.finding.kind.name(),
         key: sighting.key(race),
         routes: &race.routes,
         test: &race.test,
-        tables: &sighting.tables,
+        tables: &sighting.finding.tables,
         location: finding.place().map(FrameObject::new),
         detail: &sighting.detail,
         answers: &sighting.answers,

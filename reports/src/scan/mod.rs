@@ -5,6 +5,8 @@ pub mod formats;
 pub mod text;
 
 use rowlock_model::call_stack::StackFrame;
+use rowlock_model::finding;
+pub use rowlock_model::finding::FindingKind;
 
 use crate::check::CaseReport;
 
@@ -83,26 +85,11 @@ pub enum Coverage {
     Skipped(String),
 }
 
-/// The consequence of a violation, from the most severe to the least.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Class {
-    /// No serial order leaves these rows.
-    WrongRows,
-    /// The rows are those of a serial order, but a mail, a login or a call happens more often.
-    EffectTwice,
-    /// A request fails with an unhandled error or a deadlock, or leaks a lock.
-    Error,
-    /// More requests report success than in a serial order, and nothing else differs.
-    AcceptedTwice,
-}
-
 /// A violation in one race.
 #[derive(Clone, Debug)]
 pub struct Sighting {
-    /// Its consequence.
-    pub class: Class,
-    /// The tables whose rows are wrong, or on which the error depends, sorted by name.
-    pub tables: Vec<String>,
+    /// What distinguishes it from the other violations.
+    pub finding: finding::Finding,
     /// The line of the late write, or of the statement that failed, if it is known.
     pub place: Option<StackFrame>,
     /// The difference from the serial orders, in one sentence.
@@ -110,7 +97,7 @@ pub struct Sighting {
     /// The answer that each of the two requests got in the concurrent run, in the order of the routes:
     /// its status and the target of a redirect, such as `302 /orders/*`. Never a body or a cookie.
     pub answers: Vec<String>,
-    /// The counterexample with its confirmation and its fixes. [`Class::AcceptedTwice`] has none.
+    /// The counterexample with its confirmation and its fixes. [`FindingKind::AcceptedTwice`] has none.
     pub report: Option<CaseReport>,
 }
 
@@ -118,19 +105,23 @@ pub struct Sighting {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
     /// The class, and the path and number of a source line.
-    Line(Class, String, u32),
+    Line(FindingKind, String, u32),
     /// The class, the routes, and the tables.
-    Routes(Class, Vec<String>, Vec<String>),
+    Routes(FindingKind, Vec<String>, Vec<String>),
 }
 
 impl Sighting {
     /// Returns the finding to which it belongs.
     pub fn group(&self, race: &Race) -> Group {
-        match (self.class, &self.place) {
-            (Class::WrongRows | Class::Error, Some(place)) => {
-                Group::Line(self.class, place.path.clone(), place.line)
+        match (self.finding.kind, &self.place) {
+            (FindingKind::WrongRows | FindingKind::Error, Some(place)) => {
+                Group::Line(self.finding.kind, place.path.clone(), place.line)
             }
-            _ => Group::Routes(self.class, race.routes.clone(), self.tables.clone()),
+            _ => Group::Routes(
+                self.finding.kind,
+                race.routes.clone(),
+                self.finding.tables.clone(),
+            ),
         }
     }
 }

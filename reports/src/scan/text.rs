@@ -250,9 +250,9 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
         Status::Fail => {
             let classes = findings
                 .new
-                .chunk_by(|a, b| a.sighting.class == b.sighting.class);
+                .chunk_by(|a, b| a.sighting.finding.kind == b.sighting.finding.kind);
             let classes = classes.map(|same| {
-                let words = same[0].sighting.class.words().to_lowercase();
+                let words = same[0].sighting.finding.kind.words().to_lowercase();
                 format!("{words}: {}", same.len())
             });
             format!(

@@ -13,8 +13,10 @@ use rowlock_engine::{interrupt, limits};
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
-use rowlock_model::scope::Scope;
-use rowlock_model::verdict::{Bounds, Counts, Exploration, Limits, SqlOwner, Verdict, Violation};
+use rowlock_model::scope::{BackendKind, Scope};
+use rowlock_model::verdict::{
+    Bounds, Counts, Exploration, Limits, Remainder, SqlOwner, Verdict, Violation,
+};
 use rowlock_model::{Dialect, Guarantee, Isolation};
 
 use crate::error::ExploreError;
@@ -495,6 +497,9 @@ impl Explorer {
                         output,
                         stacks: Default::default(),
                         trace: None,
+                        finding: None,
+                        blamed_event: None,
+                        answers: Vec::new(),
                     }))
                 }
             };
@@ -654,6 +659,8 @@ impl Explorer {
         let preempts = self.granularity == Granularity::Row && self.db.is_preemptible();
         Scope {
             server: self.db.server_version().to_string(),
+            backend: BackendKind::Simulator,
+            switches: None,
             processes: processes.map(|p| (p.name.clone(), p.count)).collect(),
             bounds: Bounds {
                 preemptions: if preempts { self.bounds.preemptions } else { 0 },
@@ -751,6 +758,8 @@ impl ActiveExploration {
         Exploration {
             notes,
             verdict,
+            others: Vec::new(),
+            remainder: Remainder::Unknown,
             bounds: self.bounds.clone(),
             counts,
             scope: Scope {
@@ -953,6 +962,9 @@ impl ActiveExploration {
             output: replayed.output,
             stacks: Default::default(),
             trace: None,
+            finding: None,
+            blamed_event: None,
+            answers: Vec::new(),
         })
     }
 }

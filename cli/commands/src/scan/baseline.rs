@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use rowlock_reports::Diagnostic;
-use rowlock_reports::scan::{Class, ScanReport};
+use rowlock_reports::scan::{FindingKind, ScanReport};
 
 use crate::input::read_source;
 use crate::output::file::{self, Access};
@@ -50,7 +50,7 @@ impl Baseline {
             let line = line.trim_end();
             let key = line.split_once('#').map_or(line, |(key, _)| key);
             let words = Vec::from_iter(key.split_whitespace());
-            let classes = Class::FAILING.map(Class::name);
+            let classes = FindingKind::FAILING.map(FindingKind::name);
             match words[..] {
                 [] if baseline.entries.is_empty() => baseline.header += &format!("{line}\n"),
                 [] => comments += &format!("{line}\n"),
@@ -91,10 +91,7 @@ impl Baseline {
         let mut keys = baseline.keys();
         let known = keys.len();
         for race in &scan.races {
-            let failing = race
-                .sightings
-                .iter()
-                .filter(|s| Class::FAILING.contains(&s.class));
+            let failing = race.sightings.iter().filter(|s| s.finding.is_failing());
             for key in failing.map(|sighting| sighting.key(&race.race)) {
                 if keys.insert(key.clone()) {
                     baseline.entries.push((key.clone(), key + "\n"));

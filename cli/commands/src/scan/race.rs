@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_explorer::SerialOutcomes;
 use rowlock_model::cause::Fact;
+use rowlock_model::finding::Finding;
 use rowlock_model::http::Request;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::{DatabaseName, Dialect, Guarantee, sql_text};
@@ -14,7 +15,7 @@ use rowlock_real::proxy::{KnownTurn, Proxy, ProxyError, TurnPosition};
 use rowlock_real::search::{Goal, Harm, Seen, Survey, Surveyed};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::real::ConfirmationReport;
-use rowlock_reports::scan::{Class, Coverage, Race, RaceReport, Sighting};
+use rowlock_reports::scan::{Coverage, FindingKind, Race, RaceReport, Sighting};
 use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::scenario::{
@@ -439,18 +440,15 @@ impl Racing<'_> {
         seen: Seen,
     ) -> Sighting {
         let mut sighting = Sighting {
-            class: match seen.symptom.harm {
-                Harm::WrongRows => Class::WrongRows,
-                Harm::EffectTwice => Class::EffectTwice,
-                Harm::Error => Class::Error,
-                Harm::AcceptedTwice => Class::AcceptedTwice,
-            },
-            tables: seen
-                .symptom
-                .tables
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
+            finding: Finding::new(
+                match seen.symptom.harm {
+                    Harm::WrongRows => FindingKind::WrongRows,
+                    Harm::EffectTwice => FindingKind::EffectTwice,
+                    Harm::Error => FindingKind::Error,
+                    Harm::AcceptedTwice => FindingKind::AcceptedTwice,
+                },
+                &seen.symptom.tables,
+            ),
             place: None,
             detail: seen.detail,
             answers: seen.answers,
@@ -578,12 +576,14 @@ impl Racing<'_> {
         tables.sort();
         tables.dedup();
         let mut sighting = Sighting {
-            class: if violation.property == Guarantee::NoRace {
-                Class::WrongRows
-            } else {
-                Class::Error
-            },
-            tables,
+            finding: Finding::new(
+                if violation.property == Guarantee::NoRace {
+                    FindingKind::WrongRows
+                } else {
+                    FindingKind::Error
+                },
+                tables,
+            ),
             place: facts
                 .iter()
                 .flat_map(Fact::steps)

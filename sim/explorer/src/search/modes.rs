@@ -174,6 +174,9 @@ impl ActiveExploration {
                     relevant_events,
                     stacks: Default::default(),
                     trace: None,
+                    finding: None,
+                    blamed_event: None,
+                    answers: Vec::new(),
                 })))
             }
         })
