@@ -21,6 +21,7 @@ mod setup;
 mod shift;
 mod stale;
 pub mod tokens;
+mod turns;
 mod vacuity;
 mod volatility;
 
@@ -39,6 +40,7 @@ pub use overwrites::Overwrite;
 pub use serial::SerialOutcomes;
 pub use setup::setup_error;
 pub use stale::{Access, Client};
+pub use turns::{Departure, KnownTurn, TurnPosition, TurnResult, describe_unwritten};
 pub use vacuity::{SearchFacts, vacuity};
 
 /// The committed rows of a table, in any order.

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::schedule::{Choice, Event, Loss, ProcessId, RequestId, SessionId, Statement};
 use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus, Value};
+use rowlock_oracle::KnownTurn;
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::script::PropertyEvent;
 
 use super::activity::Activity;
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
-use super::http::KnownTurn;
 use super::listener::Listeners;
 use super::process::{Member, Phase};
 use super::request::RequestEnd;

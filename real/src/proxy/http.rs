@@ -15,32 +15,6 @@ use super::execution::Execution;
 use super::process::Phase;
 use super::runner::Input;
 
-/// The result of a request in its test, which it must have again in the same order.
-#[derive(Clone, Debug)]
-pub struct KnownTurn {
-    /// The index of its process.
-    pub process: usize,
-    /// The status of its response.
-    pub status: u16,
-    /// Whether it must commit a statement that writes.
-    pub writes: bool,
-    /// The tables that its writes named. If it no longer writes one, its race is not complete.
-    pub targets: Vec<String>,
-    /// Where in a serial order it must have this result.
-    pub position: TurnPosition,
-}
-
-/// Where in a serial order a [`KnownTurn`] applies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TurnPosition {
-    /// After the turns that are listed before it.
-    AsListed,
-    /// There, and also if it comes first.
-    AsListedOrFirst,
-    /// Only if it comes first, because its test did not send the requests that are listed before it.
-    First,
-}
-
 /// The state of a process as an HTTP server. It stays empty for any other process.
 #[derive(Debug, Default)]
 pub(crate) struct Server {

@@ -39,7 +39,6 @@ use crate::sandbox::Sandbox;
 use crate::target::Target;
 use database::Database;
 pub use dump::{Catalog, CatalogTable, Query};
-pub use http::{KnownTurn, TurnPosition};
 pub use live::{Live, ProgramId};
 pub use recording::{Entry, Exchange, TimedEntry};
 pub use rowlock_oracle::Table;

@@ -176,7 +176,7 @@ impl Proxy {
     /// its violations. The setup runs only if it differs from that of the last call.
     ///
     /// # Errors
-    /// See [`ProxyError`]. It also fails if a request departs from its [`KnownTurn`].
+    /// See [`ProxyError`]. It also fails if a request departs from its [`KnownTurn`](rowlock_oracle::KnownTurn).
     pub fn survey(
         &mut self,
         case: &Case,

@@ -9,8 +9,8 @@ use rowlock_model::Guarantee;
 use rowlock_model::schedule::Choice;
 use rowlock_model::sql_text::is_named;
 use rowlock_oracle::{
-    Answer, AnswerKind, Differences, Judgment, Oracle, Overwrite, Participant, Run, SerialFailure,
-    SerialOutcomes, SerialRun, Table, setup_error,
+    Answer, AnswerKind, Differences, Judgment, KnownTurn, Oracle, Overwrite, Participant, Run,
+    SerialFailure, SerialOutcomes, SerialRun, Table, TurnPosition, setup_error,
 };
 use rowlock_scenarios::Case;
 
@@ -19,7 +19,6 @@ use super::explore::Move;
 use super::explore::survey::written_tables;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Purpose};
-use crate::proxy::http::{KnownTurn, TurnPosition};
 use crate::proxy::process::Phase;
 use crate::proxy::recording::now_micros;
 use crate::proxy::runner::{Histories, Reuse};

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rowlock_model::redact;
 use rowlock_model::sql_text::Verb;
-use rowlock_model::{redact, sql_text};
+use rowlock_oracle::{Departure, KnownTurn, TurnResult, describe_unwritten};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Body;
 
+use crate::proxy::Halt;
 use crate::proxy::execution::Execution;
-use crate::proxy::{Halt, KnownTurn};
 
 impl Execution<'_> {
     /// Fails with an explanation unless a server has done what it did in a test.
@@ -27,21 +28,27 @@ impl Execution<'_> {
                     .any(|statement| Verb::of(&statement.sql, self.dialect()).is_write_or_copy())
         });
         let response = self.members[process].server.responses.first().cloned();
-        let outcome = match response.as_ref().map(|response| &response.status) {
-            Some(Ok(status)) if *status == known && (has_written || !turn.writes) => {
-                if let Some(table) = self.unwritten_table(turn) {
-                    self.histories.doubt_with(format!(
-                        "{title} wrote `{table}` in the test, but not when it was sent again; only the \
-                         database is reset before a race, and not files or services"
-                    ));
-                }
+        let status = response.as_ref().map(|response| &response.status);
+        let result = TurnResult {
+            status: status.and_then(|status| status.as_ref().ok().copied()),
+            has_written,
+        };
+        let statements = self.events.iter().filter_map(|e| e.statement.as_ref());
+        let statements = statements.map(|statement| &*statement.sql);
+        match turn.departure(&[result], statements, self.dialect()) {
+            None => return Ok(()),
+            Some(Departure::Unwritten(table)) => {
+                self.histories.doubt_with(describe_unwritten(title, &table));
                 return Ok(());
             }
-            Some(Ok(status)) if *status == known => {
+            Some(Departure::NoWrite) => {
                 return Err(Halt::invalid(format!(
                     "{title} wrote in the test, but committed nothing when it was sent again"
                 )));
             }
+            Some(Departure::Status) => {}
+        }
+        let outcome = match status {
             Some(Ok(status)) => format!("status {status}"),
             Some(Err(reason)) => format!("no response ({reason})"),
             None => "no response".to_owned(),
@@ -64,24 +71,6 @@ impl Execution<'_> {
             "{title} got status {known} in the test, but {outcome} when it was sent \
              again{separator}{detail}"
         )))
-    }
-
-    /// Returns a table that a request wrote in its test, and that no write of this run has named.
-    fn unwritten_table<'t>(&self, turn: &'t KnownTurn) -> Option<&'t String> {
-        let dialect = self.dialect();
-        let statements = self
-            .events
-            .iter()
-            .filter_map(|event| event.statement.as_ref());
-        let mut named = BTreeSet::new();
-        for sql in statements.map(|statement| &*statement.sql) {
-            // A write can also be part of a query, as in `WITH moved AS (DELETE ...)`.
-            if sql_text::words(sql, dialect).any(|word| Verb::of_tag(word).is_write_or_copy()) {
-                let parts = sql_text::tokens(sql, dialect).flat_map(|token| token.split('.'));
-                named.extend(parts.map(|part| part.trim_matches(['"', '`']).to_lowercase()));
-            }
-        }
-        turn.targets.iter().find(|table| !named.contains(*table))
     }
 }
 

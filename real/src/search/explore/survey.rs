@@ -12,13 +12,12 @@ use rowlock_model::schedule::{Choice, Statement, StatementKind};
 use rowlock_model::sql_text::{Verb, is_named};
 use rowlock_model::verdict::{Counts, Verdict, Violation};
 use rowlock_model::{DbError, ErrorClass, Guarantee, Outcome, Property};
-use rowlock_oracle::SerialOutcomes;
+use rowlock_oracle::{KnownTurn, SerialOutcomes};
 use rowlock_scenarios::Case;
 
 use super::{BOUNDS, Explorer, Move, Progress, Searched, policy, search_orders};
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Purpose};
-use crate::proxy::http::KnownTurn;
 use crate::proxy::{Errors, Halt, Interrupt, ProxyError};
 use crate::search::checks::{Checks, Finding};
 use crate::search::outcome::Baseline;
