@@ -86,8 +86,8 @@ export interface Options {
   signal?: AbortSignal;
 }
 
-/** `holds` is a pass, and so is the weaker `no violation` of a search on a real server. */
-export type Verdict = "holds" | "no violation" | "violated" | "vacuous" | "incomplete" | "unsupported";
+/** Only `holds` is a pass. The report says within which scope. */
+export type Verdict = "holds" | "violated" | "vacuous" | "incomplete" | "unsupported";
 
 /** The result of a check. */
 export interface Result {
@@ -116,7 +116,7 @@ export class RowlockError extends Error {}
 /** Explores the interleavings and returns the result, whatever the verdict. */
 export function check(options: Options): Promise<Result>;
 
-/** Fails with the report unless the verdict is `holds` or, on a real server, `no violation`. */
+/** Fails with the report unless the verdict is `holds`. */
 export function assertHolds(options: Options): Promise<Result>;
 
 /**

@@ -137,7 +137,7 @@ function makeResult(objects, diagnostics, htmlReport) {
   };
 }
 
-const passes = ({ verdict }) => verdict === "holds" || verdict === "no violation";
+const passes = ({ verdict }) => verdict === "holds";
 const summary = ({ verdict, property }) => (property ? `${verdict}: ${property}` : verdict);
 
 async function check({ command, cwd = process.cwd(), env, html, signal, ...others }) {

@@ -119,8 +119,14 @@ fn bank(shift: u32) -> ScanReport {
             &["DELETE /cards/{id}"],
             vec![sighting(FindingKind::AcceptedTwice, "card", None)],
         ),
-        with(Coverage::Skipped("it hangs".to_owned()), "POST /upload"),
-        with(Coverage::CutShort("time is up".to_owned()), "POST /import"),
+        with(
+            Coverage::Skipped("it hangs".to_owned().into()),
+            "POST /upload",
+        ),
+        with(
+            Coverage::CutShort("time is up".to_owned().into()),
+            "POST /import",
+        ),
     ])
 }
 
@@ -230,7 +236,7 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
         ..empty_shard
     };
     let mut cut_short = clean();
-    cut_short.races[0].coverage = Coverage::CutShort("time is up".to_owned());
+    cut_short.races[0].coverage = Coverage::CutShort("time is up".to_owned().into());
     let mut mostly_skipped = clean();
     mostly_skipped
         .races

@@ -174,6 +174,16 @@ pub struct Counts {
     pub marks: BTreeMap<String, u64>,
 }
 
+impl Counts {
+    /// Returns the number of runs: those that were executed one by one, or else the final states.
+    pub fn runs(&self) -> u64 {
+        match self.executions {
+            0 => self.terminal_states,
+            executions => executions,
+        }
+    }
+}
+
 /// The number of interleavings that an exploration covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

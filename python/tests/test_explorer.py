@@ -180,7 +180,7 @@ def test_a_real_server_confirms_a_violation(rowlock):
 
 @pytest.mark.usefixtures("real_server")
 def test_a_real_server_gives_the_weaker_verdict(rowlock):
-    assert two(rowlock, increment).on("postgres").assert_holds().verdict == "no violation"
+    assert two(rowlock, increment).on("postgres").assert_holds().verdict == "holds"
 
 
 def test_setup_from_a_command_and_a_file(rowlock, tmp_path, monkeypatch):

@@ -37,6 +37,11 @@ struct CaseObject<'a> {
     expected: &'a str,
     found: &'a str,
     met: bool,
+    /// The real server that has run the search, if one has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    orders: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     property: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -188,6 +193,10 @@ pub fn case(result: &CaseResult) -> String {
         expected: &result.expected,
         found: &result.found,
         met: result.as_expected,
+        server: exploration
+            .filter(|e| e.scope.backend.is_real())
+            .map(|e| e.scope.server.as_str()),
+        orders: exploration.and_then(|e| e.counts.orders),
         property: violation.map(|v| v.property.name()),
         detail: reason.as_deref(),
         explanation: violation.and_then(ExplanationKeys::new),
@@ -340,8 +349,6 @@ struct SummaryObject {
     cases: u64,
     met: u64,
     holds: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    no_violation: Option<u64>,
     violated: u64,
     open: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -359,7 +366,6 @@ pub fn summary(tally: &Tally, exit_code: u8) -> String {
         cases: tally.cases,
         met: tally.as_expected,
         holds: tally.holds,
-        no_violation: Some(tally.no_violation).filter(|count| *count > 0),
         violated: tally.violated,
         open: tally.inconclusive,
         plan_warnings: Some(tally.plan_warnings).filter(|count| *count > 0),

@@ -1,15 +1,14 @@
-//! Reports for `--confirm`, and for a search on a real server that found no violation.
+//! The report for `--confirm`.
 
 use std::sync::Arc;
 
 use rowlock_model::redact;
-use rowlock_model::verdict::{Bounds, Counts};
 use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::replay::free::Evidence;
 use serde::Serialize;
 
 use crate::json::{self, CaseKeys, SCHEMA};
-use crate::layout::{pluralize, truncate, with_separators};
+use crate::layout::truncate;
 use crate::status::Status;
 use crate::terminal::Case;
 
@@ -135,110 +134,6 @@ impl ConfirmationReport {
             programs: self.has_programs,
             verdict: self.verdict(),
             message: self.message(),
-        })
-    }
-}
-
-/// A search on a real server that tried every order of statements and found no violation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NoViolationReport {
-    /// The case.
-    pub case: Case,
-    /// The verdict that the file expects.
-    pub expected: String,
-    /// Whether the file expects `holds`.
-    pub as_expected: bool,
-    /// The server's name and version.
-    pub server: String,
-    /// How HTTP requests were distributed over servers, if there were any.
-    pub deployment: Option<String>,
-    /// Whether the case has external programs.
-    pub has_programs: bool,
-    /// Remarks for the user.
-    pub notes: Vec<String>,
-    /// The fault budget.
-    pub bounds: Bounds,
-    /// The number of orders.
-    pub orders: u64,
-    /// The statistics of the search.
-    pub counts: Counts,
-}
-
-#[derive(Serialize)]
-struct NoViolationObject<'a> {
-    schema: u32,
-    r#type: &'static str,
-    #[serde(flatten)]
-    case: CaseKeys<'a>,
-    title: &'a str,
-    verdict: &'static str,
-    expected: &'a str,
-    found: String,
-    met: bool,
-    server: &'a str,
-    #[serde(skip_serializing_if = "<[String]>::is_empty")]
-    notes: &'a [String],
-    orders: u64,
-    bounds: &'a Bounds,
-    scope: String,
-}
-
-impl NoViolationReport {
-    /// Returns the verdict as a sentence.
-    pub fn found(&self) -> String {
-        let orders = match self.orders {
-            1 => "the only order".to_owned(),
-            orders => format!("all {} orders", with_separators(orders)),
-        };
-        format!(
-            "no violation in {orders} of statements; the server chose among waiters and \
-             statements were not preempted"
-        )
-    }
-
-    /// Returns what the verdict depends on besides the program.
-    pub fn scope(&self) -> String {
-        let faults = match (self.bounds.crashes, self.bounds.drops) {
-            (0, 0) => "no faults".to_owned(),
-            (crashes, drops) => format!(
-                "{crashes} {}, {}",
-                if crashes == 1 { "crash" } else { "crashes" },
-                pluralize(drops.into(), "lost connection")
-            ),
-        };
-        let server = &self.server;
-        let deployment = self
-            .deployment
-            .as_ref()
-            .map_or(String::new(), |d| format!("; {d}"));
-        let rounds = match self.bounds.rounds {
-            0 => String::new(),
-            count => format!("; {} per process", pluralize(count.into(), "round")),
-        };
-        let timers = if self.has_programs {
-            "timers and threads of programs"
-        } else {
-            "timers"
-        };
-        format!("{server}{deployment}; {faults}{rounds}; {timers} not explored")
-    }
-
-    /// Renders the result as JSON (`"type": "case"`, `"verdict": "no violation"`).
-    pub fn json(&self) -> String {
-        json::line(&NoViolationObject {
-            schema: SCHEMA,
-            r#type: "case",
-            case: CaseKeys::from_case(&self.case),
-            title: &self.case.title,
-            verdict: "no violation",
-            expected: &self.expected,
-            found: self.found(),
-            met: self.as_expected,
-            server: &self.server,
-            notes: &self.notes,
-            orders: self.orders,
-            bounds: &self.bounds,
-            scope: self.scope(),
         })
     }
 }

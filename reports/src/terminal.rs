@@ -320,8 +320,6 @@ pub struct Tally {
     pub violated: u64,
     /// The number of cases whose properties hold within their bounds.
     pub holds: u64,
-    /// The number of cases without a violation in any order of statements on a real server.
-    pub no_violation: u64,
     /// The number of inconclusive cases: incomplete, vacuous or unsupported.
     pub inconclusive: u64,
     /// The number of cases with a plan-dependent warning.

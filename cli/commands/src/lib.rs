@@ -32,10 +32,10 @@ pub mod report {
     pub use crate::html::HtmlReport;
     pub use rowlock::internals::output::{write_markup, write_sanitized};
     pub use rowlock_reports::check::{
-        CaseReport, FileReport, Finding, Problem, ProblemKind, RunReport, detail, github, junit,
-        overview, sarif,
+        CaseReport, FileReport, Problem, ProblemKind, RunReport, detail, github, junit, overview,
+        sarif,
     };
-    pub use rowlock_reports::real::{ConfirmationReport, NoViolationReport};
+    pub use rowlock_reports::real::ConfirmationReport;
     pub use rowlock_reports::status::Status;
     pub use rowlock_reports::terminal::CrossCheck;
     pub use rowlock_reports::{fixes, replay, scan, show, unforced};

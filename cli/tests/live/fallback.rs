@@ -124,7 +124,7 @@ fn continues() -> TestResult {
     ];
     let (cases, errors) = check(&scenarios, &[], 1)?;
     assert_case(&cases[0], "violated", "notes", "continued on PostgreSQL");
-    assert_case(&cases[1], "no violation", "notes", "not modeled");
+    assert_case(&cases[1], "holds", "notes", "not modeled");
     assert_case(
         &cases[2],
         "incomplete",
@@ -163,10 +163,10 @@ fn judges_as_the_simulator() -> TestResult {
     ];
     let (cases, _) = check(&scenarios, &[], 3)?;
     assert_case(&cases[0], "vacuous", "detail", "no two processes");
-    assert_eq!(cases[1]["verdict"], "no violation");
+    assert_eq!(cases[1]["verdict"], "holds");
     assert_case(&cases[2], "vacuous", "detail", "no write ever matched");
-    assert_case(&cases[3], "no violation", "notes", "`doc.body`");
-    assert_eq!(cases[4]["verdict"], "no violation", "{}", cases[4]);
+    assert_case(&cases[3], "holds", "notes", "`doc.body`");
+    assert_eq!(cases[4]["verdict"], "holds", "{}", cases[4]);
     if crate::cross_check::psql().is_err() {
         return Ok(());
     }
@@ -223,9 +223,9 @@ fn names_what_it_cannot_see() -> TestResult {
     ];
     let (cases, _) = check(&scenarios.map(unmodeled), &[], 3)?;
     assert_case(&cases[0], "incomplete", "detail", "inside the statement");
-    assert_case(&cases[1], "no violation", "notes", "continued on");
+    assert_case(&cases[1], "holds", "notes", "continued on");
     assert_case(&cases[2], "vacuous", "detail", "`t.body`");
-    assert_case(&cases[3], "no violation", "notes", "continued on");
+    assert_case(&cases[3], "holds", "notes", "continued on");
     Ok(())
 }
 

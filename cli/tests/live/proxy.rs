@@ -179,7 +179,7 @@ fn runs_the_serial_orders(client: &Client) -> TestResult {
     let insert = "INSERT INTO job (runs) SELECT count(*) FROM job WHERE id = 0 RETURNING id";
     let program = ["-c", insert, "-c", "INSERT INTO job (runs) VALUES (7)"];
     let lines = client.run(&[&REAL], &program, 0)?;
-    assert_eq!(lines[0]["verdict"], "no violation", "{lines:?}");
+    assert_eq!(lines[0]["verdict"], "holds", "{lines:?}");
     Ok(())
 }
 
@@ -260,7 +260,7 @@ fn finds_a_race_and_passes_its_fix(client: &Client) -> TestResult {
     // Three statements each have C(6, 3) = 20 orders, and the two programs are interchangeable.
     assert_eq!(
         (&lines[0]["verdict"], &lines[0]["orders"]),
-        (&"no violation".into(), &10.into())
+        (&"holds".into(), &10.into())
     );
     Ok(())
 }
@@ -330,7 +330,7 @@ fn logs_in_with_a_password(client: &Client) -> TestResult {
     let html = format!("--html={}", report.path().display());
     let lines = client.run(&[&ids, &[&html]], &program, 0)?;
     let page = std::fs::read_to_string(report.path())?;
-    assert!(page.contains("no violation in all 3 orders") && !page.contains("s3cret"));
+    assert!(page.contains("the real server chose among waiters") && !page.contains("s3cret"));
     assert_eq!(lines[0]["orders"], 3);
     assert!(!format!("{lines:?}").contains("s3cret"));
     Ok(())

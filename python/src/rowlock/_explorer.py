@@ -311,8 +311,7 @@ class Explorer:
         """Checks, prints the scope of the verdict, and returns the result.
 
         Raises:
-            AssertionError: With the report, unless the verdict is ``holds`` or, on a real
-                server, ``no violation``.
+            AssertionError: With the report, unless the verdict is ``holds``.
         """
         __tracebackhide__ = True
         result = self.check()

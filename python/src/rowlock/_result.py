@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
-Verdict = Literal["holds", "no violation", "violated", "vacuous", "incomplete", "unsupported"]
+Verdict = Literal["holds", "violated", "vacuous", "incomplete", "unsupported"]
 
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
@@ -21,7 +21,7 @@ class Result:
     """The result of `Explorer.check`. Its string form is the report."""
 
     verdict: Verdict
-    """``holds`` is a pass, and so is the weaker ``no violation`` of a search on a real server."""
+    """Only ``holds`` is a pass. The report says within which scope."""
     property: str | None
     """The name of the violated property."""
     detail: str | None
@@ -44,7 +44,7 @@ class Result:
 
     def __bool__(self) -> bool:
         """Returns whether the verdict is a pass."""
-        return self.verdict in ("holds", "no violation")
+        return self.verdict == "holds"
 
 
 def parse_objects(output: str) -> dict[str, Any]:

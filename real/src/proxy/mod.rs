@@ -31,7 +31,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, ErrorClass};
-use rowlock_oracle::SerialOutcomes;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::harness::HarnessError;
 
@@ -117,8 +116,6 @@ pub type Errors = BTreeMap<Arc<str>, ErrorClass>;
 #[derive(Debug)]
 pub struct Proxy {
     pub(crate) database: Database,
-    /// The serial outcomes of the last search and their errors, if it has needed them.
-    pub(crate) serial: Option<(SerialOutcomes, Errors)>,
 }
 
 impl Proxy {
@@ -130,10 +127,7 @@ impl Proxy {
     /// if the database is not marked as disposable.
     pub fn open(target: &Target, sandbox: Sandbox) -> Result<Proxy, ProxyError> {
         let database = Database::open(target, sandbox)?;
-        Ok(Proxy {
-            database,
-            serial: None,
-        })
+        Ok(Proxy { database })
     }
 
     /// Returns the server's name and version, such as `PostgreSQL 18.1`.

@@ -20,7 +20,7 @@ pub(super) const OBSERVABLE: [Guarantee; 3] =
 
 /// A violated property.
 #[derive(Debug)]
-pub(super) struct Finding {
+pub(super) struct Breach {
     pub(super) property: Property,
     pub(super) detail: String,
 }
@@ -38,7 +38,7 @@ pub(super) struct Checks<'a> {
     /// The first process whose failure has been reported.
     pub(super) failed: Option<usize>,
     monitors: Vec<(EventMonitor, EventState)>,
-    finding: Option<Finding>,
+    breach: Option<Breach>,
     /// The names of the `sometimes` properties that have been satisfied.
     pub(super) occurred: BTreeSet<String>,
     /// A property whose query was blocked by a table lock in some state.
@@ -66,7 +66,7 @@ impl<'a> Checks<'a> {
             excused: None,
             failed: None,
             monitors: monitors.map(|m| (m.clone(), m.start())).collect(),
-            finding: None,
+            breach: None,
             occurred: BTreeSet::new(),
             skipped: None,
             warning: None,
@@ -83,8 +83,8 @@ impl<'a> Checks<'a> {
     }
 
     fn report(&mut self, property: Property, detail: String) {
-        if self.finding.is_none() && self.is_checked(&property) {
-            self.finding = Some(Finding { property, detail });
+        if self.breach.is_none() && self.is_checked(&property) {
+            self.breach = Some(Breach { property, detail });
         }
     }
 
@@ -98,7 +98,7 @@ impl<'a> Checks<'a> {
     }
 
     /// Checks the current state and what has happened since the last call.
-    pub(super) fn after_step(&mut self, run: &mut Execution<'_>) -> Result<Option<Finding>, Halt> {
+    pub(super) fn after_step(&mut self, run: &mut Execution<'_>) -> Result<Option<Breach>, Halt> {
         self.run_queries(run, |when| when != When::AtEnd)?;
         for observation in std::mem::take(&mut run.observations) {
             match observation {
@@ -144,11 +144,11 @@ impl<'a> Checks<'a> {
                 Observation::InvalidSql(message) => return Err(Halt::invalid(message)),
             }
         }
-        Ok(self.finding.take())
+        Ok(self.breach.take())
     }
 
     /// Checks the state in which every process has ended.
-    pub(super) fn at_end(&mut self, run: &mut Execution<'_>) -> Result<Option<Finding>, Halt> {
+    pub(super) fn at_end(&mut self, run: &mut Execution<'_>) -> Result<Option<Breach>, Halt> {
         self.run_queries(run, |when| when == When::AtEnd)?;
         for at in 0..self.monitors.len() {
             let (monitor, state) = &self.monitors[at];
@@ -166,7 +166,7 @@ impl<'a> Checks<'a> {
                 Judgment::Race(detail) => self.report(Guarantee::NoRace.into(), detail),
             }
         }
-        Ok(self.finding.take())
+        Ok(self.breach.take())
     }
 
     /// Returns whether the serial runs disagree, so that no race can be told from chance.
@@ -181,7 +181,7 @@ impl<'a> Checks<'a> {
     }
 
     /// Checks a state in which nothing can proceed, and describes the statements that are blocked.
-    pub(super) fn when_stuck(&mut self, run: &mut Execution<'_>) -> Option<Finding> {
+    pub(super) fn when_stuck(&mut self, run: &mut Execution<'_>) -> Option<Breach> {
         let mut waits = Vec::new();
         for at in 0..run.connections.len() {
             if run.connections[at].is_busy() {
@@ -194,7 +194,7 @@ impl<'a> Checks<'a> {
         if !waits.is_empty() {
             self.report(Property::Stuck, waits.join("; "));
         }
-        self.finding.take()
+        self.breach.take()
     }
 
     fn run_queries(

@@ -5,31 +5,31 @@
 //! with one preemption, with two, and with any number. A *preemption* is a switch away from a
 //! connection that could have continued.
 
-pub(super) mod survey;
+pub(super) mod findings;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::note::Note;
-use rowlock_model::observed::Observed;
-use rowlock_model::schedule::{Event, Loss, Schedule};
+use rowlock_model::schedule::{Event, Loss};
 use rowlock_model::verdict::{Counts, Exploration, Verdict, Violation};
 use rowlock_model::{Guarantee, Outcome, Property};
 use rowlock_oracle::{SearchFacts, SerialOutcomes, vacuity};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Process, StepAction, When};
 
-use self::survey::{Sighted, Surveyor};
-use super::checks::{Checks, Finding, OBSERVABLE};
+use self::findings::{Sighted, promising_orders};
+use super::checks::{Breach, Checks, OBSERVABLE};
 use super::outcome::{Baseline, SerialRuns};
 use super::reduction::{Footprint, Options, Step, Trace, Tracker, Unfolding};
 use super::requests::rejected_request;
 use super::witness::Witness;
-use super::{Search, SearchLimits, Trial};
+use super::{Learned, Orders, SearchLimits, SearchOptions};
 use crate::proxy::connection::Unscheduled;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Purpose};
@@ -48,6 +48,9 @@ const RUN_TIMEOUT_FACTOR: u32 = 3;
 
 /// The preemption bounds that are completed, in this order, before the search of all orders.
 const BOUNDS: [u32; 2] = [1, 2];
+
+/// The maximum number of runs of a search with a bound on preemptions.
+const MAX_BOUNDED_RUNS: u64 = 200;
 
 /// The number of consecutive runs without news after which the search gives up on an order.
 const MAX_FRUITLESS_RUNS: u32 = 50;
@@ -159,43 +162,36 @@ struct Progress {
 
 struct Explorer<'a> {
     case: &'a Case,
-    limits: &'a SearchLimits,
+    options: &'a SearchOptions<'a>,
     policy: Policy,
     progress: Progress,
     reduces: bool,
-    /// The state of a search that goes on after a violation.
-    surveyor: Option<Surveyor<'a>>,
+    /// The starts of the runs that remain of [`Orders::Promising`].
+    promising: Vec<Vec<(usize, Move)>>,
+    /// The violation whose order is being repeated at the end of a search that goes on.
+    repeated: Option<Finding>,
     /// A description of the outcome of each run, if they are wanted.
     outcomes: Option<Vec<String>>,
     /// The observations of the last run, if it had a witness and a violation.
     witness: Option<Witness>,
-    /// See [`Searched::serial`].
+    /// See [`Learned::serial`].
     serial: Option<(SerialOutcomes, Errors)>,
-}
-
-/// The result of a search, with the errors and the serial outcomes by which a fix is judged.
-pub(super) struct Searched {
-    pub(super) search: Search,
-    pub(super) errors: Errors,
-    /// The serial outcomes and their errors, if the search has needed them.
-    pub(super) serial: Option<(SerialOutcomes, Errors)>,
 }
 
 pub(super) fn explore(
     database: &mut Database,
     case: &Case,
-    trial: Option<&Trial<'_>>,
-    limits: &SearchLimits,
-    interrupt: Interrupt<'_>,
+    options: &SearchOptions<'_>,
     on_run: &mut dyn FnMut(&Counts),
-) -> Result<Searched, ProxyError> {
-    let mut explorer = Explorer::new(case, limits);
-    explorer.policy = policy(case, limits, trial);
-    Ok(Searched {
-        search: explorer.search(database, interrupt, on_run)?,
+) -> Result<(Exploration, Learned), ProxyError> {
+    let mut explorer = Explorer::new(case, options);
+    let exploration = database.searching(|database| search(database, &mut explorer, on_run))?;
+    let learned = Learned {
         errors: explorer.progress.errors,
         serial: explorer.serial,
-    })
+        inner_race: explorer.progress.inner_race,
+    };
+    Ok((exploration, learned))
 }
 
 pub(super) fn outcomes(
@@ -204,29 +200,30 @@ pub(super) fn outcomes(
     limits: &SearchLimits,
     reduces: bool,
 ) -> Result<Vec<String>, ProxyError> {
-    let mut explorer = Explorer::new(case, limits);
+    let interrupt = || ControlFlow::Continue(());
+    let options = SearchOptions::new(*limits, &interrupt);
+    let mut explorer = Explorer::new(case, &options);
     explorer.reduces = reduces;
     explorer.outcomes = Some(Vec::new());
-    let interrupt = || ControlFlow::Continue(());
-    match explorer.search(database, &interrupt, &mut |_| {})? {
-        Search::Other(other, _) if !matches!(other.verdict, Verdict::Vacuous(_)) => {
-            Err(ProxyError::Invalid(format!("{:?}", other.verdict)))
-        }
-        _ => Ok(explorer.outcomes.unwrap_or_default()),
+    let found = database.searching(|database| search(database, &mut explorer, &mut |_| {}))?;
+    match found.verdict {
+        Verdict::Holds | Verdict::Vacuous(_) => Ok(explorer.outcomes.unwrap_or_default()),
+        other => Err(ProxyError::Invalid(format!("{other:?}"))),
     }
 }
 
-fn search_orders(
+fn search(
     database: &mut Database,
     explorer: &mut Explorer<'_>,
-    baseline: &mut Baseline,
-    interrupt: Interrupt<'_>,
     on_run: &mut dyn FnMut(&Counts),
-) -> Result<Search, ProxyError> {
+) -> Result<Exploration, ProxyError> {
     let case = explorer.case;
+    let options = explorer.options;
+    let interrupt = options.interrupt;
+    let baseline = &mut Baseline::default();
     check_supported(case).map_err(ProxyError::Unsupported)?;
     let mut histories = Histories::default();
-    let is_survey = explorer.surveyor.is_some();
+    let is_survey = options.survey.is_some();
     let has_oracle = case.guarantees.contains(&Guarantee::NoRace);
     let mut serial = SerialRuns {
         database,
@@ -247,8 +244,7 @@ fn search_orders(
         baseline.check_setup()?;
     }
     explorer.serial = (has_oracle && stop.is_none()).then(|| baseline.outcomes());
-    let mut observed = None;
-    let verdict = loop {
+    let mut verdict = loop {
         if let Some(label) = &baseline.endless {
             break Verdict::Vacuous(VacuousReason::NoSerialEnd(label.to_string()));
         }
@@ -259,25 +255,13 @@ fn search_orders(
             Ok(Some(prefix)) => {
                 explorer.run_order(database, &mut histories, baseline, &prefix, interrupt)
             }
-            Ok(None) => match histories
-                .doubt()
-                .map(|doubt| Verdict::Incomplete(IncompleteReason::Program(doubt)))
-                .or_else(|| explorer.shortfall())
-            {
-                Some(verdict) => break verdict,
-                None => {
-                    let orders = explorer.progress.unfolding.order_count();
-                    let counts = explorer.progress.counts.clone();
-                    let warning = explorer.progress.warning.take();
-                    let notes = warning.into_iter().chain(baseline.blind_spot()).collect();
-                    return Ok(Search::NoViolation {
-                        orders,
-                        counts,
-                        notes,
-                        inner_race: explorer.progress.inner_race.take(),
-                    });
-                }
-            },
+            Ok(None) => {
+                let doubt = histories.doubt().map(IncompleteReason::Program);
+                let shortfall = doubt
+                    .map(Verdict::Incomplete)
+                    .or_else(|| explorer.shortfall());
+                break shortfall.unwrap_or(Verdict::Holds);
+            }
             Err(halt) => Err(halt),
         };
         on_run(&explorer.progress.counts);
@@ -294,7 +278,7 @@ fn search_orders(
                 explorer.restart();
             }
             Ok(Some(mut violation)) => {
-                observed = explorer.observe(database, baseline, &mut violation, interrupt);
+                explorer.observe(database, baseline, &mut violation, interrupt);
                 break Verdict::Violated(Box::new(violation));
             }
             Ok(None) => {}
@@ -305,8 +289,36 @@ fn search_orders(
             Err(Halt::Error(error)) => return Err(error),
         }
     };
-    let has_failed =
-        matches!(&verdict, Verdict::Violated(found) if found.property == Property::Failed);
+    let (passed, unrepeated) = explorer.confirm_all(database, baseline);
+    let is_partial = options.orders == Orders::Promising;
+    let partial = is_partial.then(|| "only the most promising orders were tried".to_owned());
+    if let (Verdict::Holds, Some(reason)) = (&verdict, unrepeated.or(partial)) {
+        verdict = Verdict::stopped(reason);
+    }
+    let mut scope = Proxy::scope(case, &database.version());
+    if let Orders::Preemptions(count) = options.orders {
+        scope.switches = Some(count);
+    }
+    let progress = &mut explorer.progress;
+    let mut exploration = Exploration::new(verdict, scope);
+    exploration.counts = progress.counts.clone();
+    exploration.add_violations(passed);
+    if exploration.verdict == Verdict::Holds {
+        exploration.counts.orders = Some(progress.unfolding.order_count());
+        let remarks = progress
+            .warning
+            .take()
+            .into_iter()
+            .chain(baseline.blind_spot());
+        exploration.notes.extend(remarks.map(Note::coverage));
+    } else if let (Verdict::Violated(_), Some(text)) = (&exploration.verdict, case.deployment()) {
+        exploration
+            .notes
+            .push(Note::hint(format!("found with {text}")));
+    }
+    let has_failed = exploration
+        .violations()
+        .any(|found| found.property == Property::Failed);
     if has_failed && case.has_programs() && !has_oracle {
         let mut serial = SerialRuns {
             database,
@@ -318,16 +330,7 @@ fn search_orders(
         // The failure stands if the serial runs cannot be completed.
         serial.baseline(false).unwrap_or_default().check_setup()?;
     }
-    let scope = Proxy::scope(case, &database.version());
-    let deployment = case
-        .deployment()
-        .filter(|_| matches!(verdict, Verdict::Violated(_)));
-    let exploration = Exploration {
-        notes: Vec::from_iter(deployment.map(|text| Note::hint(format!("found with {text}")))),
-        counts: explorer.progress.counts.clone(),
-        ..Exploration::new(verdict, scope)
-    };
-    Ok(Search::Other(Box::new(exploration), observed.map(Box::new)))
+    Ok(exploration)
 }
 
 /// The longest sleep of a step, which takes that long in every run.
@@ -447,7 +450,9 @@ fn describe_outcome(run: &mut Execution<'_>) -> Result<String, Halt> {
     Ok(lines.collect())
 }
 
-pub(super) fn policy(case: &Case, limits: &SearchLimits, trial: Option<&Trial<'_>>) -> Policy {
+pub(super) fn policy(case: &Case, options: &SearchOptions<'_>) -> Policy {
+    let limits = &options.limits;
+    let trial = options.trial.as_ref();
     Policy {
         purpose: Purpose::Search,
         unscheduled: Unscheduled {
@@ -465,14 +470,20 @@ pub(super) fn policy(case: &Case, limits: &SearchLimits, trial: Option<&Trial<'_
 }
 
 impl<'a> Explorer<'a> {
-    fn new(case: &'a Case, limits: &'a SearchLimits) -> Explorer<'a> {
+    fn new(case: &'a Case, options: &'a SearchOptions<'a>) -> Explorer<'a> {
+        let mut policy = policy(case, options);
+        if let Some(survey) = options.survey {
+            policy.purpose = Purpose::Survey;
+            policy.known_turns.clone_from(&survey.known_turns);
+        }
         let mut explorer = Explorer {
             case,
-            limits,
-            policy: policy(case, limits, None),
+            options,
+            policy,
             progress: Progress::default(),
             reduces: true,
-            surveyor: None,
+            promising: Vec::new(),
+            repeated: None,
             outcomes: None,
             witness: None,
             serial: None,
@@ -481,21 +492,27 @@ impl<'a> Explorer<'a> {
         explorer
     }
 
-    fn search(
-        &mut self,
-        database: &mut Database,
-        interrupt: Interrupt<'_>,
-        on_run: &mut dyn FnMut(&Counts),
-    ) -> Result<Search, ProxyError> {
-        let baseline = &mut Baseline::default();
-        database.searching(|database| search_orders(database, self, baseline, interrupt, on_run))
+    /// Returns the table that stands in for a cache, if there is one.
+    fn cache(&self) -> Option<&'static str> {
+        self.options.survey.map(|survey| survey.cache)
+    }
+
+    /// Returns whether a race is taken as one without further serial runs. At worst, that loses a fix.
+    fn is_brisk(&self) -> bool {
+        self.options.survey.is_some() && self.options.trial.is_some()
+    }
+
+    /// Returns whether a run continues after a violation, which may leave wrong rows as well.
+    fn finishes_runs(&self) -> bool {
+        let repeated = self.repeated.as_ref();
+        self.options.goes_on && repeated.is_none_or(|finding| finding.kind != FindingKind::Error)
     }
 
     fn restart(&mut self) {
         self.progress = Progress {
-            unfolding: Unfolding::new(self.case, self.surveyor.as_ref().map(|s| s.cache)),
+            unfolding: Unfolding::new(self.case, self.cache()),
             // A survey need not find out, because it is never vacuous.
-            may_have_written: self.surveyor.is_some(),
+            may_have_written: self.options.survey.is_some(),
             ..Progress::default()
         };
     }
@@ -510,18 +527,33 @@ impl<'a> Explorer<'a> {
             let reason = "the same order of statements keeps having different results";
             return Err(Halt::Limit(reason.to_owned()));
         }
-        if progress.counts.states > self.limits.states {
-            let reason = format!("limit of {} states", self.limits.states);
+        if progress.counts.states > self.options.limits.states {
+            let reason = format!("limit of {} states", self.options.limits.states);
             return Err(Halt::Limit(reason));
         }
-        if let Some(surveyor) = &mut self.surveyor {
-            return surveyor.next_prefix(progress, self.limits.states, interrupt);
+        match (self.options.orders, progress.counts.executions) {
+            (Orders::All, _) => {}
+            (Orders::Promising, 0) => return Ok(Some(Vec::new())),
+            (Orders::Promising, _) => return Ok(self.promising.pop()),
+            // The lockstep exceeds the bound, and the reactions for this order are known.
+            (Orders::Preemptions(_), 0) => return Ok(Some(vec![(0, Move::Release(0))])),
+            (Orders::Preemptions(_), MAX_BOUNDED_RUNS..) => {
+                let reason = format!("there are more than {MAX_BOUNDED_RUNS} orders");
+                return Err(Halt::Limit(reason));
+            }
+            (Orders::Preemptions(bound), _) => {
+                let max_states = self.options.limits.states;
+                return progress
+                    .unfolding
+                    .next_prefix(Some(bound), max_states, interrupt);
+            }
         }
         loop {
             let bound = BOUNDS.get(progress.completed_bounds).copied();
-            let prefix = progress
-                .unfolding
-                .next_prefix(bound, self.limits.states, interrupt)?;
+            let prefix =
+                progress
+                    .unfolding
+                    .next_prefix(bound, self.options.limits.states, interrupt)?;
             if prefix.is_some() || bound.is_none() {
                 return Ok(prefix);
             }
@@ -553,18 +585,20 @@ impl<'a> Explorer<'a> {
         repeated.ok()?
     }
 
-    /// Adds the trace to the violation that [`repeat`](Self::repeat) has returned.
+    /// Adds the trace and the cause to the violation that [`repeat`](Self::repeat) has returned. Returns
+    /// `None` if that is not possible.
     fn conclude(
         &mut self,
         database: &mut Database,
         repeated: &mut Violation,
         interrupt: Interrupt<'_>,
-    ) -> Option<Observed> {
+    ) -> Option<()> {
         let witness = self.witness.take()?;
         database.restore(self.case, interrupt).ok()?;
         let (trace, observed) = witness.conclude(database, &repeated.schedule.events, interrupt)?;
         repeated.trace = Some(Box::new(trace));
-        Some(observed)
+        (self.options.explain)(repeated, &observed);
+        Some(())
     }
 
     /// Repeats the last run with a [`Witness`]. If that takes the same course, it becomes the
@@ -575,7 +609,7 @@ impl<'a> Explorer<'a> {
         baseline: &Baseline,
         violation: &mut Violation,
         interrupt: Interrupt<'_>,
-    ) -> Option<Observed> {
+    ) -> Option<()> {
         if database.analysis().is_none() || self.policy.rewriter.is_some() {
             return None;
         }
@@ -590,12 +624,10 @@ impl<'a> Explorer<'a> {
         if course(&repeated) != course(violation) {
             return None;
         }
-        let observed = self.conclude(database, &mut repeated, interrupt)?;
-        *violation = Violation {
-            stacks: std::mem::take(&mut violation.stacks),
-            ..repeated
-        };
-        Some(observed)
+        repeated.stacks.clone_from(&violation.stacks);
+        self.conclude(database, &mut repeated, interrupt)?;
+        *violation = repeated;
+        Some(())
     }
 
     /// Returns the verdict of a search that has reached a limit.
@@ -619,7 +651,7 @@ impl<'a> Explorer<'a> {
         if let Some(gap) = &progress.gap {
             return Some(self.incomplete(IncompleteReason::Program(gap.clone())));
         }
-        if self.surveyor.is_some() {
+        if self.options.survey.is_some() {
             let reason = progress.invalid_sql.clone()?;
             return Some(self.incomplete(IncompleteReason::Program(reason)));
         }
@@ -659,7 +691,7 @@ impl<'a> Explorer<'a> {
         prefix: &[(usize, Move)],
         interrupt: Interrupt<'_>,
     ) -> Result<Option<Violation>, Halt> {
-        if self.surveyor.is_some() {
+        if self.options.survey.is_some() {
             histories.reuse = Reuse::Always;
         }
         histories.exhausted.clear();
@@ -690,45 +722,31 @@ impl<'a> Explorer<'a> {
         let is_open = !self.progress.may_have_written;
         let initial_version = is_open.then(|| run.data_version()).flatten();
         run.start_processes(self.case)?;
-        let finding = self.follow(run, &mut checks, prefix);
-        let progress = &mut self.progress;
+        let breach = self.follow(run, &mut checks, prefix);
         let sent = run.events.iter().filter(|event| event.statement.is_some());
-        progress.counts.statements += sent.count() as u64;
-        progress.counts.waits += run.waits;
-        let mut finding = finding?;
-        if let Some(surveyor) = &mut self.surveyor {
-            finding = surveyor.note(progress, run, &checks, finding, prefix.is_empty());
+        self.progress.counts.statements += sent.count() as u64;
+        self.progress.counts.waits += run.waits;
+        let breach = breach?;
+        let is_lockstep = prefix.is_empty();
+        if is_lockstep && self.options.orders == Orders::Promising {
+            self.promising = promising_orders(&self.progress, run, self.cache());
         }
-        if let Some(Finding { property, detail }) = finding {
-            let is_wanted = (run.listeners.get::<Witness>().is_none() || self.surveyor.is_some())
+        if let Some(mut violation) = self.triage(run, &checks, breach, is_lockstep) {
+            let is_wanted = (run.listeners.get::<Witness>().is_none() || self.repeated.is_some())
                 && self.policy.rewriter.is_none();
-            let stacks = if is_wanted {
-                run.stacks(self.limits.is_interrupted)
-            } else {
-                BTreeMap::new()
-            };
-            self.witness = run.finish_witness(self.case, &checks, &property);
-            let output = match run.histories.reuse {
+            if is_wanted {
+                violation.stacks = run.stacks(self.options.limits.is_interrupted);
+            }
+            self.witness = run.finish_witness(self.case, &checks, &violation.property);
+            violation.output = match run.histories.reuse {
                 // Nobody reads it, and the programs would have to run for it.
                 Reuse::Always => Vec::new(),
                 _ => run.outputs()?,
             };
-            return Ok(Some(Violation {
-                property,
-                detail,
-                output,
-                stacks,
-                schedule: Schedule {
-                    events: std::mem::take(&mut run.events),
-                    ..Schedule::default()
-                },
-                relevant_events: Vec::new(),
-                trace: None,
-                finding: None,
-                blamed_event: None,
-                answers: Vec::new(),
-            }));
+            violation.schedule.events = std::mem::take(&mut run.events);
+            return Ok(Some(violation));
         }
+        let progress = &mut self.progress;
         if let Some(outcomes) = &mut self.outcomes {
             outcomes.push(describe_outcome(run)?);
         }
@@ -770,7 +788,8 @@ impl<'a> Explorer<'a> {
         run: &mut Execution<'_>,
         checks: &mut Checks<'_>,
         mut prefix: &[(usize, Move)],
-    ) -> Result<Option<Finding>, Halt> {
+    ) -> Result<Option<Breach>, Halt> {
+        let goes_on = self.finishes_runs();
         let progress = &mut self.progress;
         let is_lockstep = prefix.is_empty();
         let mut current = options(self.case, run);
@@ -781,12 +800,11 @@ impl<'a> Explorer<'a> {
         run.take_step(None);
         progress.moves.clear();
         progress.first_events.clear();
-        let goes_on = self.surveyor.as_ref().is_some_and(Surveyor::goes_on);
         let mut first = None;
         let mut has_had_rivals = false;
         let mut since = Instant::now();
-        let timeout = self.limits.program_timeout * RUN_TIMEOUT_FACTOR;
-        let max_choices = self.limits.depth.min(MAX_CHOICES) as usize;
+        let timeout = self.options.limits.program_timeout * RUN_TIMEOUT_FACTOR;
+        let max_choices = self.options.limits.depth.min(MAX_CHOICES) as usize;
         loop {
             first = first.or(checks.after_step(run)?);
             if first.is_some() && !goes_on {
@@ -804,11 +822,11 @@ impl<'a> Explorer<'a> {
                 if run.is_finished() {
                     break;
                 }
-                if let Some(finding) = await_timer(run, checks, &mut progress.gap)? {
+                if let Some(breach) = await_timer(run, checks, &mut progress.gap)? {
                     if goes_on {
                         progress.add(trace);
                     }
-                    return Ok(first.or(Some(finding)));
+                    return Ok(first.or(Some(breach)));
                 }
                 // The work of a timer counts as a part of the previous step.
                 run.take_step(None);
@@ -871,7 +889,7 @@ impl<'a> Explorer<'a> {
                 progress.gap.get_or_insert(reason);
                 Ok(first)
             }
-            last => Ok(survey::graver(run, checks, first, last?)),
+            last => Ok(findings::graver(run, checks, first, last?)),
         }
     }
 }
@@ -902,7 +920,7 @@ fn await_timer(
     run: &mut Execution<'_>,
     checks: &mut Checks<'_>,
     gap: &mut Option<String>,
-) -> Result<Option<Finding>, Halt> {
+) -> Result<Option<Breach>, Halt> {
     let sleeper = run.members.iter().find(|m| m.phase == Phase::Asleep);
     let sleeper = sleeper.map(|member| match &member.server.state {
         Some(state) => format!("{} {}", member.label, state.describe_hang()),
@@ -923,8 +941,8 @@ fn await_timer(
         gap.get_or_insert(reason.to_owned());
         return Ok(None);
     }
-    if is_stuck && let Some(finding) = checks.when_stuck(run) {
-        return Ok(Some(finding));
+    if is_stuck && let Some(breach) = checks.when_stuck(run) {
+        return Ok(Some(breach));
     }
     Err(Halt::Limit(match sleeper {
         Some(reason) => reason,

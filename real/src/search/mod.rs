@@ -20,18 +20,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::Guarantee;
+use rowlock_model::finding::Finding;
 use rowlock_model::observed::Observed;
 use rowlock_model::rewrite::Rewriter;
-use rowlock_model::scope::Scope;
+use rowlock_model::scope::{BackendKind, Scope};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Violation};
-use rowlock_oracle::SerialOutcomes;
+use rowlock_oracle::{KnownTurn, SerialOutcomes};
 use rowlock_scenarios::Case;
 
 use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError};
 pub use confirm::ConfirmationRun;
 use confirm::Counterexample;
-pub use explore::survey::{Goal, Harm, Seen, Survey, Surveyed, Symptom};
 pub use transcript::{RecordingOptions, Transcript};
 
 /// The limits of [`Proxy::explore`]. Reaching one makes the verdict `incomplete`.
@@ -47,25 +47,30 @@ pub struct SearchLimits {
     pub is_interrupted: fn() -> bool,
 }
 
-/// The result of [`Proxy::explore`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Search {
-    /// No order of statements violates a property. This is weaker than the verdict `holds`, because
-    /// the server chose among waiters and statements were not preempted.
-    NoViolation {
-        /// The number of orders that were run. Every other order differs from one of them only by
-        /// exchanging independent statements or identical programs.
-        orders: u64,
-        /// The statistics of the search.
-        counts: Counts,
-        /// The remarks of the checks.
-        notes: Vec<String>,
-        /// Describes a statement whose result may depend on the concurrent steps of another process.
-        inner_race: Option<String>,
-    },
-    /// The verdict is `violated`, `incomplete` or `vacuous`. If the violation could be repeated, it has a
-    /// trace without a cause, and comes with the observations from which to derive one.
-    Other(Box<Exploration>, Option<Box<Observed>>),
+/// The orders of statements that a search covers. A *preemption* is a switch away from a connection that
+/// could have continued.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Orders {
+    /// All of them.
+    #[default]
+    All,
+    /// Those with at most this many preemptions.
+    Preemptions(u32),
+    /// The few that expose most races: the lockstep, and those that interrupt a process just before its
+    /// first or its last write. The verdict is never `holds`.
+    Promising,
+}
+
+/// What a test has recorded about a case whose setup creates empty tables, and whose processes are HTTP
+/// servers with one request each.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// A script that inserts the initial rows. Foreign keys are not checked.
+    pub rows: Arc<str>,
+    /// The start of a serial order, as the test has run it.
+    pub known_turns: Vec<KnownTurn>,
+    /// The table that stands in for a cache. No process is interrupted just before it uses that.
+    pub cache: &'static str,
 }
 
 /// A change to the case of the last [search](Proxy::explore), in order to try a fix.
@@ -75,8 +80,62 @@ pub struct Trial<'a> {
     pub rewriter: Arc<dyn Rewriter>,
     /// A statement to run after the setup.
     pub setup: Option<&'a str>,
-    /// The search that replaces that of all orders, if the last search was a [survey](Proxy::survey).
-    pub survey: Option<(&'a Survey, Goal<'a>)>,
+    /// The violations that may remain. Any other ends the search, and is not explained.
+    pub tolerated: &'a [Finding],
+}
+
+/// The options of [`Proxy::explore`].
+pub struct SearchOptions<'a> {
+    /// The limits.
+    pub limits: SearchLimits,
+    /// The orders to cover.
+    pub orders: Orders,
+    /// Whether to go on after a violation of a built-in check. The order of each distinct one is repeated
+    /// at the end, and it is reported only if it occurs again.
+    pub goes_on: bool,
+    /// The rows and the requests of a test. The setup then runs only if it differs from the last one.
+    pub survey: Option<&'a Survey>,
+    /// The fix to try. The search then starts from the setup of the last one.
+    pub trial: Option<Trial<'a>>,
+    /// Stops the search.
+    pub interrupt: Interrupt<'a>,
+    /// Stops the repetitions at the end of a search that [goes on](Self::goes_on).
+    pub last_interrupt: Interrupt<'a>,
+    /// Derives the cause of a violation from what its repetition has shown.
+    pub explain: fn(&mut Violation, &Observed),
+}
+
+impl<'a> SearchOptions<'a> {
+    /// Returns the options of a search of all orders that stops at a violation and does not explain it.
+    pub fn new(limits: SearchLimits, interrupt: Interrupt<'a>) -> SearchOptions<'a> {
+        SearchOptions {
+            limits,
+            orders: Orders::All,
+            goes_on: false,
+            survey: None,
+            trial: None,
+            interrupt,
+            last_interrupt: interrupt,
+            explain: |_, _| {},
+        }
+    }
+}
+
+impl std::fmt::Debug for SearchOptions<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SearchOptions").finish_non_exhaustive()
+    }
+}
+
+/// What a search has learned about a case besides its verdict.
+#[derive(Debug)]
+pub struct Learned {
+    /// The errors in the concurrent runs, apart from one that has ended the search.
+    pub errors: Errors,
+    /// The serial outcomes and their errors, if the search has needed them.
+    pub serial: Option<(SerialOutcomes, Errors)>,
+    /// Describes a statement whose result may depend on the concurrent steps of another process.
+    pub inner_race: Option<String>,
 }
 
 impl Proxy {
@@ -86,10 +145,11 @@ impl Proxy {
     }
 
     /// Returns the scope of a search of `case` on the server with the given version.
-    pub fn scope(case: &Case, server: &str) -> Scope {
+    fn scope(case: &Case, server: &str) -> Scope {
         let groups = case.processes.chunk_by(|a, b| a.group == b.group);
         Scope {
             server: server.to_owned(),
+            backend: BackendKind::Server,
             processes: groups.map(|g| (g[0].group.to_string(), g.len())).collect(),
             bounds: Bounds {
                 preemptions: 0,
@@ -151,93 +211,54 @@ impl Proxy {
         runs.map_err(Halt::into_error)
     }
 
-    /// Runs the processes of `case` in every order of their statements, until one order violates a
-    /// property. `on_run` is called after each run. If a limit stops the search after it has covered a
-    /// number of preemptions, the outermost stage of the reason is
-    /// [`AfterPreemptions`](rowlock_model::inconclusive::SearchStage::AfterPreemptions).
+    /// Runs the processes of `case` in the orders of their statements. `on_run` is called after each run.
+    /// If a limit stops the search after it has covered a number of preemptions, the outermost stage of
+    /// the reason is [`AfterPreemptions`](rowlock_model::inconclusive::SearchStage::AfterPreemptions).
     ///
     /// # Errors
-    /// See [`ProxyError`].
+    /// See [`ProxyError`]. It also fails if a request departs from its [`KnownTurn`], or if a statement
+    /// fails that a [`Trial`] has added.
     pub fn explore(
         &mut self,
         case: &Case,
-        limits: &SearchLimits,
-        interrupt: Interrupt<'_>,
+        options: &SearchOptions<'_>,
         on_run: &mut dyn FnMut(&Counts),
-    ) -> Result<Search, ProxyError> {
-        self.database.forget_setup()?;
-        let found = explore::explore(&mut self.database, case, None, limits, interrupt, on_run)?;
-        self.serial = found.serial;
-        Ok(found.search)
+    ) -> Result<(Exploration, Learned), ProxyError> {
+        let added = options.trial.as_ref().and_then(|trial| trial.setup);
+        self.database.with_added_setup(added, |database| {
+            let keeps_setup = match (options.survey, &case.setup) {
+                (Some(_), Some(setup)) => database.setup.as_ref() == Some(&setup.text),
+                (Some(_), None) => false,
+                (None, _) => options.trial.is_some(),
+            };
+            if !keeps_setup {
+                database.forget_setup()?;
+            }
+            database.rows = options.survey.map(|survey| Arc::clone(&survey.rows));
+            let result = explore::explore(database, case, options, on_run);
+            database.rows = None;
+            result
+        })
     }
 
-    /// Runs the requests of `case` in every order with at most one preemption, and returns all distinct
-    /// violations. The first of `interrupts` stops the search, and the second the runs that repeat
-    /// its violations. The setup runs only if it differs from that of the last call.
+    /// Returns the outcomes of the processes when they run one after another, and their errors. `case`
+    /// starts from the setup of the last search.
     ///
     /// # Errors
-    /// See [`ProxyError`]. It also fails if a request departs from its [`KnownTurn`](rowlock_oracle::KnownTurn).
-    pub fn survey(
-        &mut self,
-        case: &Case,
-        survey: &Survey,
-        limits: &SearchLimits,
-        interrupts: [Interrupt<'_>; 2],
-    ) -> Result<Surveyed, ProxyError> {
-        explore::survey::survey(&mut self.database, case, survey, limits, interrupts)
-    }
-
-    /// Searches as [`explore`](Self::explore) does, but with a change, and from the setup of the last
-    /// search. A violation is not explained.
-    ///
-    /// # Errors
-    /// See [`ProxyError`]. It also fails if a statement fails that the change has added.
-    pub fn try_change(
-        &mut self,
-        case: &Case,
-        trial: &Trial<'_>,
-        limits: &SearchLimits,
-        interrupt: Interrupt<'_>,
-        on_run: &mut dyn FnMut(&Counts),
-    ) -> Result<(Search, Errors), ProxyError> {
-        let found = self
-            .database
-            .with_added_setup(trial.setup, |database| match trial.survey {
-                Some((survey, goal)) => {
-                    let subject = (case, survey);
-                    let change = (trial, goal);
-                    explore::survey::try_change(
-                        database, subject, change, limits, interrupt, on_run,
-                    )
-                }
-                None => explore::explore(database, case, Some(trial), limits, interrupt, on_run),
-            })?;
-        self.serial = found.serial;
-        Ok((found.search, found.errors))
-    }
-
-    /// Returns the outcomes of the processes when they run one after another. `case` and `trial` must
-    /// be those of the last search, which has succeeded, because its serial runs are not repeated.
-    ///
-    /// # Errors
-    /// As for [`try_change`](Self::try_change). A limit or an interrupt is reported as unsupported.
+    /// As for [`explore`](Self::explore). A limit or an interrupt is reported as unsupported.
     pub fn serial_outcomes(
         &mut self,
         case: &Case,
-        trial: &Trial<'_>,
-        limits: &SearchLimits,
-        interrupt: Interrupt<'_>,
+        options: &SearchOptions<'_>,
     ) -> Result<(SerialOutcomes, Errors), ProxyError> {
-        if let Some(known) = self.serial.take() {
-            return Ok(known);
-        }
-        let baseline = self.database.with_added_setup(trial.setup, |database| {
+        let added = options.trial.as_ref().and_then(|trial| trial.setup);
+        let baseline = self.database.with_added_setup(added, |database| {
             let mut serial = outcome::SerialRuns {
                 database,
                 case,
-                policy: explore::policy(case, limits, Some(trial)),
+                policy: explore::policy(case, options),
                 histories: None,
-                interrupt,
+                interrupt: options.interrupt,
             };
             serial.baseline(true)
         });

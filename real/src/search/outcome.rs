@@ -16,7 +16,7 @@ use rowlock_scenarios::Case;
 
 use super::commits::CommitLog;
 use super::explore::Move;
-use super::explore::survey::written_tables;
+use super::explore::findings::written_tables;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::process::Phase;

@@ -3,7 +3,7 @@
 use anstyle::Style;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
-use super::{CaseReport, Finding};
+use super::CaseReport;
 use crate::brief;
 use crate::frame::EventKind;
 use crate::layout::{pluralize, wrap};
@@ -166,7 +166,7 @@ pub fn has_same_steps(a: &CaseReport, b: &CaseReport) -> bool {
 /// Returns the verdict and how it relates to the expectation, such as `violated: one owner
 /// (expected)`.
 pub(super) fn outcome(report: &CaseReport) -> String {
-    let Some(finding) = &report.finding else {
+    let Some(result) = report.result() else {
         let matched = report
             .pinned
             .iter()
@@ -178,14 +178,11 @@ pub(super) fn outcome(report: &CaseReport) -> String {
             count => format!("{count} of {all} matched"),
         };
     };
-    let found = match finding {
-        Finding::Verdict(result) => match &result.reason {
-            Some(reason) => format!("{}: {reason}", result.found),
-            None => result.found.clone(),
-        },
-        Finding::NoViolation(report) => report.found(),
+    let found = match &result.reason {
+        Some(reason) => format!("{}: {reason}", result.found),
+        None => result.found.clone(),
     };
-    match finding.expectation() {
+    match (result.expected.as_str(), result.as_expected) {
         ("holds", _) => found,
         (_, true) => format!("{found} (expected)"),
         (expected, false) => format!("{found} (expected: {expected})"),
@@ -202,11 +199,11 @@ pub(super) fn failure_reason(report: &CaseReport) -> String {
         .pinned
         .iter()
         .filter(|p| !p.simulator_status().is_success());
-    let finding = report
-        .finding
+    let result = report
+        .result
         .iter()
-        .filter(|finding| !finding.status().is_success());
-    let reason = finding
+        .filter(|result| !result.status().is_success());
+    let reason = result
         .map(|_| outcome(report))
         .chain(report.problems.iter().map(|p| p.diagnostic.title.clone()))
         .chain(confirmation.map(|confirmation| confirmation.message()))
@@ -223,9 +220,8 @@ fn pinned_outcome(pinned: &ReplayReport) -> String {
 /// Returns the size of the search, such as `412 states, 1,377 statements`. It says little about a
 /// violation, so it is then given only in verbose mode.
 fn statistics(report: &CaseReport, verbose: bool) -> String {
-    let mut parts = match (&report.finding, report.exploration()) {
-        (Some(Finding::NoViolation(report)), _) => vec![pluralize(report.counts.executions, "run")],
-        (_, Some(exploration)) if verbose || report.violation().is_none() => counts(exploration),
+    let mut parts = match report.exploration() {
+        Some(exploration) if verbose || report.violation().is_none() => counts(exploration),
         _ => Vec::new(),
     };
     parts.extend(

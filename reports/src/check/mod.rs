@@ -18,7 +18,7 @@ use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
 use crate::diagnose::Diagnostic;
 use crate::location::decisive_frame;
-use crate::real::{ConfirmationReport, NoViolationReport};
+use crate::real::ConfirmationReport;
 use crate::replay::ReplayReport;
 use crate::status::Status;
 use crate::terminal::{Case, CaseResult};
@@ -68,7 +68,7 @@ pub struct CaseReport {
     /// Whether the case has processes to explore, as opposed to only pinned schedules.
     pub is_explored: bool,
     /// The result of the search, or `None` if there is nothing to explore or the search failed.
-    pub finding: Option<Finding>,
+    pub result: Option<Box<CaseResult>>,
     /// The result of rerunning the counterexample on a real server.
     pub confirmation: Option<ConfirmationReport>,
     /// The changes that remove the violation, if any were tried.
@@ -85,15 +85,6 @@ pub struct CaseReport {
     pub line: Option<usize>,
     /// The wall-clock time of the search, if it is to be reported.
     pub elapsed: Option<Duration>,
-}
-
-/// The result of searching one case.
-#[derive(Clone, Debug)]
-pub enum Finding {
-    /// The search reached a verdict.
-    Verdict(Box<CaseResult>),
-    /// No order of the statements showed a violation on a real server.
-    NoViolation(Box<NoViolationReport>),
 }
 
 /// An obstacle to checking a case.
@@ -120,29 +111,11 @@ pub enum ProblemKind {
     Internal,
 }
 
-impl Finding {
-    /// Returns whether the finding is the verdict that the file expects.
-    pub fn is_as_expected(&self) -> bool {
-        self.expectation().1
-    }
-
-    /// Returns the verdict that the file expects, and whether the finding matches it.
-    fn expectation(&self) -> (&str, bool) {
-        match self {
-            Finding::Verdict(result) => (&result.expected, result.as_expected),
-            Finding::NoViolation(report) => (&report.expected, report.as_expected),
-        }
-    }
-
+impl CaseResult {
     fn status(&self) -> Status {
-        let is_conclusive = match self {
-            Finding::Verdict(result) => result
-                .exploration
-                .as_ref()
-                .is_some_and(|e| matches!(e.verdict, Verdict::Holds | Verdict::Violated(_))),
-            Finding::NoViolation(_) => true,
-        };
-        match self.expectation() {
+        let verdict = self.exploration.as_ref().map(|found| &found.verdict);
+        let is_conclusive = matches!(verdict, Some(Verdict::Holds | Verdict::Violated(_)));
+        match (self.expected.as_str(), self.as_expected) {
             ("holds", true) => Status::Pass,
             (_, true) => Status::XFail,
             (_, false) if is_conclusive => Status::Fail,
@@ -157,7 +130,7 @@ impl CaseReport {
         CaseReport {
             case,
             is_explored: false,
-            finding: None,
+            result: None,
             confirmation: None,
             fixes: None,
             pinned: Vec::new(),
@@ -177,9 +150,9 @@ impl CaseReport {
                 Status::Error
             }
         });
-        self.finding
-            .iter()
-            .map(Finding::status)
+        self.result()
+            .into_iter()
+            .map(CaseResult::status)
             .chain(self.confirmation.iter().map(ConfirmationReport::status))
             .chain(self.pinned.iter().map(ReplayReport::simulator_status))
             .chain(problems)
@@ -188,10 +161,7 @@ impl CaseReport {
 
     /// Returns the result of the search, if it reached a verdict.
     pub fn result(&self) -> Option<&CaseResult> {
-        match self.finding.as_ref()? {
-            Finding::Verdict(result) => Some(result),
-            Finding::NoViolation(_) => None,
-        }
+        self.result.as_deref()
     }
 
     /// Returns the exploration, if there was one.
@@ -218,9 +188,6 @@ impl CaseReport {
 
     /// Returns the scope of a search that found no violation.
     fn scope(&self) -> Option<String> {
-        if let Some(Finding::NoViolation(report)) = &self.finding {
-            return Some(report.scope());
-        }
         let Exploration { verdict, scope, .. } = self.exploration()?;
         let found_nothing = match verdict {
             Verdict::Holds => true,
@@ -232,10 +199,6 @@ impl CaseReport {
     }
 
     fn notes(&self) -> &[String] {
-        match &self.finding {
-            Some(Finding::Verdict(result)) => &result.notes,
-            Some(Finding::NoViolation(report)) => &report.notes,
-            None => &[],
-        }
+        self.result().map_or(&[], |result| &result.notes)
     }
 }

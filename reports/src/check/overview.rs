@@ -12,7 +12,7 @@ use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Bounds, Verdict};
 
 use super::detail::paragraph;
-use super::{CaseReport, FileReport, Finding, RunReport};
+use super::{CaseReport, FileReport, RunReport};
 use crate::layout::{pluralize, width, with_separators};
 use crate::status::{INDENT, Status, StatusLine};
 use crate::style::paint;
@@ -88,8 +88,8 @@ enum Group {
 
 impl Group {
     fn of(report: &CaseReport) -> Group {
-        match (report.status(), &report.finding, report.exploration()) {
-            (Status::Pass, _, Some(exploration)) => {
+        match (report.status(), report.exploration()) {
+            (Status::Pass, Some(exploration)) => {
                 let mut scope = compact_scope(&exploration.scope, report.case.database);
                 scope += match report
                     .result()
@@ -105,7 +105,6 @@ impl Group {
                     _ => Group::NoViolation(scope),
                 }
             }
-            (Status::Pass, Some(Finding::NoViolation(real)), _) => Group::NoViolation(real.scope()),
             (Status::Pass, ..) => Group::PinnedOnly,
             (status, ..) => Group::Other(status),
         }

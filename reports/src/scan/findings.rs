@@ -267,8 +267,10 @@ impl<'a> Findings<'a> {
 /// Returns why the requests of a race have never run concurrently, if so.
 pub(super) fn skip(race: &RaceReport) -> Option<&str> {
     match &race.coverage {
-        Coverage::Skipped(reason) => Some(reason),
-        Coverage::CutShort(reason) if race.runs == 0 && race.sightings.is_empty() => Some(reason),
+        Coverage::Skipped(reason) => Some(reason.as_str()),
+        Coverage::CutShort(reason) if race.runs == 0 && race.sightings.is_empty() => {
+            Some(reason.as_str())
+        }
         _ => None,
     }
 }
@@ -276,7 +278,7 @@ pub(super) fn skip(race: &RaceReport) -> Option<&str> {
 /// Returns why only some orders of a race have run, if so.
 pub(super) fn cut(race: &RaceReport) -> Option<&str> {
     match &race.coverage {
-        Coverage::CutShort(reason) if skip(race).is_none() => Some(reason),
+        Coverage::CutShort(reason) if skip(race).is_none() => Some(reason.as_str()),
         _ => None,
     }
 }

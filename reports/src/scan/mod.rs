@@ -7,6 +7,7 @@ pub mod text;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::finding;
 pub use rowlock_model::finding::FindingKind;
+use rowlock_model::verdict::Violation;
 
 use crate::check::CaseReport;
 
@@ -63,11 +64,11 @@ pub struct RaceReport {
 
 impl RaceReport {
     /// Returns the report of a race that has not run.
-    pub fn skipped(race: Race, reason: String) -> RaceReport {
+    pub fn skipped(race: Race, reason: impl Into<Reason>) -> RaceReport {
         RaceReport {
             race,
             sightings: Vec::new(),
-            coverage: Coverage::Skipped(reason),
+            coverage: Coverage::Skipped(reason.into()),
             server: None,
             runs: 0,
         }
@@ -80,9 +81,37 @@ pub enum Coverage {
     /// It has covered every order of statements in which one request is interrupted at most once.
     Complete,
     /// It has covered only some of them, for this reason.
-    CutShort(String),
+    CutShort(Reason),
     /// The requests were not raced, for this reason.
-    Skipped(String),
+    Skipped(Reason),
+}
+
+/// Why the search of a race has not been completed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// The time budget of the scan was used up.
+    OutOfTime,
+    /// The user stopped the scan.
+    Interrupted,
+    /// As described. The text is meant for display only.
+    Other(String),
+}
+
+impl Reason {
+    /// Returns it as a clause.
+    pub fn as_str(&self) -> &str {
+        match self {
+            Reason::OutOfTime => "the time limit of the scan was reached",
+            Reason::Interrupted => "the scan was interrupted",
+            Reason::Other(text) => text,
+        }
+    }
+}
+
+impl From<String> for Reason {
+    fn from(text: String) -> Reason {
+        Reason::Other(text)
+    }
 }
 
 /// A violation in one race.
@@ -111,6 +140,18 @@ pub enum Group {
 }
 
 impl Sighting {
+    /// Describes a violation. The result has no report yet.
+    pub fn new(violation: &Violation) -> Sighting {
+        let finding = violation.finding.clone();
+        Sighting {
+            finding: finding.unwrap_or_else(|| finding::Finding::of(FindingKind::Error)),
+            place: violation.blamed_frame().cloned(),
+            detail: violation.detail.clone(),
+            answers: violation.answers.clone(),
+            report: None,
+        }
+    }
+
     /// Returns the finding to which it belongs.
     pub fn group(&self, race: &Race) -> Group {
         match (self.finding.kind, &self.place) {

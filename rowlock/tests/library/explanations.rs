@@ -14,7 +14,7 @@ use rowlock::run::{Case, CaseOutcome, ExploreOptions, Scenario, Source, check_ca
 use rowlock::{Verdict, Violation};
 use rowlock_commands::report::detail::{self, Drawing};
 use rowlock_commands::report::fixes::Orm;
-use rowlock_commands::report::{CaseReport, Finding, Palette, RenderOptions, json};
+use rowlock_commands::report::{CaseReport, Palette, RenderOptions, json};
 use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
 
 const SETUP: &str = "
@@ -556,7 +556,7 @@ fn the_short_report_shows_the_relevant_steps_with_their_source_lines() {
         { sql = 'UPDATE "wallet" SET "balance" = :r.balance - 30 WHERE "wallet"."id" = 1' }"#;
     let greeting = "{ sql = 'SELECT version()' }";
     let mut report = report(BALANCE, &format!("{greeting}, {}", with_decoy(long)));
-    let Some(Finding::Verdict(result)) = &mut report.finding else {
+    let Some(result) = &mut report.result else {
         panic!("no verdict");
     };
     assert!(json::case(result).contains(r#""pattern":"lost update","headline":"Lost update: "#));
@@ -645,7 +645,7 @@ fn a_report_with_fixes_has_at_most_40_lines_and_keeps_the_decisive_assignment() 
     // At most two are printed.
     fixes.found = vec![fixes.found[0].clone(); 2];
     fixes.orms = vec![Orm::Sequelize];
-    let Some(Finding::Verdict(result)) = &mut report.finding else {
+    let Some(result) = &mut report.result else {
         panic!("no verdict");
     };
     let Verdict::Violated(violation) = &mut result.exploration.as_mut().unwrap().verdict else {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rowlock_reports::check::{CaseReport, Finding};
+use rowlock_reports::check::CaseReport;
 use rowlock_reports::html::{self, RealRun, Report};
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::replay::ReplayReport;
@@ -122,32 +122,21 @@ impl HtmlReport {
 
     /// Adds the result of a case's search, with its counterexamples.
     pub(crate) fn add_finding(&self, scenario: &Scenario, case: &Case, report: &CaseReport) {
-        let Some(finding) = &report.finding else {
+        let Some(result) = report.result() else {
             return;
         };
         self.update(|draft| {
             let entry = draft.entry(&report.case);
             entry.status = report.status();
-            match finding {
-                Finding::Verdict(result) => {
-                    let exploration = result.exploration.as_ref();
-                    entry.verdict.clone_from(&result.found);
-                    entry.expected = Some(result.expected.clone());
-                    entry.scope = result.scope();
-                    entry.counts = exploration.map(|e| e.counts.clone());
-                    entry
-                        .notes
-                        .extend(result.reason.iter().chain(&result.notes).cloned());
-                    entry.runs = runs::counterexamples(scenario, case, result);
-                }
-                Finding::NoViolation(result) => {
-                    entry.verdict = result.found();
-                    entry.expected = Some(result.expected.clone());
-                    entry.scope = Some(result.scope());
-                    entry.notes.extend(result.notes.iter().cloned());
-                    entry.counts = Some(result.counts.clone());
-                }
-            }
+            let exploration = result.exploration.as_ref();
+            entry.verdict.clone_from(&result.found);
+            entry.expected = Some(result.expected.clone());
+            entry.scope = result.scope();
+            entry.counts = exploration.map(|e| e.counts.clone());
+            entry
+                .notes
+                .extend(result.reason.iter().chain(&result.notes).cloned());
+            entry.runs = runs::counterexamples(scenario, case, result);
         });
     }
 

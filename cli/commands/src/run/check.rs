@@ -5,16 +5,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rowlock_engine::interrupt;
-use rowlock_reports::check::{CaseReport, Finding, Problem, ProblemKind};
+use rowlock_reports::check::{CaseReport, Problem, ProblemKind};
 use rowlock_reports::replay::ReplayReport;
 use rowlock_reports::status::Status;
 use rowlock_reports::terminal::CrossCheck;
 use rowlock_scenarios::replay::{Conclusion, ReplaySource, replay, replay_with_any_plans};
 use rowlock_scenarios::scenario::Expectation;
 
+use super::backend::{Backend, SearchOptions, Simulator, Subject};
 use super::suite::{self, Search, SelectedCase};
 use super::{
-    Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
+    Attempt, Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
     ScheduleFile, locations, origin, real, schedule_file, schedule_file_name,
 };
 use crate::output::{file, write_schedule};
@@ -47,8 +48,6 @@ pub(crate) struct Checker<'a> {
     pub(crate) config: &'a CheckOptions,
     pub(crate) progress: &'a dyn Observer,
     pub(crate) servers: real::Servers,
-    /// The search on a server that has found the violation of the current case, and when it started.
-    pub(super) last_search: Option<(real::ServerSearch, Instant)>,
     /// Receives the report of a case that lacks only its fixes, before they are searched for.
     pub(crate) on_finding: &'a dyn Fn(&CaseReport) -> Result<(), Failure>,
     /// Whether a counterexample is shown even if the file expects it.
@@ -66,9 +65,20 @@ impl<'a> Checker<'a> {
             config,
             progress,
             servers: real::Servers::default(),
-            last_search: None,
             on_finding: &|_| Ok(()),
             shows_expected: file_count == 1 || config.replay_hints == ReplayHints::Always,
+        }
+    }
+
+    /// Returns what a backend needs to know in order to search a case for this checker.
+    pub(crate) fn subject<'b>(&self, selected: &'b SelectedCase<'b>) -> Subject<'b>
+    where
+        'a: 'b,
+    {
+        Subject {
+            selected,
+            config: self.config,
+            progress: self.progress,
         }
     }
 
@@ -78,58 +88,81 @@ impl<'a> Checker<'a> {
         let mut report = CaseReport::new(selected.named.clone());
         report.is_explored = !selected.case.processes.is_empty();
         let completed = supervise::catch(|| match (&self.config.real, search) {
-            (None, None) => self.add_simulated(selected, None, &mut report),
+            (None, None) => self.add_all_pinned(selected, Duration::ZERO, &mut report),
             (None, Some(search)) => self.add_attempt(selected, search, &mut report),
             (Some(_), _) => self.explore_on_server(selected, &mut report),
         });
-        let search = self.last_search.take();
-        let completed = completed.flatten().and_then(|()| match search {
-            Some(search) => self.add_server_fixes(selected, &search, &mut report),
-            None => Ok(()),
-        });
-        if let Err(failure) = completed {
+        if let Err(failure) = completed.flatten() {
             add_failure(&mut report, failure);
         }
         self.config.html.finish_case(&report);
         report
     }
 
-    /// Adds the outcome of a search on the simulator and its duration, if there was one, and does
-    /// what follows it.
+    /// Adds the outcome of a search on the simulator that took `elapsed`, and does what follows it.
     pub(super) fn add_simulated(
         &mut self,
         selected: &SelectedCase<'_>,
-        search: Search,
+        attempt: Attempt,
+        elapsed: Duration,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        let limits = &self.config.explore.limits;
-        let elapsed = search.as_ref().map_or(Duration::ZERO, |search| search.1);
-        if let Some((attempt, _)) = search
-            && !self.add_cross_checked(selected, attempt, elapsed, report)?
-        {
-            return self.add_all_pinned(selected, elapsed, report);
+        if self.add_cross_checked(selected, attempt, elapsed, report)? {
+            let mut backend = Simulator::new(self.subject(selected), &[]);
+            let options = SearchOptions::of_check(self.config);
+            self.follow_up(&mut backend, selected, &options, elapsed, report);
         }
-        if let Some(violation) = report.violation().filter(|_| self.config.confirm) {
-            // The confirmation keeps to the time limit itself, without counting the server's start.
-            let untimed = Limits {
-                time_ms: 0,
-                ..*limits
-            };
-            match supervise::run(&untimed, || self.confirm(selected, violation, elapsed)).flatten()
-            {
-                Ok(confirmation) => report.confirmation = Some(confirmation),
-                Err(failure) => add_failure(report, failure),
-            }
-        }
+        Ok(())
+    }
+
+    /// Does what follows the search in `report`, which has taken `elapsed` on `backend`: confirms its
+    /// violation, runs the pinned schedules, and tries fixes. A failure becomes a problem of the case.
+    pub(super) fn follow_up(
+        &mut self,
+        backend: &mut dyn Backend,
+        selected: &SelectedCase<'_>,
+        options: &SearchOptions,
+        elapsed: Duration,
+        report: &mut CaseReport,
+    ) {
+        self.add_confirmation(backend, elapsed, report);
         report.replay_hint = self.replay_hint(selected, report);
         let start = Instant::now();
-        self.add_all_pinned(selected, elapsed, report)?;
+        let others = report
+            .exploration()
+            .into_iter()
+            .flat_map(|found| &found.others);
+        let others = Vec::from_iter(others.filter_map(|other| other.finding.clone()));
         // The fixes come last, because everything else is printed before they are searched for.
-        self.add_fixes(selected, elapsed + start.elapsed(), None, report)
+        let result = self
+            .add_all_pinned(selected, elapsed, report)
+            .and_then(|()| {
+                let spent = elapsed + start.elapsed();
+                self.add_fixes(backend, selected, &others, options, spent, report)
+            });
+        if let Err(failure) = result {
+            add_failure(report, failure);
+        }
+    }
+
+    /// Adds what a real server says about the violation in `report`, whose search has `spent` this time.
+    pub(crate) fn add_confirmation(
+        &mut self,
+        backend: &mut dyn Backend,
+        spent: Duration,
+        report: &mut CaseReport,
+    ) {
+        let Some(violation) = report.violation() else {
+            return;
+        };
+        match backend.confirm(violation, spent, &mut self.servers) {
+            Ok(confirmation) => report.confirmation = confirmation,
+            Err(failure) => add_failure(report, failure),
+        }
     }
 
     /// Runs the pinned schedules of a case whose search took `elapsed`.
-    pub(super) fn add_all_pinned(
+    fn add_all_pinned(
         &self,
         selected: &SelectedCase<'_>,
         elapsed: Duration,
@@ -137,6 +170,10 @@ impl<'a> Checker<'a> {
     ) -> Result<(), Failure> {
         let limits = &self.config.explore.limits;
         let elapsed_ms = elapsed.as_millis() as u64;
+        // They run only on the simulator.
+        if self.config.real.is_some() {
+            return Ok(());
+        }
         // Pinned schedules do not depend on the seed, so they run only once.
         if selected
             .named
@@ -226,7 +263,7 @@ impl<'a> Checker<'a> {
             }
         }
         report.elapsed = self.config.timings.then_some(elapsed);
-        report.finding = Some(Finding::Verdict(Box::new(result)));
+        report.result = Some(Box::new(result));
         self.config
             .html
             .add_finding(selected.scenario, selected.case, report);
@@ -269,7 +306,8 @@ impl<'a> Checker<'a> {
     fn replay_hint(&self, selected: &SelectedCase<'_>, report: &CaseReport) -> Option<String> {
         let violation = report.violation()?;
         let is_shown = self.shows_expected || !report.status().is_success();
-        if !is_shown || self.config.replay_hints == ReplayHints::Never {
+        let needs_replay = !report.exploration()?.scope.backend.is_real();
+        if !is_shown || !needs_replay || self.config.replay_hints == ReplayHints::Never {
             return None;
         }
         if !selected.has_schedules() {
@@ -312,9 +350,7 @@ impl<'a> Checker<'a> {
 /// Has the secrets in the counterexamples of a case, and in its setup, masked in all output.
 fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
     let mut violations = Vec::from_iter(&exploration.plans.warnings);
-    if let Verdict::Violated(violation) = &exploration.verdict {
-        violations.push(violation);
-    }
+    violations.extend(exploration.violations());
     if violations.is_empty() {
         return;
     }

@@ -3,7 +3,7 @@
 //! A setup that the simulator rejects is run on the server, and the simulator starts again from a
 //! dump of the result. If it rejects that too, or any other SQL, the search moves to the server.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rowlock_model::Dialect;
 use rowlock_real::proxy::{Proxy, ProxyError};
@@ -11,8 +11,9 @@ use rowlock_reports::check::CaseReport;
 use rowlock_reports::layout::truncate;
 use rowlock_scenarios::scenario::Expectation;
 
+use super::backend::{SearchOptions, ServerCase};
 use super::check::Checker;
-use super::real::{ServerSearch, interruption, temporary_target};
+use super::real::{interruption, temporary_target};
 use super::suite::{self, SelectedCase};
 use super::{
     Attempt, Case, CaseOutcome, CheckOptions, Failure, RealServer, Rejected, ReplayHints, Setup,
@@ -40,7 +41,7 @@ impl Checker<'_> {
     ) -> Result<(), Failure> {
         let Some(mut reason) = describe(&attempt).filter(|_| self.may_fall_back(selected.case))
         else {
-            return self.add_simulated(selected, Some((attempt, elapsed)), report);
+            return self.add_simulated(selected, attempt, elapsed, report);
         };
         let mut obstacle = self.temporary_proxy(selected.case).err();
         let is_required = self.config.real_server == RealServer::Always;
@@ -62,8 +63,7 @@ impl Checker<'_> {
                     match describe(&second) {
                         None => {
                             self.note_import(&imported, &server, &reason, &mut second.outcome);
-                            let search = Some((second, elapsed));
-                            return self.add_simulated(&imported, search, report);
+                            return self.add_simulated(&imported, second, elapsed, report);
                         }
                         Some(_) if second.rejected == Rejected::Setup => {}
                         Some(later) => {
@@ -85,7 +85,7 @@ impl Checker<'_> {
         let obstacle = match obstacle {
             Some(obstacle) => obstacle,
             None => match self.continue_on_server(selected, &reason, report) {
-                Ok(()) => return self.add_all_pinned(selected, elapsed, report),
+                Ok(()) => return Ok(()),
                 Err(obstacle) => obstacle,
             },
         };
@@ -94,7 +94,7 @@ impl Checker<'_> {
             CaseOutcome::Invalid(diagnostic) => add_help(diagnostic, false, &obstacle),
             CaseOutcome::Done(..) | CaseOutcome::Internal(_) => {}
         }
-        self.add_simulated(selected, Some((attempt, elapsed)), report)
+        self.add_simulated(selected, attempt, elapsed, report)
     }
 
     fn may_fall_back(&self, case: &Case) -> bool {
@@ -108,7 +108,7 @@ impl Checker<'_> {
             && !supervise::is_interrupted()
     }
 
-    /// Searches a case on a temporary server, and adds the result to `report`. `reason` says why the
+    /// Checks a case on a temporary server, and completes `report`. `reason` says why the
     /// simulator is of no use. What a server cannot explore is left out, and a search without a
     /// finding is then incomplete.
     ///
@@ -121,24 +121,28 @@ impl Checker<'_> {
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
         let server = self.temporary_proxy(selected.case)?.version();
-        let mut case = selected.case.clone();
-        case.guarantees.extend(&self.config.explore.guarantees);
-        let left_out = leave_out(&mut case, self.config);
-        let search = ServerSearch {
-            target: temporary_target(&case)?,
-            case,
-            time_limit: match self.config.explore.limits.time_ms {
-                0 => DEFAULT_TIME_LIMIT,
-                limit_ms => Duration::from_millis(limit_ms),
-            },
-            left_out,
+        let mut case = self.subject(selected).checked_case();
+        let target = temporary_target(&case)?;
+        let searched = ServerCase {
+            left_out: leave_out(&mut case, self.config),
             note: Some(format!("continued on {server}: {reason}")),
+            ..ServerCase::new(case)
         };
-        self.search_on_server(selected, search, report)
-            .map_err(|error| match error {
-                ProxyError::Server(message) => Failure::Environment(message),
-                error => Failure::Usage(error.to_string()),
-            })
+        let mut options = SearchOptions::of_check(self.config);
+        if options.time_limit.is_zero() {
+            options.time_limit = DEFAULT_TIME_LIMIT;
+        }
+        self.with_server(selected, &target, searched, |checker, backend| {
+            let start = Instant::now();
+            let outcome = backend.search(&options)?.outcome;
+            if let CaseOutcome::Invalid(problem) | CaseOutcome::Unsupported(problem) = outcome {
+                return Err(Failure::Usage(problem.title));
+            }
+            let elapsed = start.elapsed();
+            checker.add_outcome(selected, outcome, None, elapsed, report);
+            checker.follow_up(backend, selected, &options, elapsed, report);
+            Ok(())
+        })
     }
 
     /// Runs the setup of a case on a temporary server. Returns a case that starts from the result, and

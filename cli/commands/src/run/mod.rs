@@ -4,6 +4,7 @@
 //! the verdict with the file's expectation, confirms a counterexample on a real server, tries fixes
 //! and runs the pinned schedules. A [`Suite`] does all that for several files.
 
+pub(crate) mod backend;
 pub(crate) mod check;
 mod cross_check;
 mod fallback;

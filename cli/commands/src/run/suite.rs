@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
@@ -13,10 +12,11 @@ use std::time::{Duration, Instant};
 
 pub(crate) use rowlock::internals::confirm::SelectedCase;
 
+use super::backend::{Backend, SearchOptions, Simulator, Subject};
 use super::check::Checker;
 use super::{
-    Attempt, Case, CheckOptions, ExploreOptions, Failure, Observer, Scenario, SearchMode, attempt,
-    origin, tasks,
+    Attempt, Case, CaseOutcome, CheckOptions, ExploreOptions, Failure, Observer, Scenario,
+    SearchMode, origin, tasks,
 };
 use crate::input::LoadedScenario;
 use crate::report::{Case as ReportCase, CaseReport, Diagnostic, FileReport, RunReport};
@@ -286,17 +286,16 @@ fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer
         return None;
     }
     let start = Instant::now();
-    let _ctrl_c = supervise::watch_ctrl_c();
-    let attempt = attempt(
-        selected.scenario,
-        selected.case,
-        selected.is_imported,
-        &mode(config, selected),
-        &mut |progress| {
-            bar.update(&selected.named, progress, start.elapsed());
-            ControlFlow::Continue(())
-        },
-    );
+    let subject = Subject {
+        selected,
+        config,
+        progress: bar,
+    };
+    let searched = Simulator::new(subject, &[]).search(&SearchOptions::of_check(config));
+    let attempt = searched.unwrap_or_else(|failure| {
+        let problem = Diagnostic::file(&*selected.named.file, failure.to_string());
+        CaseOutcome::Internal(problem).into()
+    });
     Some((attempt, start.elapsed()))
 }
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_program::shell_word;
 use rowlock_oracle::{KnownTurn, TurnPosition};
+use rowlock_program::shell_word;
 use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{Race, RaceReport, ScanReport};
 use xxhash_rust::xxh3::xxh3_64;

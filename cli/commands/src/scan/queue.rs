@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::redact;
 use rowlock_program::Scanning;
-use rowlock_reports::scan::{Coverage, Group, Race, RaceReport, ScanReport, Sighting};
+use rowlock_reports::scan::{Coverage, Group, Race, RaceReport, Reason, ScanReport, Sighting};
 
 use super::capture::Test;
 use super::plan::Planner;
-use super::race::{Effort, Job, OUT_OF_TIME, Racer};
+use super::race::{Effort, Job, Racer};
 use super::state::States;
 use super::{ScanObserver, ScanOptions};
 use crate::run::Failure;
@@ -243,11 +243,11 @@ impl Scan<'_> {
     fn work(&self) {
         let mut racer = Racer::new(self.options);
         while let Some((at, job, effort)) = self.next() {
-            let skipped = |reason: &str| Ok(RaceReport::skipped(job.race.clone(), reason.into()));
+            let skipped = |reason: Reason| Ok(RaceReport::skipped(job.race.clone(), reason));
             let result = if supervise::is_interrupted() {
-                skipped("the scan was interrupted")
+                skipped(Reason::Interrupted)
             } else if effort.deadline.is_some_and(|end| end <= Instant::now()) {
-                skipped(OUT_OF_TIME)
+                skipped(Reason::OutOfTime)
             } else {
                 let wants_fixes = |sighting: &Sighting| {
                     // They come after the cheapest orders of all races.
@@ -305,8 +305,10 @@ fn record(queue: &mut Queue, (at, job): (usize, Job), effort: Effort, mut report
         }
     }
     match report.coverage {
-        Coverage::Skipped(reason) if job.is_tentative && reason != OUT_OF_TIME => {
-            queue.withdrawn.push((report.race, reason));
+        Coverage::Skipped(reason) if job.is_tentative && reason != Reason::OutOfTime => {
+            queue
+                .withdrawn
+                .push((report.race, reason.as_str().to_owned()));
         }
         _ => {
             queue.reports.insert(at, report);

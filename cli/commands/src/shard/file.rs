@@ -130,14 +130,27 @@ struct StoredDiagnostic {
 }
 
 fn counterexamples(outcome: &mut CaseOutcome) -> Vec<&mut Violation> {
-    let CaseOutcome::Done(Exploration { verdict, plans, .. }, _) = outcome else {
+    let CaseOutcome::Done(
+        Exploration {
+            verdict,
+            others,
+            plans,
+            ..
+        },
+        _,
+    ) = outcome
+    else {
         return Vec::new();
     };
     let violation = match verdict {
         Verdict::Violated(violation) => Some(&mut **violation),
         _ => None,
     };
-    violation.into_iter().chain(&mut plans.warnings).collect()
+    violation
+        .into_iter()
+        .chain(others)
+        .chain(&mut plans.warnings)
+        .collect()
 }
 
 fn unwritable(path: &Path, error: &dyn std::fmt::Display) -> Failure {

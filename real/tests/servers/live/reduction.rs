@@ -10,7 +10,7 @@ use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::verdict::{Counts, Verdict};
 use rowlock_model::{Dialect, Guarantee};
 use rowlock_real::proxy::Proxy;
-use rowlock_real::search::{Search, SearchLimits};
+use rowlock_real::search::{SearchLimits, SearchOptions};
 use rowlock_real::server::{Flavor, Installed};
 use rowlock_real::{Sandbox, Target};
 use rowlock_scenarios::{Case, Scenario, Source};
@@ -202,11 +202,10 @@ fn verdict(text: &str, max_runs: u64) -> Result<Option<Verdict>, String> {
         }
     };
     let mut on_run = |counts: &Counts| runs.set(counts.executions);
-    let search = open(Dialect::Postgres).explore(&parse(text)?, &LIMITS, &interrupt, &mut on_run);
-    Ok(match search.map_err(|error| error.to_string())? {
-        Search::NoViolation { .. } => None,
-        Search::Other(exploration, _) => Some(exploration.verdict),
-    })
+    let options = SearchOptions::new(LIMITS, &interrupt);
+    let search = open(Dialect::Postgres).explore(&parse(text)?, &options, &mut on_run);
+    let (found, _) = search.map_err(|error| error.to_string())?;
+    Ok(Some(found.verdict).filter(|verdict| *verdict != Verdict::Holds))
 }
 
 fn random_pair(dialect: Dialect, seed: u64, max_statements: usize) -> String {

@@ -22,7 +22,7 @@ use crate::{Scope, Verdict};
 
 impl Checker<'_> {
     /// Adds the outcome of a search on the simulator to `report`. If the case holds, but the
-    /// simulator differs from a server, it adds the result of a search on that server instead, and
+    /// simulator differs from a server, it completes the report on that server instead, and
     /// returns false.
     pub(super) fn add_cross_checked(
         &mut self,

@@ -1,11 +1,10 @@
 //! Tries the usual remedies on a finding, and keeps those with which the case holds.
 //!
 //! `candidates` derives the changes from the counterexample, with the help of `statement`, and
-//! `trial` searches the case with each, on a simulator or with `server`. The work is bounded by
+//! `trial` searches the case with each, on the backend of the finding. The work is bounded by
 //! counts, so the result is as reproducible as that of the finding.
 
 mod candidates;
-mod server;
 mod statement;
 mod trial;
 
@@ -15,20 +14,21 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::{interrupt, limits};
-use rowlock_explorer::SerialOutcomes;
+use rowlock_model::finding::Finding;
 use rowlock_model::{ErrorClass, Guarantee, Outcome};
+use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::Errors;
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::fixes::{Fix, Fixes, Orm};
 use rowlock_scenarios::scenario::{Body, Launch};
 
 use self::candidates::{Candidate, candidates};
-pub(crate) use self::server::Server;
-use self::trial::Trials;
+use self::trial::Goal;
+use super::backend::{Backend, SearchOptions, TrialLimits, Trials};
 use super::check::Checker;
 use super::suite::SelectedCase;
 use super::{Case, Failure, TryFixes};
-use crate::{Exploration, Verdict, Violation, supervise};
+use crate::{Exploration, Limits, Verdict, Violation, supervise};
 
 /// The table that stands in for a cache in a scan. The pytest plugin creates it.
 pub(crate) const CACHE_TABLE: &str = "rowlock_cache";
@@ -38,20 +38,19 @@ pub(crate) const CACHE_TABLE: &str = "rowlock_cache";
 const STATES: (u64, u64) = (50_000, 4);
 const SEARCHES: u64 = 3;
 
-/// The same for the runs of programs, in all searches together.
-const RUNS: (u64, u64) = (128, 3);
-
 /// The number of changes that are reported.
 const FOUND_MAX: usize = 2;
 
 impl Checker<'_> {
-    /// Adds the fixes for the violation of a case, if they are wanted. Its search took `elapsed`,
-    /// on `server` if that is a real one.
+    /// Adds the fixes for the violation in `report`, if they are wanted. `backend` has found it beside
+    /// the `others`, and the search has `spent` this much of the time in `options`.
     pub(crate) fn add_fixes(
         &self,
+        backend: &mut dyn Backend,
         selected: &SelectedCase<'_>,
-        elapsed: Duration,
-        server: Option<Server<'_>>,
+        others: &[Finding],
+        options: &SearchOptions,
+        spent: Duration,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
         let (Some(result), Some(_)) = (report.result(), report.violation()) else {
@@ -62,9 +61,9 @@ impl Checker<'_> {
             TryFixes::Auto => !result.as_expected,
             TryFixes::Always => true,
         };
-        let mut options = self.config.explore.clone();
+        let explore = &self.config.explore;
         // A merge has the results of programs that it may not be allowed to run.
-        if !is_wanted || (selected.case.has_programs() && !options.allow_programs) {
+        if !is_wanted || (selected.case.has_programs() && !explore.allow_programs) {
             return Ok(());
         }
         report.fixes = Some(Fixes::default());
@@ -74,23 +73,32 @@ impl Checker<'_> {
             return Ok(());
         };
         self.progress.announce("trying fixes");
-        let counts = &exploration.counts;
-        let limits = &mut options.limits;
-        limits.states = limits.states.min(STATES.0 + STATES.1 * counts.states);
-        let mut deadline = None;
-        if limits.time_ms > 0 {
-            limits.time_ms = limits
-                .time_ms
-                .saturating_sub(elapsed.as_millis() as u64)
-                .max(1);
-            deadline = Instant::now().checked_add(Duration::from_millis(limits.time_ms));
-            options.programs.deadline = deadline;
-        }
+        let each = Limits {
+            states: explore
+                .limits
+                .states
+                .min(STATES.0 + STATES.1 * exploration.counts.states),
+            time_ms: options.time_left_ms(spent),
+            ..explore.limits
+        };
+        let deadline = match each.time_ms {
+            0 => None,
+            time_ms => Instant::now().checked_add(Duration::from_millis(time_ms)),
+        };
         let _ctrl_c = supervise::watch_ctrl_c();
-        let _limits = limits::enforce(&options.limits);
-        let runs_max = RUNS.0 + RUNS.1 * counts.program_runs;
-        let trials = Trials::new(selected, options, runs_max, server);
-        let mut fixes = supervise::catch(|| find(selected.case, (exploration, violation), trials))?;
+        let _limits = limits::enforce(&each);
+        let states = each.states * SEARCHES;
+        let goal = Goal::new(violation.finding.as_ref(), others);
+        let mut fixes = supervise::catch(|| {
+            let mut trials = backend.trials(exploration, &TrialLimits { each, deadline });
+            find(
+                selected.case,
+                (exploration, violation),
+                &mut *trials,
+                goal,
+                states,
+            )
+        })?;
         fixes.is_out_of_time =
             fixes.is_cut_short && deadline.is_some_and(|at| Instant::now() >= at);
         report.fixes = Some(fixes);
@@ -98,50 +106,48 @@ impl Checker<'_> {
     }
 }
 
-/// Runs the processes of a case one after another on the simulator. Returns `None` if they cannot run.
-pub(crate) fn serial_outcomes(
-    selected: &SelectedCase<'_>,
-    options: super::ExploreOptions,
-) -> Option<SerialOutcomes> {
-    let (outcomes, _) = Trials::new(selected, options, u64::MAX, None).serial_outcomes(None)?;
-    Some(outcomes)
-}
-
-fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_, '_>) -> Fixes {
+/// Tries the candidates, in searches that together have about `states_left` states at most.
+fn find(
+    case: &Case,
+    finding: (&Exploration, &Violation),
+    trials: &mut dyn Trials,
+    mut goal: Goal,
+    mut states_left: u64,
+) -> Fixes {
     let violation = finding.1;
     let mut fixes = Fixes {
         orms: orms(case, violation),
         ..Fixes::default()
     };
-    let is_stopped = |trials: &Trials<'_, '_>| trials.is_exhausted() || interrupt::is_pending();
-    let serial = trials.serial_outcomes(None);
-    let is_unknown = serial.is_none() && trials.is_real();
-    fixes.is_cut_short = is_unknown || is_stopped(&trials);
+    let is_stopped = |trials: &dyn Trials| trials.is_exhausted() || interrupt::is_pending();
+    let serial = goal.serial_outcomes(trials, None);
+    fixes.is_cut_short = is_stopped(trials);
     let Some((serial, errors)) = serial.filter(|s| s.0.are_comparable() && !fixes.is_cut_short)
     else {
         return fixes;
     };
-    trials.known = errors;
+    goal.known = errors;
     for event in &violation.schedule.events {
         if let Some(Outcome::Failed(error)) = &event.outcome {
-            trials.known.insert(error.code.clone(), error.class);
+            goal.known.insert(error.code.clone(), error.class);
         }
     }
-    trials.excuses_deadlocks = violation.property != Guarantee::NoDeadlock
-        && !trials.known.values().any(|c| *c == ErrorClass::Deadlock);
+    goal.excuses_deadlocks = violation.property != Guarantee::NoDeadlock
+        && !goal.known.values().any(|c| *c == ErrorClass::Deadlock);
     // Each further search of a program takes seconds.
     let wanted = if case.has_programs() { 1 } else { FOUND_MAX };
-    let mut states_left = trials.options.limits.states * SEARCHES;
     for candidate in candidates(case, finding, &serial) {
         let complete = || fixes.found.iter().filter(|fix| fix.new_errors.is_empty());
         if complete().count() >= wanted {
             break;
         }
         let is_alike = |fix: &Fix| discriminant(&fix.change) == discriminant(&candidate.change);
-        if complete().any(is_alike) || !trials.can_try(&candidate) {
+        let statements = candidate.statements(case.database);
+        let adds_transaction = statements.iter().any(|changed| changed.adds_transaction);
+        if complete().any(is_alike) || (adds_transaction && !trials.can_add_transaction()) {
             continue;
         }
-        let searched = trials.search(&candidate);
+        let searched = goal.search(trials, &candidate);
         let verdict = searched.as_ref().map(|(found, _)| &found.verdict);
         fixes.is_cut_short |= matches!(verdict, Some(Verdict::Incomplete(_)));
         let searched = searched.filter(|(found, _)| {
@@ -151,16 +157,16 @@ fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_,
         });
         let states = searched.as_ref().map_or(0, |found| found.0.counts.states);
         states_left = states_left.saturating_sub(states);
-        let fix = searched.and_then(|found| judge(&candidate, found, &serial, &mut trials));
+        let fix = searched.and_then(|found| judge(&candidate, found, &serial, &goal, trials));
         fixes.tried += 1;
-        if is_stopped(&trials) {
+        if is_stopped(trials) {
             fixes.is_cut_short = true;
             break;
         }
         if let Some(mut fix) = fix
             && (fix.new_errors.is_empty() || !fixes.found.iter().any(is_alike))
         {
-            fix.statements = candidate.statements(case.database);
+            fix.statements = statements;
             fixes.found.push(fix);
         }
         if states_left == 0 {
@@ -191,12 +197,13 @@ fn judge(
     candidate: &Candidate,
     (found, mut errors): (Exploration, Errors),
     serial: &SerialOutcomes,
-    trials: &mut Trials<'_, '_>,
+    goal: &Goal,
+    trials: &mut dyn Trials,
 ) -> Option<Fix> {
     if found.verdict != Verdict::Holds {
         return None;
     }
-    let (outcomes, serial_errors) = trials.serial_outcomes(Some(candidate))?;
+    let (outcomes, serial_errors) = goal.serial_outcomes(trials, Some(candidate))?;
     let raises_errors = !errors.is_empty();
     // That error only follows another one.
     errors.retain(|_, class| *class != ErrorClass::TransactionAborted);
@@ -209,13 +216,9 @@ fn judge(
         statements: Vec::new(),
         new_errors: new_errors.collect(),
         states: found.counts.states,
-        runs: trials.is_real().then_some(found.counts.executions),
-        is_bounded: trials.is_survey(),
-        left_out: found
-            .notes
-            .first()
-            .filter(|_| trials.is_real())
-            .map(ToString::to_string),
+        runs: found.counts.orders.map(|_| found.counts.executions),
+        is_bounded: found.scope.switches.is_some(),
+        left_out: found.notes.first().map(ToString::to_string),
     })
 }
 

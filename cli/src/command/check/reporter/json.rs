@@ -3,7 +3,7 @@
 use rowlock::Verdict;
 use rowlock::run::Failure;
 use rowlock_commands::report::{
-    CaseReport, FileReport, Finding, ProblemKind, RunReport, Tally, json, replay,
+    CaseReport, FileReport, ProblemKind, RunReport, Tally, json, replay,
 };
 
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
@@ -62,10 +62,8 @@ impl Reporter for Json<'_> {
                     .json(&json::stopped(Some(&report.case), is_internal, message))?;
             }
         }
-        match &report.finding {
-            Some(Finding::Verdict(result)) => self.output.json(&json::case(result))?,
-            Some(Finding::NoViolation(result)) => self.output.json(&result.json())?,
-            None => {}
+        if let Some(result) = report.result() {
+            self.output.json(&json::case(result))?;
         }
         if let Some(violation) = report.violation().filter(|_| self.config.draw) {
             let options = &self.output.render_options;
@@ -113,13 +111,12 @@ fn count(report: &CaseReport, tally: &mut Tally) {
         return;
     }
     tally.cases += 1;
-    tally.as_expected += u64::from(report.finding.as_ref().is_some_and(Finding::is_as_expected));
+    tally.as_expected += u64::from(report.result().is_some_and(|result| result.as_expected));
     let exploration = report.exploration();
     tally.plan_warnings += u64::from(exploration.is_some_and(|e| !e.plans.warnings.is_empty()));
-    match (&report.finding, exploration.map(|e| &e.verdict)) {
-        (Some(Finding::NoViolation(_)), _) => tally.no_violation += 1,
-        (_, Some(Verdict::Holds)) => tally.holds += 1,
-        (_, Some(Verdict::Violated(_))) => tally.violated += 1,
+    match exploration.map(|e| &e.verdict) {
+        Some(Verdict::Holds) => tally.holds += 1,
+        Some(Verdict::Violated(_)) => tally.violated += 1,
         _ => tally.inconclusive += 1,
     }
 }

@@ -1,0 +1,375 @@
+//! The backend that restarts every run on a real server.
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rowlock::internals::run::vacuous_hint;
+use rowlock_oracle::SerialOutcomes;
+use rowlock_real::proxy::{Errors, Interrupt, Proxy, ProxyError};
+use rowlock_real::search::{self, SearchLimits, Survey};
+use rowlock_reports::real::ConfirmationReport;
+use rowlock_reports::scan::Reason;
+use rowlock_scenarios::replay::Confirmation;
+use rowlock_scenarios::replay::free::Evidence;
+use rowlock_scenarios::scenario::{Process, Step, StepAction};
+
+use super::{Backend, Orders, SearchOptions, Subject, Trial, TrialLimits, Trials};
+use crate::report::Diagnostic;
+use crate::run::real::{self, Servers};
+use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
+use crate::{Counts, Exploration, Granularity, Note, Progress, Verdict, Violation, supervise};
+
+/// The time that remains after a limit to confirm what a search has found before it.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(15);
+
+/// The number of runs that the search of one change may have: a constant, and a multiple of the runs
+/// of the finding. All searches together may have `SEARCHES` times as many.
+const RUNS: (u64, u64) = (200, 4);
+const SEARCHES: u64 = 2;
+
+/// A case as a server searches it.
+pub(crate) struct ServerCase {
+    /// The case, with the built-in checks of the options.
+    pub(crate) case: Case,
+    /// What has been removed from the case, without which the search cannot pass.
+    pub(crate) left_out: Vec<String>,
+    /// Why a server is used, unless the user has asked for it.
+    pub(crate) note: Option<String>,
+    /// What a test has recorded, if the case comes from one.
+    pub(crate) survey: Option<Survey>,
+}
+
+impl ServerCase {
+    /// Describes a case that the user wants to be searched on a server.
+    pub(crate) fn new(case: Case) -> ServerCase {
+        ServerCase {
+            case,
+            left_out: Vec::new(),
+            note: None,
+            survey: None,
+        }
+    }
+}
+
+/// A real server, and the case to search on it.
+pub(crate) struct Server<'a> {
+    proxy: &'a mut Proxy,
+    subject: Subject<'a>,
+    searched: ServerCase,
+    /// The options of the last search.
+    last: SearchOptions,
+    /// Its serial outcomes if it has needed them, and the errors that occur without any change.
+    serial: Option<(SerialOutcomes, Errors)>,
+}
+
+/// Says what a search on a real server has left out, if anything.
+fn cannot_explore(parts: &[String]) -> Option<String> {
+    (!parts.is_empty()).then(|| format!("a real server cannot explore {}", parts.join(", ")))
+}
+
+/// Returns a function that stops a run after Ctrl-C, after `limit` unless it is zero, or at `deadline`.
+fn interruption(limit: Duration, deadline: Option<Instant>) -> impl Fn() -> ControlFlow<String> {
+    let stop = real::interruption(limit);
+    move || {
+        if deadline.is_some_and(|at| Instant::now() > at) {
+            ControlFlow::Break(Reason::OutOfTime.as_str().to_owned())
+        } else {
+            stop()
+        }
+    }
+}
+
+impl<'a> Server<'a> {
+    pub(crate) fn new(
+        proxy: &'a mut Proxy,
+        subject: Subject<'a>,
+        mut searched: ServerCase,
+    ) -> Server<'a> {
+        let sleeps =
+            |step: &Step| matches!(step.action, StepAction::Sleep(time) if !time.is_zero());
+        if searched
+            .case
+            .processes
+            .iter()
+            .flat_map(Process::steps)
+            .any(sleeps)
+        {
+            searched.left_out.push("the timing of sleeps".to_owned());
+        }
+        Server {
+            proxy,
+            subject,
+            searched,
+            last: SearchOptions::of_check(subject.config),
+            serial: None,
+        }
+    }
+
+    /// Returns whether the simulator would look for races inside statements.
+    fn wants_preemptions(&self) -> bool {
+        self.subject.config.explore.granularity != Some(Granularity::Statement)
+            && self.searched.case.bounds.preemptions > 0
+    }
+
+    /// Adds to a result what the search has left out, which keeps it from passing.
+    fn qualify(&self, found: &mut Exploration, inner_race: Option<String>) {
+        let mut left_out = self.searched.left_out.clone();
+        let has_passed = found.verdict_without_violations() == Verdict::Holds;
+        if let Some(race) = inner_race.filter(|_| has_passed && self.wants_preemptions()) {
+            // Whoever asks for a server gets its weaker verdict, but the simulator would preempt.
+            match self.searched.note {
+                Some(_) => left_out.push(race),
+                None => found
+                    .notes
+                    .extend(cannot_explore(&[race]).map(Note::assumption)),
+            }
+        }
+        if let Verdict::Vacuous(reason) = &found.verdict {
+            found
+                .notes
+                .extend(vacuous_hint(&self.searched.case, reason));
+        }
+        let Some(left_out) = cannot_explore(&left_out) else {
+            return;
+        };
+        let partial = |lead: &str| {
+            Verdict::stopped(format!(
+                "no {lead} in any order of statements, but {left_out}"
+            ))
+        };
+        match found.verdict {
+            Verdict::Holds => found.verdict = partial("violation"),
+            Verdict::Violated(_) if has_passed => {
+                found.remainder = partial("other violation").into()
+            }
+            Verdict::Violated(_) => {}
+            _ => found.notes.push(Note::hint(left_out)),
+        }
+    }
+
+    /// Returns the note that names the server. The scope of a pass does that itself.
+    fn origin(&self, verdict: &Verdict) -> Option<String> {
+        let server = self.name();
+        match &self.searched.note {
+            Some(note) => Some(note.clone()),
+            None if *verdict == Verdict::Holds => None,
+            None if self.searched.case.has_programs() => {
+                Some(format!("the programs ran on {server}"))
+            }
+            None => Some(format!("the steps ran on {server}")),
+        }
+    }
+}
+
+/// Returns the options with which the proxy runs a search.
+fn proxy_options<'a>(
+    subject: Subject<'_>,
+    searched: &'a ServerCase,
+    options: &SearchOptions,
+    interrupt: Interrupt<'a>,
+) -> search::SearchOptions<'a> {
+    let explore = &subject.config.explore;
+    let limits = SearchLimits {
+        states: explore.limits.states,
+        depth: explore.limits.depth,
+        program_timeout: explore.programs.timeout,
+        is_interrupted: supervise::is_interrupted,
+    };
+    search::SearchOptions {
+        orders: options.orders,
+        goes_on: options.goes_on,
+        survey: searched.survey.as_ref(),
+        explain: rowlock_explorer::explain_observed,
+        ..search::SearchOptions::new(limits, interrupt)
+    }
+}
+
+impl Backend for Server<'_> {
+    fn name(&self) -> String {
+        self.proxy.version()
+    }
+
+    fn search(&mut self, options: &SearchOptions) -> Result<Attempt, Failure> {
+        self.last = *options;
+        let Subject {
+            selected,
+            progress: observer,
+            ..
+        } = self.subject;
+        let start = Instant::now();
+        let mut on_run = |counts: &Counts| {
+            let progress = Progress {
+                states: counts.states,
+                transitions: counts.transitions,
+                executions: counts.executions,
+                ..Progress::default()
+            };
+            observer.update(&selected.named, &progress, start.elapsed());
+        };
+        let stop = interruption(options.time_limit, options.deadline);
+        let last_limit = match options.time_limit {
+            Duration::ZERO => Duration::ZERO,
+            limit => limit.saturating_add(CONFIRMATION_TIME),
+        };
+        let last_stop = interruption(
+            last_limit,
+            options.deadline.map(|at| at + CONFIRMATION_TIME),
+        );
+        let proxy_options = search::SearchOptions {
+            last_interrupt: &last_stop,
+            ..proxy_options(self.subject, &self.searched, options, &stop)
+        };
+        let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
+        let outcome = match self
+            .proxy
+            .explore(&self.searched.case, &proxy_options, &mut on_run)
+        {
+            Ok((mut found, learned)) => {
+                self.serial = learned.serial;
+                // A fix need not remove the errors that belong to other violations.
+                if let Some((_, errors)) = self.serial.as_mut().filter(|_| options.goes_on) {
+                    errors.extend(learned.errors);
+                }
+                self.qualify(&mut found, learned.inner_race);
+                let mut notes = found.notes.clone();
+                notes.extend(self.origin(&found.verdict).map(Note::hint));
+                CaseOutcome::Done(found, notes)
+            }
+            Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
+            Err(ProxyError::Invalid(message)) => CaseOutcome::Invalid(diagnostic(message)),
+            Err(ProxyError::Unsupported(message)) => CaseOutcome::Unsupported(diagnostic(message)),
+        };
+        Ok(Rejected::Nothing.with(outcome))
+    }
+
+    fn describe(&self, problem: &Diagnostic) -> String {
+        problem.title.clone()
+    }
+
+    fn confirm(
+        &mut self,
+        _: &Violation,
+        _: Duration,
+        _: &mut Servers,
+    ) -> Result<Option<ConfirmationReport>, Failure> {
+        // A search that goes on returns only the violations that it could repeat.
+        Ok(self.last.goes_on.then(|| ConfirmationReport {
+            case: self.subject.selected.named.clone(),
+            server: self.name(),
+            has_programs: self.searched.case.has_programs(),
+            compares_steps: false,
+            confirmation: Confirmation::Confirmed(Evidence::Property),
+            ignored: Vec::new(),
+        }))
+    }
+
+    fn trials(&mut self, found: &Exploration, limits: &TrialLimits) -> Box<dyn Trials + '_> {
+        let runs_max = RUNS.0 + RUNS.1 * found.counts.executions;
+        let orders = match self.last.orders {
+            // The promising orders of the changed case would prove nothing.
+            Orders::Promising => Orders::Preemptions(1),
+            orders => orders,
+        };
+        Box::new(ServerTrials {
+            wants_preemptions: self.wants_preemptions(),
+            proxy: &mut *self.proxy,
+            subject: self.subject,
+            searched: &self.searched,
+            options: SearchOptions {
+                orders,
+                deadline: limits.deadline,
+                ..self.last
+            },
+            runs_max,
+            runs_left: runs_max * SEARCHES,
+            serial: self.serial.clone(),
+        })
+    }
+}
+
+/// The searches for the fixes of one violation.
+struct ServerTrials<'a> {
+    proxy: &'a mut Proxy,
+    subject: Subject<'a>,
+    searched: &'a ServerCase,
+    wants_preemptions: bool,
+    options: SearchOptions,
+    runs_max: u64,
+    runs_left: u64,
+    /// The serial outcomes and errors of the last search, if it has needed them.
+    serial: Option<(SerialOutcomes, Errors)>,
+}
+
+impl<'a> ServerTrials<'a> {
+    fn proxy_options<'b>(
+        &self,
+        trial: &Trial<'b>,
+        interrupt: Interrupt<'b>,
+    ) -> search::SearchOptions<'b>
+    where
+        'a: 'b,
+    {
+        search::SearchOptions {
+            trial: Some(search::Trial {
+                rewriter: Arc::clone(&trial.rewriter),
+                setup: trial.setup,
+                tolerated: trial.tolerated,
+            }),
+            ..proxy_options(self.subject, self.searched, &self.options, interrupt)
+        }
+    }
+}
+
+impl Trials for ServerTrials<'_> {
+    fn case(&self) -> &Case {
+        &self.searched.case
+    }
+
+    fn can_add_transaction(&self) -> bool {
+        // The proxy commits it when its program can no longer crash or lose the connection.
+        let bounds = &self.searched.case.bounds;
+        bounds.crashes == 0 && bounds.drops == 0
+    }
+
+    fn is_exhausted(&self) -> bool {
+        self.runs_left == 0 || interruption(Duration::ZERO, self.options.deadline)().is_break()
+    }
+
+    fn serial_runs(&mut self, trial: &Trial<'_>) -> Option<(SerialOutcomes, Errors)> {
+        let stop = interruption(Duration::ZERO, self.options.deadline);
+        let options = self.proxy_options(trial, &stop);
+        let known = self.serial.take();
+        let serial = known.or_else(|| self.proxy.serial_outcomes(&trial.case, &options).ok());
+        if serial.is_none() && !trial.errors.has_change {
+            // A limit has stopped them, and no change can be judged without them.
+            self.runs_left = 0;
+        }
+        let (outcomes, errors) = serial?;
+        Some((outcomes, trial.errors.new_errors(errors)?))
+    }
+
+    fn search(&mut self, trial: &Trial<'_>) -> Option<(Exploration, Errors)> {
+        let runs = Cell::new(0);
+        let runs_max = self.runs_max.min(self.runs_left);
+        let stop = interruption(Duration::ZERO, self.options.deadline);
+        let interrupt = || {
+            if runs.get() > runs_max {
+                ControlFlow::Break(format!("limit of {runs_max} runs"))
+            } else {
+                stop()
+            }
+        };
+        let mut on_run = |_: &Counts| runs.set(runs.get() + 1);
+        let options = self.proxy_options(trial, &interrupt);
+        let result = self.proxy.explore(&trial.case, &options, &mut on_run);
+        self.runs_left = self.runs_left.saturating_sub(runs.get());
+        let (mut found, learned) = result.ok()?;
+        self.serial = learned.serial;
+        let mut left_out = self.searched.left_out.clone();
+        left_out.extend(learned.inner_race.filter(|_| self.wants_preemptions));
+        found.notes = Vec::from_iter(cannot_explore(&left_out).map(Note::assumption));
+        Some((found, trial.errors.new_errors(learned.errors)?))
+    }
+}

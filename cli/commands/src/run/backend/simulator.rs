@@ -1,0 +1,409 @@
+//! The backend that explores a simulated server, and undoes each step.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use rowlock::internals::confirm::{TimeLimit, clock_advance};
+use rowlock::internals::run::{load_programs, simulator, with_default_mode};
+use rowlock_explorer::{
+    CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind, ProcessSpec,
+};
+use rowlock_model::cause::Fact;
+use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::rewrite::{Rewrite, Rewriter};
+use rowlock_model::{Guarantee, Property};
+use rowlock_oracle::{Departure, KnownTurn, SerialOutcomes, TurnResult, describe_unwritten};
+use rowlock_real::proxy::Errors;
+use rowlock_reports::real::ConfirmationReport;
+use rowlock_scenarios::scenario::Process;
+use rowlock_wire::explore::Seeds;
+
+use super::{Backend, ErrorRules, SearchOptions, Subject, Trial, TrialLimits, Trials};
+use crate::report::Diagnostic;
+use crate::run::real::Servers;
+use crate::run::suite::{self, SelectedCase};
+use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt};
+use crate::{
+    BoxedEngine, DbError, ErrorClass, Exploration, IncompleteReason, Limits, Scope, VacuousReason,
+    Value, Verdict, Violation, supervise,
+};
+
+/// The number of times that programs may be started in all searches for fixes: a constant, and a
+/// multiple of their runs in the finding.
+const RUNS: (u64, u64) = (128, 3);
+
+/// The simulator, and the case to search on it. It covers all orders, and stops at its first violation.
+pub(crate) struct Simulator<'a> {
+    subject: Subject<'a>,
+    /// The start of a serial order as a test has run it, if the case comes from one.
+    known_turns: &'a [KnownTurn],
+}
+
+impl<'a> Simulator<'a> {
+    pub(crate) fn new(subject: Subject<'a>, known_turns: &'a [KnownTurn]) -> Simulator<'a> {
+        Simulator {
+            subject,
+            known_turns,
+        }
+    }
+
+    /// Returns the gravest way in which a request departs from its test, with a description. If the
+    /// serial orders cannot run, the search reports the reason.
+    fn departure(&self, time_ms: u64) -> Option<(Departure, String)> {
+        if self.known_turns.is_empty() {
+            return None;
+        }
+        let mut options = self.subject.config.explore.clone();
+        options.limits.time_ms = time_ms;
+        let log = Arc::new(StatementLog::default());
+        let trial = Trial {
+            case: self.subject.checked_case(),
+            rewriter: log.clone(),
+            setup: None,
+            tolerated: &[],
+            errors: ErrorRules::default(),
+        };
+        let (serial, _) =
+            SimulatorTrials::new(self.subject, options, u64::MAX).serial_runs(&trial)?;
+        let (runs, _) = serial.runs?;
+        let statements = log.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let of_turn = |turn: &KnownTurn| {
+            let process = &trial.case.processes[turn.process];
+            let all = runs.iter().flat_map(|run| &run.processes);
+            let results = all
+                .filter(|own| own.group == process.group)
+                .map(|own| TurnResult {
+                    status: own.answers.iter().find_map(|answer| answer.http_status),
+                    has_written: own.writes > 0,
+                });
+            let statements = statements.iter().map(String::as_str);
+            let departure =
+                turn.departure(&Vec::from_iter(results), statements, trial.case.database)?;
+            let title = process
+                .http_requests()
+                .first()
+                .map_or("", |request| &request.title);
+            let status = turn.status;
+            let description = match &departure {
+                Departure::Status => {
+                    format!("{title} got status {status} in the test, but not on the simulator")
+                }
+                Departure::NoWrite => {
+                    format!("{title} sent a write in the test, but changed no row on the simulator")
+                }
+                Departure::Unwritten(table) => describe_unwritten(title, table),
+            };
+            Some((departure, description))
+        };
+        self.known_turns.iter().filter_map(of_turn).min()
+    }
+}
+
+/// Returns the result of a search whose runs, if there were any, say nothing about the case.
+fn not_searched(reason: String) -> Exploration {
+    let verdict = Verdict::Incomplete(IncompleteReason::Program(reason));
+    Exploration::new(verdict, Scope::default())
+}
+
+/// Derives the finding of a violated built-in check, and the event to blame, from its cause.
+fn diagnose(violation: &mut Violation) {
+    let kind = match violation.property {
+        Property::Stated(_) => return,
+        Property::Guarantee(Guarantee::NoRace) => FindingKind::WrongRows,
+        _ => FindingKind::Error,
+    };
+    let mut facts = Vec::from_iter(violation.trace.iter().flat_map(|t| t.cause.facts.clone()));
+    violation.blamed_event = facts.iter().flat_map(Fact::steps).max();
+    let changes = facts.iter_mut().flat_map(Fact::changes_mut);
+    violation.finding = Some(Finding::new(
+        kind,
+        changes.map(|change| change.table.clone()),
+    ));
+}
+
+impl Backend for Simulator<'_> {
+    fn name(&self) -> String {
+        format!("simulated {}", self.subject.selected.case.version)
+    }
+
+    fn search(&mut self, options: &SearchOptions) -> Result<Attempt, Failure> {
+        let Subject {
+            selected,
+            config,
+            progress: observer,
+        } = self.subject;
+        let mut explore = suite::mode(config, selected);
+        explore.limits.time_ms = options.time_left_ms(Duration::ZERO);
+        let departure = self.departure(explore.limits.time_ms);
+        if let Some((Departure::Status, reason)) = departure {
+            return Ok(CaseOutcome::Done(not_searched(reason), Vec::new()).into());
+        }
+        let start = Instant::now();
+        let _ctrl_c = supervise::watch_ctrl_c();
+        let mut attempt = attempt(
+            selected.scenario,
+            selected.case,
+            selected.is_imported,
+            &explore,
+            &mut |progress| {
+                observer.update(&selected.named, progress, start.elapsed());
+                ControlFlow::Continue(())
+            },
+        );
+        let CaseOutcome::Done(found, _) = &mut attempt.outcome else {
+            return Ok(attempt);
+        };
+        match &mut found.verdict {
+            // The write may have matched no row in the test either, so a violation counts.
+            Verdict::Violated(violation) => diagnose(violation),
+            Verdict::Holds
+            | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten) => {
+                match departure {
+                    Some((Departure::Unwritten(_), reason)) => {
+                        found.verdict = Verdict::Incomplete(IncompleteReason::Program(reason));
+                    }
+                    Some((_, reason)) => *found = not_searched(reason),
+                    None => {}
+                }
+            }
+            _ => {}
+        }
+        Ok(attempt)
+    }
+
+    fn describe(&self, problem: &Diagnostic) -> String {
+        let line = problem.title.lines().next().unwrap_or_default();
+        format!("on the simulator, {line}")
+    }
+
+    fn confirm(
+        &mut self,
+        violation: &Violation,
+        spent: Duration,
+        servers: &mut Servers,
+    ) -> Result<Option<ConfirmationReport>, Failure> {
+        let config = self.subject.config;
+        if !config.confirm {
+            return Ok(None);
+        }
+        let case = self.subject.checked_case();
+        let mut activity = format!("confirming a violation on {}", case.database);
+        let seconds = clock_advance(violation).as_secs();
+        if seconds > 0 && case.has_programs() {
+            activity += &format!(", which waits for up to {seconds} s of real time");
+        }
+        self.subject.progress.announce(&activity);
+        let selected = SelectedCase {
+            case: &case,
+            ..self.subject.selected.clone()
+        };
+        let seed = config.explore.program_seed;
+        let total = Duration::from_millis(config.explore.limits.time_ms);
+        let time = TimeLimit { total, spent };
+        // The confirmation keeps to the time limit itself, without counting the server's start.
+        let untimed = Limits {
+            time_ms: 0,
+            ..config.explore.limits
+        };
+        let confirm = || servers.confirm(&selected, violation, seed, config.sandbox, time);
+        let (report, outcomes) = supervise::run(&untimed, confirm).flatten()?;
+        config.html.add_confirmation(&report, &outcomes);
+        Ok(Some(report))
+    }
+
+    fn trials(&mut self, found: &Exploration, limits: &TrialLimits) -> Box<dyn Trials + '_> {
+        let mut options = self.subject.config.explore.clone();
+        options.limits = limits.each.clone();
+        options.programs.deadline = limits.deadline;
+        let runs_max = RUNS.0 + RUNS.1 * found.counts.program_runs;
+        Box::new(SimulatorTrials::new(self.subject, options, runs_max))
+    }
+}
+
+/// Collects the SQL of the processes, and changes nothing.
+#[derive(Debug, Default)]
+struct StatementLog(Mutex<BTreeSet<String>>);
+
+impl Rewriter for StatementLog {
+    fn rewrite(&self, _: Option<(&str, &str)>, sql: &str, _: &[Value]) -> Option<Rewrite> {
+        let mut statements = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        statements.insert(sql.to_owned());
+        None
+    }
+
+    fn excuses(&self, _: &DbError) -> bool {
+        false
+    }
+}
+
+/// Collects the new errors, and ends the search at one that no retry or handler is meant for.
+struct NewErrors {
+    rules: ErrorRules,
+    found: Rc<RefCell<Errors>>,
+}
+
+impl NewErrors {
+    fn error<'a>(&self, observation: &Observation<'a>) -> Option<&'a DbError> {
+        let ObservationKind::Statement { response, .. } = observation.kind else {
+            return None;
+        };
+        let error = response?.error()?;
+        let is_injected = error.class == ErrorClass::ConnectionLost;
+        (!is_injected && !self.rules.known.contains_key(&error.code)).then_some(error)
+    }
+}
+
+impl Monitor for NewErrors {
+    type State = ();
+
+    fn name(&self) -> &str {
+        "no new error"
+    }
+
+    fn initial_state(&self) {}
+
+    fn observe(
+        &self,
+        (): &mut (),
+        observation: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        let Some(error) = self.error(observation) else {
+            return MonitorResult::Ok;
+        };
+        self.found
+            .borrow_mut()
+            .insert(Arc::clone(&error.code), error.class);
+        if self.rules.accepts(error.class) {
+            MonitorResult::Ok
+        } else {
+            MonitorResult::Violated(error.to_string())
+        }
+    }
+
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        self.error(observation).is_none()
+    }
+
+    fn is_symmetric(&self) -> bool {
+        true
+    }
+}
+
+/// The searches for the fixes of one violation. They share one run of the setup command and one recording
+/// of the programs until a history is cut off, because no change shows in the replies.
+struct SimulatorTrials<'a> {
+    selected: &'a SelectedCase<'a>,
+    case: Case,
+    options: ExploreOptions,
+    /// The server after the setup command, and the programs.
+    loaded: Option<(BoxedEngine, Vec<ProcessSpec>)>,
+    seeds: Seeds,
+    /// How often the programs may be started in all.
+    runs_max: u64,
+}
+
+impl<'a> SimulatorTrials<'a> {
+    fn new(subject: Subject<'a>, options: ExploreOptions, runs_max: u64) -> SimulatorTrials<'a> {
+        SimulatorTrials {
+            selected: subject.selected,
+            case: subject.checked_case(),
+            seeds: Seeds::new(options.program_seed),
+            options,
+            loaded: None,
+            runs_max,
+        }
+    }
+
+    fn load(&mut self) -> Option<(BoxedEngine, Vec<ProcessSpec>)> {
+        let SelectedCase { case, .. } = *self.selected;
+        if case.has_programs() || self.selected.is_imported {
+            // A history that was cut off would make every later search incomplete.
+            if self.loaded.is_none() || self.seeds.is_cut_off() {
+                let path = &self.selected.scenario.source.path;
+                let mut db = simulator(case)?;
+                let is_imported = self.selected.is_imported;
+                let seeds = &mut self.seeds;
+                let loaded = load_programs(path, case, is_imported, &self.options, &mut db, seeds);
+                self.loaded = Some((db, loaded.ok()?.1));
+            }
+            let left = self.runs_max.saturating_sub(self.seeds.runs());
+            self.seeds.allow_runs(left);
+            return self.loaded.clone();
+        }
+        Some((simulator(case)?, Vec::new()))
+    }
+
+    /// Returns the explorer of a trial, which adds the new errors to `found`.
+    fn explorer(&mut self, trial: &Trial<'_>, found: &Rc<RefCell<Errors>>) -> Option<Explorer> {
+        let (db, specs) = self.load()?;
+        self.seeds.rewrite_with(&trial.rewriter);
+        let actors = |process: &Process| {
+            let spec = specs.iter().find(|spec| *spec.name == *process.group);
+            spec.cloned().map(Ok)
+        };
+        let rewriter = Some(&trial.rewriter);
+        let mut explorer =
+            rowlock_sim::scenario::rewriting_explorer(&trial.case, db, &actors, rewriter).ok()?;
+        if let Some(granularity) = self.options.granularity {
+            explorer = explorer.granularity(granularity);
+        }
+        if let Some(sql) = trial.setup {
+            explorer = explorer.setup(sql);
+        }
+        let explorer = match self.options.plans {
+            Some(mode) => explorer.plans(mode),
+            None => with_default_mode(explorer).ok()?,
+        };
+        let explorer = explorer.monitor(NewErrors {
+            rules: trial.errors.clone(),
+            found: Rc::clone(found),
+        });
+        Some(
+            explorer
+                .limits(self.options.limits.clone())
+                .reductions(self.options.reductions),
+        )
+    }
+
+    fn needs_other_seeds(&mut self) -> bool {
+        !self.is_exhausted() && (self.seeds.separate() || self.seeds.widen(&self.options.programs))
+    }
+}
+
+impl Trials for SimulatorTrials<'_> {
+    fn case(&self) -> &Case {
+        &self.case
+    }
+
+    fn can_add_transaction(&self) -> bool {
+        true
+    }
+
+    fn is_exhausted(&self) -> bool {
+        self.options.programs.must_stop() || self.seeds.runs() >= self.runs_max
+    }
+
+    fn serial_runs(&mut self, trial: &Trial<'_>) -> Option<(SerialOutcomes, Errors)> {
+        let errors = Rc::default();
+        let outcomes = self.explorer(trial, &errors)?.serial_outcomes()?;
+        Some((outcomes, errors.take()))
+    }
+
+    fn search(&mut self, trial: &Trial<'_>) -> Option<(Exploration, Errors)> {
+        loop {
+            let errors = Rc::default();
+            let explorer = self.explorer(trial, &errors)?;
+            let mut found = explorer.run_with(&mut |_| ControlFlow::Continue(())).ok()?;
+            if found.verdict != Verdict::Holds || !self.needs_other_seeds() {
+                found.notes.clear();
+                return Some((found, errors.take()));
+            }
+            self.loaded = None;
+        }
+    }
+}
