@@ -147,6 +147,7 @@ pub(crate) fn counterexample(
 
 /// Renders the sentences of the explanation in at most `limit` lines, and the most important steps in
 /// as many, for a report of many findings. Empty lines surround them, unless there is nothing to show.
+#[cfg(feature = "scan")]
 pub(crate) fn decisive_steps(
     violation: &Violation,
     limit: usize,

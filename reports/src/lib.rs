@@ -22,6 +22,7 @@ pub mod diagnose;
 pub mod explain;
 pub mod fixes;
 pub mod frame;
+#[cfg(feature = "html")]
 pub mod html;
 pub mod json;
 pub mod layout;
@@ -31,6 +32,7 @@ pub mod plans;
 pub mod real;
 pub mod replay;
 pub mod sanitize;
+#[cfg(feature = "scan")]
 pub mod scan;
 pub mod shorten;
 pub mod show;

@@ -210,15 +210,16 @@ pub fn violation(
     framed(title, target, violation, &body, replay, options)
 }
 
-/// Like [`violation`] in the short form, for a test that writes an HTML report too.
+/// Like [`violation`] in the short form, for a test. `rest` names the file that shows every step.
 pub fn test_failure(
     title: &str,
     target: &str,
     violation: &Violation,
     replay: &str,
+    rest: &str,
     options: &RenderOptions,
 ) -> String {
-    let body = brief::counterexample(violation, brief::MAX_LINES, "the HTML report", options);
+    let body = brief::counterexample(violation, brief::MAX_LINES, rest, options);
     framed(title, target, violation, &body, replay, options)
 }
 

@@ -9,7 +9,7 @@
 //!
 //! ```toml
 //! [dev-dependencies]
-//! rowlock = { path = "../rowlock/rowlock", default-features = false, features = ["postgres"] }
+//! rowlock = { path = "../rowlock/rowlock", default-features = false, features = ["postgres", "html"] }
 //!
 //! # Without optimization, a search is more than ten times slower. A single code generation unit
 //! # keeps the first build short.
@@ -23,6 +23,8 @@
 //! | `postgres` | yes | The simulated PostgreSQL, and `Clients` |
 //! | `mysql` | yes | The simulated MySQL and MariaDB, and `Clients` |
 //! | `sqlite` | yes | The simulated SQLite |
+//! | `html` | yes | The HTML report of a failed test |
+//! | `claims` | yes | The module `claims`, which re-exports `rowlock-claims` |
 //! | `live` | no | `Confirm`, and sessions on real servers, through Tokio |
 //! | `tls` | no | TLS for the commands that require it of PostgreSQL. `live` includes it |
 //! | `actors` | no | The processes that a scenario file names with `actor`, for [`run`] |
@@ -128,7 +130,8 @@
 //!
 //! The message ends with two commands. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule
 //! alone, for example in a debugger. The other, `rowlock replay`, runs the same statements on a
-//! real server. The message also names an HTML report that shows the rows and locks at each step.
+//! real server. With the feature `html`, the message also names an HTML report that shows the rows
+//! and locks at each step.
 //!
 //! # Confirming on a real server
 //!
@@ -252,7 +255,7 @@
 //! # }
 //! ```
 //!
-//! The module [`claims`] has job queues, advisory-lock guards and transaction retries that are
+//! The module `claims` has job queues, advisory-lock guards and transaction retries that are
 //! written and checked in this way.
 //!
 //! # Limitations
@@ -345,6 +348,7 @@ pub mod servers {
 /// Production code for job queues, advisory-lock guards and transaction retries.
 ///
 /// A service should depend on `rowlock-claims` directly, which does not compile the model checker.
+#[cfg(feature = "claims")]
 pub mod claims {
     pub use rowlock_claims::claim::{
         Advisory, AdvisoryDelivery, AdvisoryOptions, ClaimError, ClaimIsolation, ClaimStrategy,
@@ -398,9 +402,9 @@ pub mod report {
 pub mod internals {
     /// The writing of files.
     pub mod output {
-        pub use crate::output::{
-            file, write_html_report, write_markup, write_sanitized, write_schedule,
-        };
+        #[cfg(feature = "html")]
+        pub use crate::output::write_html_report;
+        pub use crate::output::{file, write_markup, write_sanitized, write_schedule};
     }
 
     /// The confirmation of counterexamples on real servers.
@@ -432,6 +436,7 @@ pub mod internals {
         pub use crate::run::programs::load as load_programs;
     }
 
+    #[cfg(feature = "claims")]
     pub use rowlock_claims as claims;
     pub use rowlock_engine as engine;
     pub use rowlock_explorer as explorer;

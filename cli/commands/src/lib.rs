@@ -2,6 +2,7 @@
 //! crate `rowlock-cli` prints.
 //!
 //! A Rust test of database code needs only the library [`rowlock`], on which this crate builds.
+//! Unlike that library, this crate has no stable API.
 
 pub mod bench;
 mod database;

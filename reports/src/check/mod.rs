@@ -8,8 +8,10 @@
 
 pub mod detail;
 pub mod github;
+#[cfg(feature = "ci")]
 pub mod junit;
 pub mod overview;
+#[cfg(feature = "ci")]
 pub mod sarif;
 
 use std::time::Duration;

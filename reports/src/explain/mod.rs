@@ -12,11 +12,11 @@ use rowlock_model::schedule::{Loss, SessionId};
 use rowlock_model::verdict::Violation;
 
 use crate::frame::{EventKind, Frame, OutcomeDetail};
-use crate::html::Run;
 use crate::layout::duration;
 use sentence::{code, error, list, phrase, session};
 
 pub use locks::describe_locks;
+#[cfg(feature = "html")]
 pub(crate) use locks::{is_routine, wait_cycle};
 pub use sentence::{Phrase, Piece};
 
@@ -36,14 +36,7 @@ impl Explanation {
         Explanation::new(frames.iter().collect(), violation.trace.as_deref())
     }
 
-    /// Explains a run of an HTML report.
-    pub fn from_run(run: &Run) -> Explanation {
-        let first = run.steps.iter().map_while(|step| step.actions.first());
-        let trace = run.trace.as_ref().filter(|_| run.violation.is_some());
-        Explanation::new(first.map(|action| &action.frame).collect(), trace)
-    }
-
-    fn new(frames: Vec<&Frame>, trace: Option<&Trace>) -> Explanation {
+    pub(crate) fn new(frames: Vec<&Frame>, trace: Option<&Trace>) -> Explanation {
         let is_whole = |trace: &&Trace| {
             let mut steps = trace.cause.facts.iter().flat_map(Fact::steps);
             steps.all(|step| step < frames.len())

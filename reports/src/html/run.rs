@@ -7,6 +7,12 @@ use super::{Case, Run, RunKind, focus, graph, overview, player};
 use crate::explain::{Explanation, Phrase};
 use crate::layout::truncate;
 
+fn explain(run: &Run) -> Explanation {
+    let first = run.steps.iter().map_while(|step| step.actions.first());
+    let trace = run.trace.as_ref().filter(|_| run.violation.is_some());
+    Explanation::new(first.map(|action| &action.frame).collect(), trace)
+}
+
 pub(super) fn kind(run: &Run) -> &'static str {
     match run.kind {
         RunKind::Counterexample => "Counterexample",
@@ -25,7 +31,7 @@ pub(super) fn title(run: &Run) -> &str {
 
 pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
     let view = View::new(run, number);
-    let explanation = Explanation::from_run(run);
+    let explanation = explain(run);
     let tone = match run.kind {
         RunKind::Counterexample => "bad",
         RunKind::PlanWarning => "warn",

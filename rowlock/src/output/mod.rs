@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 
 use rowlock_model::redact;
+#[cfg(feature = "html")]
 use rowlock_reports::html::{Report, render};
 use rowlock_reports::sanitize;
 use rowlock_scenarios::Source;
@@ -18,6 +19,7 @@ use file::Access;
 ///
 /// # Errors
 /// Fails if the file cannot be written.
+#[cfg(feature = "html")]
 pub fn write_html_report(path: &Path, report: &Report) -> io::Result<()> {
     write_markup(path, &render(report))
 }

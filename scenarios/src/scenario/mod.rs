@@ -5,6 +5,7 @@ mod command_line;
 mod coordination;
 mod external;
 mod http;
+#[cfg(feature = "json-schema")]
 mod json_schema;
 mod keys;
 mod levels;
@@ -40,6 +41,7 @@ use crate::versions::default_versions;
 
 pub use command_line::{HttpRequest, ProgramProperty, ProgramScenario};
 pub use external::{CommandLine, External, Function, Launch};
+#[cfg(feature = "json-schema")]
 pub use json_schema::json_schema;
 pub(crate) use process::{LABEL_HELP, is_label, unknown_name};
 pub use reader::parse_duration;

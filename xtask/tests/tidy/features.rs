@@ -42,11 +42,18 @@ fn a_feature_compiles_only_what_it_provides() {
         ("rowlock/_programs", "postgres mysql"),
         ("rowlock-claims/mutations", "actors"),
         ("rowlock-lnd", "actors"),
+        ("rowlock-claims", "actors claims"),
+        ("rowlock-reports/html", "html"),
+        ("maud", "html"),
+        ("rowlock-commands", ""),
+        ("rowlock-reports/scan", ""),
+        ("quick-junit", ""),
+        ("schemars", ""),
         ("rowlock-explorer/selfcheck", ""),
         ("rustls", ""),
         ("sqlx", ""),
     ];
-    for feature in ["postgres", "mysql", "sqlite", "actors"] {
+    for feature in ["postgres", "mysql", "sqlite", "actors", "claims", "html"] {
         let compiled = compiled_with(feature);
         for (item, features) in expected {
             assert_eq!(

@@ -1,6 +1,9 @@
 //! Assertions for running explorations in `cargo test`. A failure prints the counterexample and the
 //! commands that replay it.
 
+#[cfg(feature = "html")]
+mod html;
+
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -9,15 +12,15 @@ use rowlock_explorer::Explorer;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::plan::PlanCoverage;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
-use rowlock_reports::html::{self, Report, Run};
-use rowlock_reports::status::Status;
 use rowlock_reports::{Palette, RenderOptions, plans, terminal};
 use rowlock_scenarios::schedule::{ScheduleFile, with_valid_labels};
 use rowlock_scenarios::source::rust_frame;
 use rowlock_scenarios::{Scenario, Source};
 
-use crate::output::{file, write_html_report, write_schedule};
+use crate::output::{file, write_schedule};
 use crate::run::schedule_file;
+#[cfg(feature = "html")]
+use html::html_report;
 
 /// The environment variable that names a schedule file. The test that wrote the file replays it
 /// instead of exploring.
@@ -25,6 +28,13 @@ const REPLAY_VARIABLE: &str = "ROWLOCK_REPLAY";
 
 /// The width of the timeline in a panic message, in characters.
 const WIDTH: usize = 100;
+
+/// The file to which a panic message refers for the steps that it shortens or leaves out.
+const FULL_ACCOUNT: &str = if cfg!(feature = "html") {
+    "the HTML report"
+} else {
+    "the schedule file"
+};
 
 /// Test assertions on an exploration. If it has no property, they check the
 /// [default guarantees](crate::Guarantee::DEFAULT).
@@ -40,8 +50,8 @@ pub trait Verify: Sized {
     ///
     /// # Panics
     /// Panics if a property is violated. The message shows the steps that matter, with their source
-    /// lines, and ends with the commands that replay it and the path of an HTML report, which
-    /// shows the rows and locks at each step. Also panics if the result is
+    /// lines, and ends with the commands that replay it and, with the feature `html`, the path of
+    /// an HTML report, which shows the rows and locks at each step. Also panics if the result is
     /// inconclusive (no two processes conflicted, a sleep never ended, a process ignored the error
     /// of invalid SQL, or a limit was reached) or if the exploration
     /// fails to run.
@@ -185,55 +195,22 @@ impl ScheduleMetadata {
             Err(error) => format!("could not save the schedule: {error}"),
         };
         let target = file.database.to_string();
-        let text = terminal::test_failure(&test.0, &target, violation, &replay, &render_options());
+        let text = terminal::test_failure(
+            &test.0,
+            &target,
+            violation,
+            &replay,
+            FULL_ACCOUNT,
+            &render_options(),
+        );
         format!("\n{text}")
     }
 }
 
-/// Writes the HTML report of a failure next to its schedule file, and returns the line that names
-/// it.
-fn html_report(
-    file: &ScheduleFile,
-    violation: &Violation,
-    exploration: Option<&Exploration>,
-    test: &TestName,
-) -> String {
-    let schedule = match schedule_directory() {
-        Ok(directory) => directory.join(test.file_name()),
-        Err(error) => return format!("could not write the HTML report: {error}\n"),
-    };
-    let command = format!(
-        "rowlock replay {} --on {}",
-        schedule.display(),
-        file.database
-    );
-    let case = html::Case {
-        file: test.0.clone(),
-        database: file.database.to_string(),
-        status: Status::Fail,
-        verdict: format!("violated: {}", violation.property),
-        scope: exploration.map(|e| e.scope.to_string()),
-        notes: exploration
-            .iter()
-            .flat_map(|e| &e.notes)
-            .map(ToString::to_string)
-            .collect(),
-        counts: exploration.map(|e| e.counts.clone()),
-        runs: vec![Run {
-            command: Some(command),
-            ..Run::from_violation(violation)
-        }],
-        ..html::Case::default()
-    };
-    let path = schedule.with_extension("html");
-    let report = Report {
-        cases: vec![case],
-        scan: None,
-    };
-    match write_html_report(&path, &report) {
-        Ok(()) => format!("HTML report: {}\n", path.display()),
-        Err(error) => format!("could not write {}: {error}\n", path.display()),
-    }
+/// Without the feature `html`, there is no report for the message to name.
+#[cfg(not(feature = "html"))]
+fn html_report(_: &ScheduleFile, _: &Violation, _: Option<&Exploration>, _: &TestName) -> String {
+    String::new()
 }
 
 fn render_options() -> RenderOptions {

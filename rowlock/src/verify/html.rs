@@ -1,0 +1,55 @@
+//! The HTML report of a failed test.
+
+use rowlock_model::verdict::{Exploration, Violation};
+use rowlock_reports::html::{self, Report, Run};
+use rowlock_reports::status::Status;
+use rowlock_scenarios::schedule::ScheduleFile;
+
+use super::{TestName, schedule_directory};
+use crate::output::write_html_report;
+
+/// Writes the HTML report of a failure next to its schedule file, and returns the line that names
+/// it.
+pub(super) fn html_report(
+    file: &ScheduleFile,
+    violation: &Violation,
+    exploration: Option<&Exploration>,
+    test: &TestName,
+) -> String {
+    let schedule = match schedule_directory() {
+        Ok(directory) => directory.join(test.file_name()),
+        Err(error) => return format!("could not write the HTML report: {error}\n"),
+    };
+    let command = format!(
+        "rowlock replay {} --on {}",
+        schedule.display(),
+        file.database
+    );
+    let case = html::Case {
+        file: test.0.clone(),
+        database: file.database.to_string(),
+        status: Status::Fail,
+        verdict: format!("violated: {}", violation.property),
+        scope: exploration.map(|e| e.scope.to_string()),
+        notes: exploration
+            .iter()
+            .flat_map(|e| &e.notes)
+            .map(ToString::to_string)
+            .collect(),
+        counts: exploration.map(|e| e.counts.clone()),
+        runs: vec![Run {
+            command: Some(command),
+            ..Run::from_violation(violation)
+        }],
+        ..html::Case::default()
+    };
+    let path = schedule.with_extension("html");
+    let report = Report {
+        cases: vec![case],
+        scan: None,
+    };
+    match write_html_report(&path, &report) {
+        Ok(()) => format!("HTML report: {}\n", path.display()),
+        Err(error) => format!("could not write {}: {error}\n", path.display()),
+    }
+}
