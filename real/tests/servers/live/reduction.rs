@@ -404,11 +404,12 @@ fn ignores_the_names_of_columns() -> TestResult {
         .replace("name = \"s2\"", "name = \"s2\"\nsession = 2");
     let mut case = parse(&waits_for_itself)?;
     case.guarantees.push(Guarantee::NoDeadlock);
-    let search = proxy.explore(&case, &LIMITS, &|| ControlFlow::Continue(()), &mut |_| {});
-    match search.map_err(|error| error.to_string())? {
-        Search::Other(exploration, _) if matches!(exploration.verdict, Verdict::Violated(_)) => {
-            Ok(())
-        }
+    let interrupt = || ControlFlow::Continue(());
+    let options = SearchOptions::new(LIMITS, &interrupt);
+    let search = proxy.explore(&case, &options, &mut |_| {});
+    let (found, _) = search.map_err(|error| error.to_string())?;
+    match found.verdict {
+        Verdict::Violated(_) => Ok(()),
         _ => Err("the process was not found to be stuck".into()),
     }
 }
