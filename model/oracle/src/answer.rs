@@ -20,9 +20,9 @@ pub struct Answer {
     /// What it means.
     pub kind: AnswerKind,
     /// The types of the exceptions whose stack traces a failed process has printed.
-    exceptions: BTreeSet<Arc<str>>,
+    pub(crate) exceptions: BTreeSet<Arc<str>>,
     /// Whether the program itself has chosen the exit status, whatever errors it has printed.
-    is_deliberate: bool,
+    pub(crate) is_deliberate: bool,
 }
 
 /// The meaning of an [`Answer`].
