@@ -102,7 +102,7 @@ impl Settings {
         let mut code = Vec::new();
         for statement in Statement::batch(sql, dialect) {
             self.read_calls(&statement, args);
-            if statement.verb() != Verb::Other {
+            if statement.verb() != Verb::Other || statement.is(0, &["show"]) {
                 continue;
             }
             // `CREATE FUNCTION` has a `SET` clause.
@@ -255,6 +255,7 @@ mod tests {
             "SET app.lock_timeout = 1",
             "SET @lock_wait_timeout = 1",
             "SAVEPOINT serializable",
+            "SHOW TRANSACTION ISOLATION LEVEL",
         ];
         for dialect in [Dialect::Postgres, Dialect::MySql] {
             check(dialect, &cases.map(|sql| (sql, "")));
