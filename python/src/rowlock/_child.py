@@ -1,6 +1,7 @@
 """What runs in a forked child."""
 
 import asyncio
+import contextlib
 import gc
 import inspect
 import io
@@ -48,9 +49,16 @@ class Child:
     """One call of a function, for a request to the fork server."""
 
     def __init__(
-        self, function: Function, request: Mapping[str, Any], output: socket.socket
+        self,
+        function: Function,
+        request: Mapping[str, Any],
+        stdout: socket.socket,
+        stderr: socket.socket,
     ) -> None:
-        self._function, self._request, self._output = function, request, output
+        self._function = function
+        self._request = request
+        self._stdout = stdout
+        self._stderr = stderr
 
     def restrict(self) -> None:
         """Cuts the new process off from all that it may not change. Nothing may run before this."""
@@ -60,10 +68,10 @@ class Child:
         gc.freeze()
         signal.set_wakeup_fd(-1)
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-        os.dup2(self._output.fileno(), 1)
-        os.dup2(self._output.fileno(), 2)
+        os.dup2(self._stdout.fileno(), 1)
+        os.dup2(self._stderr.fileno(), 2)
         if "supervisor" in request:
-            _confinement.submit(request, self._output)
+            _confinement.submit(request, self._stderr)
         if "view" in request:
             _inherited.make_private(request["view"]["directory"])
         self._channels = _network.InheritedChannels()
@@ -94,6 +102,7 @@ class Child:
             status = _call(self._function, request.get("url", ""))
             # Wait for threads that are not daemons, as the interpreter and multiprocessing do.
             threading._shutdown()  # type: ignore[attr-defined]
+            _flush_streams()
             self._channels.report("supervisor" in request)
         except BaseException:
             status = 1
@@ -137,9 +146,17 @@ async def _await(awaitable: Awaitable[object]) -> None:
     await awaitable
 
 
+def _flush_streams() -> None:
+    """Does what `os._exit` omits. The function may have installed streams that have a buffer."""
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(AttributeError, OSError, ValueError):
+            stream.flush()
+
+
 def _redirect_streams() -> tuple[object, ...]:
     """Returns the previous streams, which would flush the parent's text if they were finalized."""
     inherited = (sys.stdin, sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
+    inherited_stdout = (sys.stdout, sys.__stdout__)
     sys.stdin = io.StringIO()
     sys.stdout, sys.stderr = (
         io.TextIOWrapper(
@@ -150,6 +167,7 @@ def _redirect_streams() -> tuple[object, ...]:
         )
         for descriptor in (1, 2)
     )
+    vars(sys).update(__stdout__=sys.stdout, __stderr__=sys.stderr)
     # pytest collects these exceptions and log records in memory, where the parent cannot see them.
     threading.excepthook = threading.__excepthook__
     sys.unraisablehook = sys.__unraisablehook__
@@ -158,5 +176,5 @@ def _redirect_streams() -> tuple[object, ...]:
             if type(handler).__module__.startswith("_pytest."):
                 logger.removeHandler(handler)  # type: ignore[union-attr]
             elif type(handler) is logging.StreamHandler and handler.stream in inherited:
-                handler.stream = sys.stderr
+                handler.stream = sys.stdout if handler.stream in inherited_stdout else sys.stderr
     return inherited

@@ -121,15 +121,17 @@ class ForkServer:
 
     def _accept(self) -> None:
         control, _ = self._listener.accept()
-        output, _ = self._listener.accept()
+        stdout, _ = self._listener.accept()
+        stderr, _ = self._listener.accept()
         control.settimeout(_REQUEST_TIMEOUT_SECONDS)
-        with output:
+        with stdout, stderr:
             with control.makefile("rb") as reader:
                 line = reader.readline()
             try:
                 request = json.loads(line)
-                call = _child.Child(self._functions[request["function"]], request, output)
-                output.setblocking(True)
+                call = _child.Child(self._functions[request["function"]], request, stdout, stderr)
+                stdout.setblocking(True)
+                stderr.setblocking(True)
                 pid = _fork.fork(call.restrict)
             except (KeyError, OSError, ValueError) as error:
                 _send(control, error=repr(error))

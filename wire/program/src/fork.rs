@@ -1,6 +1,6 @@
 //! The client of a fork server.
 //!
-//! To start a program, the client opens two connections to the server's Unix socket, one directly
+//! To start a program, the client opens three connections to the server's Unix socket, one directly
 //! after the other. The first carries lines of JSON:
 //!
 //! 1. The client sends `{"function": NAME, "url": URL, "environment": {..}, "unset": [..]}`. A
@@ -9,12 +9,12 @@
 //!    cannot, it replies `{"error": MESSAGE}`.
 //! 3. When the child has ended, the server sends `{"exited": STATUS}` or `{"signaled": SIGNAL}`.
 //!
-//! The second connection becomes the child's standard output and standard error. If the client
-//! closes the first connection, the server kills the child's process group.
+//! The second connection becomes the child's standard output, and the third its standard error. If the
+//! client closes the first connection, the server kills the child's process group.
 //!
 //! A request with `"supervisor": {"pid": PID, "filter": [BYTE, ..], "virtual_time": BOOL}` puts the
 //! child under supervision. Before anything else, the child lets that process trace it, installs the
-//! seccomp filter, writes a null byte to the second connection, and waits for a byte in return. It
+//! seccomp filter, writes a null byte to the third connection, and waits for a byte in return. It
 //! must not wait with `read`, which the filter may stop. It then bypasses the vDSO if time is virtual,
 //! and seeds its random number generator again.
 //!
@@ -29,7 +29,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, BufRead, BufReader, ErrorKind, IoSlice, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -43,11 +43,12 @@ use rustix::process::Pid;
 use serde::Deserialize;
 
 use crate::ProgramError;
+use crate::output::Pipes;
 use crate::process::Addresses;
 
 const FORK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Keeps the two connections of one start adjacent when several threads use the same server.
+/// Keeps the three connections of one start adjacent when several threads use the same server.
 static CONNECTING: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, Deserialize)]
@@ -119,14 +120,14 @@ impl Control {
         socket: &Path,
         request: &ForkRequest<'_>,
         config: Config,
-    ) -> Result<(Control, OwnedFd, Pid), ProgramError> {
+    ) -> Result<(Control, Pipes, Pid), ProgramError> {
         let connect = || {
             UnixStream::connect(socket)
                 .map_err(|e| failure(format!("cannot connect to `{}`: {e}", socket.display())))
         };
-        let (mut stream, output) = {
-            let _pair = CONNECTING.lock();
-            (connect()?, connect()?)
+        let (mut stream, stdout, stderr) = {
+            let _adjacent = CONNECTING.lock();
+            (connect()?, connect()?, connect()?)
         };
         stream.set_read_timeout(Some(FORK_TIMEOUT))?;
         let request = format!("{}\n", request.to_json(&config)?);
@@ -145,10 +146,14 @@ impl Control {
         let pid = pid.ok_or_else(|| failure("it did not report a process ID"))?;
         control.stream.get_ref().set_nonblocking(true)?;
         if !config.is_empty() {
-            let supervisor = supervise(pid, &output, config).map_err(ProgramError::Unrestricted)?;
+            let supervisor = supervise(pid, &stderr, config).map_err(ProgramError::Unrestricted)?;
             control.supervisor = Some(supervisor);
         }
-        Ok((control, output.into(), pid))
+        let pipes = Pipes {
+            stdout: stdout.into(),
+            stderr: stderr.into(),
+        };
+        Ok((control, pipes, pid))
     }
 
     /// Returns how the child ended, or `None` while it runs.
@@ -180,14 +185,14 @@ impl AsFd for Control {
 }
 
 /// Attaches a supervisor to the child once it is ready, and lets it continue.
-fn supervise(child: Pid, mut output: &UnixStream, config: Config) -> io::Result<Supervisor> {
-    output.set_read_timeout(Some(FORK_TIMEOUT))?;
+fn supervise(child: Pid, mut stderr: &UnixStream, config: Config) -> io::Result<Supervisor> {
+    stderr.set_read_timeout(Some(FORK_TIMEOUT))?;
     let mut ready = [0];
-    output.read_exact(&mut ready)?;
+    stderr.read_exact(&mut ready)?;
     if ready != [0] {
         // The child has printed an error instead, and exits.
         let mut text = String::new();
-        ready.chain(output).read_to_string(&mut text)?;
+        ready.chain(stderr).read_to_string(&mut text)?;
         return Err(io::Error::other(text.lines().last().unwrap_or_default()));
     }
     let entrance = config.view.iter().flat_map(|view| view.entrance());
@@ -197,7 +202,7 @@ fn supervise(child: Pid, mut output: &UnixStream, config: Config) -> io::Result<
     let rights = (!descriptors.is_empty()).then_some(ControlMessage::ScmRights(&descriptors));
     let bytes = [IoSlice::new(&ready)];
     sendmsg::<()>(
-        output.as_raw_fd(),
+        stderr.as_raw_fd(),
         &bytes,
         rights.as_slice(),
         MsgFlags::empty(),

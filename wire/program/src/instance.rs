@@ -1,8 +1,8 @@
 //! A running program together with its connections.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::call_stack::CallStack;
@@ -24,9 +24,6 @@ use crate::{
     Activity, Call, CallResponse, ConnectionId, Denial, Endpoint, Exit, Files, Kind, Program,
     ProgramError, Scanning, StackLogging, network,
 };
-
-/// How much of a program's output is kept.
-const OUTPUT_LIMIT_BYTES: usize = 64 << 10;
 
 /// How long the connections of a program that has ended may stay open without traffic. They do so
 /// only if a task leaked them or a process escaped.
@@ -302,7 +299,7 @@ impl Instance {
     pub fn expire_timer(&mut self) -> bool {
         let supervisor = self.supervisor().filter(|s| s.next_deadline().is_some());
         let has_timer = supervisor.inspect(|s| s.expire_next()).is_some();
-        self.note_traffic();
+        self.note_input();
         has_timer
     }
 
@@ -424,16 +421,18 @@ impl Instance {
             self.begin_work();
         }
         self.sockets.send(connection, bytes);
-        self.note_traffic();
+        self.note_input();
     }
 
     /// Closes a connection after the bytes already sent. Later input on it is discarded.
     pub fn close(&mut self, connection: ConnectionId) {
         self.sockets.close(connection);
-        self.note_traffic();
+        self.note_input();
     }
 
-    /// Returns the last 64 KiB of the program's standard output and standard error, interleaved.
+    /// Returns the last 64 KiB of the program's standard output and standard error. Of what it
+    /// printed between two inputs or calls of this method, the standard output comes first.
+    ///
     /// The output of a task consists of its panic messages. That of an HTTP server is empty until
     /// it has responded with a server error or ended with a failure, and has its numbers masked. A
     /// line explains each [`Denial`], and another the [`SqliteFile`] of a program that has failed.
@@ -451,6 +450,18 @@ impl Instance {
                 denials + &sqlite + &client.visible_output(&output)
             }
             None => output + &sqlite,
+        }
+    }
+
+    /// Returns everything that the program has printed to standard output, with no secret masked. A
+    /// digest in one word takes its place if it is longer than 256 KiB or is not UTF-8.
+    ///
+    /// It is empty for an HTTP server, which answers with its responses, and for a task, which shares
+    /// the standard output of this process.
+    pub fn stdout(&mut self) -> Arc<str> {
+        match &mut self.runner {
+            Runner::Process(process) if self.http.is_none() => process.output.stdout(),
+            _ => Arc::default(),
         }
     }
 
@@ -495,10 +506,7 @@ impl Instance {
     fn raw_output(&mut self) -> String {
         match &mut self.runner {
             Runner::Process(process) if self.http.is_none() => process.explained_output(),
-            Runner::Process(process) => {
-                process.read_output();
-                process.output.text()
-            }
+            Runner::Process(process) => process.output.log().text(),
             Runner::Task(task) => task.output(),
         }
     }
@@ -511,6 +519,13 @@ impl Instance {
             self.detector.reset();
         }
         has_passed
+    }
+
+    fn note_input(&mut self) {
+        if let Runner::Process(process) = &mut self.runner {
+            process.output.end_section();
+        }
+        self.note_traffic();
     }
 
     fn note_traffic(&mut self) {
@@ -531,7 +546,7 @@ impl Instance {
             Runner::Process(process) => {
                 // The pipes are read last, so that they are empty once the program has ended.
                 let exit = process.try_wait()?;
-                (process.read_output() | process.events.read()?, exit)
+                (process.output.read() | process.events.read()?, exit)
             }
             Runner::Task(task) => (false, task.try_wait()),
         };
@@ -617,32 +632,5 @@ pub(crate) fn wait_for(interests: &mut [PollFd<'_>], timeout: Duration) -> io::R
     match rustix::event::poll(interests, Some(&timeout)) {
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),
-    }
-}
-
-/// The end of a program's output.
-#[derive(Debug, Default)]
-pub(crate) struct Output {
-    tail: VecDeque<u8>,
-    is_truncated: bool,
-}
-
-impl Output {
-    pub(crate) fn append(&mut self, bytes: &[u8]) {
-        self.tail.extend(bytes);
-        let excess = self.tail.len().saturating_sub(OUTPUT_LIMIT_BYTES);
-        self.tail.drain(..excess);
-        self.is_truncated |= excess > 0;
-    }
-
-    pub(crate) fn text(&self) -> String {
-        let (front, back) = self.tail.as_slices();
-        let text = String::from_utf8_lossy(&[front, back].concat()).into_owned();
-        if !self.is_truncated {
-            return text;
-        }
-        // The first word may be the end of a password, which could no longer be recognized.
-        let (_, rest) = text.split_once(char::is_whitespace).unwrap_or_default();
-        format!("[earlier output omitted]\n{rest}")
     }
 }

@@ -20,6 +20,7 @@
 //! A program that waits for a timer is idle too. So an idle program without an outstanding request
 //! has not necessarily finished; only [`Activity::Exited`] means that.
 
+mod content;
 mod database_use;
 mod endpoint;
 mod events;
@@ -31,6 +32,7 @@ mod idle;
 mod instance;
 mod listener;
 mod network;
+mod output;
 mod peer;
 mod process;
 mod procfs;

@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::fd::OwnedFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{self, Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -17,9 +16,8 @@ use rustix::process::Pid;
 use crate::events::{self, Events};
 use crate::files::PrivateView;
 use crate::fork::{Control, ForkRequest};
-use crate::instance::Output;
+use crate::output::{Output, Pipes};
 use crate::procfs::ThreadId;
-use crate::sockets::read_available;
 use crate::tree::Tree;
 use crate::{Denial, Endpoint, Exit, Kind, ProgramError, watchdog};
 
@@ -40,8 +38,6 @@ enum Leader {
 pub(crate) struct Process {
     leader: Leader,
     pub(crate) tree: Tree,
-    /// Standard output and standard error, until they are closed.
-    pipe: Option<File>,
     pub(crate) output: Output,
     pub(crate) events: Events,
     /// The number of denied addresses that the output mentions.
@@ -126,7 +122,8 @@ impl Process {
         addresses.database.configure(&mut command);
         let is_unset = |(name, _): &(&str, &str)| std::env::var_os(name).is_none();
         let hashes = config.environment.is_none().then_some(FIXED_HASHES);
-        let (reader, writer) = io::pipe()?;
+        let (stdout, stdout_writer) = io::pipe()?;
+        let (stderr, stderr_writer) = io::pipe()?;
         command
             .args(arguments)
             .envs(port.map(|port| ("PORT", port)))
@@ -134,8 +131,8 @@ impl Process {
             .envs(view.iter().flat_map(|view| view.variables.iter().cloned()))
             .envs(variables.iter().cloned())
             .stdin(Stdio::null())
-            .stdout(writer.try_clone()?)
-            .stderr(writer)
+            .stdout(stdout_writer)
+            .stderr(stderr_writer)
             .process_group(0);
         let events = Events::create(view.as_deref().map(PrivateView::directory))?;
         if let Some(private) = &view {
@@ -145,7 +142,10 @@ impl Process {
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));
         let mut process = Process::launch(command, config, events)?;
         process.view = view;
-        process.with_output(reader.into())
+        process.with_output(Pipes {
+            stdout: stdout.into(),
+            stderr: stderr.into(),
+        })
     }
 
     /// Starts `command` as it is, under the watchdog's protection. It has a supervisor unless
@@ -215,7 +215,7 @@ impl Process {
         let events = Events::create(directory)?;
         let path = events.path.to_string_lossy().into_owned();
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));
-        let ((control, pipe), tree) = watchdog::register(|name, value| {
+        let ((control, pipes), tree) = watchdog::register(|name, value| {
             let mut all = vec![(name, value), (events::PATH_VARIABLE, &path)];
             let others = view
                 .iter()
@@ -228,19 +228,18 @@ impl Process {
                 variables: all,
                 directory,
             };
-            let (control, pipe, pid) = Control::start(socket, &request, config)?;
-            Ok(((control, pipe), pid))
+            let (control, pipes, pid) = Control::start(socket, &request, config)?;
+            Ok(((control, pipes), pid))
         })?;
         let mut process = Process::new(Leader::Forked(control), tree, events);
         process.view = view;
-        process.with_output(pipe)
+        process.with_output(pipes)
     }
 
     fn new(leader: Leader, tree: Tree, events: Events) -> Process {
         Process {
             leader,
             tree,
-            pipe: None,
             output: Output::default(),
             events,
             denials: 0,
@@ -252,23 +251,9 @@ impl Process {
         }
     }
 
-    fn with_output(mut self, pipe: OwnedFd) -> Result<Process, ProgramError> {
-        rustix::io::ioctl_fionbio(&pipe, true).map_err(io::Error::from)?;
-        self.pipe = Some(pipe.into());
+    fn with_output(mut self, pipes: Pipes) -> Result<Process, ProgramError> {
+        self.output = Output::new(pipes)?;
         Ok(self)
-    }
-
-    /// Collects output. Returns whether there was any, which may have unblocked the program.
-    pub(crate) fn read_output(&mut self) -> bool {
-        let Some(pipe) = &self.pipe else {
-            return false;
-        };
-        let mut bytes = Vec::new();
-        if read_available(pipe, &mut bytes) {
-            self.pipe = None;
-        }
-        self.output.append(&bytes);
-        !bytes.is_empty()
     }
 
     pub(crate) fn is_function(&self) -> bool {
@@ -310,12 +295,13 @@ impl Process {
 
     /// Returns the output so far. It explains each denial, next to the program's own errors.
     pub(crate) fn explained_output(&mut self) -> String {
-        self.read_output();
-        for denial in self.denials().iter().skip(self.denials) {
-            self.output.append(denial.output_line().as_bytes());
+        let denials = self.denials();
+        let log = self.output.log();
+        for denial in denials.iter().skip(self.denials) {
+            log.append(denial.output_line().as_bytes());
             self.denials += 1;
         }
-        self.output.text()
+        log.text()
     }
 
     /// Returns how the first process ended, or `None` while it runs.
@@ -352,12 +338,14 @@ impl Process {
 
     /// Adds the events to wait for, and returns how soon to check for an exit that none announces.
     pub(crate) fn interests<'a>(&'a self, interests: &mut Vec<PollFd<'a>>) -> Duration {
-        interests.extend(self.pipe.iter().map(|p| PollFd::new(p, PollFlags::IN)));
+        let streams = self.output.interests();
+        let has_closed_output = streams.is_empty();
+        interests.extend(streams);
         interests.push(self.events.interest());
         match (&self.leader, &self.leader_exit) {
             (Leader::Forked(control), None) => interests.push(PollFd::new(control, PollFlags::IN)),
             // An exiting process closes its output shortly before it can be reaped.
-            (_, None) if self.pipe.is_none() => return Duration::from_micros(500),
+            (_, None) if has_closed_output => return Duration::from_micros(500),
             _ => {}
         }
         Duration::from_millis(10)

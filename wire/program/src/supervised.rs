@@ -64,7 +64,7 @@ impl Supervised {
     /// # Errors
     /// As for [`Instance::poll`](crate::Instance::poll).
     pub fn try_wait(&mut self) -> Result<Option<ExitStatus>, ProgramError> {
-        self.0.read_output();
+        self.0.output.read();
         self.0.events.read()?;
         self.0.leader_exit()
     }

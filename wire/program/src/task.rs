@@ -17,7 +17,8 @@ use rustix::event::{PollFd, PollFlags};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::instance::{Output, wait_for};
+use crate::instance::wait_for;
+use crate::output::Log;
 use crate::procfs::{self, ThreadId};
 use crate::stack_logger::FutureStackLogger;
 use crate::{Endpoint, Exit, StackLogging};
@@ -57,7 +58,7 @@ struct Shared {
     /// Whether the runtime has no task to poll.
     is_parked: AtomicBool,
     exit: OnceLock<Exit>,
-    panics: Mutex<Output>,
+    panics: Mutex<Log>,
     events: Mutex<Vec<String>>,
     stack_logger: Option<FutureStackLogger>,
 }

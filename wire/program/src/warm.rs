@@ -57,7 +57,7 @@ impl WarmForkServer {
         }
         let start = Instant::now();
         while !process.events.read()? {
-            process.read_output();
+            process.output.read();
             let has_stopped =
                 process.leader_exit()?.is_some() || start.elapsed() > TIMEOUT || should_stop();
             if has_stopped || was_denied(&process) {

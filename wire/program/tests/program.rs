@@ -230,6 +230,14 @@ fn exits_are_reported_with_the_output() {
 }
 
 #[test]
+fn standard_output_is_kept_apart() {
+    let mut instance = shell("echo a; echo b >&2; echo c").start().unwrap();
+    run_to_exit(&mut instance);
+    assert_eq!(&*instance.stdout(), "a\nc\n");
+    assert_eq!(instance.output(), "a\nc\nb\n");
+}
+
+#[test]
 fn only_the_end_of_long_output_is_kept() {
     let mut instance = shell("yes | head -n 200000; echo end").start().unwrap();
     run_to_exit(&mut instance);

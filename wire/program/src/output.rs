@@ -1,0 +1,135 @@
+//! What a program prints.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use rustix::event::{PollFd, PollFlags};
+
+use crate::content::Content;
+use crate::sockets::read_available;
+
+/// How much of a program's log is kept.
+const LOG_LIMIT_BYTES: usize = 64 << 10;
+
+/// The end of a program's log.
+#[derive(Debug, Default)]
+pub(crate) struct Log {
+    tail: VecDeque<u8>,
+    is_truncated: bool,
+}
+
+impl Log {
+    pub(crate) fn append(&mut self, bytes: &[u8]) {
+        self.tail.extend(bytes);
+        let excess = self.tail.len().saturating_sub(LOG_LIMIT_BYTES);
+        self.tail.drain(..excess);
+        self.is_truncated |= excess > 0;
+    }
+
+    fn append_log(&mut self, mut later: Log) {
+        self.append(later.tail.make_contiguous());
+        self.is_truncated |= later.is_truncated;
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let (front, back) = self.tail.as_slices();
+        let text = String::from_utf8_lossy(&[front, back].concat()).into_owned();
+        if !self.is_truncated {
+            return text;
+        }
+        // The first word may be the end of a password, which could no longer be recognized.
+        let (_, rest) = text.split_once(char::is_whitespace).unwrap_or_default();
+        format!("[earlier output omitted]\n{rest}")
+    }
+}
+
+/// The ends from which Rowlock reads a program's standard output and standard error.
+#[derive(Debug)]
+pub(crate) struct Pipes {
+    pub(crate) stdout: OwnedFd,
+    pub(crate) stderr: OwnedFd,
+}
+
+#[derive(Debug, Default)]
+struct Stream {
+    /// `None` once it is closed.
+    pipe: Option<File>,
+    /// What has been read, and is not in the common log yet.
+    recent: Log,
+}
+
+impl Stream {
+    fn new(pipe: OwnedFd) -> io::Result<Stream> {
+        rustix::io::ioctl_fionbio(&pipe, true)?;
+        Ok(Stream {
+            pipe: Some(pipe.into()),
+            recent: Log::default(),
+        })
+    }
+
+    fn read(&mut self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.pipe.take_if(|pipe| read_available(pipe, &mut bytes));
+        self.recent.append(&bytes);
+        bytes
+    }
+}
+
+/// Collects the standard output of a process, and a log of both its streams.
+///
+/// The order in which two pipes become readable depends on timing, and a report must not. So the log
+/// consists of sections, each with the standard output and then the standard error of one period.
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    stdout: Stream,
+    stderr: Stream,
+    log: Log,
+    all_stdout: Content,
+}
+
+impl Output {
+    pub(crate) fn new(pipes: Pipes) -> io::Result<Output> {
+        Ok(Output {
+            stdout: Stream::new(pipes.stdout)?,
+            stderr: Stream::new(pipes.stderr)?,
+            ..Output::default()
+        })
+    }
+
+    /// Reads what is available. Returns whether there was any, which may have unblocked the program.
+    pub(crate) fn read(&mut self) -> bool {
+        let printed = self.stdout.read();
+        self.all_stdout.append(&printed);
+        let errors = self.stderr.read();
+        !printed.is_empty() || !errors.is_empty()
+    }
+
+    /// Puts what has been read so far before all later output.
+    pub(crate) fn end_section(&mut self) {
+        for stream in [&mut self.stdout, &mut self.stderr] {
+            self.log.append_log(std::mem::take(&mut stream.recent));
+        }
+    }
+
+    /// Returns the log with everything that has been printed.
+    pub(crate) fn log(&mut self) -> &mut Log {
+        self.read();
+        self.end_section();
+        &mut self.log
+    }
+
+    /// Returns everything that has been printed to standard output, or its digest.
+    pub(crate) fn stdout(&mut self) -> Arc<str> {
+        self.read();
+        self.all_stdout.text()
+    }
+
+    /// Returns an event to wait for on each stream that is still open.
+    pub(crate) fn interests(&self) -> Vec<PollFd<'_>> {
+        let pipes = self.stdout.pipe.iter().chain(&self.stderr.pipe);
+        pipes.map(|pipe| PollFd::new(pipe, PollFlags::IN)).collect()
+    }
+}
