@@ -201,7 +201,7 @@ fn timers_fire_after_the_last_response() {
 fn a_server_error_or_a_missing_response_is_a_failure() {
     for (ending, reason) in [
         ("respond 500", "POST /: status 500"),
-        ("trace; respond 503", "POST /: status 503"),
+        ("trace; respond 502", "POST /: status 502"),
         ("close", "the connection closed without a complete response"),
     ] {
         let always = format!("UPDATE counter SET n = n + 1; {ending}");
@@ -228,7 +228,7 @@ fn a_response_is_judged_although_a_timer_is_pending() {
     };
     let expected = ["violated: failed", "POST /: status 500", "got a request"];
     assert_reports(&check("respond 500; sleep"), 1, &expected);
-    assert_reports(&check("respond 503; sleep"), 0, &[" holds "]);
+    assert_reports(&check("trace; respond 503; sleep"), 0, &[" holds "]);
 }
 
 #[test]

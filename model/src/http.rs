@@ -59,7 +59,7 @@ impl Request {
 }
 
 /// The outcome of a [`Request`].
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Response {
     /// The title of the request.
     pub request: Arc<str>,
@@ -67,8 +67,22 @@ pub struct Response {
     pub status: Result<u16, String>,
     /// The path in the `Location` header of a redirect, without its query.
     pub location: Option<String>,
-    /// The start of the body, on one line.
+    /// The start of the body, on one line, for reports.
     pub body: String,
+    /// The whole body without its transfer and content codings, for comparisons. A digest in one word
+    /// takes its place if it is longer than 256 KiB or is not UTF-8. Its secrets are not masked.
+    pub content: Arc<str>,
+}
+
+impl fmt::Debug for Response {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Response")
+            .field("request", &self.request)
+            .field("status", &self.status)
+            .field("location", &self.location)
+            .field("body", &self.body)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Response {
@@ -77,6 +91,17 @@ impl Response {
 
     /// The columns of that step.
     pub const COLUMNS: [&str; 2] = ["request", "status"];
+
+    /// Returns the outcome of a request that has got no response, for this reason.
+    pub fn missing(request: Arc<str>, reason: String) -> Response {
+        Response {
+            request,
+            status: Err(reason),
+            location: None,
+            body: String::new(),
+            content: Arc::default(),
+        }
+    }
 
     /// Returns the values of [`Response::COLUMNS`], or `None` if there is no status.
     pub fn to_row(&self) -> Option<Row> {

@@ -19,6 +19,8 @@ pub struct Answer {
     pub http_status: Option<u16>,
     /// What it means.
     pub kind: AnswerKind,
+    /// The body of the response, or the standard output of the process.
+    pub content: Arc<str>,
     /// The types of the exceptions whose stack traces a failed process has printed.
     pub(crate) exceptions: BTreeSet<Arc<str>>,
     /// Whether the program itself has chosen the exit status, whatever errors it has printed.
@@ -89,6 +91,7 @@ impl Answer {
             http_status: None,
             text: status.map_or_else(Arc::from, |code| format!("exit status {code}").into()),
             kind,
+            content: Arc::default(),
             exceptions,
             is_deliberate: match status {
                 // After an uncaught exception, most runtimes exit with 1, Go with 2 and Rust with 101.
@@ -98,18 +101,20 @@ impl Answer {
         }
     }
 
-    /// Returns whether the meaning of a response depends on the server's log.
-    pub fn needs_log(response: &Response) -> bool {
-        response.status == Ok(SERVICE_UNAVAILABLE)
+    /// Adds everything that the process has printed to standard output.
+    #[must_use]
+    pub fn with_output(self, stdout: &str) -> Answer {
+        Answer {
+            content: stdout.into(),
+            ..self
+        }
     }
 
-    /// Returns the answer that an HTTP response gives. `log` is what the server has printed from its
-    /// first request until it was idle after this response. It may be empty unless the response
-    /// [needs it](Self::needs_log).
+    /// Returns the answer that an HTTP response gives.
     ///
-    /// A missing response and a status of 500 or above are unhandled errors. Status 503 without a
-    /// stack trace is a refusal, because it asks the client to try again (RFC 9110, section 15.6.4).
-    pub fn of_response(response: &Response, log: &str) -> Answer {
+    /// A missing response and a status of 500 or above are unhandled errors. Status 503 is a refusal,
+    /// because it asks the client to try again (RFC 9110, section 15.6.4).
+    pub fn of_response(response: &Response) -> Answer {
         let mut text = match &response.status {
             Ok(status) => status.to_string(),
             Err(reason) => reason.clone(),
@@ -128,10 +133,10 @@ impl Answer {
             http_status: response.status.as_ref().ok().copied(),
             kind: match response.status {
                 Ok(..400) => AnswerKind::Accepted,
-                Ok(400..500) => AnswerKind::Refused,
-                Ok(SERVICE_UNAVAILABLE) if !STACK_TRACE.is_match(log) => AnswerKind::Refused,
+                Ok(400..500 | SERVICE_UNAVAILABLE) => AnswerKind::Refused,
                 _ => AnswerKind::Unhandled,
             },
+            content: Arc::clone(&response.content),
             exceptions: BTreeSet::new(),
             is_deliberate: false,
         }

@@ -23,6 +23,7 @@ mod stale;
 pub mod tokens;
 mod turns;
 mod vacuity;
+pub mod varying;
 mod volatility;
 
 use std::sync::Arc;

@@ -365,21 +365,20 @@ fn times_a_second_apart_differ_unless_rounding_explains_it() {
 }
 
 #[test]
-fn a_server_error_is_unhandled_unless_it_is_a_503_without_a_stack_trace() {
-    let kind = |status, log| {
+fn a_server_error_is_unhandled_unless_it_is_a_503() {
+    let kind = |status| {
         let response = rowlock_model::http::Response {
             request: "POST /".into(),
             status: Ok(status),
             location: None,
             body: String::new(),
+            content: "".into(),
         };
-        Answer::of_response(&response, log).kind
+        Answer::of_response(&response).kind
     };
-    let trace = "error: could not obtain lock\n    at f (a.js:1:1)\n";
-    assert_eq!(kind(409, trace), AnswerKind::Refused);
-    assert_eq!(kind(500, ""), AnswerKind::Unhandled);
-    assert_eq!(kind(503, "could not obtain lock"), AnswerKind::Refused);
-    assert_eq!(kind(503, trace), AnswerKind::Unhandled);
+    assert_eq!(kind(409), AnswerKind::Refused);
+    assert_eq!(kind(500), AnswerKind::Unhandled);
+    assert_eq!(kind(503), AnswerKind::Refused);
 }
 
 #[test]

@@ -83,20 +83,12 @@ impl Server {
 
 impl Execution<'_> {
     /// Judges the responses of a server that have just arrived. Describes the first unhandled error.
-    pub(crate) fn judge_responses(&mut self, process: usize) -> Result<Option<String>, Halt> {
-        let server = &self.members[process].server;
-        let judged = server.answers.len();
-        // Reading the log starts a program whose reactions have come from an earlier run.
-        let log = if server.responses[judged..].iter().any(Answer::needs_log) {
-            self.log(process)?
-        } else {
-            String::new()
-        };
+    pub(crate) fn judge_responses(&mut self, process: usize) -> Option<String> {
         let server = &mut self.members[process].server;
-        for response in &server.responses[judged..] {
-            server.answers.push(Answer::of_response(response, &log));
-        }
-        Ok(server.failure(judged))
+        let judged = server.answers.len();
+        let new = server.responses[judged..].iter();
+        server.answers.extend(new.map(Answer::of_response));
+        server.failure(judged)
     }
 
     /// Returns the titles of the requests that can arrive at a process now.

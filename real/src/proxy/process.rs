@@ -67,6 +67,8 @@ pub(crate) struct Member {
     pub(crate) requests: u32,
     /// How its program has exited.
     pub(crate) exit: Option<Exit>,
+    /// Everything that it has printed to standard output, once it has exited.
+    pub(crate) stdout: Arc<str>,
     /// The messages of the errors that the server has sent it, while commits are recorded.
     pub(crate) errors: Vec<Arc<str>>,
     pub(crate) server: Server,
@@ -85,6 +87,7 @@ impl Member {
             phase: Phase::Running,
             requests: 0,
             exit: None,
+            stdout: Arc::default(),
             errors: Vec::new(),
             server: Server::default(),
             reports: Reports::default(),
@@ -249,6 +252,7 @@ impl Execution<'_> {
                 phase: Phase::Running,
                 requests: 0,
                 exit: None,
+                stdout: Arc::default(),
                 errors: Vec::new(),
                 server: Server::new(process),
                 reports: Reports::new(process),
@@ -387,10 +391,11 @@ impl Execution<'_> {
         member.reports.held.extend(reaction.events.iter().cloned());
         let may_fail = *may_fail;
         member.exit.clone_from(&reaction.exit);
+        member.stdout = Arc::clone(&reaction.stdout);
         if !self.holds_reports {
             self.release_reports(process, usize::MAX)?;
         }
-        let bad_response = self.judge_responses(process)?;
+        let bad_response = self.judge_responses(process);
         let bad_exit = reaction.exit.as_ref().and_then(|exit| exit.failure());
         if let Some(reason) = bad_exit.or(bad_response).filter(|_| !may_fail) {
             self.observations.push(Observation::Failed(process, reason));

@@ -3,7 +3,8 @@
 //! A deterministic program reacts identically to identical bytes, so a search records its reactions
 //! in a trie and starts the program only to extend that trie. A reaction is reused only after two
 //! runs have agreed on it. A program that generates tokens or timestamps is therefore started in
-//! every run that reaches such a value.
+//! every run that reaches such a value. That is not so if the value is only in its standard output,
+//! or in a body beyond the excerpt: it is masked there instead.
 //!
 //! A survey also reuses those reactions ([`Reuse::Always`]). It confirms its findings without them.
 
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::program::TIME_GRID;
+use rowlock_oracle::varying;
 use rowlock_program::{
     Activity, ConnectionId, DatabaseUse, Environment, Exit, Files, Instance, Program, ProgramError,
     ServerState, SqliteFile, WireProtocol,
@@ -60,6 +62,8 @@ pub(crate) struct Reaction {
     pub(crate) data: BTreeMap<ConnectionId, Vec<u8>>,
     pub(crate) closed: BTreeSet<ConnectionId>,
     pub(crate) exit: Option<Exit>,
+    /// Everything that it has printed to standard output since its start, if it has exited.
+    pub(super) stdout: Arc<str>,
     /// The lines that it reported and the calls that it made, with `None` for a `GET`.
     pub(crate) events: Vec<Option<Report>>,
     /// The HTTP responses that it completed, in sorted order.
@@ -79,16 +83,61 @@ impl Reaction {
         self.server.as_ref().is_some_and(ServerState::is_unoccupied)
     }
 
+    /// Returns whether two reactions are equal apart from their [texts](Self::texts).
+    fn is_like(&self, other: &Reaction) -> bool {
+        let Reaction {
+            data,
+            closed,
+            exit,
+            stdout: _,
+            events,
+            responses,
+            server,
+        } = self;
+        *data == other.data
+            && *closed == other.closed
+            && *exit == other.exit
+            && *events == other.events
+            && *server == other.server
+            && responses
+                .iter()
+                .map(head)
+                .eq(other.responses.iter().map(head))
+    }
+
+    /// Returns the standard output and the whole bodies, on which the rest of a run does not depend.
+    fn texts(&self) -> impl Iterator<Item = &Arc<str>> {
+        let bodies = self.responses.iter().map(|response| &response.content);
+        bodies.chain([&self.stdout])
+    }
+
+    /// Masks what differs in the texts of a reaction that is [like](Self::is_like) this one.
+    fn mask_differences(&mut self, other: &Reaction) {
+        self.stdout = varying::mask(&self.stdout, &other.stdout);
+        for (own, other) in self.responses.iter_mut().zip(&other.responses) {
+            own.content = varying::mask(&own.content, &other.content);
+        }
+    }
+
     /// Returns whether further activity could make this reaction equal to `whole`.
     fn is_proper_prefix_of(&self, whole: &Reaction) -> bool {
         let continues =
             |(id, data): (_, &Vec<u8>)| whole.data.get(id).is_some_and(|all| all.starts_with(data));
-        self != whole
+        let is_in_whole = |own| whole.responses.iter().any(|other| head(other) == own);
+        !self.is_like(whole)
             && self.exit.is_none()
             && whole.events.starts_with(&self.events)
-            && self.responses.iter().all(|r| whole.responses.contains(r))
+            && self.responses.iter().map(head).all(is_in_whole)
             && self.closed.is_subset(&whole.closed)
             && self.data.iter().all(continues)
+    }
+}
+
+/// Returns a response without its content.
+fn head(response: &Response) -> Response {
+    Response {
+        content: Arc::default(),
+        ..response.clone()
     }
 }
 
@@ -185,6 +234,7 @@ impl Histories {
             return None;
         }
         self.bytes += size_of::<Node>() + reaction.data.values().map(Vec::len).sum::<usize>();
+        self.bytes += reaction.texts().map(|text| text.len()).sum::<usize>();
         if let Input::Send(_, bytes) = &edge.0 {
             self.bytes += bytes.len();
         }
@@ -197,8 +247,12 @@ impl Histories {
     fn compare(&mut self, at: usize, reaction: &Reaction) -> Result<bool, Halt> {
         let node = &mut self.nodes[at];
         let before = node.agreement;
+        let is_alike = node.reaction.is_like(reaction);
+        if is_alike && self.reuse == Reuse::Agreed {
+            node.reaction.mask_differences(reaction);
+        }
         node.agreement = match before {
-            _ if node.reaction != *reaction => Agreement::Varies,
+            _ if !is_alike => Agreement::Varies,
             Agreement::Unconfirmed(seen)
                 if self.reuse == Reuse::Agreed && seen.elapsed() > AGREEMENT_INTERVAL =>
             {
@@ -410,7 +464,7 @@ impl Runner {
         let reaction = reaction?;
         self.node = match (self.node, known) {
             (Some(parent), Some(at)) if histories.reuse == Reuse::Always => {
-                if histories.nodes[at].reaction == reaction {
+                if histories.nodes[at].reaction.is_like(&reaction) {
                     Some(at)
                 } else {
                     histories
@@ -527,7 +581,10 @@ impl Runner {
                     Activity::Data(id, data) => reaction.data.entry(id).or_default().extend(data),
                     Activity::Closed(id) => drop(reaction.closed.insert(id)),
                     Activity::Responded(response) => reaction.responses.push(response),
-                    Activity::Exited(exit) => reaction.exit = Some(exit),
+                    Activity::Exited(exit) => {
+                        reaction.exit = Some(exit);
+                        reaction.stdout = instance.stdout();
+                    }
                 }
             }
             reaction.responses.sort();
@@ -563,7 +620,7 @@ impl Runner {
                     Some(whole) if reaction.is_proper_prefix_of(whole) => {
                         *patience + Duration::from_millis(500)
                     }
-                    Some(whole) if reaction == *whole => Duration::ZERO,
+                    Some(whole) if reaction.is_like(whole) => Duration::ZERO,
                     _ if reaction.awaits_reply() || reaction.is_server_unoccupied() => {
                         Duration::ZERO
                     }
@@ -617,5 +674,25 @@ impl Runner {
     pub(crate) fn kill(&mut self) {
         self.instance = None;
         self.skipped.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_that_varies_is_masked_and_does_not_prevent_reuse() {
+        let exit_with = |stdout: &str| Reaction {
+            exit: Some(Exit::Success),
+            stdout: stdout.into(),
+            ..Reaction::default()
+        };
+        let mut histories = Histories::default();
+        let at = histories.add(exit_with("job 7 by 4711\n"));
+        let agrees = histories.compare(at, &exit_with("job 7 by 4712\n"));
+        assert!(matches!(agrees, Ok(true)));
+        let expected = format!("job 7 by {}\n", varying::VARIES);
+        assert_eq!(*histories.nodes[at].reaction.stdout, expected);
     }
 }

@@ -101,14 +101,17 @@ impl Execution<'_> {
         if member.server.state.is_some() || !member.server.responses.is_empty() {
             return Ok(member.server.answers.clone());
         }
-        Ok(match member.exit.clone() {
+        let stdout = Arc::clone(&member.stdout);
+        let answer = match member.exit.clone() {
+            // Reading the log starts a program whose reactions have come from an earlier run.
             Some(exit) if exit.failure().is_some() => {
                 let errors = member.errors.clone();
-                vec![Answer::of_exit(exit.status(), &self.log(process)?, &errors)]
+                Answer::of_exit(exit.status(), &self.log(process)?, &errors)
             }
-            None if member.is_program() => Vec::new(),
-            _ => vec![Answer::success()],
-        })
+            None if member.is_program() => return Ok(Vec::new()),
+            _ => Answer::success(),
+        };
+        Ok(vec![answer.with_output(&stdout)])
     }
 
     /// Explains the failure of a process in a serial run, if it has failed.

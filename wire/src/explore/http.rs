@@ -13,9 +13,10 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
 use rowlock_model::note::Note;
 use rowlock_oracle::Answer;
+use rowlock_oracle::varying::VARIES;
 
 use super::recording::{Recording, Step};
-use super::symbols::Bindings;
+use super::symbols::{Bindings, generalize};
 use super::tokens::Tokens;
 
 /// Waits until the explorer lets a request arrive, and returns which of `titles` it has.
@@ -26,18 +27,11 @@ pub(super) async fn arrival(host: &SimHost, titles: &[Arc<str>]) -> Arc<str> {
 }
 
 /// Shows responses in the output of the process, judges them, and passes them to the properties.
-/// `log` is what the server has printed so far.
-pub(super) fn report(
-    host: &SimHost,
-    responses: &[Response],
-    bindings: &Bindings,
-    log: &str,
-    may_fail: bool,
-) {
+pub(super) fn report(host: &SimHost, responses: &[Response], bindings: &Bindings, may_fail: bool) {
     for response in responses {
         let line = Arc::<str>::from(format!("{response}\n"));
         host.print(&line.map_tokens(&mut |token| bindings.value_of(token)));
-        let answer = Answer::of_response(response, log);
+        let answer = Answer::of_response(&instantiate(response, bindings));
         let failure = response.failure().filter(|_| answer.is_failure());
         host.answer(answer);
         if let Some(reason) = failure.filter(|_| !may_fail) {
@@ -55,26 +49,77 @@ pub(super) fn statuses(responses: &[Response]) -> Vec<(Arc<str>, Option<u16>)> {
     responses.iter().map(status).collect()
 }
 
-/// Combines the responses of two runs. Generated values in a body become placeholders, and the body
-/// is cut off before the first word that still differs.
-pub(super) fn merge(responses: [&[Response]; 2], bindings: [&Bindings; 2]) -> Vec<Response> {
-    let merge_at = |at: usize| {
-        let [first, second] = [0, 1].map(|side| {
-            let body = Arc::<str>::from(responses[side][at].body.as_str());
-            body.map_tokens(&mut |token| bindings[side].placeholder_of(token))
-        });
-        let [a, b] = [&first, &second].map(|body| body.split_inclusive([' ', '"']));
-        let common = a.zip(b).take_while(|(a, b)| a == b).map(|(word, _)| word);
-        Response {
-            body: if first == second {
-                first.to_string()
-            } else {
-                common.chain(["... (varies between runs)"]).collect()
-            },
-            ..responses[0][at].clone()
-        }
+/// Gives a recorded response the generated values of one simulated process.
+fn instantiate(response: &Response, bindings: &Bindings) -> Response {
+    let instantiate_path = |path: &str| bindings.instantiate(&path.into()).to_string();
+    Response {
+        location: response.location.as_deref().map(instantiate_path),
+        content: bindings.instantiate(&response.content),
+        ..response.clone()
+    }
+}
+
+/// Combines the responses of two runs, which must have the same [`statuses`].
+pub(super) fn merge([first, second]: [&[Response]; 2], bindings: [&Bindings; 2]) -> Vec<Response> {
+    let mut unmatched = Vec::from_iter(second);
+    let mut merge_with_closest = |response: &Response| {
+        // Equal requests can end in the same step, and generated values then decide their order.
+        let is_candidate = |other: &Response| {
+            other.request == response.request
+                && other.status.as_ref().ok() == response.status.as_ref().ok()
+        };
+        let (at, merged) = unmatched
+            .iter()
+            .enumerate()
+            .filter(|(_, other)| is_candidate(other))
+            .map(|(at, other)| (at, merge_pair([response, other], bindings)))
+            .min_by_key(|(_, merged)| merged.content.matches(VARIES).count())
+            .expect("the runs have the same statuses");
+        unmatched.remove(at);
+        merged
     };
-    (0..responses[0].len()).map(merge_at).collect()
+    first.iter().map(&mut merge_with_closest).collect()
+}
+
+fn merge_pair([first, second]: [&Response; 2], bindings: [&Bindings; 2]) -> Response {
+    let other_path = second.location.as_deref().unwrap_or_default();
+    let location = first.location.as_deref();
+    Response {
+        location: location.map(|path| merge_paths([path, other_path], bindings)),
+        body: merge_excerpts([&first.body, &second.body], bindings),
+        content: generalize([&first.content, &second.content], bindings),
+        ..first.clone()
+    }
+}
+
+/// Generalizes each segment of a path. One that varies becomes `*`, as a key does in an answer.
+fn merge_paths([first, second]: [&str; 2], bindings: [&Bindings; 2]) -> String {
+    let mut others = second.split('/');
+    let segments = first.split('/').map(|segment| {
+        let other = others.next().unwrap_or_default();
+        let merged = generalize([&segment.into(), &other.into()], bindings);
+        if merged.contains(VARIES) {
+            "*".into()
+        } else {
+            merged
+        }
+    });
+    Vec::from_iter(segments).join("/")
+}
+
+/// Replaces generated values by placeholders, and cuts the text off before the first word that still
+/// differs.
+fn merge_excerpts(excerpts: [&str; 2], bindings: [&Bindings; 2]) -> String {
+    let [first, second] = [0, 1].map(|side| {
+        let excerpt = Arc::<str>::from(excerpts[side]);
+        excerpt.map_tokens(&mut |token| bindings[side].placeholder_of(token))
+    });
+    if first == second {
+        return first.to_string();
+    }
+    let [a, b] = [&first, &second].map(|excerpt| excerpt.split_inclusive([' ', '"']));
+    let common = a.zip(b).take_while(|(a, b)| a == b).map(|(word, _)| word);
+    common.chain(["... (varies between runs)"]).collect()
 }
 
 /// Returns the distinct responses to each request in a recording, by their status.
@@ -137,4 +182,58 @@ pub(super) fn unexercised(name: &str, recording: &Recording, may_fail: bool) -> 
             .hint("a server must connect to DATABASE_URL, or use the PG* or MYSQL_* variables")
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::explore::symbols::Symbol;
+    use crate::explore::tokens::Token;
+
+    fn uuid(number: u8) -> String {
+        format!("00000000-0000-0000-0000-{number:012x}")
+    }
+
+    /// Returns the bindings of a run that has sent the UUID with this number to the database.
+    fn having_sent(number: u8) -> Bindings {
+        let mut bindings = Bindings::default();
+        let symbol = Symbol::Uuid {
+            is_time_ordered: false,
+        };
+        bindings.push(symbol, Token::Uuid(number.into()));
+        bindings
+    }
+
+    fn response(location: &str, content: &str) -> Response {
+        Response {
+            request: "POST /".into(),
+            status: Ok(303),
+            location: Some(location.to_owned()),
+            body: String::new(),
+            content: content.into(),
+        }
+    }
+
+    #[test]
+    fn a_process_responds_with_its_own_generated_values() {
+        let of_run = |number: u8, token: &str| {
+            let own = uuid(number);
+            let content = format!("{token} {own} {} 7", uuid(9));
+            response(&format!("/{token}/{own}"), &content)
+        };
+        let runs = [&[of_run(1, "abc")][..], &[of_run(2, "xyz")]];
+        let merged = merge(runs, [&having_sent(1), &having_sent(2)]);
+        let actual = instantiate(&merged[0], &having_sent(3));
+        assert_eq!(actual.content, of_run(3, VARIES).content);
+        assert_eq!(actual.location, of_run(3, "*").location);
+    }
+
+    #[test]
+    fn the_responses_of_one_step_are_matched_by_their_content() {
+        let first = [response("/", "a 1"), response("/", "b 2")];
+        let second = [response("/", "c 2"), response("/", "d 1")];
+        let merged = merge([&first, &second], [&Bindings::default(); 2]);
+        assert_eq!(*merged[0].content, format!("{VARIES} 1"));
+        assert_eq!(*merged[1].content, format!("{VARIES} 2"));
+    }
 }

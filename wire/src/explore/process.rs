@@ -103,7 +103,7 @@ pub(super) async fn act(
         }
         printed += &step.behavior.output;
         let responses = &step.behavior.responses;
-        http::report(host, responses, &bindings, &printed, may_fail);
+        http::report(host, responses, &bindings, may_fail);
         let output = Arc::<str>::from(step.behavior.output.as_str());
         host.print(&output.map_tokens(&mut |token| bindings.value_of(token)));
         for line in &step.behavior.events {
@@ -114,7 +114,8 @@ pub(super) async fn act(
             let _ = session.close().await;
         }
         if let Some(exit) = &step.behavior.exit {
-            host.answer(Answer::of_exit(exit.status(), &printed, &errors));
+            let stdout = bindings.instantiate(&step.behavior.stdout);
+            host.answer(Answer::of_exit(exit.status(), &printed, &errors).with_output(&stdout));
             // The explorer looks for leaked locks before it closes these.
             idle.into_values().for_each(SimSession::leave_open);
             return Ended(exit.failure().filter(|_| !may_fail));

@@ -42,7 +42,7 @@ use super::outline::{self, Outline};
 use super::run::{Behavior, Run, Waking};
 use super::seeds::ProgramSeeds;
 use super::supervision::Denials;
-use super::symbols::{Side, Symbol, unify};
+use super::symbols::{Side, Symbol, generalize, unify};
 use super::tokens::{SECOND, Token, Tokens};
 use super::virtual_clock::{LEADS, VirtualClock};
 use super::{ProgramLimits, Stop, http};
@@ -518,7 +518,8 @@ fn signature(node: NodeId, input: &Input, step: &Step) -> u64 {
     hasher.finish()
 }
 
-/// Returns whether two behaviors are equal apart from their tokens and their output.
+/// Returns whether two behaviors are equal apart from their tokens, bodies and output. Those depend
+/// only on the history, or else are masked, so they never make the recording branch.
 fn have_same_form(a: &Behavior, b: &Behavior) -> bool {
     let form = |behavior: &Behavior| {
         let requests = behavior
@@ -583,8 +584,10 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
     behavior.has_read_monotonic_clock |= second.has_read_monotonic_clock;
     behavior.next_timer = first.next_timer.into_iter().chain(second.next_timer).min();
     let bindings = &pair[0].bindings;
+    let both = [bindings, &pair[1].bindings];
     let responses = [&first.responses[..], &second.responses];
-    behavior.responses = http::merge(responses, [bindings, &pair[1].bindings]);
+    behavior.responses = http::merge(responses, both);
+    behavior.stdout = generalize([&first.stdout, &second.stdout], both);
     let output = Arc::<str>::from(behavior.output.as_str());
     behavior.output = output
         .map_tokens(&mut |token| bindings.placeholder_of(token))

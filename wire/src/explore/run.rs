@@ -68,7 +68,11 @@ pub(super) struct Behavior {
     pub(super) is_between_requests: bool,
     /// Whether it is a server that is stopped although a timer has more work for it.
     pub(super) drops_work: bool,
+    /// What it printed to either stream, for reports.
     pub(super) output: String,
+    /// Everything that it has printed to standard output since its start, if it has exited. Only then
+    /// is the text independent of its buffers, and are all its symbols known.
+    pub(super) stdout: Arc<str>,
     /// The lines that the program reported.
     pub(super) events: Vec<Arc<str>>,
     pub(super) waking: Waking,
@@ -471,6 +475,7 @@ impl Run {
         let all_output = self.instance.output();
         let output = all_output.get(self.printed..).unwrap_or_default();
         self.printed = all_output.len();
+        let stdout = exit.is_some().then(|| self.instance.stdout());
         Behavior {
             requests,
             stacks,
@@ -483,6 +488,7 @@ impl Run {
             is_between_requests: server.is_unoccupied() && !server.has_responded(),
             drops_work: false,
             output: hide_port(output, self.instance.endpoint().port),
+            stdout: stdout.unwrap_or_default(),
             events: std::mem::take(&mut self.events),
             waking: Waking::None,
             has_read_clock: std::mem::take(&mut self.has_read_clock),

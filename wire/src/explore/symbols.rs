@@ -7,8 +7,11 @@
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
-use super::tokens::{SECOND, Token, uuid_version};
+use rowlock_oracle::varying;
+
+use super::tokens::{SECOND, Token, Tokens, uuid_version};
 
 /// A value that the program generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +101,11 @@ impl Bindings {
         bound.map_or(token, |(_, value)| *value)
     }
 
+    /// Replaces the placeholders in a recorded text by their values.
+    pub(super) fn instantiate(&self, text: &Arc<str>) -> Arc<str> {
+        text.map_tokens(&mut |token| self.value_of(token))
+    }
+
     /// Replaces the value of a symbol by its placeholder. Other tokens are unchanged.
     pub(super) fn placeholder_of(&self, token: Token) -> Token {
         self.numbers
@@ -126,6 +134,14 @@ impl Bindings {
             (None, _) => upcoming.next().map(|new| self.push(new, actual)).is_some(),
         }
     }
+}
+
+/// Returns the text to record where two runs gave a body or an output. The values of known symbols
+/// become placeholders. Whatever else differs is masked, because it never reaches the database.
+pub(super) fn generalize(texts: [&Arc<str>; 2], bindings: [&Bindings; 2]) -> Arc<str> {
+    let [first, second] =
+        [0, 1].map(|side| texts[side].map_tokens(&mut |t| bindings[side].placeholder_of(t)));
+    varying::mask(&first, &second)
 }
 
 /// One of the two runs whose tokens are compared.

@@ -223,13 +223,13 @@ impl Call {
             bytes.extend(&buffer[..count]);
             let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
             match message(&bytes, self.method == "HEAD", count == 0) {
-                Ok((status, _, body, head)) => {
+                Ok(response) => {
                     let mut parsed = httparse::Response::new(&mut headers);
-                    parsed.parse(head).map_err(io::Error::other)?;
+                    parsed.parse(response.bytes).map_err(io::Error::other)?;
                     return Ok(CallResponse {
-                        status,
+                        status: response.status,
                         reason: parsed.reason.unwrap_or_default().to_owned(),
-                        message: Message::new(parsed.headers, body),
+                        message: Message::new(parsed.headers, response.body),
                     });
                 }
                 Err(Problem::Incomplete) if count > 0 => {}

@@ -158,12 +158,10 @@ impl Client {
                 self.in_progress.insert(id, (request, Vec::new()));
                 None
             }
-            Err(error) => Some(self.complete(Response {
-                request: request.title,
-                status: Err(format!("cannot connect to the server: {}", error.kind())),
-                location: None,
-                body: String::new(),
-            })),
+            Err(error) => {
+                let reason = format!("cannot connect to the server: {}", error.kind());
+                Some(self.complete(Response::missing(request.title, reason)))
+            }
         }
     }
 

@@ -346,7 +346,7 @@ fn relay_response(
     let mut is_closed = false;
     loop {
         match message(&bytes, is_head, is_closed) {
-            Ok((status, ..)) => return Ok((Ok(status), unsent)),
+            Ok(response) => return Ok((Ok(response.status), unsent)),
             Err(Problem::Invalid(error)) => {
                 return Ok((Err(format!("{INVALID} ({error})")), unsent));
             }

@@ -1,14 +1,18 @@
 //! Parses the response to a request. See RFC 9112, section 6.3, for the length of a body.
 
+use std::io::Read;
 use std::sync::Arc;
 
+use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use httparse::{Header, Status};
 use rowlock_model::http::{Request, Response};
 use rowlock_model::redact::{self, Secrets};
 
+use crate::content::Content;
+
 pub(super) const HEADERS_MAX: usize = 256;
 
-/// The number of characters of a body that are kept.
+/// The number of characters of a body that a report shows.
 const EXCERPT_CHARS: usize = 200;
 
 /// A longer response is a failure, so that an endless one cannot exhaust the memory.
@@ -22,27 +26,42 @@ pub(super) enum Problem {
 
 /// Returns the response in `bytes`, or `None` if more bytes are needed and can still arrive.
 pub(super) fn parse(request: &Request, bytes: &[u8], is_closed: bool) -> Option<Response> {
-    let (status, location, body) = match message(bytes, request.method == "HEAD", is_closed) {
-        Ok((status, location, body, _)) => (Ok(status), location, excerpt(&body)),
+    let title = Arc::clone(&request.title);
+    let message = match message(bytes, request.method == "HEAD", is_closed) {
+        Ok(message) => message,
         Err(problem) => {
             let reason = match problem {
                 Problem::Invalid(error) => format!("the response is not valid HTTP/1 ({error})"),
                 Problem::Incomplete if !is_closed => return None,
                 Problem::Incomplete => "the connection closed without a complete response".into(),
             };
-            (Err(reason), None, String::new())
+            return Some(Response::missing(title, reason));
         }
     };
+    let body = message.decompressed.unwrap_or(message.body);
+    let mut content = Content::default();
+    content.append(&body);
     Some(Response {
-        request: Arc::clone(&request.title),
-        status,
-        location,
-        body,
+        request: title,
+        status: Ok(message.status),
+        location: message.location,
+        body: excerpt(&body),
+        content: content.text(),
     })
 }
 
-/// The status, the path of a redirect, the body, and the bytes from the status line on.
-type Message<'a> = (u16, Option<String>, Vec<u8>, &'a [u8]);
+/// A complete response.
+pub(super) struct Message<'a> {
+    pub(super) status: u16,
+    /// The path of a redirect.
+    location: Option<String>,
+    /// The body without its chunking.
+    pub(super) body: Vec<u8>,
+    /// The body without its content coding, if it has one that is known.
+    decompressed: Option<Vec<u8>>,
+    /// The bytes from the status line on.
+    pub(super) bytes: &'a [u8],
+}
 
 /// Returns the first response that is not an interim one, and has its secrets masked in all output.
 pub(super) fn message(
@@ -60,13 +79,14 @@ pub(super) fn message(
         let mut head = httparse::Response::new(&mut headers);
         let start = bytes;
         bytes = &bytes[complete(head.parse(bytes))?..];
-        let header = |name: &str| {
+        let exact_header = |name: &str| {
             let found = head
                 .headers
                 .iter()
                 .rfind(|h| h.name.eq_ignore_ascii_case(name));
-            found.map(|header| String::from_utf8_lossy(header.value).to_ascii_lowercase())
+            found.map(|header| String::from_utf8_lossy(header.value))
         };
+        let header = |name: &str| exact_header(name).map(|value| value.to_ascii_lowercase());
         let status = head.code.unwrap_or_default();
         let body = match (header("Transfer-Encoding"), header("Content-Length")) {
             _ if matches!(status, 100 | 102..200) => continue,
@@ -80,13 +100,35 @@ pub(super) fn message(
             _ if is_closed => bytes.to_vec(),
             _ => return Err(Problem::Incomplete),
         };
+        let decompressed = header("Content-Encoding").and_then(|coding| decompress(&coding, &body));
         redact::remember(|secrets| {
             add_headers(secrets, head.headers);
-            secrets.add_response(str::from_utf8(&body).unwrap_or_default());
+            let plain = decompressed.as_ref().unwrap_or(&body);
+            secrets.add_response(str::from_utf8(plain).unwrap_or_default());
         });
-        let location = header("Location").filter(|_| (300..400).contains(&status));
-        return Ok((status, location.as_deref().map(path_of), body, start));
+        let location = exact_header("Location").filter(|_| (300..400).contains(&status));
+        return Ok(Message {
+            status,
+            location: location.as_deref().map(path_of),
+            body,
+            decompressed,
+            bytes: start,
+        });
     }
+}
+
+/// Removes a content coding (RFC 9110, section 8.4.1). Returns `None` if the coding is unknown, or
+/// the result is invalid or too long.
+fn decompress(coding: &str, body: &[u8]) -> Option<Vec<u8>> {
+    let decoder: Box<dyn Read> = match coding.trim() {
+        "gzip" | "x-gzip" => Box::new(MultiGzDecoder::new(body)),
+        "deflate" => Box::new(ZlibDecoder::new(body)),
+        _ => return None,
+    };
+    let mut plain = Vec::new();
+    let mut bounded = decoder.take(BODY_MAX_BYTES as u64 + 1);
+    bounded.read_to_end(&mut plain).ok()?;
+    (plain.len() <= BODY_MAX_BYTES).then_some(plain)
 }
 
 pub(super) fn add_headers(secrets: &mut Secrets, headers: &[Header<'_>]) {
@@ -150,15 +192,32 @@ fn excerpt(body: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn parsed(method: &str, bytes: &str, is_closed: bool) -> Option<String> {
-        let request = Request {
+    fn request(method: &str) -> Request {
+        Request {
             title: "r".into(),
             method: method.into(),
             path: "/".into(),
             headers: Vec::new(),
             body: String::new(),
-        };
-        parse(&request, bytes.as_bytes(), is_closed).map(|response| response.to_string())
+        }
+    }
+
+    fn parsed(method: &str, bytes: &str, is_closed: bool) -> Option<String> {
+        parse(&request(method), bytes.as_bytes(), is_closed).map(|response| response.to_string())
+    }
+
+    #[test]
+    fn the_content_is_the_whole_body_without_its_coding_and_is_not_shown() {
+        let text = "word\n".repeat(100) + "last";
+        let mut bytes =
+            b"HTTP/1.1 302 \r\nLocation: /aB\r\nContent-Encoding: GZIP\r\n\r\n".to_vec();
+        let mut encoder =
+            flate2::read::GzEncoder::new(text.as_bytes(), flate2::Compression::fast());
+        encoder.read_to_end(&mut bytes).unwrap();
+        let response = parse(&request("GET"), &bytes, true).unwrap();
+        assert_eq!(*response.content, text);
+        assert_eq!(response.location.as_deref(), Some("/aB"));
+        assert!(!format!("{response} {response:?}").contains("last"));
     }
 
     #[test]
