@@ -126,6 +126,7 @@ def _replay(application: _Application, body: bytes) -> Response:
 async def _serve(application: _Application, body: bytes) -> Response:
     unread = [{"type": "http.request", "body": body}]
     response = Response(500)
+    chunks: list[bytes] = []
     is_complete = asyncio.Event()
 
     async def receive() -> Mapping[str, object]:
@@ -138,9 +139,13 @@ async def _serve(application: _Application, body: bytes) -> Response:
         nonlocal response
         if message["type"] == "http.response.start":
             headers = {name.lower(): value for name, value in message.get("headers", ())}
-            response = Response(message["status"], headers.get(b"location", b"").decode("latin-1"))
+            response = Response(
+                message["status"],
+                location=headers.get(b"location", b"").decode("latin-1"),
+                content_encoding=headers.get(b"content-encoding", b"").decode("latin-1"),
+            )
         elif message["type"] == "http.response.body":
-            response = response._replace(body=response.body or bytes(message.get("body", b"")))
+            chunks.append(bytes(message.get("body", b"")))
             if not message.get("more_body"):
                 is_complete.set()
 
@@ -154,4 +159,4 @@ async def _serve(application: _Application, body: bytes) -> Response:
     if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
         await asyncio.wait(tasks, timeout=_TASKS_SECONDS)
     await sqlalchemy.run_sync(lambda: sqlalchemy.finish(commits=has_succeeded))
-    return response
+    return response._replace(body=b"".join(chunks))

@@ -30,7 +30,7 @@ from django.urls import get_resolver
 from rowlock import _django, report
 from rowlock._drivers import vendor_of
 from rowlock._scan import cache
-from rowlock._scan.paused import unmocked
+from rowlock._scan.paused import BODY_BYTES_MAX, unmocked
 from rowlock._scan.recorder import (
     Database,
     Request,
@@ -104,9 +104,27 @@ def _replay(get_response: Callable[[Any, Any], Any], handler: Any, request: Any)
     if not _reload_forced_user(request):
         return Response(401)
     response = get_response(handler, request)
-    body = b"" if response.streaming else response.content
+    body = _read_stream(response) if response.streaming else response.content
     response.close()
-    return Response(response.status_code, response.get("Location"), body)
+    coding = response.get("Content-Encoding")
+    return Response(response.status_code, response.get("Location"), body, coding)
+
+
+def _read_stream(response: Any) -> bytes:
+    """Reads a streaming response as a server would. The test has its own, in another process."""
+    # Such a stream ends only when its client disconnects.
+    if response.get("Content-Type", "").startswith("text/event-stream"):
+        return b""
+    body = bytearray()
+    try:
+        for chunk in response:
+            body += chunk
+            if len(body) > BODY_BYTES_MAX:
+                break
+    except Exception:
+        # A server has sent the status by now.
+        traceback.print_exc()
+    return bytes(body)
 
 
 def _reload_forced_user(request: Any) -> bool:

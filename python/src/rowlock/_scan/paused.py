@@ -13,6 +13,7 @@ import builtins
 import contextlib
 import fcntl
 import gc
+import hashlib
 import importlib
 import itertools
 import json
@@ -39,7 +40,9 @@ from rowlock._scan.client import Client
 ALIVE = "alive"
 
 _CHECK_SECONDS = 0.1
-_BODY_BYTES = 2048
+
+# The command refuses a response of 16 MiB, so a body above this size is replaced by its digest.
+BODY_BYTES_MAX = 8 << 20
 
 _numbers = itertools.count()
 _unreaped: list[int] = []
@@ -52,6 +55,18 @@ class Response(NamedTuple):
     status: int
     location: str | None = None
     body: bytes = b""
+    content_encoding: str | None = None
+
+    def encode(self) -> bytes:
+        """Returns the response in HTTP/1.1."""
+        body = self.body
+        headers = {"Location": self.location, "Content-Encoding": self.content_encoding}
+        if len(body) > BODY_BYTES_MAX:
+            body = hashlib.sha256(body).hexdigest().encode()
+            del headers["Content-Encoding"]
+        head = [f"HTTP/1.1 {self.status} ", f"Content-Length: {len(body)}", "Connection: close"]
+        head += [f"{name}: {value}" for name, value in headers.items() if value]
+        return "\r\n".join([*head, "", ""]).encode() + body
 
 
 def remember_originals() -> None:
@@ -242,16 +257,12 @@ class PausedFork:
         # The supervisor guards the network, and the application has to reach the database.
         _swap([each for each in self._mocks if not _is_socket_guard(each[2])])
         try:
-            status, location, body = self._replay()
+            response = self._replay()
         except BaseException:
             traceback.print_exc()
-            status, location, body = Response(500)
-        with unmocked():
-            body = body[:_BODY_BYTES]
-            head = [f"HTTP/1.1 {status} ", f"Content-Length: {len(body)}", "Connection: close"]
-            head += [f"Location: {location}"] if location else []
-            with connection:
-                connection.sendall("\r\n".join([*head, "", ""]).encode() + body)
+            response = Response(500)
+        with unmocked(), connection:
+            connection.sendall(response.encode())
         while True:
             _accept_request(listener).close()
 

@@ -61,7 +61,7 @@ def _replay(call: Callable[..., Any], app: Any, environ: dict[str, Any]) -> Resp
     chunks: list[bytes] = []
 
     def start(status: str, headers: list[tuple[str, str]], exc_info: object = None) -> Any:
-        head[:] = int(status[:3]), {name.lower(): value for name, value in headers}.get("location")
+        head[:] = int(status[:3]), {name.lower(): value for name, value in headers}
         return chunks.append
 
     # A request shares a context that the test has pushed, and then does not tear it down.
@@ -82,4 +82,6 @@ def _replay(call: Callable[..., Any], app: Any, environ: dict[str, Any]) -> Resp
         if has_context and not teardowns:
             app.do_teardown_appcontext(failure)
         sqlalchemy.finish(commits=False)
-    return Response(head[0], head[1], b"".join(chunks))
+    status, fields = head
+    content = b"".join(chunks)
+    return Response(status, fields.get("location"), content, fields.get("content-encoding"))
