@@ -7,6 +7,10 @@ inputs:
       The scan, which starts with `rowlock scan` or contains `--rowlock-scan`. Quotes group its words,
       but no shell expands them. The action adds the options for the format and the HTML report.
     default: pytest --rowlock-scan
+  fail-on:
+    description: >-
+      The findings that fail the scan: `violated`, `review` or `error`. By default, the settings of the
+      project decide, or else it is `review`.
   installer:
     description: "`pip`, which installs into the environment of `python`, or `npm`"
     default: pip
@@ -75,6 +79,7 @@ runs:
       working-directory: ${{ inputs.working-directory }}
       env:
         INPUT_COMMAND: ${{ inputs.command }}
+        INPUT_FAIL_ON: ${{ inputs.fail-on }}
       run: |
         fail() { echo "::error title=Rowlock::$1" && exit 2; }
         directory=$(mktemp -d "$RUNNER_TEMP/rowlock.XXXXXX")
@@ -88,9 +93,10 @@ runs:
         while IFS= read -r -d '' word; do
           words+=("$word")
           if [[ ${words[*]} == 'rowlock scan' ]]; then
-            words+=(--format=github "--html=$report") is_scan=1
+            words+=(--format=github "--html=$report" ${INPUT_FAIL_ON:+"--fail-on=$INPUT_FAIL_ON"}) is_scan=1
           elif [[ $word == --rowlock-scan && -z $is_scan ]]; then
-            words+=(--rowlock-format=github "--rowlock-html=$report") is_scan=1
+            words+=(--rowlock-format=github "--rowlock-html=$report" ${INPUT_FAIL_ON:+"--rowlock-fail-on=$INPUT_FAIL_ON"})
+            is_scan=1
           fi
         done <"$directory/words"
         [[ $is_scan ]] || fail "The input 'command' must start with 'rowlock scan' or contain '--rowlock-scan'"

@@ -51,7 +51,7 @@ export interface Options {
   atMostOnce?: Many<string>;
   /** Events that must have been reported by the end. */
   atLeastOnce?: Many<string>;
-  /** Built-in checks, such as `no race`, `no deadlock` and `no leak`. Those three apply if nothing else is checked. */
+  /** Built-in checks, such as `no race`, `no deadlock` and `no leak`. `no race` and `no leak` apply if nothing else is checked. */
   guarantees?: Many<string>;
   /** Tables or columns, as `account.last_login`, to leave out of the check `no race`. */
   ignore?: Many<string>;
@@ -73,7 +73,13 @@ export interface Options {
   confirm?: boolean;
   /** Limits the search, which then has the verdict `incomplete`. */
   maxTime?: number;
-  /** The file for the HTML report. By default, that of a violation is kept in the temporary directory. */
+  /** The file of the accepted findings. The default is `rowlock-baseline.txt`, if it exists. */
+  baseline?: string | URL;
+  /** Accepts all findings, by adding them to the baseline. */
+  updateBaseline?: boolean;
+  /** The findings that fail `assertHolds`: violations, all but those of the kind `error`, or by default all. */
+  failOn?: "violated" | "review" | "error";
+  /** The file for the HTML report. By default, that of a finding is kept in the temporary directory. */
   html?: string | URL;
   /** Further arguments of `rowlock run`. */
   options?: readonly string[];
@@ -86,17 +92,25 @@ export interface Options {
   signal?: AbortSignal;
 }
 
-/** Only `holds` is a pass. The report says within which scope. */
-export type Verdict = "holds" | "violated" | "vacuous" | "incomplete" | "unsupported";
+/** `review` means that a run differs from the serial ones, which may be harmless. */
+export type Verdict = "holds" | "violated" | "review" | "vacuous" | "incomplete" | "unsupported";
 
 /** The result of a check. */
 export interface Result {
   verdict: Verdict;
+  /** Whether it is `holds`, or a `review` that `failOn` lets pass. */
+  passes: boolean;
+  /** The kind of the finding of a built-in check, such as `twice` or `differs`. */
+  kind: string | undefined;
+  /** What that finding concerns, such as `account.balance` or `response:status`. */
+  subjects: string[];
+  /** The findings that the baseline accepts, each as a line of a baseline. */
+  accepted: string[];
   /** The name of the violated property. */
   property: string | undefined;
   /** How the property was violated, or why the result is inconclusive. */
   detail: string | undefined;
-  /** With `confirm`: `confirmed`, `reproduced`, or why the violation was neither. */
+  /** With `confirm`: `confirmed`, `same result` for a review, or another answer. */
   confirmation: string | undefined;
   /** How many times the program was started. Not counted on a real server. */
   programRuns: number | undefined;
@@ -106,7 +120,7 @@ export interface Result {
   notes: string[];
   /** The verdict with its scope and notes, or the counterexample with the programs' output. */
   report: string;
-  /** The path of the HTML report of a violation, which shows the rows and locks at each step. */
+  /** The path of the HTML report of a finding, which shows the rows and locks at each step. */
   htmlReport: string | undefined;
 }
 
@@ -116,7 +130,7 @@ export class RowlockError extends Error {}
 /** Explores the interleavings and returns the result, whatever the verdict. */
 export function check(options: Options): Promise<Result>;
 
-/** Fails with the report unless the verdict is `holds`. */
+/** Fails with the report unless the result `passes`. */
 export function assertHolds(options: Options): Promise<Result>;
 
 /**
@@ -124,3 +138,9 @@ export function assertHolds(options: Options): Promise<Result>;
  * With `confirm`, the real server must show the violation too.
  */
 export function assertViolated(options: Options, name?: string): Promise<Result>;
+
+/**
+ * Fails with the report unless the verdict is `review`, and the finding is of this `kind` if one is given.
+ * With `confirm`, the real server must give the same result.
+ */
+export function assertReview(options: Options, kind?: string): Promise<Result>;

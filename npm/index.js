@@ -8,8 +8,11 @@ const path = require("node:path");
 const { fileURLToPath } = require("node:url");
 const { findBinary } = require("./binary.js");
 
-// Passed, failed and inconclusive. The other exit codes mean that the check did not run.
-const VERDICT_EXIT_CODES = [0, 1, 3];
+// Passed, failed, inconclusive, and for review. The other exit codes mean that the check did not run.
+const VERDICT_EXIT_CODES = [0, 1, 3, 6];
+const REVIEW_ADVICE =
+  "A concurrent run ends differently from running one after another. If that is harmless, use " +
+  "assertReview(), or accept it by running once with `updateBaseline: true`.";
 const CONTROL_CHARACTERS = /[\x00-\x08\x0b-\x1f\x7f-\x9f]/g;
 
 class RowlockError extends Error {
@@ -58,6 +61,9 @@ const ARGUMENTS = {
   on: each("--on"),
   confirm: flag("--confirm"),
   maxTime: each("--max-time", duration),
+  baseline: each("--baseline", filePath),
+  updateBaseline: flag("--update-baseline"),
+  failOn: each("--fail-on"),
   options: (words) => words,
 };
 
@@ -126,6 +132,10 @@ function makeResult(objects, diagnostics, htmlReport) {
   ];
   return {
     verdict: found.verdict,
+    passes: passes(found),
+    kind: found.kind,
+    subjects: found.subjects ?? [],
+    accepted: (found.accepted ?? []).map(({ key }) => key),
     property: found.property,
     detail: found.detail,
     confirmation: confirmation?.verdict,
@@ -137,8 +147,12 @@ function makeResult(objects, diagnostics, htmlReport) {
   };
 }
 
-const passes = ({ verdict }) => verdict === "holds";
-const summary = ({ verdict, property }) => (property ? `${verdict}: ${property}` : verdict);
+const passes = ({ verdict, met }) => ["holds", "review"].includes(verdict) && met;
+
+function summary({ verdict, kind, property }) {
+  const name = verdict === "review" ? kind : property;
+  return name ? `${verdict}: ${name}` : verdict;
+}
 
 async function check({ command, cwd = process.cwd(), env, html, signal, ...others }) {
   if (!command?.length) throw new TypeError("there is nothing to check; give a command");
@@ -156,7 +170,7 @@ async function check({ command, cwd = process.cwd(), env, html, signal, ...other
     if (!objects.case || (passes(objects.case) && status !== 0)) {
       throw new RowlockError(`rowlock exited with status ${status}\n${diagnostics}`);
     }
-    if (objects.case.verdict === "violated") htmlReport = report;
+    if (["violated", "review"].includes(objects.case.verdict)) htmlReport = report;
     return makeResult(objects, diagnostics, htmlReport);
   } finally {
     if (temporary && !htmlReport) fs.rmSync(temporary, { recursive: true, force: true });
@@ -170,7 +184,8 @@ function fail(problem, result) {
 
 async function assertHolds(options) {
   const result = await check(options);
-  if (!passes(result)) fail(`expected holds, found ${summary(result)}`, result);
+  const advice = result.verdict === "review" ? `\n${REVIEW_ADVICE}` : "";
+  if (!result.passes) fail(`expected holds, found ${summary(result)}${advice}`, result);
   return result;
 }
 
@@ -185,4 +200,15 @@ async function assertViolated(options, name) {
   return result;
 }
 
-module.exports = { check, assertHolds, assertViolated, RowlockError };
+async function assertReview(options, kind) {
+  const result = await check(options);
+  if (result.verdict !== "review" || ![undefined, result.kind].includes(kind)) {
+    fail(`expected ${kind === undefined ? "review" : `review: ${kind}`}, found ${summary(result)}`, result);
+  }
+  if (![undefined, "same result", "reproduced"].includes(result.confirmation)) {
+    fail("the real server did not give the same result", result);
+  }
+  return result;
+}
+
+module.exports = { check, assertHolds, assertViolated, assertReview, RowlockError };

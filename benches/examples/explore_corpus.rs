@@ -47,7 +47,7 @@ fn main() {
                     let verdict = found.verdict.to_string();
                     let ok = verdict.starts_with(&case.expect.to_string());
                     let events = match &found.verdict {
-                        Verdict::Violated(v) => v.schedule.events.len(),
+                        Verdict::Violated(v) | Verdict::Review(v) => v.schedule.events.len(),
                         _ => 0,
                     };
                     println!(

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use clap::ValueEnum;
+use rowlock_commands::report::policy::FailOn;
 
 /// Options shared by all commands.
 #[derive(Clone, Debug, clap::Args)]
@@ -209,10 +210,32 @@ pub(crate) struct CheckOptions {
     #[command(flatten)]
     #[serde(skip)]
     pub(crate) report: Report<CheckFormat>,
+    #[command(flatten)]
+    #[serde(skip)]
+    pub(crate) findings: Findings,
     /// Report how long each search took; the output then differs between runs
     #[arg(long, help_heading = "Report")]
     #[serde(skip)]
     pub(crate) timings: bool,
+}
+
+/// The options that decide which findings fail `run`, `check` and `scan`.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Findings")]
+pub(crate) struct Findings {
+    /// File of the accepted findings, which do not fail [default: rowlock-baseline.txt, if it exists]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) baseline: Option<PathBuf>,
+    /// Accept all findings, by adding them to the baseline
+    #[arg(long)]
+    pub(crate) update_baseline: bool,
+    /// Findings that fail: `violated`, `review` (also differences for review) or `error` (also
+    /// unhandled errors that leave the data right) [default: error, or review for a scan]
+    #[arg(long, value_name = "LEVEL")]
+    pub(crate) fail_on: Option<FailOn>,
+    /// Directory of the settings and of the default baseline, for the pytest fixture
+    #[arg(long, hide = true, value_name = "DIR")]
+    pub(crate) project: Option<PathBuf>,
 }
 
 /// Options that select the cases of a scenario.

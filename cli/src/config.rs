@@ -1,15 +1,19 @@
 //! Validated command configuration. Converts parsed arguments by resolving names, converting units
 //! and applying defaults.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rowlock::live::{Target as LiveTarget, parse_target, resolve_target};
 use rowlock::run::{ExploreOptions, Failure, ProgramLimits, SearchMode};
 use rowlock::{DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Strategy, Threads};
+use rowlock_commands::baseline::Baseline;
 use rowlock_commands::input::CaseFilter;
 use rowlock_commands::replay::Target;
 use rowlock_commands::report::HtmlReport;
+use rowlock_commands::report::policy::{FailOn, Policy};
 use rowlock_commands::run::{CheckOptions, RealServer, ReplayHints};
+use rowlock_commands::settings::Settings;
 
 use crate::args;
 
@@ -25,6 +29,37 @@ pub(crate) struct Check {
     /// Whether JSON output includes each counterexample as text.
     pub(crate) draw: bool,
     pub(crate) report: args::Report<args::CheckFormat>,
+    /// The file of the baseline, which need not exist.
+    pub(crate) baseline: PathBuf,
+}
+
+impl args::Findings {
+    /// Returns the directory of the project, which is empty for the working directory.
+    pub(crate) fn directory(&self) -> &Path {
+        self.project.as_deref().unwrap_or(Path::new(""))
+    }
+
+    /// Reads the baseline, and returns its path and the policy. `fail_on` applies without the option.
+    pub(crate) fn read(
+        &self,
+        settings: &Settings,
+        fail_on: FailOn,
+    ) -> Result<(PathBuf, Policy), Failure> {
+        let named = self.baseline.as_ref().or(settings.baseline.as_ref());
+        if let Some(path) = named.filter(|path| !path.exists() && !self.update_baseline) {
+            return Err(Failure::Usage(format!(
+                "the baseline {} does not exist; --update-baseline creates it",
+                path.display()
+            )));
+        }
+        let path = named.map_or_else(|| self.directory().join(Baseline::FILE), PathBuf::clone);
+        let policy = Policy {
+            entries: Baseline::read(&path)?.entries(),
+            accepts_all: self.update_baseline,
+            fail_on: self.fail_on.unwrap_or(fail_on),
+        };
+        Ok((path, policy))
+    }
 }
 
 fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
@@ -80,8 +115,12 @@ impl Check {
                 .map_err(|e| Failure::Usage(format!("--guarantee: {e}")))?,
             ..ExploreOptions::default()
         };
+        let settings = Settings::read(args.findings.directory())?;
+        let fail_on = settings.fail_on.unwrap_or(FailOn::Error);
+        let (baseline, policy) = args.findings.read(&settings, fail_on)?;
         let options = CheckOptions {
             explore,
+            policy,
             filter,
             confirm: args.confirm && real.is_none(),
             real,
@@ -110,6 +149,7 @@ impl Check {
             seed: args.seed,
             draw: args.draw,
             report: args.report,
+            baseline,
         })
     }
 

@@ -20,17 +20,20 @@ pub(crate) enum Exit {
     Environment = 4,
     /// Rowlock itself failed.
     Internal = 5,
+    /// A run differs from the serial ones, and is for the author to review.
+    Review = 6,
 }
 
 impl Exit {
     /// Combines two statuses by returning the more severe. Errors take precedence over any
-    /// finding, and a violation takes precedence over an inconclusive result.
+    /// finding, a violation over a review, and a review over an inconclusive result.
     pub(crate) fn combine(self, other: Exit) -> Exit {
-        const BY_SEVERITY: [Exit; 6] = [
+        const BY_SEVERITY: [Exit; 7] = [
             Exit::Internal,
             Exit::Usage,
             Exit::Environment,
             Exit::Failed,
+            Exit::Review,
             Exit::Inconclusive,
             Exit::Passed,
         ];

@@ -13,7 +13,7 @@ use std::{env, fs, process};
 use anstream::{AutoStream, ColorChoice};
 use rowlock::run::Failure;
 use rowlock::sanitize;
-use rowlock_commands::report::text::paint;
+use rowlock_commands::report::text::{paint, pluralize};
 use rowlock_commands::report::{Case, HtmlReport, Palette, RenderOptions, github, json};
 
 use crate::args::{ColorMode, Format, Global};
@@ -79,6 +79,22 @@ impl Output {
     /// Writes one line.
     pub(crate) fn line(&self, text: &str) -> Result<(), Failure> {
         self.write(&format!("{text}\n"))
+    }
+
+    /// Says how many lines were added to the baseline: on standard output if people read it.
+    pub(crate) fn baseline_update(
+        &self,
+        path: &Path,
+        added: usize,
+        is_human: bool,
+    ) -> Result<(), Failure> {
+        let lines = pluralize(added as u64, "line");
+        let line = format!("Added {lines} to {}", path.display());
+        if is_human {
+            return self.line(&line);
+        }
+        self.error_line(&line);
+        Ok(())
     }
 
     /// Reports a command failure on standard error.

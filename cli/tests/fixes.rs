@@ -32,7 +32,8 @@ fn no_remedy_follows_the_fix_for_a_program() {
         format!("{{ name = 'p{own}', command = ['sh', '-c', '{command}'] }}")
     };
     let text = format!(
-        "title = 't'\ndatabases = ['postgres']\nprocess = [{}, {}]\nguarantees = ['no race']
+        "title = 't'\ndatabases = ['postgres']\nprocess = [{}, {}]\nguarantees = ['no deadlock']
+        at_end = [{{ name = 'in turn', sql = 'SELECT 1 FROM member HAVING max(n) < 2' }}]
         setup = '''CREATE TABLE team (id int); CREATE TABLE member (id int, team_id int, n int);
         INSERT INTO team VALUES (1); INSERT INTO member VALUES (1, 1, 0), (2, 1, 0)'''",
         process(1),

@@ -271,26 +271,24 @@ fn a_served_command_keeps_the_driver_of_the_users_url() {
 }
 
 #[test]
-fn a_row_that_is_claimed_twice_is_a_race_only_if_a_serial_run_refuses() {
+fn a_row_that_is_claimed_twice_is_for_review_only_if_a_serial_run_refuses() {
     let directory = directory();
     let check = |ending: &str, guard: &str, options: &[&str]| {
         let read = "SELECT n FROM counter WHERE due IS NULL";
         let statements = format!("{read}; {ending}; UPDATE counter SET due = now(){guard}");
-        let (code, text) = run(directory.path(), options, &shell_command(&statements));
+        // The row that it prints would be an answer too.
+        let command = shell_command(&statements) + " >/dev/null";
+        let (code, text) = run(directory.path(), options, &command);
         (code, Vec::from_iter(text.split_whitespace()).join(" "))
     };
-    let place = "only one update of counter.due";
+    let expected = ["review: answer", "exit status 0 instead of exit status"];
     let refusing = check("refuse-unless-row", "", &[]);
-    assert_reports(&refusing, 1, &["2 report success", place, "sh-1 read"]);
+    assert_reports(&refusing, 6, &expected);
     let ignoring = check("refuse-unless-row", "", &["--ignore", "counter.due"]);
-    assert_reports(&ignoring, 0, &["can be accepted twice"]);
-    let idempotent = check("exit-unless-row", "", &[]);
-    assert_reports(&idempotent, 0, &["can be claimed twice", place]);
-    let guarded = check("exit-unless-row", " WHERE due IS NULL", &[]);
-    assert!(
-        guarded.0 == 0 && !guarded.1.contains("twice"),
-        "{guarded:?}"
-    );
+    assert_reports(&ignoring, 6, &expected);
+    for guard in ["", " WHERE due IS NULL"] {
+        assert_reports(&check("exit-unless-row", guard, &[]), 0, &[" holds "]);
+    }
 }
 
 #[test]

@@ -1,21 +1,22 @@
 //! Tests the reports, the baseline and the settings of `rowlock scan`.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use expect_test::expect;
 use rowlock::internals::model::call_stack::StackFrame;
-use rowlock::internals::model::finding::Finding;
+use rowlock::internals::model::finding::{Finding, Subject};
 use rowlock::internals::reports::html;
 use rowlock::run::{Scenario, Source};
+use rowlock_commands::baseline::Baseline;
+use rowlock_commands::report::policy::{Entry, FailOn, Policy};
 use rowlock_commands::report::scan::{
     Coverage, FindingKind, Findings, Race, RaceReport, ScanReport, Sighting, formats, text,
 };
 use rowlock_commands::report::{CaseReport, Palette, RenderOptions, Status};
 use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
-use rowlock_commands::scan::{Baseline, Settings};
+use rowlock_commands::settings::Settings;
 use serde_json::Value;
 
 use crate::programs::{assert_reports, directory, rowlock};
@@ -49,7 +50,10 @@ fn lost_update() -> CaseReport {
 
 fn sighting(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Sighting {
     Sighting {
-        finding: Finding::new(kind, [table]),
+        finding: Finding {
+            kind,
+            subjects: [Subject::Table(table.into())].into(),
+        },
         place: place.map(|(line, function)| StackFrame {
             path: "bank.py".to_owned(),
             line,
@@ -91,15 +95,9 @@ fn scan_of(races: Vec<RaceReport>) -> ScanReport {
     }
 }
 
-/// Returns a scan with every class and every kind of coverage. `shift` is added to the line numbers.
+/// Returns a scan with several kinds of findings and every kind of coverage. `shift` is added to the line numbers.
 fn bank(shift: u32) -> ScanReport {
-    let wrong = |table| {
-        sighting(
-            FindingKind::WrongRows,
-            table,
-            Some((12 + shift, "withdraw")),
-        )
-    };
+    let wrong = |table| sighting(FindingKind::Lost, table, Some((12 + shift, "withdraw")));
     let explained = Sighting {
         report: Some(lost_update()),
         ..wrong("account")
@@ -117,7 +115,7 @@ fn bank(shift: u32) -> ScanReport {
         race(&["POST /withdraw"], vec![explained]),
         race(
             &["DELETE /cards/{id}"],
-            vec![sighting(FindingKind::AcceptedTwice, "card", None)],
+            vec![sighting(FindingKind::Answer, "card", None)],
         ),
         with(
             Coverage::Skipped("it hangs".to_owned().into()),
@@ -128,6 +126,14 @@ fn bank(shift: u32) -> ScanReport {
             "POST /import",
         ),
     ])
+}
+
+fn policy(entries: Vec<Entry>) -> Policy {
+    Policy {
+        entries,
+        accepts_all: false,
+        fail_on: FailOn::Review,
+    }
 }
 
 fn render(findings: &Findings<'_>, verbose: bool) -> String {
@@ -142,10 +148,10 @@ fn render(findings: &Findings<'_>, verbose: bool) -> String {
 #[test]
 fn findings_are_grouped_by_line_and_ranked() {
     let scan = bank(0);
-    let findings = Findings::new(&scan, &BTreeSet::new());
+    let findings = Findings::new(&scan, &policy(Vec::new()));
     assert_eq!(findings.status(), Status::Fail);
     expect![[r#"
-        1. Wrong data (lost update) in POST /withdraw, at bank.py:12
+        1. Reported success, but its write is lost (lost update), in POST /withdraw, at bank.py:12
           account differs
           code: account.save()
           test: test_bank.py::test_it
@@ -167,10 +173,19 @@ fn findings_are_grouped_by_line_and_ranked() {
           also affects: ledger
           repeat it: pytest --rowlock-scan --rowlock-only 'POST /withdraw'
 
-        2. Failed request in POST /users, at bank.py:3
+        2. [REVIEW] Check this: the answer differs, in DELETE /cards/{id}
+          card differs
+          test: test_bank.py::test_it
+          sent twice at once, request-1 got 200 and request-2 got 200
+          If this is harmless, accept it in the baseline:
+            answer card DELETE /cards/{id}
+          repeat it: pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'
+
+        3. [REVIEW] Unhandled error; the data is right, in POST /users, at bank.py:3
           users differs
           test: test_bank.py::test_it
           sent twice at once, request-1 got 200 and request-2 got 200
+          This does not fail the scan; with --fail-on error, every finding does.
           repeat it: pytest --rowlock-scan --rowlock-only 'POST /users'
 
         Recorded: 20 requests from 4 tests; 9 writing, 6 of them distinct
@@ -179,9 +194,8 @@ fn findings_are_grouped_by_line_and_ranked() {
           1: it hangs
         Cut short: 1 of 6; -v lists the routes
           1: time is up
-        Not failing: 1 finding in which both requests succeed and the data is right; -v lists them
 
-        2 findings (wrong data: 1, failed request: 1). To accept what you will not fix, use
+        3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use
           --update-baseline (with pytest, --rowlock-update-baseline).
     "#]].assert_eq(&render(&findings, false));
 }
@@ -189,18 +203,16 @@ fn findings_are_grouped_by_line_and_ranked() {
 #[test]
 fn a_pass_states_its_bound_and_its_gaps() {
     let scan = bank(0);
-    let directory = directory();
-    let (mut keys, _) = Baseline::update(&directory.path().join("accepted.txt"), &scan).unwrap();
-    keys.insert("error gone old.py:f".to_owned());
-    let findings = Findings::new(&scan, &keys);
+    let mut entries = Vec::from_iter(scan.entries());
+    entries.push("error gone *".parse().unwrap());
+    let findings = Findings::new(&scan, &policy(entries));
     assert_eq!(findings.status(), Status::Pass);
     expect![[r#"
         In the baseline:
-          Wrong data (lost update) in POST /withdraw, at bank.py:12: account differs
-          Failed request in POST /users, at bank.py:3: users differs
-
-        Both requests succeed, and the data is right:
-          Accepted twice in DELETE /cards/{id}: card differs
+          Reported success, but its write is lost (lost update), in POST /withdraw, at bank.py:12: account
+            differs
+          Check this: the answer differs, in DELETE /cards/{id}: card differs
+          Unhandled error; the data is right, in POST /users, at bank.py:3: users differs
 
         Recorded: 20 requests from 4 tests; 9 writing, 6 of them distinct
         Raced: 4 requests sent twice and 1 pair of requests, in 30 runs
@@ -210,8 +222,7 @@ fn a_pass_states_its_bound_and_its_gaps() {
         Cut short: 1 of 6
           1: time is up
             POST /import (test_bank.py::test_it)
-        Not failing: 1 finding in which both requests succeed and the data is right
-        Baseline: 2 findings accepted; 1 line matched nothing in this scan
+        Baseline: 3 findings accepted; 1 line matched nothing in this scan
 
         No new race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
           Races between two users need a test in which both act. Skipped or cut short: 2 of 6. Left out as
@@ -221,7 +232,7 @@ fn a_pass_states_its_bound_and_its_gaps() {
 
 #[test]
 fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
-    let none = BTreeSet::new();
+    let none = policy(Vec::new());
     let clean = || scan_of(vec![race(&["POST /a"], Vec::new())]);
     assert_eq!(Findings::new(&clean(), &none).status(), Status::Pass);
     let skipped = RaceReport::skipped(clean().races[0].race.clone(), "it hangs".to_owned());
@@ -264,14 +275,52 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
 }
 
 #[test]
+fn the_worst_finding_that_fails_decides_the_status() {
+    for (kind, fail_on, expected) in [
+        (FindingKind::Lost, FailOn::Violated, Status::Fail),
+        (FindingKind::Differs, FailOn::Violated, Status::Pass),
+        (FindingKind::Differs, FailOn::Review, Status::Review),
+        (FindingKind::Error, FailOn::Review, Status::Pass),
+        (FindingKind::Error, FailOn::Error, Status::Review),
+    ] {
+        let scan = scan_of(vec![race(&["POST /a"], vec![sighting(kind, "a", None)])]);
+        let policy = Policy {
+            fail_on,
+            ..Policy::default()
+        };
+        let findings = Findings::new(&scan, &policy);
+        assert_eq!(findings.status(), expected, "{kind} with {fail_on:?}");
+        assert!(!render(&findings, false).contains("No race found"));
+    }
+}
+
+#[test]
+fn a_check_goes_on_after_a_violation_that_the_baseline_accepts() {
+    let directory = directory();
+    fs::write(directory.path().join("bank.toml"), LOST_UPDATE).unwrap();
+    let check = |options: &[&str]| {
+        rowlock(
+            directory.path(),
+            &[&["check", "bank.toml"], options].concat(),
+        )
+    };
+    assert_reports(&check(&[]), 1, &["Reported success, but its write is lost"]);
+    assert_reports(&check(&["--update-baseline"]), 0, &["Added 1 line"]);
+    let text = fs::read_to_string(directory.path().join(Baseline::FILE)).unwrap();
+    assert!(text.ends_with("\nlost account.balance request\n"), "{text}");
+    assert_reports(&check(&[]), 0, &["holds; 1 finding accepted"]);
+}
+
+#[test]
 fn the_formats_for_tools_point_at_the_source_line() {
     let scan = bank(0);
-    let findings = Findings::new(&scan, &BTreeSet::new());
+    let findings = Findings::new(&scan, &policy(Vec::new()));
     let annotations = formats::annotations(&findings).into_iter();
     let heads = annotations.map(|a| format!("{} {:?} {:?} {}\n", a.level, a.file, a.line, a.title));
     expect![[r#"
-        error Some("bank.py") Some(12) Wrong data (lost update) in POST /withdraw
-        error Some("bank.py") Some(3) Failed request in POST /users
+        error Some("bank.py") Some(12) Reported success, but its write is lost (lost update), in POST /withdraw
+        error Some("test_bank.py") None Check this: the answer differs, in DELETE /cards/{id}
+        warning Some("bank.py") Some(3) Unhandled error; the data is right, in POST /users
         notice None None Some requests were skipped or cut short
     "#]]
     .assert_eq(&String::from_iter(heads));
@@ -279,7 +328,7 @@ fn the_formats_for_tools_point_at_the_source_line() {
     let sarif = formats::sarif(&findings, "1.0", &|path| Some(path.to_owned()));
     let sarif: Value = serde_json::from_str(&sarif).unwrap();
     let result = &sarif["runs"][0]["results"][0];
-    assert_eq!(result["ruleId"], "scan/wrong-rows");
+    assert_eq!(result["ruleId"], "scan/lost");
     let place = &result["locations"][0]["physicalLocation"];
     assert_eq!(place["region"]["startLine"], 12);
     assert!(result["codeFlows"].is_array());
@@ -290,9 +339,9 @@ fn the_formats_for_tools_point_at_the_source_line() {
     expect![[r#"
         <testsuites name="rowlock" tests="5" skipped="1" failures="2" errors="0">
         <testsuite name="rowlock scan" tests="5" skipped="1" errors="0" failures="2">
-        <testcase name="Wrong data (lost update) in POST /withdraw, at bank.py:12" classname="test_bank.py::test_it" file="bank.py" line="12">
-        <testcase name="Failed request in POST /users, at bank.py:3" classname="test_bank.py::test_it" file="bank.py" line="3">
-        <testcase name="DELETE /cards/{id}" classname="test_bank.py::test_it"/>
+        <testcase name="Reported success, but its write is lost (lost update), in POST /withdraw, at bank.py:12" classname="test_bank.py::test_it" file="bank.py" line="12">
+        <testcase name="Check this: the answer differs, in DELETE /cards/{id}" classname="test_bank.py::test_it" file="test_bank.py">
+        <testcase name="Unhandled error; the data is right, in POST /users, at bank.py:3" classname="test_bank.py::test_it" file="bank.py" line="3">
         <testcase name="POST /upload" classname="test_bank.py::test_it">
         <skipped message="it hangs"/>
         <testcase name="POST /import" classname="test_bank.py::test_it">"#]].assert_eq(&Vec::from_iter(tags).join("\n"));
@@ -303,15 +352,15 @@ fn the_formats_for_tools_point_at_the_source_line() {
     assert_eq!(first["pattern"], "lost update");
     assert_eq!(first["fixes"]["found"][0]["kind"], "lock");
     expect![[r#"
-        {"schema":1,"type":"finding","status":"new","class":"error","key":"error users bank.py POST /users","routes":["POST /users"],"test":"test_bank.py::test_it","tables":["users"],"location":{"file":"bank.py","line":3},"detail":"users differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'POST /users'"}
-        {"schema":1,"type":"finding","status":"minor","class":"accepted-twice","key":"accepted-twice card DELETE /cards/{id}","routes":["DELETE /cards/{id}"],"test":"test_bank.py::test_it","tables":["card"],"detail":"card differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'"}
+        {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"answer","subjects":["card"],"key":"answer card DELETE /cards/{id}","fails":true,"routes":["DELETE /cards/{id}"],"test":"test_bank.py::test_it","detail":"card differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'"}
+        {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"error","subjects":["users"],"key":"error users POST /users","fails":false,"routes":["POST /users"],"test":"test_bank.py::test_it","location":{"file":"bank.py","line":3},"detail":"users differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'POST /users'"}
         {"reason":"it hangs","routes":["POST /upload"],"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
         {"reason":"time is up","routes":["POST /import"],"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
-        {"accepted":0,"cut_short":1,"distinct":6,"exit_code":1,"message":"2 findings (wrong data: 1, failed request: 1). To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","minor":1,"new":2,"notes":[],"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"skipped":1,"tests":4,"type":"summary","unmatched":0,"writing":9}
+        {"accepted":0,"cut_short":1,"distinct":6,"exit_code":1,"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"skipped":1,"tests":4,"type":"summary","unmatched":0,"writing":9}
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));
-    for part in ["2 findings", "bank.py:12", "it hangs", "Checked fixes"] {
+    for part in ["3 findings", "bank.py:12", "it hangs", "Checked fixes"] {
         assert!(page.contains(part), "{part}");
     }
 }
@@ -320,40 +369,42 @@ fn the_formats_for_tools_point_at_the_source_line() {
 fn a_baseline_survives_new_lines_and_partial_updates() {
     let directory = directory();
     let path = directory.path().join(Baseline::FILE);
-    assert_eq!(Baseline::update(&path, &bank(0)).unwrap().1, 3);
+    assert_eq!(Baseline::update(&path, bank(0).entries()).unwrap(), 4);
     let text = fs::read_to_string(&path).unwrap();
     let edited = text.replace(
-        "wrong-rows ledger bank.py:withdraw",
-        "# See the ticket.\r\nwrong-rows  ledger bank.py:withdraw  # rare",
+        "lost ledger POST /deposit, POST /withdraw",
+        "# See the ticket.\r\nlost  ledger POST /withdraw,POST /deposit  # rare",
     );
     fs::write(&path, edited).unwrap();
-    let keys = Baseline::read(&path).unwrap().keys();
+    let accepted = policy(Baseline::read(&path).unwrap().entries());
     let shifted = bank(7);
-    let findings = Findings::new(&shifted, &keys);
+    let findings = Findings::new(&shifted, &accepted);
     assert_eq!((findings.new.len(), findings.unmatched), (0, 0));
 
-    // Another table at an accepted line, and another anonymous handler in an accepted file, are new.
+    // Another table at an accepted line, and an accepted table on another route, are new.
     let partial = scan_of(vec![race(
         &["POST /a#b"],
         vec![
-            sighting(FindingKind::WrongRows, "audit", Some((12, "withdraw"))),
+            sighting(FindingKind::Lost, "audit", Some((12, "withdraw"))),
             sighting(FindingKind::Error, "users", Some((40, ""))),
-            sighting(FindingKind::EffectTwice, "mail", Some((50, "send"))),
+            sighting(FindingKind::Twice, "mail", Some((50, "send"))),
         ],
     )]);
-    assert_eq!(Findings::new(&partial, &keys).new.len(), 3);
-    Baseline::update(&path, &partial).unwrap();
-    assert_eq!(Baseline::update(&path, &partial).unwrap().1, 0);
+    assert_eq!(Findings::new(&partial, &accepted).new.len(), 3);
+    Baseline::update(&path, partial.entries()).unwrap();
+    assert_eq!(Baseline::update(&path, partial.entries()).unwrap(), 0);
     expect![[r#"
-        # The findings of `rowlock scan` that are accepted: class, tables, and function or route.
+        rowlock baseline 1
+        # The findings that are accepted, each as KIND SUBJECTS ROUTES.
         # Add a reason after a `#`. Delete a line to have its finding reported again.
-        effect-twice mail POST /a%23b
-        error users bank.py POST /a%23b
-        error users bank.py POST /users
-        wrong-rows account bank.py:withdraw
-        wrong-rows audit bank.py:withdraw
+        twice mail POST /a%23b
+        lost account POST /withdraw
+        lost audit POST /a%23b
         # See the ticket.
-        wrong-rows  ledger bank.py:withdraw  # rare
+        lost  ledger POST /withdraw,POST /deposit  # rare
+        answer card DELETE /cards/{id}
+        error users POST /a%23b
+        error users POST /users
     "#]]
     .assert_eq(&fs::read_to_string(&path).unwrap());
 }
@@ -404,8 +455,18 @@ fn a_mistake_in_a_file_is_reported_at_its_place_before_anything_runs() {
         ),
         (
             Baseline::FILE,
-            "error a b.py:f\n<<<<<<< HEAD",
+            "rowlock baseline 1\n<<<<<<< HEAD",
             ["rowlock-baseline.txt:2:1", "not an entry"],
+        ),
+        (
+            Baseline::FILE,
+            "# Old.\nwrong-rows a b.py:f",
+            ["rowlock-baseline.txt:2:1", "--update-baseline"],
+        ),
+        (
+            "rowlock.toml",
+            "fail-on = 'all'",
+            ["rowlock.toml:1:11", "violated, review or error"],
         ),
     ] {
         let directory = directory();

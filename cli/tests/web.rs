@@ -226,8 +226,8 @@ fn a_response_is_judged_although_a_timer_is_pending() {
         );
         send(&[&body], &[])
     };
-    let expected = ["violated: failed", "POST /: status 500", "got a request"];
-    assert_reports(&check("respond 500; sleep"), 1, &expected);
+    let expected = ["review: error", "POST /: status 500", "got a request"];
+    assert_reports(&check("respond 500; sleep"), 6, &expected);
     assert_reports(&check("trace; respond 503; sleep"), 0, &[" holds "]);
 }
 

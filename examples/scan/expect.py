@@ -9,11 +9,11 @@ import json
 import sys
 from pathlib import Path
 
-CLASSES = {
-    "deadlock": "error",
-    "double refund": "wrong-rows",
-    "limit exceeded": "wrong-rows",
-    "lost update": "wrong-rows",
+KINDS = {
+    "deadlock": "failed",
+    "double refund": "twice",
+    "limit exceeded": "twice",
+    "lost update": "lost",
     "unique violation": "error",
 }
 
@@ -21,15 +21,17 @@ expected = []
 for source in map(Path, sys.argv[2:]):
     for number, line in enumerate(source.read_text().splitlines(), 1):
         if race := line.partition(" Race: ")[2]:
-            expected.append((source.name, number, CLASSES[race], "confirmed"))
-    assert len(expected) == len(CLASSES)
+            kind = KINDS[race]
+            confirmation = "same result" if kind == "error" else "confirmed"
+            expected.append((source.name, number, kind, confirmation))
+    assert len(expected) == len(KINDS)
 
 *objects, summary = map(json.loads, Path(sys.argv[1]).read_text().splitlines())
 found = []
 for each in objects:
     assert each["type"] == "finding", f"a race was not completed: {each}"
     place = each.get("location") or {"file": "", "line": 0}
-    found.append((Path(place["file"]).name, place["line"], each["class"], each["confirmation"]))
+    found.append((Path(place["file"]).name, place["line"], each["kind"], each["confirmation"]))
 assert sorted(found) == expected, f"expected {expected}, found {sorted(found)}"
-assert summary["raced"] >= len(CLASSES) and summary["exit_code"] == bool(expected), summary
+assert summary["raced"] >= len(KINDS) and summary["exit_code"] == bool(expected), summary
 print(summary["message"])

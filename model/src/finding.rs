@@ -1,85 +1,206 @@
-//! What distinguishes one violation of a built-in check from the others of the same case.
+//! What the built-in checks have found in a run, without the values and the lines of that run.
+//!
+//! Two runs with an equal [`Finding`] are reported once, and a baseline accepts findings.
+//! `docs/reference/results.md` states the rules for users.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The consequence of a violation, from the most severe to the least.
+/// The kind of a finding, from the most severe to the least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FindingKind {
-    /// No serial order leaves these rows.
-    WrongRows,
-    /// The rows are those of a serial order, but a mail, a login or a call happens more often.
-    EffectTwice,
-    /// A request fails with an unhandled error or a deadlock, or leaks a lock.
+    /// There are more rows, effects or successes than in any serial run.
+    Twice,
+    /// A request or a process has reported success, but a column ends as if it had not run.
+    Lost,
+    /// An error was not handled, and the rows are those of no complete serial run.
+    Failed,
+    /// A process is blocked forever.
+    Stuck,
+    /// A process has ended with an open transaction or a lock.
+    Leak,
+    /// A value that cannot be compared was replaced by a process that had read an older one.
+    Overwrite,
+    /// The rows or the effects are those of no serial run, for another reason.
+    Differs,
+    /// The rows and the effects are those of a serial run, but a response or an output is not.
+    Answer,
+    /// An error was not handled, but the rows are those of a complete serial run.
     Error,
-    /// More requests report success than in a serial order, and nothing else differs.
-    AcceptedTwice,
 }
 
 impl FindingKind {
-    /// The kinds that fail a check, and that a baseline can accept.
-    pub const FAILING: [FindingKind; 3] = [
-        FindingKind::WrongRows,
-        FindingKind::EffectTwice,
+    /// All kinds, from the most severe to the least.
+    pub const ALL: [FindingKind; 9] = [
+        FindingKind::Twice,
+        FindingKind::Lost,
+        FindingKind::Failed,
+        FindingKind::Stuck,
+        FindingKind::Leak,
+        FindingKind::Overwrite,
+        FindingKind::Differs,
+        FindingKind::Answer,
         FindingKind::Error,
     ];
 
-    /// Returns its name in a baseline and in JSON, such as `wrong-rows`.
-    pub fn name(self) -> &'static str {
+    /// Returns its name, its headline, and whether it is a violation.
+    const fn traits(self) -> (&'static str, &'static str, bool) {
         match self {
-            FindingKind::WrongRows => "wrong-rows",
-            FindingKind::EffectTwice => "effect-twice",
-            FindingKind::Error => "error",
-            FindingKind::AcceptedTwice => "accepted-twice",
+            FindingKind::Twice => ("twice", "Done twice", true),
+            FindingKind::Lost => ("lost", "Reported success, but its write is lost", true),
+            FindingKind::Failed => ("failed", "Crashed, and its work is missing", true),
+            FindingKind::Stuck => ("stuck", "Blocked forever", true),
+            FindingKind::Leak => ("leak", "Left a lock or a transaction open", true),
+            FindingKind::Overwrite => ("overwrite", "May overwrite a newer value", false),
+            FindingKind::Differs => ("differs", "Check this: the data differs", false),
+            FindingKind::Answer => ("answer", "Check this: the answer differs", false),
+            FindingKind::Error => ("error", "Error page; the data is right", false),
         }
     }
 
-    /// Returns its heading in a report, such as `Wrong data`.
-    pub fn words(self) -> &'static str {
+    /// Returns its name in a baseline and in JSON, such as `twice`.
+    pub const fn name(self) -> &'static str {
+        self.traits().0
+    }
+
+    /// Returns the words that introduce it in a report, such as `Done twice`.
+    pub const fn headline(self) -> &'static str {
+        self.traits().1
+    }
+
+    /// Returns whether its verdict is `violated`. Otherwise it is `review`.
+    pub const fn is_violation(self) -> bool {
+        self.traits().2
+    }
+}
+
+impl fmt::Display for FindingKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl FromStr for FindingKind {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<FindingKind, String> {
+        let found = FindingKind::ALL
+            .into_iter()
+            .find(|kind| kind.name() == text);
+        found.ok_or_else(|| {
+            let names = FindingKind::ALL.map(FindingKind::name).join(", ");
+            format!("unknown kind `{text}`; expected one of: {names}")
+        })
+    }
+}
+
+/// A part of an outcome that differs from the serial runs.
+///
+/// It is displayed as one word without a comma or a `#`, as a baseline lists it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Subject {
+    /// The rows of a table, such as `charge`.
+    Table(Arc<str>),
+    /// A table and its column, such as `outbox.attempts`.
+    Column(Arc<str>, Arc<str>),
+    /// An event by its first word, or a call by its method and path, such as `effect:POST/charges`.
+    Effect(Arc<str>),
+    /// The status of a response: `response:status`.
+    Status,
+    /// The path to which a response redirects: `response:redirect`.
+    Redirect,
+    /// The body of a response, or one field of a JSON object: `response:body.total`.
+    Body(Option<Arc<str>>),
+    /// The exit status of a process: `process:status`.
+    ExitStatus,
+    /// The standard output of a process: `process:output`.
+    Output,
+}
+
+impl Subject {
+    /// Returns the name of its table, if it is a table or a column.
+    pub fn table(&self) -> Option<&Arc<str>> {
         match self {
-            FindingKind::WrongRows => "Wrong data",
-            FindingKind::EffectTwice => "Repeated side effect",
-            FindingKind::Error => "Failed request",
-            FindingKind::AcceptedTwice => "Accepted twice",
+            Subject::Table(table) | Subject::Column(table, _) => Some(table),
+            _ => None,
         }
     }
 }
 
-/// The identity of a violation. Two violations of a case are the same if their findings are equal, and
-/// the more severe finding sorts first.
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match self {
+            Subject::Table(table) => table.to_string(),
+            Subject::Column(table, column) => format!("{table}.{column}"),
+            Subject::Effect(name) => format!("effect:{name}"),
+            Subject::Status => "response:status".to_owned(),
+            Subject::Redirect => "response:redirect".to_owned(),
+            Subject::Body(None) => "response:body".to_owned(),
+            Subject::Body(Some(field)) => format!("response:body.{field}"),
+            Subject::ExitStatus => "process:status".to_owned(),
+            Subject::Output => "process:output".to_owned(),
+        };
+        for c in text.chars() {
+            if c.is_whitespace() || matches!(c, ',' | '#' | '%') {
+                write!(f, "%{:02X}", u32::from(c))?;
+            } else {
+                write!(f, "{c}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The features that tell a violation of a built-in check from the others of the same processes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Finding {
-    /// Its consequence.
+    /// What has happened.
     pub kind: FindingKind,
-    /// The tables whose rows are wrong, or on which the error depends, sorted by name.
-    pub tables: Vec<String>,
-    /// For each table whose size is wrong, its rows minus those of the closest serial outcome.
-    pub surplus: Vec<(String, isize)>,
-    /// The code of the server's error.
-    pub code: Option<String>,
+    /// What it has happened to.
+    pub subjects: BTreeSet<Subject>,
 }
 
 impl Finding {
-    /// Creates a finding that concerns `tables`, in any order.
-    pub fn new(kind: FindingKind, tables: impl IntoIterator<Item = impl ToString>) -> Finding {
-        let mut tables = Vec::from_iter(tables.into_iter().map(|table| table.to_string()));
-        tables.sort();
-        tables.dedup();
+    /// Creates a finding without subjects.
+    pub fn of(kind: FindingKind) -> Finding {
         Finding {
             kind,
-            tables,
-            surplus: Vec::new(),
-            code: None,
+            subjects: BTreeSet::new(),
         }
     }
 
-    /// Creates a finding that concerns no table.
-    pub fn of(kind: FindingKind) -> Finding {
-        Finding::new(kind, Vec::<String>::new())
+    /// Returns whether it is of the same kind as `other`, and has all its subjects. Whoever has seen
+    /// this finding then learns nothing from `other`.
+    pub fn covers(&self, other: &Finding) -> bool {
+        self.kind == other.kind && self.subjects.is_superset(&other.subjects)
     }
 
-    /// Returns whether it fails a check.
-    pub fn is_failing(&self) -> bool {
-        FindingKind::FAILING.contains(&self.kind)
+    /// Returns the names of the tables among its subjects, in alphabetical order.
+    pub fn tables(&self) -> Vec<Arc<str>> {
+        let tables = self.subjects.iter().filter_map(Subject::table).cloned();
+        Vec::from_iter(BTreeSet::from_iter(tables))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subject_is_one_word_of_a_baseline() {
+        let subject = Subject::Column("order lines".into(), "a,b#c".into());
+        assert_eq!(subject.to_string(), "order%20lines.a%2Cb%23c");
+    }
+
+    #[test]
+    fn every_violation_is_more_severe_than_every_review() {
+        assert!(FindingKind::ALL.is_sorted());
+        assert!(FindingKind::ALL.is_sorted_by_key(|kind| !kind.is_violation()));
     }
 }

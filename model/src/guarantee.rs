@@ -36,8 +36,8 @@ pub enum Guarantee {
     CanFinish,
     /// No process is prevented from committing forever while others keep committing.
     NoStarvation,
-    /// Every run ends with rows and events that the processes also produce when they run one after
-    /// another.
+    /// Every run ends with rows, effects and answers that the processes also produce when they run one
+    /// after another. It is the only check whose verdict can be `review`.
     NoRace,
 }
 
@@ -59,9 +59,9 @@ impl Guarantee {
         Guarantee::NoRace,
     ];
 
-    /// The guarantees that apply if the user states no property.
-    pub const DEFAULT: [Guarantee; 3] =
-        [Guarantee::NoLeak, Guarantee::NoDeadlock, Guarantee::NoRace];
+    /// The guarantees that apply if the user states no property. A deadlock is not among them: if it is
+    /// retried, nothing is lost, and otherwise `no race` sees the failure.
+    pub const DEFAULT: [Guarantee; 2] = [Guarantee::NoLeak, Guarantee::NoRace];
 
     /// The guarantees that rule out Adya's anomalies.
     pub const ANOMALIES: [Guarantee; 7] = [

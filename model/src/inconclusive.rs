@@ -175,8 +175,6 @@ pub enum VacuousReason {
     NoSerialEnd(String),
     /// The processes sent writes, and none of them ever matched a row.
     NoRowWritten,
-    /// An update may have been lost in a column whose values `no race` cannot compare, as described.
-    Uncompared(String),
 }
 
 impl fmt::Display for VacuousReason {
@@ -186,7 +184,7 @@ impl fmt::Display for VacuousReason {
             VacuousReason::TooFewActive => "fewer than two processes sent a statement",
             VacuousReason::NoEnd => "no execution finished within the bounds",
             VacuousReason::NeverHappened(name) => return write!(f, "`{name}` never happened"),
-            VacuousReason::NotExercised(text) | VacuousReason::Uncompared(text) => text,
+            VacuousReason::NotExercised(text) => text,
             VacuousReason::NoSerialEnd(name) => {
                 return write!(
                     f,

@@ -52,8 +52,6 @@ pub enum Setting {
     AllowService,
     /// Recommends declaring that a service does not affect the result.
     IgnoreService,
-    /// Recommends leaving a table or a column out of the check `no race`.
-    IgnoreColumn,
     /// Gives an example of a property for workers that never exit.
     WorkerProperty,
 }
@@ -71,7 +69,6 @@ impl Setting {
             Setting::ClockBound => "`bounds.clock`",
             Setting::AllowService => "add its address to `allow_services`",
             Setting::IgnoreService => "add its address to `ignore_services`",
-            Setting::IgnoreColumn => "add `TABLE` or `TABLE.COLUMN` to `ignore`",
             Setting::WorkerProperty => {
                 "add a `[[never]]` table with `sql = \"SELECT id FROM job WHERE runs > 1\"`"
             }

@@ -62,7 +62,7 @@ pub struct Scope {
     /// The addresses of the services that the user has declared irrelevant to the result.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored_services: Vec<String>,
-    /// Whether outcomes were compared with those of serial runs, which excludes runs with a fault.
+    /// Whether outcomes were compared with those of serial runs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compares_outcomes: bool,
     /// The number of random schedules that were run, or `None` if the search was systematic.
@@ -157,17 +157,6 @@ impl Scope {
         if bounds.clock > 0 {
             clauses.push(counted(bounds.clock, "clock advance", "clock advances"));
             clauses.push("clock stops around deadlines".to_owned());
-        }
-        let has_faults = bounds.crashes + bounds.kills + bounds.drops + bounds.cancels > 0;
-        let has_pauses = self.delays.is_some_and(|level| level.count > 0);
-        let uncompared = match (has_faults, bounds.clock > 0 || has_pauses) {
-            (true, true) => Some("a fault or a clock advance"),
-            (true, false) => Some("a fault"),
-            (false, true) => Some("a clock advance"),
-            (false, false) => None,
-        };
-        if let Some(cause) = uncompared.filter(|_| self.compares_outcomes) {
-            clauses.push(format!("outcomes after {cause} not compared"));
         }
         if let Some(level) = self.delays {
             let longest = duration_text(bounds.max_delay_ms);

@@ -96,7 +96,7 @@ impl Default for Limits {
     }
 }
 
-/// A violated property and its counterexample.
+/// A violated property and its counterexample, or a run that is for review.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     /// The property.
@@ -136,9 +136,10 @@ impl Violation {
         self.stacks.get(&self.blamed_event?)?.first()
     }
 
-    /// Returns whether it fails a check, as opposed to being worth a remark.
-    pub fn is_failing(&self) -> bool {
-        self.finding.as_ref().is_none_or(Finding::is_failing)
+    /// Returns whether its verdict is `review` rather than `violated`.
+    pub fn is_for_review(&self) -> bool {
+        let finding = self.finding.as_ref();
+        finding.is_some_and(|finding| !finding.kind.is_violation())
     }
 }
 
@@ -225,6 +226,9 @@ pub enum Verdict {
     Holds,
     /// A property is violated.
     Violated(Box<Violation>),
+    /// A run ends differently from every serial run, but no work is visibly done twice or lost. Only
+    /// the author knows whether that matters.
+    Review(Box<Violation>),
     /// Inconclusive: no two processes conflicted, a `sometimes` condition never occurred, a sleep
     /// never ended, or a process ignored the error of invalid SQL.
     Vacuous(VacuousReason),
@@ -234,7 +238,34 @@ pub enum Verdict {
     Unsupported(Box<Unsupported>),
 }
 
+impl From<Violation> for Verdict {
+    /// Returns `violated` or `review`, as the kind of its finding demands.
+    fn from(violation: Violation) -> Verdict {
+        if violation.is_for_review() {
+            Verdict::Review(Box::new(violation))
+        } else {
+            Verdict::Violated(Box::new(violation))
+        }
+    }
+}
+
 impl Verdict {
+    /// Returns the counterexample of `violated` or `review`.
+    pub fn violation(&self) -> Option<&Violation> {
+        match self {
+            Verdict::Violated(violation) | Verdict::Review(violation) => Some(violation),
+            _ => None,
+        }
+    }
+
+    /// Like [`violation`](Self::violation), but mutable.
+    pub fn violation_mut(&mut self) -> Option<&mut Violation> {
+        match self {
+            Verdict::Violated(violation) | Verdict::Review(violation) => Some(violation),
+            _ => None,
+        }
+    }
+
     /// Returns the verdict of a search that a limit or an interrupt stopped, as described.
     pub fn stopped(description: impl Into<String>) -> Verdict {
         Verdict::Incomplete(IncompleteReason::Stopped(description.into()))
@@ -298,6 +329,10 @@ impl fmt::Display for Verdict {
         match self {
             Verdict::Holds => f.write_str("holds"),
             Verdict::Violated(v) => write!(f, "violated: {}", v.property),
+            Verdict::Review(v) => match &v.finding {
+                Some(finding) => write!(f, "review: {}", finding.kind),
+                None => f.write_str("review"),
+            },
             Verdict::Vacuous(reason) => write!(f, "vacuous: {reason}"),
             Verdict::Incomplete(reason) => write!(f, "incomplete: {reason}"),
             Verdict::Unsupported(unsupported) => write!(f, "unsupported: {unsupported}"),
@@ -324,8 +359,9 @@ impl From<Verdict> for Remainder {
     fn from(verdict: Verdict) -> Remainder {
         match verdict {
             Verdict::Holds => Remainder::Holds,
-            Verdict::Violated(_) => Remainder::Unknown,
+            Verdict::Violated(_) | Verdict::Review(_) => Remainder::Unknown,
             Verdict::Vacuous(reason) => Remainder::Vacuous(reason),
+            Verdict::Incomplete(IncompleteReason::AtViolation) => Remainder::Unknown,
             Verdict::Incomplete(reason) => Remainder::Incomplete(reason),
             unsupported @ Verdict::Unsupported(_) => {
                 Remainder::Incomplete(IncompleteReason::Stopped(unsupported.to_string()))
@@ -339,11 +375,11 @@ impl From<Verdict> for Remainder {
 pub struct Exploration {
     /// The verdict. If there are several violations, it holds the most severe.
     pub verdict: Verdict,
-    /// The further violations, from the most severe to the least. No two have the same
-    /// [`finding`](Violation::finding). Only a search that goes on after a violation has any.
+    /// The further violations, from the most severe to the least. No finding among them
+    /// [covers](Finding::covers) another.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<Violation>,
-    /// The conclusion apart from the violations, if the verdict is `violated`. See
+    /// The conclusion apart from the violations, if the verdict is `violated` or `review`. See
     /// [`verdict_without_violations`](Self::verdict_without_violations).
     #[serde(default)]
     pub remainder: Remainder,
@@ -375,36 +411,52 @@ impl Exploration {
         }
     }
 
-    /// Adds distinct violations that the search has passed on its way to the current verdict. The most
-    /// severe of all becomes the verdict, if it [fails a check](Violation::is_failing).
+    /// Adds violations that the search has passed on its way to the current verdict. The most severe of
+    /// all becomes the verdict. Those whose findings another one covers are dropped.
     pub fn add_violations(&mut self, violations: impl IntoIterator<Item = Violation>) {
-        let mut all = std::mem::take(&mut self.others);
-        all.extend(violations);
-        match std::mem::replace(&mut self.verdict, Verdict::Holds) {
-            Verdict::Violated(violation) => all.insert(0, *violation),
-            other if all.iter().any(Violation::is_failing) => self.remainder = other.into(),
-            other => self.verdict = other,
+        let mut all = self.take_violations();
+        for violation in violations {
+            let covers = |a: &Violation, b: &Violation| match (&a.finding, &b.finding) {
+                (Some(a), Some(b)) => a.covers(b),
+                _ => false,
+            };
+            if !all.iter().any(|known| covers(known, &violation)) {
+                all.retain(|known| !covers(&violation, known));
+                all.push(violation);
+            }
         }
+        // A property that the user has stated has no finding, and comes first.
         all.sort_by(|a, b| a.finding.cmp(&b.finding));
-        if let Some(worst) = all.iter().position(Violation::is_failing) {
-            self.verdict = Verdict::Violated(Box::new(all.remove(worst)));
+        if !all.is_empty() {
+            let worst = Verdict::from(all.remove(0));
+            self.remainder = std::mem::replace(&mut self.verdict, worst).into();
+            self.others = all;
         }
-        self.others = all;
+    }
+
+    /// Removes all violations and returns them, from the most severe to the least. The verdict becomes the
+    /// one [without them](Self::verdict_without_violations).
+    pub fn take_violations(&mut self) -> Vec<Violation> {
+        let rest = self.verdict_without_violations();
+        let mut all = std::mem::take(&mut self.others);
+        if let Verdict::Violated(worst) | Verdict::Review(worst) =
+            std::mem::replace(&mut self.verdict, rest)
+        {
+            all.insert(0, *worst);
+        }
+        self.remainder = Remainder::Unknown;
+        all
     }
 
     /// Returns all violations, from the most severe to the least.
     pub fn violations(&self) -> impl Iterator<Item = &Violation> {
-        let worst = match &self.verdict {
-            Verdict::Violated(violation) => Some(&**violation),
-            _ => None,
-        };
-        worst.into_iter().chain(&self.others)
+        self.verdict.violation().into_iter().chain(&self.others)
     }
 
-    /// Returns the verdict that remains if all violations are accepted. It is never `violated`, and it
+    /// Returns the verdict that remains if all violations are accepted. It has no violation, and it
     /// is `holds` only if the search has gone on to its end.
     pub fn verdict_without_violations(&self) -> Verdict {
-        if !matches!(self.verdict, Verdict::Violated(_)) {
+        if self.verdict.violation().is_none() {
             return self.verdict.clone();
         }
         match self.remainder.clone() {
@@ -456,8 +508,8 @@ mod tests {
     fn the_worst_violation_is_the_verdict_and_the_old_verdict_remains() {
         for rest in [Verdict::Holds, Verdict::stopped("time is up")] {
             let mut found = Exploration::new(rest.clone(), Scope::default());
-            found.add_violations([FindingKind::Error, FindingKind::WrongRows].map(violation));
-            let worst = Box::new(violation(FindingKind::WrongRows));
+            found.add_violations([FindingKind::Error, FindingKind::Lost].map(violation));
+            let worst = Box::new(violation(FindingKind::Lost));
             assert_eq!(found.verdict, Verdict::Violated(worst));
             assert_eq!(found.others, [violation(FindingKind::Error)]);
             assert_eq!(found.verdict_without_violations(), rest);
@@ -465,10 +517,23 @@ mod tests {
     }
 
     #[test]
+    fn a_finding_that_another_covers_is_dropped_and_the_rest_are_for_review() {
+        let narrow = violation(FindingKind::Differs);
+        let mut wide = narrow.clone();
+        let subjects = &mut wide.finding.as_mut().unwrap().subjects;
+        subjects.insert(crate::finding::Subject::Status);
+        let mut found = Exploration::new(Verdict::Holds, Scope::default());
+        found.add_violations([narrow.clone(), wide.clone(), narrow]);
+        assert_eq!(found.verdict.to_string(), "review: differs");
+        assert_eq!(found.take_violations(), [wide]);
+        assert_eq!(found.verdict, Verdict::Holds);
+    }
+
+    #[test]
     fn a_search_that_stopped_at_a_violation_never_holds() {
-        let verdict = Verdict::Violated(Box::new(violation(FindingKind::Error)));
+        let verdict = violation(FindingKind::Failed).into();
         let mut found = Exploration::new(verdict, Scope::default());
-        found.add_violations([violation(FindingKind::WrongRows)]);
+        found.add_violations([violation(FindingKind::Lost)]);
         let stopped = Verdict::Incomplete(IncompleteReason::AtViolation);
         assert_eq!(found.verdict_without_violations(), stopped);
     }

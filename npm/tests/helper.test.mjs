@@ -56,6 +56,7 @@ test("requests race on a server", async () => {
   };
   const result = await assertViolated(options, "no race");
   assert.match(result.report, /lost update/i);
+  assert.equal(result.kind, "lost");
   rmSync(dirname(result.htmlReport), { recursive: true });
 });
 
@@ -67,6 +68,7 @@ test("the command accepts every option, and an invalid setup is an error", async
     ...{ neverReports: "a", atMostOnce: "b", atLeastOnce: "c", guarantees: ["no race", "no leak"] },
     ...{ requests: [{ method: "GET", path: "/" }], singleServer: true, crashes: 1, drops: 1, maxDelay: 2 },
     ...{ isolation: "repeatable read", on: "sim:postgres", confirm: true, html: undefined },
+    ...{ failOn: "review", updateBaseline: false },
   };
   await assert.rejects(check(options), (error) => error instanceof RowlockError && /NOT SQL/.test(error.message));
 });

@@ -91,8 +91,12 @@ def fenced_lease(url):
     "program", [drain, try_lock, version_guard, retry, unique_token, fenced_lease]
 )
 def test_a_correct_program_holds(rowlock, program, crashes):
-    result = rowlock.setup(SCHEMA).process(program, count=2).crashes(crashes).assert_holds()
-    assert ("outcomes after a fault" in " ".join(str(result).split())) == bool(crashes)
+    explorer = rowlock.setup(SCHEMA).process(program, count=2).crashes(crashes)
+    # A crash can leave a report of work that was rolled back, or a claim.
+    if crashes and program in (drain, fenced_lease):
+        explorer.assert_review("differs")
+    else:
+        explorer.assert_holds()
 
 
 def withdraw(url):
@@ -116,7 +120,7 @@ def test_a_reference_to_the_row_of_another_process_is_found(rowlock):
         (key,) = db.execute("SELECT max(id) FROM log").fetchone()
         db.execute("INSERT INTO outbox (payload) VALUES (%s)", [f'{{"log": {key}}}'])
 
-    rowlock.setup(SCHEMA).process(program, count=2).assert_violated("no race")
+    rowlock.setup(SCHEMA).process(program, count=2).assert_review("differs")
 
 
 def test_an_event_that_happens_twice_is_found(rowlock):
@@ -130,24 +134,30 @@ def test_an_event_that_happens_twice_is_found(rowlock):
     assert "`mail sent` happens twice instead of once" in " ".join(str(result).split())
 
 
-def test_two_successful_deletions_are_a_warning(rowlock):
+def test_two_successful_deletions_are_for_review(rowlock):
     def delete(url):
         db = connect(url)
         if not db.execute("SELECT 1 FROM account").fetchone():
             sys.exit(4)
         db.execute("DELETE FROM account")
 
-    result = rowlock.setup(SCHEMA).process(delete, count=2).assert_holds()
-    assert "can be accepted twice" in " ".join(str(result).split())
+    result = rowlock.setup(SCHEMA).process(delete, count=2).assert_review("answer")
+    assert result.subjects == ("process:status",)
 
 
-def test_an_error_that_needs_concurrency_is_a_failure(rowlock):
+def test_an_error_that_needs_concurrency_fails_until_it_is_accepted(rowlock, tmp_path):
     def program(url):
         db = connect(url)
         if not db.execute("SELECT 1 FROM log").fetchone():
             db.execute("INSERT INTO log (code) VALUES ('only')")
 
-    rowlock.setup(SCHEMA).process(program, count=2).assert_violated("failed")
+    rowlock.setup(SCHEMA).process(program, count=2).delays(0)
+    with pytest.raises(AssertionError, match=r"(?s)found review: error.*Unhandled error; the data"):
+        rowlock.assert_holds()
+    assert rowlock.fail_on("review").assert_holds().verdict == "review"
+    baseline = tmp_path / "accepted.txt"
+    baseline.write_text("rowlock baseline 1\nerror log,process:status program\n")
+    assert "holds; 1 finding accepted" in str(rowlock.baseline(baseline).assert_holds())
 
 
 @pytest.mark.parametrize("has_property", [False, True])
@@ -198,7 +208,7 @@ def test_an_error_is_an_answer_only_if_a_serial_run_raises_it_too(rowlock, trans
     if translates:
         rowlock.assert_holds()
     else:
-        rowlock.assert_violated("failed")
+        rowlock.assert_review("error")
 
 
 def test_a_lost_extension_by_one_second_is_found(rowlock):
@@ -231,5 +241,5 @@ def test_a_server_says_that_it_cannot_tell_close_times_apart(rowlock):
         db.execute("INSERT INTO log (at) VALUES (%s + interval '1 second')", [last])
 
     result = rowlock.setup(SCHEMA).process(program, count=2).confirm().check()
-    assert result.verdict == "violated"
+    assert (result.verdict, result.kind) == ("review", "differs")
     assert "cannot show a difference in times" in " ".join(str(result).split())

@@ -57,11 +57,11 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
     assert "without ATOMIC_REQUESTS" in objects[-1]["notes"][-1]
     found = by_route(objects, "finding")
     # The cache guards `/pay`.
-    assert {route: (each["class"], each["confirmation"]) for route, each in found.items()} == {
-        "POST /items/{key}/buy": ("wrong-rows", "confirmed"),
-        "POST /items/{key}/restock": ("wrong-rows", "confirmed"),
-        "POST /spend": ("wrong-rows", "confirmed"),
-        "POST /items/{key}/close": ("effect-twice", "confirmed"),
+    assert {route: (each["kind"], each["confirmation"]) for route, each in found.items()} == {
+        "POST /items/{key}/buy": ("lost", "confirmed"),
+        "POST /items/{key}/restock": ("lost", "confirmed"),
+        "POST /spend": ("lost", "confirmed"),
+        "POST /items/{key}/close": ("twice", "confirmed"),
     }
     assert source_of(found["POST /items/{key}/buy"]).endswith("# lost update")
     assert source_of(found["POST /items/{key}/restock"]).endswith("# lost asynchronous update")

@@ -93,7 +93,7 @@ def assert_finds_the_lost_update(tmp_path):
         assert unflushed["routes"] == ["POST /counters/{key}/assign"]
         assert "7 instead of 9" in unflushed["detail"]
         assert finding["routes"] == ["POST /counters/{key}/add"]
-        assert (finding["class"], finding["confirmation"]) == ("wrong-rows", "confirmed")
+        assert (finding["kind"], finding["confirmation"]) == ("lost", "confirmed")
         assert "7 instead of 9" in finding["detail"]
         lines = (SOURCE / "counters.py").read_text().splitlines()
         assert lines[finding["location"]["line"] - 1].endswith("# The late write")

@@ -127,7 +127,10 @@ pub(crate) fn counterexample(
         listing.lines(ranked, room.max(needed.min(most)))
     };
     let footer = match events.len() - shown.len() {
-        0 if is_unfolded => format!("● part of the violation; {rest} shows the statements in full"),
+        0 if is_unfolded => {
+            let noun = crate::finding::noun(violation.finding.as_ref());
+            format!("● part of the {noun}; {rest} shows the statements in full")
+        }
         0 => format!("{rest} shows the statements in full"),
         1 => format!("1 other step is not shown; {rest} shows all"),
         n => format!(

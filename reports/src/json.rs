@@ -4,13 +4,16 @@
 
 use std::collections::BTreeMap;
 
+use anstyle::Style;
 use rowlock_model::call_stack::{CallStack, StackFrame};
 use rowlock_model::redact;
 use rowlock_model::schedule::{Choice, Event, Statement};
-use rowlock_model::verdict::{Bounds, Interleavings, Verdict};
+use rowlock_model::verdict::{Bounds, Interleavings, Remainder, Verdict, Violation};
 use rowlock_model::{Outcome, ServerVersion, Value};
 use serde::Serialize;
 
+use crate::check::{CaseReport, detail};
+use crate::finding::{self, FindingKeys};
 use crate::frame::Frame;
 use crate::location::decisive_frame;
 use crate::plans::{CoverageKeys, PlanObject};
@@ -34,8 +37,10 @@ struct CaseObject<'a> {
     case: CaseKeys<'a>,
     title: &'a str,
     verdict: &'static str,
+    #[serde(flatten)]
+    finding: Option<FindingKeys>,
     expected: &'a str,
-    found: &'a str,
+    found: String,
     met: bool,
     /// The real server that has run the search, if one has.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,6 +53,15 @@ struct CaseObject<'a> {
     detail: Option<&'a str>,
     #[serde(flatten)]
     explanation: Option<ExplanationKeys<'a>>,
+    /// The findings besides the verdict, from the most severe to the least.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    others: Vec<OtherObject<'a>>,
+    /// The findings that the baseline accepts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    accepted: Vec<OtherObject<'a>>,
+    /// The verdict apart from the findings, if the search has gone on after them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remainder: Option<String>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     notes: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -73,6 +87,29 @@ struct CaseObject<'a> {
     /// What each external program printed in the counterexample.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     output: BTreeMap<&'a str, &'a str>,
+}
+
+/// A finding without its counterexample.
+#[derive(Serialize)]
+struct OtherObject<'a> {
+    verdict: &'static str,
+    #[serde(flatten)]
+    finding: FindingKeys,
+    detail: &'a str,
+}
+
+impl<'a> OtherObject<'a> {
+    fn list(violations: &'a [Violation], routes: &[String]) -> Vec<OtherObject<'a>> {
+        let object = |violation: &'a Violation| {
+            let finding = violation.finding.as_ref()?;
+            Some(OtherObject {
+                verdict: finding::verdict(finding.kind),
+                finding: FindingKeys::new(finding, routes),
+                detail: &violation.detail,
+            })
+        };
+        violations.iter().filter_map(object).collect()
+    }
 }
 
 #[derive(Serialize)]
@@ -107,17 +144,18 @@ pub(crate) struct ExplanationKeys<'a> {
 }
 
 impl<'a> ExplanationKeys<'a> {
-    pub(crate) fn new(
-        violation: &'a rowlock_model::verdict::Violation,
-    ) -> Option<ExplanationKeys<'a>> {
-        let cause = &violation.trace.as_ref()?.cause;
+    pub(crate) fn new(violation: &'a Violation) -> ExplanationKeys<'a> {
         let words = crate::explain::Explanation::from_violation(violation);
-        Some(ExplanationKeys {
-            pattern: cause.pattern.map(|pattern| pattern.name()),
-            anomaly: cause.anomaly.as_deref(),
+        let trace = violation
+            .trace
+            .as_ref()
+            .filter(|_| !violation.is_for_review());
+        ExplanationKeys {
+            pattern: words.pattern.map(|pattern| pattern.name()),
+            anomaly: trace.and_then(|trace| trace.cause.anomaly.as_deref()),
             headline: words.headline.map(|headline| headline.to_string()),
             explanation: words.sentences.iter().map(ToString::to_string).collect(),
-        })
+        }
     }
 }
 
@@ -172,14 +210,13 @@ fn interleavings(count: Interleavings) -> String {
 /// Renders the result of one case (`"type": "case"`).
 pub fn case(result: &CaseResult) -> String {
     let exploration = result.exploration.as_ref();
-    let violation = match exploration.map(|e| &e.verdict) {
-        Some(Verdict::Violated(violation)) => Some(&**violation),
-        _ => None,
-    };
+    let violation = exploration.and_then(|e| e.verdict.violation());
+    let finding = violation.and_then(|v| v.finding.as_ref());
     let (verdict, reason) = match exploration.map(|e| &e.verdict) {
         None => ("unsupported", result.reason.clone()),
         Some(Verdict::Holds) => ("holds", None),
         Some(Verdict::Violated(v)) => ("violated", Some(v.detail.clone())),
+        Some(Verdict::Review(v)) => ("review", Some(v.detail.clone())),
         Some(Verdict::Vacuous(reason)) => ("vacuous", Some(reason.to_string())),
         Some(Verdict::Incomplete(reason)) => ("incomplete", Some(reason.to_string())),
         Some(Verdict::Unsupported(unsupported)) => ("unsupported", Some(unsupported.what.clone())),
@@ -190,8 +227,9 @@ pub fn case(result: &CaseResult) -> String {
         case: CaseKeys::from_case(&result.case),
         title: &result.case.title,
         verdict,
+        finding: finding.map(|finding| FindingKeys::new(finding, &result.routes)),
         expected: &result.expected,
-        found: &result.found,
+        found: result.verdict(),
         met: result.as_expected,
         server: exploration
             .filter(|e| e.scope.backend.is_real())
@@ -199,7 +237,12 @@ pub fn case(result: &CaseResult) -> String {
         orders: exploration.and_then(|e| e.counts.orders),
         property: violation.map(|v| v.property.name()),
         detail: reason.as_deref(),
-        explanation: violation.and_then(ExplanationKeys::new),
+        explanation: violation.map(ExplanationKeys::new),
+        others: exploration.map_or(Vec::new(), |e| OtherObject::list(&e.others, &result.routes)),
+        accepted: OtherObject::list(&result.accepted, &result.routes),
+        remainder: exploration
+            .filter(|e| e.remainder != Remainder::Unknown)
+            .map(|e| e.verdict_without_violations().to_string()),
         notes: &result.notes,
         events: violation.map(|v| v.schedule.events.len()),
         location: violation.and_then(decisive_frame).map(FrameObject::new),
@@ -350,6 +393,8 @@ struct SummaryObject {
     met: u64,
     holds: u64,
     violated: u64,
+    review: u64,
+    accepted: u64,
     open: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     plan_warnings: Option<u64>,
@@ -367,6 +412,8 @@ pub fn summary(tally: &Tally, exit_code: u8) -> String {
         met: tally.as_expected,
         holds: tally.holds,
         violated: tally.violated,
+        review: tally.review,
+        accepted: tally.accepted,
         open: tally.inconclusive,
         plan_warnings: Some(tally.plan_warnings).filter(|count| *count > 0),
         pinned: tally.pinned,
@@ -505,19 +552,24 @@ struct CounterexampleObject<'a> {
     text: String,
 }
 
-/// Renders a counterexample as the terminal would show it (`"type": "counterexample"`).
-pub fn counterexample(
-    case: &Case,
-    violation: &rowlock_model::verdict::Violation,
-    options: &crate::RenderOptions,
-) -> String {
-    let body = crate::brief::counterexample(violation, crate::brief::MAX_LINES, "-v", options);
-    line(&CounterexampleObject {
+/// Renders the counterexample of a case as the terminal would show it (`"type": "counterexample"`), if
+/// there is one.
+pub fn counterexample(report: &CaseReport, options: &crate::RenderOptions) -> Option<String> {
+    let case = &report.case;
+    let violation = report.violation()?;
+    let mut body = crate::brief::counterexample(violation, crate::brief::MAX_LINES, "-v", options);
+    let further = report.result()?.further_findings().into_iter();
+    let further = further.map(|text| detail::paragraph(&text, Style::new(), options) + "\n");
+    let rest = String::from_iter(further) + &detail::acceptance(report, options);
+    if !rest.is_empty() {
+        body += &format!("\n{rest}");
+    }
+    Some(line(&CounterexampleObject {
         schema: SCHEMA,
         r#type: "counterexample",
         case: CaseKeys::from_case(case),
         text: crate::terminal::framed(&case.title, &case.target(), violation, &body, "", options),
-    })
+    }))
 }
 
 /// Renders the first object of a run (`"type": "start"`), with the program version and the seed.
@@ -537,7 +589,7 @@ mod tests {
     use expect_test::expect;
     use rowlock_model::schedule::{Loss, ProcessId, RequestId, Schedule};
     use rowlock_model::scope::Scope;
-    use rowlock_model::verdict::{Exploration, Violation};
+    use rowlock_model::verdict::Exploration;
     use rowlock_model::{Dialect, Isolation};
 
     use super::*;
@@ -561,6 +613,9 @@ mod tests {
             found: "x".into(),
             as_expected: false,
             exploration: verdict.map(|verdict| Exploration::new(verdict, scope)),
+            accepted: Vec::new(),
+            routes: Vec::new(),
+            fail_on: crate::policy::FailOn::default(),
             reason: Some("MERGE".into()),
             cross_check: None,
             notes: Vec::new(),
@@ -631,7 +686,7 @@ mod tests {
             {"schema":1,"type":"start","rowlock":"0.1.0","seed":7}
             {"schema":1,"type":"step","schedule":"violation","index":0,"event":"lose","session":"w","step":"take","sql":"SELECT $1","args":[1,null,"1970-01-01 00:00:00"],"loss":"reply-lost","outcome":"waits","waits_for":["v"],"matters":true}
             {"schema":1,"type":"step","schedule":"violation","index":1,"event":"advance","session":"","micros":5,"outcome":null,"matters":false}
-            {"schema":1,"type":"summary","cases":0,"met":0,"holds":0,"violated":0,"open":0,"pinned":0,"pinned_same":0,"exit_code":0}
+            {"schema":1,"type":"summary","cases":0,"met":0,"holds":0,"violated":0,"review":0,"accepted":0,"open":0,"pinned":0,"pinned_same":0,"exit_code":0}
         "#]].assert_eq(&text);
     }
 }

@@ -9,6 +9,7 @@
 //! * [`scan`]: the findings of a scan, in all these formats.
 //! * [`json`]: the same results as deterministic JSON lines.
 //! * [`html`]: the same results as a web page with a step player.
+//! * [`policy`]: which findings are accepted, and which fail a command.
 //! * [`explain`]: why a run violates its property, in a few sentences.
 //! * [`fixes`]: the changes that remove a violation.
 //! * [`plans`]: the findings under alternative query plans.
@@ -20,6 +21,7 @@ mod brief;
 pub mod check;
 pub mod diagnose;
 pub mod explain;
+mod finding;
 pub mod fixes;
 pub mod frame;
 #[cfg(feature = "html")]
@@ -29,6 +31,7 @@ pub mod layout;
 mod location;
 pub mod pinned;
 pub mod plans;
+pub mod policy;
 pub mod real;
 pub mod replay;
 pub mod sanitize;

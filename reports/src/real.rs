@@ -23,6 +23,8 @@ pub struct ConfirmationReport {
     pub has_programs: bool,
     /// Whether the result of every step was compared with the simulator's.
     pub compares_steps: bool,
+    /// Whether the run is for review. A server can agree with it, but cannot confirm that it is wrong.
+    pub is_for_review: bool,
     /// The result.
     pub confirmation: Confirmation,
     /// The statements whose results were left out of the comparison, because they use no table,
@@ -46,6 +48,8 @@ impl ConfirmationReport {
     /// Returns the result in a word or two, such as `confirmed`.
     pub fn verdict(&self) -> &'static str {
         match self.confirmation {
+            Confirmation::Confirmed(_) if self.is_for_review => "same result",
+            Confirmation::Refuted(_) if self.is_for_review => "different result",
             Confirmation::Confirmed(_) => "confirmed",
             Confirmation::Unforced { reproduced: 0, .. } => "not reproduced",
             Confirmation::Unforced { .. } => "reproduced",
@@ -56,13 +60,21 @@ impl ConfirmationReport {
 
     /// Returns the result as a sentence, such as `confirmed on PostgreSQL 18.1`.
     pub fn message(&self) -> String {
-        let place = if self.has_programs {
-            format!("on {} with the real programs", self.server)
+        let server = &self.server;
+        let programs = if self.has_programs {
+            " with the real programs"
         } else {
-            format!("on {}", self.server)
+            ""
         };
+        let place = format!("on {server}{programs}");
         let ignored = self.describe_ignored();
         match &self.confirmation {
+            Confirmation::Confirmed(_) if self.is_for_review => {
+                format!("{server} gives the same result{programs}{ignored}")
+            }
+            Confirmation::Refuted(difference) if self.is_for_review => {
+                format!("{server} gives another result{programs}: {difference}")
+            }
             Confirmation::Confirmed(Evidence::Property) => format!("confirmed {place}"),
             Confirmation::Confirmed(Evidence::Outcomes) => {
                 format!("confirmed {place}: every statement had the same result{ignored}")
@@ -106,6 +118,7 @@ impl ConfirmationReport {
     pub(crate) fn text(&self) -> String {
         let message = self.message();
         match self.confirmation {
+            _ if self.is_for_review => message,
             Confirmation::Confirmed(Evidence::Property) if self.compares_steps => {
                 format!("{message}: the real database returned the same result at every step")
             }
@@ -116,6 +129,7 @@ impl ConfirmationReport {
     /// Returns whether the server agreed with the simulator, disagreed, or gave no answer.
     pub fn status(&self) -> Status {
         match self.confirmation {
+            Confirmation::Refuted(_) if self.is_for_review => Status::Inconclusive,
             Confirmation::Refuted(_) => Status::Fail,
             Confirmation::Inconclusive(_) | Confirmation::Unforced { reproduced: 0, .. } => {
                 Status::Inconclusive

@@ -24,6 +24,8 @@ pub struct ReplayReport {
     pub schedule: String,
     /// The replay. If there were several tries, this is the last one.
     pub replay: Replay,
+    /// Whether the schedule is for review. A server can agree with it, but cannot confirm that it is wrong.
+    pub is_for_review: bool,
     /// The number of tries. A replay is repeated when the server produces another permitted
     /// outcome.
     pub tries: u32,
@@ -80,9 +82,17 @@ impl ReplayReport {
         }
     }
 
+    /// Returns the overall result in a word or two, such as `confirmed`.
+    pub fn verdict(&self) -> &'static str {
+        match self.summary() {
+            Summary::Confirmed if self.is_for_review => "same result",
+            summary => summary.name(),
+        }
+    }
+
     /// Returns the overall result and where the run diverged, such as `differs at step 2`.
     pub(crate) fn result(&self) -> String {
-        let name = self.summary().name();
+        let name = self.verdict();
         match self.diverged() {
             Some((at, _)) => format!("{name} at step {}", at + 1),
             None => name.to_owned(),
@@ -219,7 +229,7 @@ pub fn json(report: &ReplayReport) -> String {
         case: CaseKeys::from_case(&report.case),
         schedule: &report.schedule,
         server: &report.replay.server,
-        verdict: report.summary().name(),
+        verdict: report.verdict(),
         steps: report.replay.steps.len(),
         diverged_at: report.diverged().map(|(at, _)| at),
         expected: difference.map(|(expected, _)| expected),
@@ -390,6 +400,7 @@ mod tests {
 
     fn replayed(conclusion: Conclusion, verdict: StepVerdict) -> ReplayReport {
         ReplayReport {
+            is_for_review: false,
             case: Case {
                 file: "a.toml".into(),
                 title: "t".into(),

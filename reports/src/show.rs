@@ -28,7 +28,7 @@ pub fn schedule(path: &str, file: &ScheduleFile, options: &RenderOptions) -> Str
         output: Vec::new(),
         stacks: Default::default(),
         trace: None,
-        finding: None,
+        finding: file.finding(),
         blamed_event: None,
         answers: Vec::new(),
     };

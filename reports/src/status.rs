@@ -19,6 +19,8 @@ pub enum Status {
     XFail,
     /// There is no result, for example because the search reached a limit.
     Inconclusive,
+    /// A run differs from the serial ones, and only the author knows whether that matters.
+    Review,
     /// The result contradicts the expectation.
     Fail,
     /// The file is invalid, or a server or file could not be used.
@@ -32,6 +34,7 @@ impl Status {
             Status::Pass => "PASS",
             Status::XFail => "XFAIL",
             Status::Inconclusive => "INCONCLUSIVE",
+            Status::Review => "REVIEW",
             Status::Fail => "FAIL",
             Status::Error => "ERROR",
         }
@@ -45,7 +48,7 @@ impl Status {
     pub(crate) fn style(self, palette: &Palette) -> Style {
         match self {
             Status::Pass | Status::XFail => palette.good,
-            Status::Inconclusive => palette.warn,
+            Status::Inconclusive | Status::Review => palette.warn,
             Status::Fail | Status::Error => palette.bad,
         }
     }

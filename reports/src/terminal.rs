@@ -5,13 +5,15 @@ use std::time::Duration;
 use rowlock_model::redact;
 use rowlock_model::schedule::{Event, Schedule};
 use rowlock_model::sql_text::Verb;
-use rowlock_model::verdict::{Exploration, Violation};
+use rowlock_model::verdict::{Exploration, Remainder, Verdict, Violation};
 use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
 
 use crate::brief;
+use crate::finding;
 use crate::frame::Frame;
-use crate::layout::{padding, width};
+use crate::layout::{padding, pluralize, width};
 use crate::plans;
+use crate::policy::{Entry, FailOn};
 use crate::sanitize;
 use crate::status::{Status, StatusLine};
 use crate::style::{Palette, paint};
@@ -82,6 +84,12 @@ pub struct CaseResult {
     pub as_expected: bool,
     /// The exploration, or `None` if the case uses a feature that the simulator does not support.
     pub exploration: Option<Exploration>,
+    /// The findings that the baseline accepts, which are no longer part of the exploration.
+    pub accepted: Vec<Violation>,
+    /// The routes or the groups of processes by which a baseline knows the case.
+    pub routes: Vec<String>,
+    /// Which of the other findings fail.
+    pub fail_on: FailOn,
     /// A one-line explanation of why there is no exploration.
     pub reason: Option<String>,
     /// The comparison with a real server, if the case holds and the options ask for one.
@@ -97,6 +105,44 @@ pub struct CaseResult {
 }
 
 impl CaseResult {
+    /// Returns the actual verdict, and how many findings were accepted to reach it.
+    pub fn verdict(&self) -> String {
+        match self.accepted.len() {
+            0 => self.found.clone(),
+            count => format!(
+                "{}; {} accepted",
+                self.found,
+                pluralize(count as u64, "finding")
+            ),
+        }
+    }
+
+    /// Returns the line of a baseline that accepts one of its violations, if any can.
+    pub fn entry(&self, violation: &Violation) -> Option<Entry> {
+        Some(Entry::new(violation.finding.as_ref()?, &self.routes))
+    }
+
+    /// Returns a sentence for each finding besides the verdict, and for what the search has left open.
+    pub fn further_findings(&self) -> Vec<String> {
+        let Some(exploration) = &self.exploration else {
+            return Vec::new();
+        };
+        let others = exploration.others.iter();
+        let mut lines =
+            Vec::from_iter(others.map(|other| format!("also found: {}", finding::sentence(other))));
+        // The first violation usually ends a search, which needs no remark.
+        let has_gone_on = match exploration.verdict {
+            Verdict::Review(_) => true,
+            Verdict::Violated(_) => exploration.remainder != Remainder::Unknown,
+            _ => false,
+        };
+        let rest = exploration.verdict_without_violations();
+        if has_gone_on && rest != Verdict::Holds {
+            lines.push(format!("apart from this, the search is {rest}"));
+        }
+        lines
+    }
+
     /// Returns the scope of the exploration on one line, followed by the result of the cross-check.
     pub fn scope(&self) -> Option<String> {
         let scope = &self.exploration.as_ref()?.scope;
@@ -233,10 +279,15 @@ pub(crate) fn framed(
     options: &RenderOptions,
 ) -> String {
     let palette = &options.palette;
+    let (verdict, name) = match &violation.finding {
+        Some(finding) if violation.is_for_review() => {
+            (paint(palette.warn, "review:"), finding.kind.name())
+        }
+        _ => (paint(palette.bad, "violated:"), violation.property.name()),
+    };
     let mut out = format!(
-        "{} {}  {}\n{}  {}\n",
-        paint(palette.bad, "violated:"),
-        paint(palette.strong, violation.property.name()),
+        "{verdict} {}  {}\n{}  {}\n",
+        paint(palette.strong, name),
         paint(palette.dim, &format!("({target})")),
         " ".repeat(7),
         title,
@@ -287,7 +338,12 @@ pub(crate) fn program_output(violation: &Violation, options: &RenderOptions) -> 
 /// the violation or, if those are unknown, the ones that changed rows.
 pub fn highlighted_events(violation: &Violation) -> (Vec<usize>, &'static str) {
     if !violation.relevant_events.is_empty() {
-        return (violation.relevant_events.clone(), "part of the violation");
+        let legend = if violation.is_for_review() {
+            "part of the difference"
+        } else {
+            "part of the violation"
+        };
+        return (violation.relevant_events.clone(), legend);
     }
     let changed = |event: &Event| match &event.outcome {
         Some(Outcome::Done(result)) => Verb::of_tag(&result.tag).is_write() && result.affected > 0,
@@ -319,6 +375,10 @@ pub struct Tally {
     pub as_expected: u64,
     /// The number of cases with a violation, expected or not.
     pub violated: u64,
+    /// The number of cases for review, failing or not.
+    pub review: u64,
+    /// The number of findings that the baseline accepts.
+    pub accepted: u64,
     /// The number of cases whose properties hold within their bounds.
     pub holds: u64,
     /// The number of inconclusive cases: incomplete, vacuous or unsupported.

@@ -305,7 +305,7 @@ pub use rowlock_explorer::{
     Monitor, MonitorResult, Observation, ObservationKind, OnProgress, ProcessResult, ProcessSpec,
     Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
 };
-pub use rowlock_model::finding::{Finding, FindingKind};
+pub use rowlock_model::finding::{Finding, FindingKind, Subject};
 pub use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 pub use rowlock_model::note::{Note, NoteKind, Setting};
 pub use rowlock_model::plan::{

@@ -383,7 +383,7 @@ fn expectation_errors() {
         (
             "'violated: one owner'",
             "'fine'",
-            "x.toml:37:14: unknown verdict `fine`; expected holds, violated: NAME, vacuous, incomplete or unsupported",
+            "x.toml:37:14: unknown verdict `fine`; expected holds, violated: NAME, review, vacuous, incomplete or unsupported",
         ),
     ]);
 }
@@ -455,7 +455,7 @@ fn schedule_errors() {
         (
             "isolation: read",
             "levels: read",
-            "x:3:1: unknown header `levels`\n    help: valid headers: title, scenario, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup, plan, force; followed by `events`",
+            "x:3:1: unknown header `levels`\n    help: valid headers: title, scenario, variant, property, detail, kind, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup, plan, force; followed by `events`",
         ),
         (
             "process a",
@@ -470,7 +470,7 @@ fn schedule_errors() {
         (
             "events\n",
             "",
-            "x:8:1: unknown header `a`\n    help: valid headers: title, scenario, variant, property, detail, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup, plan, force; followed by `events`",
+            "x:8:1: unknown header `a`\n    help: valid headers: title, scenario, variant, property, detail, kind, check, database, isolation, bounds, granularity, pooler, found-rows, matters, process-ids, transaction-ids, process, connect, setup, plan, force; followed by `events`",
         ),
         (
             "a look #0",

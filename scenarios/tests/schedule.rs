@@ -276,6 +276,9 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
             scenario: texts[3].clone(),
             variant: texts[1].clone(),
             property: texts[2].clone(),
+            kind: rowlock_model::finding::FindingKind::ALL
+                .get(texts[2].len())
+                .copied(),
             detail: texts[3].clone(),
             check,
             database,

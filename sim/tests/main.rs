@@ -11,6 +11,7 @@ mod explore_faults;
 mod explore_innodb;
 mod explore_plans;
 mod explore_toy;
+mod findings;
 mod guarantees;
 mod hostile;
 mod innodb;

@@ -28,7 +28,7 @@ fn has_race<D: Engine + Clone>(db: D, column: &str, statements: &[String]) -> bo
     let explorer = explorer.guarantee(Guarantee::NoRace).allow_no_contention();
     match explorer.run().expect("the exploration runs").verdict {
         Verdict::Holds => false,
-        Verdict::Violated(violation) if violation.property == Guarantee::NoRace => true,
+        Verdict::Violated(v) | Verdict::Review(v) if v.property == Guarantee::NoRace => true,
         other => panic!("{other}"),
     }
 }
@@ -102,19 +102,17 @@ fn overwrite(read: &'static str, value: &'static str) -> Verdict {
 fn a_lost_update_of_an_encrypted_value_does_not_pass() {
     let encrypted = "'{n}:' || md5(random()::text)";
     let lost = overwrite("SELECT split_part(secret, ':', 1)::int FROM t", encrypted);
-    let is_lost = matches!(&lost, Verdict::Violated(v) if v.detail.ends_with("t.secret is lost"));
-    assert!(is_lost, "{lost}");
+    assert_eq!(lost.to_string(), "review: overwrite");
     let locking = "SELECT split_part(secret, ':', 1)::int FROM t FOR UPDATE";
     assert_eq!(overwrite(locking, encrypted), Verdict::Holds);
 }
 
+/// The stale write leaves the rows of a serial run, so only the state of its process tells them apart.
 #[test]
-fn a_blind_write_of_a_token_passes_even_if_the_row_was_read() {
-    for value in ["md5(random()::text)", "gen_random_uuid()", "now()"] {
-        assert_eq!(
-            overwrite("SELECT * FROM t", value),
-            Verdict::Holds,
-            "{value}"
-        );
+fn a_token_that_replaces_a_newer_one_is_for_review_but_the_time_is_not() {
+    for value in ["md5(random()::text)", "gen_random_uuid()"] {
+        let verdict = overwrite("SELECT * FROM t", value);
+        assert_eq!(verdict.to_string(), "review: overwrite", "{value}");
     }
+    assert_eq!(overwrite("SELECT * FROM t", "now()"), Verdict::Holds);
 }

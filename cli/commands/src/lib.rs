@@ -4,15 +4,18 @@
 //! A Rust test of database code needs only the library [`rowlock`], on which this crate builds.
 //! Unlike that library, this crate has no stable API.
 
+pub mod baseline;
 pub mod bench;
 mod database;
 mod html;
 pub mod input;
 pub mod locks;
 pub mod replay;
+mod route;
 pub mod run;
 pub mod scan;
 pub mod serve;
+pub mod settings;
 pub mod shard;
 
 use rowlock::internals::output;
@@ -39,7 +42,7 @@ pub mod report {
     pub use rowlock_reports::real::ConfirmationReport;
     pub use rowlock_reports::status::Status;
     pub use rowlock_reports::terminal::CrossCheck;
-    pub use rowlock_reports::{fixes, replay, scan, show, unforced};
+    pub use rowlock_reports::{fixes, policy, replay, scan, show, unforced};
     pub use rowlock_scenarios::replay::Confirmation;
     pub use rowlock_scenarios::replay::free::Evidence;
 

@@ -42,6 +42,8 @@ pub(crate) struct Args {
     sandbox: args::SandboxOption,
     #[command(flatten)]
     report: args::Report<CheckFormat>,
+    #[command(flatten)]
+    findings: args::Findings,
     /// Report how long the searches of each case took together
     #[arg(long, help_heading = "Report")]
     timings: bool,
@@ -56,6 +58,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         sandbox: args.sandbox,
         write_schedules: args.write_schedules,
         report: args.report,
+        findings: args.findings,
         timings: args.timings,
         ..shards.options()?
     };

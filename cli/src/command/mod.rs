@@ -24,7 +24,7 @@ const EXIT_CODES: &str = "Exit codes:\n  0  All verdicts and replays were as exp
  another unmet expectation, or a replay mismatch\n  2  Invalid command line, scenario file \
  or schedule file\n  3  Inconclusive: a limit was reached, no two processes conflicted, or \
  the simulator does not\n     support a feature that was used\n  4  Environment error: a \
- server could not be started, reached or used, or a file could not be\n     written\n  5  Internal error: a bug in Rowlock";
+ server could not be started, reached or used, or a file could not be\n     written\n  5  Internal error: a bug in Rowlock\n  6  For review: a run differs from running one after another, and is not in the baseline";
 
 /// A model checker for database code: finds race conditions and replays them on a real server
 #[derive(Debug, Parser)]

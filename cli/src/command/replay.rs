@@ -89,7 +89,12 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     output.with_html(&options.html, args.report.format == Format::Human, || {
         let mut printer = Printer::new("replay", args, output);
         replay::run(&options, &mut |event| printer.print(event))?;
-        printer.finish("confirmed")
+        let verb = if printer.has_review {
+            "matched"
+        } else {
+            "confirmed"
+        };
+        printer.finish(verb)
     })
 }
 
@@ -106,6 +111,8 @@ pub(super) struct Printer<'a> {
     same: u64,
     reproduced: u64,
     not_reproduced: u64,
+    /// Whether a schedule is for review, which a server cannot be said to confirm.
+    has_review: bool,
 }
 
 impl<'a> Printer<'a> {
@@ -120,6 +127,7 @@ impl<'a> Printer<'a> {
             same: 0,
             reproduced: 0,
             not_reproduced: 0,
+            has_review: false,
         }
     }
 
@@ -168,6 +176,7 @@ impl<'a> Printer<'a> {
         let steps = self.report.steps;
         let is_confirmed = replayed.summary() == Summary::Confirmed;
         self.same += u64::from(is_confirmed);
+        self.has_review |= replayed.is_for_review;
         if self.report.format == Format::Json {
             output.json(&report::json(replayed))?;
             if steps {

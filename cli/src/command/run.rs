@@ -22,8 +22,8 @@ use crate::{args, config};
 /// --on names, through DATABASE_URL or the PG* or MYSQL_* variables. The program may exit or poll
 /// forever. It is run many times, and so are its effects outside the database.
 ///
-/// Without --never or --at-end, every run must end with rows that the instances also produce when
-/// they run one after another, and without a deadlock, a leaked lock or an unhandled error.
+/// Without --never or --at-end, every run is compared with those in which the instances run one after
+/// another. Work that is done twice or lost is a violation, and any other difference is for review.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -196,7 +196,7 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
     let guarantees = if properties.is_empty() && args.options.guarantee.is_none() {
         Guarantee::DEFAULT.to_vec()
     } else if properties.is_empty() {
-        vec![Guarantee::NoLeak, Guarantee::NoDeadlock]
+        vec![Guarantee::NoLeak]
     } else {
         Vec::new()
     };

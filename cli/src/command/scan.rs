@@ -1,19 +1,19 @@
 //! `rowlock scan`: races the requests that a project's tests send.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 
 use rowlock::live::resolve_target;
 use rowlock::run::Failure;
 use rowlock::{DatabaseName, Dialect, sanitize, supervise};
+use rowlock_commands::baseline::Baseline;
 use rowlock_commands::replay::Target;
 use rowlock_commands::report::github::Annotation;
-use rowlock_commands::report::scan::{Findings, Race, Sighting, formats, text};
-use rowlock_commands::report::text::pluralize;
+use rowlock_commands::report::policy::{FailOn, Policy};
+use rowlock_commands::report::scan::{Findings, formats, text};
 use rowlock_commands::report::{HtmlReport, Palette, RenderOptions, Status, write_sanitized};
 use rowlock_commands::run::CheckOptions;
-use rowlock_commands::scan::{self, Baseline, ScanOptions, Settings, Traffic};
+use rowlock_commands::scan::{self, ScanOptions, Traffic};
+use rowlock_commands::settings::Settings;
 use rowlock_commands::shard::Shard;
 
 use super::run::addresses;
@@ -79,6 +79,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     search: Search,
     #[command(flatten)]
+    findings: args::Findings,
+    #[command(flatten)]
     report: Report,
 }
 
@@ -110,7 +112,7 @@ struct Search {
     /// Race every request that writes, even one like an earlier one, and more pairs
     #[arg(long)]
     thorough: bool,
-    /// Whether to try the usual fixes: `auto` does so for each new finding
+    /// Whether to try the usual fixes: `auto` does so for each new violation
     #[arg(
         long,
         value_name = "WHEN",
@@ -132,13 +134,6 @@ struct Search {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Report")]
 struct Report {
-    /// File of the accepted findings, which do not fail the scan [default: rowlock-baseline.txt, if it
-    /// exists]
-    #[arg(long, value_name = "FILE")]
-    baseline: Option<PathBuf>,
-    /// Accept all findings, by adding them to the baseline
-    #[arg(long)]
-    update_baseline: bool,
     /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     format: CheckFormat,
@@ -153,20 +148,13 @@ struct Report {
 /// Records the requests, races them and reports the findings.
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let report = &args.report;
-    let settings = Settings::read(Path::new(""))?;
-    let path = report.baseline.clone().or(settings.baseline.clone());
-    if let Some(path) = path
-        .as_ref()
-        .filter(|p| !p.exists() && !report.update_baseline)
-    {
-        return Err(Failure::Usage(format!(
-            "the baseline {} does not exist; --update-baseline creates it",
-            path.display()
-        )));
-    }
-    let path = path.unwrap_or_else(|| Baseline::FILE.into());
-    let mut accepted = Baseline::read(&path)?.keys();
-    let options = options(&args, settings, accepted.clone())?;
+    let settings = Settings::read(args.findings.directory())?;
+    let fail_on = settings.scan_fail_on.or(settings.fail_on);
+    let (baseline, policy) = args
+        .findings
+        .read(&settings, fail_on.unwrap_or(FailOn::Review))?;
+    let options = options(&args, settings, policy)?;
+    let policy = &options.check.policy;
     if let Some(file) = &report.output {
         // A wrong path fails before the scan, and an earlier result is not mistaken for this one.
         write_sanitized(file, "")?;
@@ -183,23 +171,15 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         }?;
         drop(progress);
         let mut added = None;
-        if report.update_baseline {
-            let (keys, count) = Baseline::update(&path, &scan)?;
-            accepted = keys;
-            added = Some(count);
+        if policy.accepts_all {
+            added = Some(Baseline::update(&baseline, scan.entries())?);
         }
-        let mut findings = Findings::new(&scan, &accepted);
+        let mut findings = Findings::new(&scan, policy);
         findings.is_interrupted = supervise::is_interrupted();
         html.set_scan(&findings);
         let exit = print(&findings, report, output)?;
         if let Some(count) = added {
-            let lines = pluralize(count as u64, "line");
-            let line = format!("Added {lines} to {}", path.display());
-            if is_human {
-                output.line(&line)?;
-            } else {
-                output.error_line(&line);
-            }
+            output.baseline_update(&baseline, count, is_human)?;
         }
         Ok(exit)
     })
@@ -216,16 +196,13 @@ fn traffic(args: &Args) -> Traffic {
 }
 
 /// Combines the command line with the settings. Lists are joined, and otherwise an option prevails.
-fn options(
-    args: &Args,
-    settings: Settings,
-    accepted: BTreeSet<String>,
-) -> Result<ScanOptions, Failure> {
+fn options(args: &Args, settings: Settings, policy: Policy) -> Result<ScanOptions, Failure> {
     let search = &args.search;
     let mut check = CheckOptions {
         real_server: search.real_server.into(),
         fixes: search.fixes.into(),
         sandbox: args.sandbox.into(),
+        policy,
         jobs: search.jobs.map(usize::from),
         ..CheckOptions::default()
     };
@@ -257,7 +234,6 @@ fn options(
     services
         .ignored
         .extend(addresses("--ignore-service", &args.ignore_service)?);
-    let accepts_all = args.report.update_baseline;
     Ok(ScanOptions {
         database,
         is_simulated: database.is_some() && check.real.is_none(),
@@ -268,9 +244,6 @@ fn options(
         services,
         shard: search.shard,
         is_thorough: search.thorough,
-        is_accepted: Some(Arc::new(move |race: &Race, sighting: &Sighting| {
-            accepts_all || accepted.contains(&sighting.key(race))
-        })),
     })
 }
 
@@ -278,6 +251,7 @@ fn options(
 fn print(findings: &Findings<'_>, report: &Report, output: &Output) -> Result<Exit, Failure> {
     let exit = match findings.status() {
         Status::Fail => Exit::Failed,
+        Status::Review => Exit::Review,
         Status::Inconclusive => Exit::Inconclusive,
         _ => Exit::Passed,
     };

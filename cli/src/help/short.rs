@@ -41,6 +41,10 @@ const RUN: &[Entry] = &[
     ("never", "Query that must never return a row"),
     ("at_end", "Query that must return no row at the end"),
     ("ignore", "Data that may differ from a serial run"),
+    (
+        "update_baseline",
+        "Accept all findings, so that only new ones fail",
+    ),
     ("crashes", "Instances that may crash"),
 ];
 

@@ -221,10 +221,10 @@ fn names_what_it_cannot_see() -> TestResult {
         &[read, encrypt],
         &["BEGIN", &format!("{read} FOR UPDATE"), encrypt, "COMMIT"],
     ];
-    let (cases, _) = check(&scenarios.map(unmodeled), &[], 3)?;
+    let (cases, _) = check(&scenarios.map(unmodeled), &[], 6)?;
     assert_case(&cases[0], "incomplete", "detail", "inside the statement");
     assert_case(&cases[1], "holds", "notes", "continued on");
-    assert_case(&cases[2], "vacuous", "detail", "`t.body`");
+    assert_case(&cases[2], "review", "detail", "overwrites it");
     assert_case(&cases[3], "holds", "notes", "continued on");
     Ok(())
 }

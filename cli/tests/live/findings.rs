@@ -1,4 +1,4 @@
-//! Checks the explanations and the fixes of violations that a search on a real server finds.
+//! Checks the kinds, the explanations and the fixes of what a search on a real server finds.
 
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
@@ -10,7 +10,7 @@ use crate::fallback::check;
 type Test = fn(&str) -> Result<(), Failed>;
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let tests: [(&str, Test); 2] = [("explains", explains), ("fixes", fixes)];
+    let tests: [(&str, Test); 3] = [("explains", explains), ("fixes", fixes), ("judges", judges)];
     let mut trials = Vec::new();
     for dialect in [Dialect::Postgres, Dialect::MySql] {
         let is_installed = installed.iter().any(|server| server.dialect == dialect);
@@ -87,13 +87,16 @@ const SKEW_BY_KEY: [&str; 4] = [
     "UPDATE wallet SET balance = 0 WHERE id = :s1.id IF s2.rows == 2",
 ];
 
+/// `no race` would also report the orders in which the keys choose another wallet than they do serially.
+const SOME_BALANCE: &str = r#"at_end = [{ name = "empty", sql = "SELECT max(balance) FROM wallet HAVING max(balance) = 0" }]"#;
+
 fn explains(database: &str) -> Result<(), Failed> {
     let scenarios = [
         scenario(database, NO_RACE, &LOST_UPDATE),
         scenario(database, NO_RACE, &CHECK_THEN_INSERT),
         scenario(database, NO_RACE, &WRITE_SKEW),
         scenario(database, r#"guarantees = ["no deadlock"]"#, &LOCK_ORDER),
-        scenario(database, NO_RACE, &SKEW_BY_KEY),
+        scenario(database, SOME_BALANCE, &SKEW_BY_KEY),
     ];
     let (lines, _) = check(&scenarios, &["--on", database], 1)?;
     let patterns = [
@@ -107,6 +110,47 @@ fn explains(database: &str) -> Result<(), Failed> {
     for (case, pattern) in lines.iter().zip(patterns) {
         assert_eq!(case["pattern"], pattern, "{case}");
         assert!(!case["explanation"].to_string().contains("fee"), "{case}");
+    }
+    Ok(())
+}
+
+/// The judge must learn of the conflicts that a process has met, and of the writes that it has committed.
+fn judges(database: &str) -> Result<(), Failed> {
+    let try_lock = match database {
+        "postgres" => "SELECT pg_try_advisory_xact_lock(1) AS got",
+        _ => "SELECT GET_LOCK('job', 0) AS got",
+    };
+    let (is_locked, unlock) = match database {
+        "postgres" => ("s1.got", "SELECT 1"),
+        _ => ("s1.got == 1", "SELECT RELEASE_LOCK('job')"),
+    };
+    let write = "INSERT INTO badge VALUES (OWN)";
+    let skips_locked = [
+        "BEGIN",
+        "SELECT id FROM wallet WHERE id = 1 FOR UPDATE SKIP LOCKED",
+        &format!("{write} IF s1.rows == 1"),
+        "COMMIT",
+    ];
+    let tries_lock = [
+        "BEGIN",
+        try_lock,
+        &format!("{write} IF {is_locked}"),
+        "COMMIT",
+        unlock,
+    ];
+    let scenarios = [
+        &skips_locked[..],
+        &tries_lock,
+        &LOST_UPDATE,
+        &CHECK_THEN_INSERT,
+        &WRITE_SKEW,
+    ];
+    let scenarios = scenarios.map(|statements| scenario(database, NO_RACE, statements));
+    let (lines, _) = check(&scenarios, &["--on", database], 1)?;
+    let verdicts = ["holds", "holds", "violated", "violated", "review"];
+    assert!(lines.len() > verdicts.len(), "{lines:?}");
+    for (case, verdict) in lines.iter().zip(verdicts) {
+        assert_eq!(case["verdict"], verdict, "{case}");
     }
     Ok(())
 }

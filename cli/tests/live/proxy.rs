@@ -161,7 +161,14 @@ fn refutes_a_wrong_rule(client: &Client) -> TestResult {
     }
     assert_eq!(of_type("confirmation").count(), 9, "{lines:?}");
     for line in of_type("confirmation") {
-        assert_eq!(line["verdict"], "refuted", "{line}");
+        // A function hides its write, so that lost update is only for review.
+        let is_review = line["file"] == "wrong-rule/race.toml";
+        let verdict = if is_review {
+            "different result"
+        } else {
+            "refuted"
+        };
+        assert_eq!(line["verdict"], verdict, "{line}");
     }
     Ok(())
 }

@@ -237,11 +237,12 @@ fn scan(options: &[&str], startup: &str, paths: &[&str], expected: &[&str]) -> R
 
 fn on_a_server() -> Result<(), Failed> {
     let expected = [
-        "Raced: 3 requests sent twice",
+        "Raced: 2 requests sent twice",
+        "fails even without concurrency (POST /broken: status 500)",
         // The start of the servers has not changed the rows.
         "counter.n is 101 instead of 102",
         "violates unique constraint \"member_pkey\"",
-        "2 findings (wrong data: 1, failed request: 1)",
+        "2 findings: 1 violated, 1 listed without failing",
         "confirmed on PostgreSQL",
         "this race is gone from every order that interrupts one request once",
         "POST /warm got status 200 in the test, but status 401 when it was sent again: cold",
@@ -260,7 +261,7 @@ fn refusals() -> Result<(), Failed> {
         "Raced: 4 requests sent twice",
         "in POST /pay",
         "in POST /bill",
-        "2 findings (wrong data: 2)",
+        "2 findings: 2 violated",
     ];
     let paths = ["/audit", "/pay", "/bill", "/busy"];
     scan(&[], "SELECT 1", &paths, &expected)
@@ -275,7 +276,7 @@ fn dependent_requests() -> Result<(), Failed> {
 }
 
 fn signed_times() -> Result<(), Failed> {
-    let expected = ["1 finding (wrong data: 1)", "in POST /count", "!Cut short"];
+    let expected = ["1 finding: 1 violated", "in POST /count", "!Cut short"];
     scan(
         &["--jobs", "1"],
         "SELECT 1",

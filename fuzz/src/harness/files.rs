@@ -15,7 +15,7 @@ use rowlock::run::{
     CaseOutcome, ExploreOptions, FileError, Scenario, ScheduleFile, SearchMode, Source, check_case,
     schedule_file,
 };
-use rowlock::{Isolation, PostgresVersion, Random, ServerVersion, Verdict};
+use rowlock::{Isolation, PostgresVersion, Random, ServerVersion};
 
 use super::limit_work;
 
@@ -127,9 +127,7 @@ fn check(scenario: &Scenario) -> Option<String> {
             return None;
         }
     };
-    let Verdict::Violated(violation) = &exploration.verdict else {
-        return None;
-    };
+    let violation = exploration.verdict.violation()?;
     let options = RenderOptions {
         width: WIDTH,
         palette: Palette::plain(),

@@ -1,6 +1,7 @@
 //! What a process tells whoever started it.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use regex::Regex;
@@ -8,23 +9,40 @@ use rowlock_model::http::Response;
 
 use crate::lines::looks_generated;
 
-/// The exit status of a process, or the status and the redirect path of an HTTP response.
+/// The exit status and the standard output of a process, or an HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
     /// The title of the HTTP request, if this is a response.
     pub request: Option<Arc<str>>,
-    /// The answer, such as `exit status 3` or `302 /orders/*`.
+    /// A summary without generated values, such as `exit status 3` or `302 /orders/*`.
     pub text: Arc<str>,
     /// The status of an HTTP response.
     pub http_status: Option<u16>,
     /// What it means.
     pub kind: AnswerKind,
-    /// The body of the response, or the standard output of the process.
-    pub content: Arc<str>,
+    /// Whether the case accepts it in place of any other, as it does a failure after a dropped
+    /// connection. Its actor may then count as crashed.
+    pub is_excused: bool,
+    /// Whether it is only the end of a script, which has no status or output to say anything with.
+    pub(crate) is_mute: bool,
+    /// The path to which a response redirects.
+    pub(crate) location: Option<Content>,
+    /// The body of a response, or the standard output of a process.
+    pub(crate) content: Content,
     /// The types of the exceptions whose stack traces a failed process has printed.
     pub(crate) exceptions: BTreeSet<Arc<str>>,
-    /// Whether the program itself has chosen the exit status, whatever errors it has printed.
-    pub(crate) is_deliberate: bool,
+    /// Whether the process has printed a stack trace.
+    pub(crate) has_trace: bool,
+}
+
+/// Text that may contain secrets.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Content(pub(crate) Arc<str>);
+
+impl fmt::Debug for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "<{} bytes>", self.0.len())
+    }
 }
 
 /// The meaning of an [`Answer`].
@@ -39,6 +57,11 @@ pub enum AnswerKind {
 }
 
 const SERVICE_UNAVAILABLE: u16 = 503;
+
+/// The statuses that ask the client to try again: Conflict, Precondition Failed and Service Unavailable
+/// (RFC 9110, sections 15.5.10, 15.5.13 and 15.6.4), Locked (RFC 4918, section 11.3), and Too Many
+/// Requests (RFC 6585, section 4).
+const RETRY_STATUSES: [u16; 5] = [409, 412, 423, 429, SERVICE_UNAVAILABLE];
 
 /// The start of a stack trace in Python, Node.js or Java, Ruby, PHP, Go and Rust. Their runtimes
 /// exit with a status that a program can also choose.
@@ -68,64 +91,79 @@ fn exceptions(output: &str) -> BTreeSet<Arc<str>> {
     EXCEPTION.captures_iter(output).filter_map(name).collect()
 }
 
+/// Replaces the segments of a path that may be keys or tokens by `*`.
+pub(crate) fn route(path: &str) -> String {
+    let is_key = |segment: &str| {
+        segment.contains(|c: char| c.is_ascii_digit())
+            || (looks_generated(segment) && !segment.contains(['-', '_']))
+    };
+    let masked = path.split('/').map(|s| if is_key(s) { "*" } else { s });
+    Vec::from_iter(masked).join("/")
+}
+
 impl Answer {
     /// Returns the answer of a process that has succeeded.
     pub fn success() -> Answer {
         Answer::of_exit(Ok(0), "", &[])
     }
 
+    /// Returns the answer of a process of a scenario that has run its steps.
+    pub fn of_script() -> Answer {
+        Answer {
+            is_mute: true,
+            ..Answer::success()
+        }
+    }
+
     /// Returns the answer of a program that has ended with an exit status, or without one for the
-    /// given reason. `output` is everything that it printed, and `errors` are the messages of the
-    /// errors that the database sent it. It has not handled an error if it printed a stack trace or
-    /// one of those messages, or has a status that a shell reserves (126 and above).
-    pub fn of_exit(status: Result<i32, &str>, output: &str, errors: &[Arc<str>]) -> Answer {
-        let has_trace = status != Ok(0) && STACK_TRACE.is_match(output);
-        let shows_error = || has_trace || errors.iter().any(|error| output.contains(&**error));
-        let (kind, exceptions) = match status {
-            Ok(0) => (AnswerKind::Accepted, BTreeSet::new()),
-            Ok(1..126) if !shows_error() => (AnswerKind::Refused, BTreeSet::new()),
-            _ => (AnswerKind::Unhandled, exceptions(output)),
+    /// given reason. `log` is everything that it printed, and `errors` are the messages of the errors
+    /// that the database sent it.
+    ///
+    /// It has not handled an error if a signal has ended it, or if it has printed a stack trace or one
+    /// of those messages and has a status that runtimes use after an uncaught exception.
+    pub fn of_exit(status: Result<i32, &str>, log: &str, errors: &[Arc<str>]) -> Answer {
+        let has_trace = status != Ok(0) && STACK_TRACE.is_match(log);
+        let shows_error = || has_trace || errors.iter().any(|error| log.contains(&**error));
+        let kind = match status {
+            Ok(0) => AnswerKind::Accepted,
+            // A shell reports a signal as 128 plus its number.
+            Err(_) | Ok(129..160) => AnswerKind::Unhandled,
+            Ok(1..=3 | 101..) if shows_error() => AnswerKind::Unhandled,
+            Ok(_) => AnswerKind::Refused,
         };
         Answer {
             request: None,
             http_status: None,
             text: status.map_or_else(Arc::from, |code| format!("exit status {code}").into()),
             kind,
-            content: Arc::default(),
-            exceptions,
-            is_deliberate: match status {
-                // After an uncaught exception, most runtimes exit with 1, Go with 2 and Rust with 101.
-                Ok(1 | 2 | 101) => !has_trace,
-                status => matches!(status, Ok(0..126)),
+            is_excused: false,
+            is_mute: false,
+            location: None,
+            content: Content::default(),
+            exceptions: match kind {
+                AnswerKind::Unhandled => exceptions(log),
+                AnswerKind::Accepted | AnswerKind::Refused => BTreeSet::new(),
             },
+            has_trace: has_trace && kind == AnswerKind::Unhandled,
         }
     }
 
-    /// Adds everything that the process has printed to standard output.
+    /// Adds everything that the process has printed on its standard output.
     #[must_use]
-    pub fn with_output(self, stdout: &str) -> Answer {
-        Answer {
-            content: stdout.into(),
-            ..self
-        }
+    pub fn with_output(mut self, output: &str) -> Answer {
+        self.content = Content(output.into());
+        self
     }
 
-    /// Returns the answer that an HTTP response gives.
-    ///
-    /// A missing response and a status of 500 or above are unhandled errors. Status 503 is a refusal,
-    /// because it asks the client to try again (RFC 9110, section 15.6.4).
+    /// Returns the answer that an HTTP response gives. A missing response is an unhandled error, and so
+    /// is a status of 500 or above, except 503.
     pub fn of_response(response: &Response) -> Answer {
         let mut text = match &response.status {
             Ok(status) => status.to_string(),
             Err(reason) => reason.clone(),
         };
         if let Some(path) = &response.location {
-            let is_key = |segment: &str| {
-                segment.contains(|c: char| c.is_ascii_digit())
-                    || (looks_generated(segment) && !segment.contains(['-', '_']))
-            };
-            let masked = path.split('/').map(|s| if is_key(s) { "*" } else { s });
-            text += &format!(" {}", masked.collect::<Vec<_>>().join("/"));
+            text += &format!(" {}", route(path));
         }
         Answer {
             request: Some(Arc::clone(&response.request)),
@@ -136,9 +174,12 @@ impl Answer {
                 Ok(400..500 | SERVICE_UNAVAILABLE) => AnswerKind::Refused,
                 _ => AnswerKind::Unhandled,
             },
-            content: Arc::clone(&response.content),
+            is_excused: false,
+            is_mute: false,
+            location: response.location.as_deref().map(|l| Content(l.into())),
+            content: Content(Arc::clone(&response.content)),
             exceptions: BTreeSet::new(),
-            is_deliberate: false,
+            has_trace: false,
         }
     }
 
@@ -152,13 +193,25 @@ impl Answer {
         }
     }
 
-    /// Returns whether this unhandled error is no worse than the answer of a serial run. One
-    /// exception in common is enough, because a program may raise it because of another one.
+    /// Returns whether it is a response that asks the client to try again.
+    pub(crate) fn asks_for_retry(&self) -> bool {
+        self.http_status
+            .is_some_and(|status| RETRY_STATUSES.contains(&status))
+    }
+
+    /// Returns whether it reports the success of a `DELETE` request.
+    pub(crate) fn is_deletion(&self) -> bool {
+        let method = self.request.as_ref().and_then(|t| t.split(' ').next());
+        self.kind == AnswerKind::Accepted && method == Some("DELETE")
+    }
+
+    /// Returns whether this unhandled error is the same as the answer of a serial run. One exception
+    /// in common is enough, because a program may raise it because of another one.
     pub(crate) fn is_like(&self, serial: &Answer) -> bool {
-        (&self.request, &self.text) == (&serial.request, &serial.text)
+        self.text == serial.text
             && match serial.kind {
-                // The program has logged the error, and then refused as it does in turn.
-                AnswerKind::Accepted | AnswerKind::Refused => self.is_deliberate,
+                // The program has logged the database's message, and then refused as it does in turn.
+                AnswerKind::Accepted | AnswerKind::Refused => !self.has_trace,
                 AnswerKind::Unhandled => {
                     self.exceptions == serial.exceptions
                         || !self.exceptions.is_disjoint(&serial.exceptions)

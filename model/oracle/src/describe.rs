@@ -1,190 +1,341 @@
-//! Describes how the outcome of a concurrent run differs from the closest serial one.
+//! Describes how the outcome of a concurrent run differs from that of a serial one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_model::redact;
+use rowlock_model::finding::Subject;
+use rowlock_model::{Value, redact};
 
+use crate::Differences;
 use crate::form::{Canonicalizer, count};
-use crate::lines::{Cell, Line};
+use crate::lines::{Atom, Cell, Line, Place, Source};
 
 const DIFFERENCES_SHOWN: usize = 10;
 const VALUE_CHARS_SHOWN: usize = 60;
 
-/// The lines of one table that only the concurrent run has, and those that only the serial one has.
-type Difference<'a> = [Vec<&'a Line>; 2];
-
-fn differences<'a>(
-    forms: &Canonicalizer<'_>,
-    concurrent: &'a [Line],
-    serial: &'a [Line],
-) -> BTreeMap<&'a str, Difference<'a>> {
-    let ours = concurrent.iter().map(|line| (line, line.sign));
-    let signed = ours.chain(serial.iter().map(|line| (line, -line.sign)));
-    let mut excess = count(signed.clone().map(|(l, sign)| (forms.erased_line(l), sign)));
-    let mut tables: BTreeMap<&str, Difference<'_>> = BTreeMap::new();
-    for (line, sign) in signed {
-        let remaining = excess.entry(forms.erased_line(line)).or_default();
-        if remaining.signum() == sign {
-            *remaining -= sign;
-            tables.entry(&line.table).or_default()[usize::from(sign < 0)].push(line);
-        }
-    }
-    tables
+/// The lines of one table, or of one actor's answers, that only one of two runs has.
+#[derive(Default)]
+struct Excess<'a> {
+    ours: Vec<&'a Line>,
+    theirs: Vec<&'a Line>,
 }
 
-fn show(line: &Line, cell: &Cell) -> String {
-    // The value may be from a serial run, which no counterexample contains.
-    redact::remember(|secrets| secrets.add_column(&line.table, &cell.column, &cell.value));
-    let text = cell.value.to_string().replace('\n', " ");
+/// One difference in words, with a rank that is lower for those that are usually the point.
+type Remark = (u8, String);
+
+/// How one run differs from another.
+pub(crate) struct Difference<'a> {
+    forms: &'a Canonicalizer<'a>,
+    ours: Vec<&'a Line>,
+    theirs: Vec<&'a Line>,
+    /// By whether they are answers, by table, and by whether they are shifts.
+    excess: BTreeMap<(bool, &'a str, bool), Excess<'a>>,
+}
+
+fn shorten(text: &str) -> String {
+    // A secret could not be recognized once it is cut.
+    let text = redact::mask(text).replace('\n', " ");
     match text.char_indices().nth(VALUE_CHARS_SHOWN) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text,
     }
 }
 
-/// Describes how often an event has happened in a run and in a serial one.
-pub(crate) fn event(forms: &Canonicalizer<'_>, line: &Line, runs: [&[Line]; 2]) -> String {
-    let is_same = |other: &&Line| forms.erased_line(other) == forms.erased_line(line);
-    let [ours, theirs] = runs.map(|lines| match lines.iter().filter(is_same).count() {
+fn show(table: &str, column: &str, value: &Value) -> String {
+    // The value may be from a serial run, which no counterexample contains.
+    redact::remember(|secrets| secrets.add_column(table, column, value));
+    shorten(&value.to_string())
+}
+
+fn show_cell(line: &Line, cell: &Cell) -> String {
+    show(&line.table, &cell.column, &cell.value)
+}
+
+/// Shows one word of a body. The rest may have secrets that nothing names.
+fn show_atom(forms: &Canonicalizer<'_>, placed: Option<&(Place, Atom)>) -> String {
+    let Some(placed @ (place, atom)) = placed else {
+        return "nothing".to_owned();
+    };
+    let value = match atom {
+        Atom::Null => return "`null`".to_owned(),
+        Atom::Uuid(_) => return "a UUID".to_owned(),
+        _ if forms.is_erased(placed) => return "a generated value".to_owned(),
+        Atom::Time(micros) => Value::TimestampTz(*micros),
+        Atom::Number(text, _) | Atom::Word(text) => Value::Text(Arc::clone(text)),
+    };
+    let path = format!("{}{}", place.column, place.path);
+    let mut names = path.split(['.', '#', ':']);
+    let field = names.rfind(|name| name.starts_with(char::is_alphabetic));
+    format!("`{}`", show("", field.unwrap_or_default(), &value))
+}
+
+fn times(count: usize) -> String {
+    match count {
         0 => "never".to_owned(),
         1 => "once".to_owned(),
         2 => "twice".to_owned(),
         count => format!("{count} times"),
-    });
-    format!(
-        "`{}` happens {ours} instead of {theirs}",
-        show(line, &line.cells[0])
-    )
+    }
 }
 
 /// Returns a clause that names a row, if `other` is another version of it.
-pub(crate) fn row(line: &Line, other: &Line) -> Option<String> {
+fn row_clause(line: &Line, other: &Line) -> Option<String> {
     // The first column is nearly always the key.
     match (&line.cells[..], other.cells.first()) {
         ([key, _, ..], Some(theirs)) if key.value == theirs.value => {
-            Some(format!(" where {} = {}", key.column, show(line, key)))
+            Some(format!(" where {} = {}", key.column, show_cell(line, key)))
         }
         _ => None,
     }
 }
 
-/// Describes the columns in which a row differs from the most similar of `others`, with a rank that
-/// is lower for numbers, which are usually the point.
-fn columns(forms: &Canonicalizer<'_>, line: &Line, others: &[&Line]) -> Vec<(u8, String)> {
-    let differing = |other: &&Line| {
-        let row = row(line, other).unwrap_or_default();
-        let pairs = line.cells.iter().zip(&other.cells);
-        let pairs = pairs.filter(|(a, b)| forms.erased_cell(a) != forms.erased_cell(b));
-        let describe = |(ours, theirs): (&Cell, &Cell)| {
-            let is_number = matches!(&ours.atoms[..], [(_, atom)] if atom.number().is_some());
-            let table = &line.table;
-            let column = &ours.column;
-            let ours = show(line, ours);
-            let theirs = show(line, theirs);
-            let text = format!("{table}.{column} is {ours} instead of {theirs}{row}");
-            (if is_number { 0 } else { 2 }, text)
+fn find_cell<'l>(line: &'l Line, subject: &Subject) -> Option<&'l Cell> {
+    line.cells.iter().find(|cell| cell.subject == *subject)
+}
+
+impl<'a> Difference<'a> {
+    pub(crate) fn new(
+        forms: &'a Canonicalizer<'a>,
+        ours: Vec<&'a Line>,
+        theirs: Vec<&'a Line>,
+    ) -> Difference<'a> {
+        let own = ours.iter().map(|line| (*line, line.sign));
+        let signed = own.chain(theirs.iter().map(|line| (*line, -line.sign)));
+        let signed = Vec::from_iter(signed.map(|(l, sign)| (l, forms.erased_line(l), sign)));
+        let mut balance = count(signed.iter().map(|(_, hash, sign)| (*hash, *sign)));
+        let mut excess: BTreeMap<_, Excess<'_>> = BTreeMap::new();
+        for (line, hash, sign) in signed {
+            let remaining = balance.entry(hash).or_default();
+            if remaining.signum() == sign {
+                *remaining -= sign;
+                let is_shift = line.source == Source::Shift;
+                let key = (line.actor().is_some(), &*line.table, is_shift);
+                let group = excess.entry(key).or_default();
+                if sign > 0 {
+                    group.ours.push(line);
+                } else {
+                    group.theirs.push(line);
+                }
+            }
+        }
+        Difference {
+            forms,
+            ours,
+            theirs,
+            excess,
+        }
+    }
+
+    /// Returns the lines that differ in the data, or else those in the answers.
+    fn groups(&self, are_answers: bool) -> impl Iterator<Item = &Excess<'a>> {
+        let all = self.excess.iter();
+        let own = all.filter(move |((is_answer, ..), _)| *is_answer == are_answers);
+        own.map(|(_, excess)| excess)
+    }
+
+    /// Returns a key by which closer runs come first.
+    pub(crate) fn size(&self) -> (usize, bool, usize) {
+        let lines = |are_answers| {
+            let groups = self.groups(are_answers);
+            groups.map(|g| g.ours.len() + g.theirs.len()).sum()
         };
-        pairs.map(describe).collect::<Vec<_>>()
-    };
-    others
-        .iter()
-        .map(differing)
-        .min_by_key(Vec::len)
-        .unwrap_or_default()
-}
-
-/// Returns the changes of the serial run that differs least from `concurrent`.
-fn closest<'a>(
-    forms: &Canonicalizer<'_>,
-    concurrent: &[Line],
-    serial: impl Iterator<Item = &'a [Line]>,
-) -> &'a [Line] {
-    let size = |lines: &&[Line]| {
-        let tables = differences(forms, concurrent, lines).into_values();
-        tables.flatten().map(|lines| lines.len()).sum::<usize>()
-    };
-    serial.min_by_key(size).unwrap_or_default()
-}
-
-/// The parts of an outcome that differ from the closest serial one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Differences {
-    /// The names of the tables whose rows differ.
-    pub tables: Vec<Arc<str>>,
-    /// For each table that has another number of rows, its name and how many more it has.
-    pub surplus: Vec<(Arc<str>, isize)>,
-    /// The texts of the events that happen more often.
-    pub events: Vec<Arc<str>>,
-}
-
-/// Lists what [`race`] describes.
-pub(crate) fn parts<'a>(
-    forms: &Canonicalizer<'_>,
-    concurrent: &[Line],
-    serial: impl Iterator<Item = &'a [Line]>,
-) -> Differences {
-    let mut parts = Differences::default();
-    let closest = closest(forms, concurrent, serial);
-    for (table, [ours, theirs]) in differences(forms, concurrent, closest) {
-        if !table.is_empty() {
-            parts.tables.push(table.into());
-            let surplus = ours.len() as isize - theirs.len() as isize;
-            parts
-                .surplus
-                .extend((surplus != 0).then(|| (table.into(), surplus)));
-            continue;
-        }
-        let excess = Vec::from_iter(ours.iter().map(|line| forms.erased_line(line)));
-        let events = concurrent
-            .iter()
-            .filter(|line| excess.contains(&forms.erased_line(line)));
-        let texts = events.filter_map(|line| line.cells.first()?.value.as_str());
-        parts.events.extend(texts.map(Arc::from));
+        (lines(false), !self.has_equal_data(), lines(true))
     }
-    parts
-}
 
-/// Describes the race that `concurrent` shows, given the changes of the complete serial runs.
-pub(crate) fn race<'a>(
-    forms: &Canonicalizer<'_>,
-    concurrent: &[Line],
-    serial: impl Iterator<Item = &'a [Line]>,
-) -> String {
-    let difference = difference(forms, concurrent, closest(forms, concurrent, serial));
-    format!("unlike when they run one after another, {difference}")
-}
+    pub(crate) fn has_equal_data(&self) -> bool {
+        let form = |lines: &[&'a Line]| {
+            let data = lines.iter().copied().filter(|line| line.actor().is_none());
+            self.forms.form(data)
+        };
+        self.groups(false).next().is_none() && form(&self.ours) == form(&self.theirs)
+    }
 
-/// Describes how the changes of one run differ from those of another.
-pub(crate) fn difference(forms: &Canonicalizer<'_>, run: &[Line], other: &[Line]) -> String {
-    let mut found = Vec::new();
-    for (table, [ours, theirs]) in differences(forms, run, other) {
-        if table.is_empty() {
-            let line = ours.iter().chain(&theirs).next();
-            found.extend(line.map(|line| (0, event(forms, line, [run, other]))));
-        } else if ours.len() == theirs.len() {
-            let differing = columns(forms, ours[0], &theirs).into_iter();
-            found.extend(differing.min_by_key(|(rank, _)| *rank));
+    /// Returns the subjects in which two rows or two answers differ. Responses with different statuses
+    /// differ only in that.
+    fn differing(&self, line: &'a Line, other: &'a Line) -> Vec<&'a Subject> {
+        let hash = |line, subject| Some(self.forms.erased_cell(find_cell(line, subject)?));
+        let mut subjects = Vec::new();
+        for Cell { subject, .. } in line.cells.iter().chain(&other.cells) {
+            if hash(line, subject) != hash(other, subject) && !subjects.contains(&subject) {
+                subjects.push(subject);
+            }
+        }
+        if subjects.first() == Some(&&Subject::Status) {
+            subjects.truncate(1);
+        }
+        subjects
+    }
+
+    /// Returns the one of `others` that is most like `line`, and the subjects in which they differ.
+    fn closest(&self, line: &'a Line, others: &[&'a Line]) -> Option<(&'a Line, Vec<&'a Subject>)> {
+        let each = others.iter().map(|o| (*o, self.differing(line, o)));
+        each.min_by_key(|(_, subjects)| (subjects.contains(&&Subject::Status), subjects.len()))
+    }
+
+    /// Returns the subjects of the cells with renamed values, for runs that differ only in those.
+    fn renamed_subjects(&self) -> BTreeSet<Subject> {
+        let is_data_equal = self.has_equal_data();
+        let lines = self.ours.iter();
+        let suspects = lines.filter(|line| line.actor().is_some() == is_data_equal);
+        let cells = suspects.flat_map(|line| &line.cells);
+        let renamed = cells.filter(|cell| cell.atoms.iter().any(|a| self.forms.is_renamed(a)));
+        renamed.map(|cell| cell.subject.clone()).collect()
+    }
+
+    pub(crate) fn subjects(&self) -> BTreeSet<Subject> {
+        let mut subjects = BTreeSet::new();
+        for Excess { ours, theirs } in self.excess.values() {
+            let own = ours.iter().map(|line| (line, theirs));
+            for (line, others) in own.chain(theirs.iter().map(|line| (line, ours))) {
+                match line.source {
+                    Source::Row if ours.len() != theirs.len() => {
+                        subjects.insert(Subject::Table(Arc::clone(&line.table)));
+                    }
+                    Source::Row | Source::Answer(_) if !others.is_empty() => {
+                        let closest = self.closest(line, others).into_iter();
+                        subjects.extend(closest.flat_map(|(_, own)| own).cloned());
+                    }
+                    _ => subjects.extend(line.cells.first().map(|cell| cell.subject.clone())),
+                }
+            }
+        }
+        if self.excess.is_empty() || (self.groups(false).next().is_none() && !self.has_equal_data())
+        {
+            subjects.extend(self.renamed_subjects());
+        }
+        subjects
+    }
+
+    /// Lists the tables and the effects that differ.
+    pub(crate) fn parts(&self) -> Differences {
+        let mut parts = Differences::default();
+        let subjects = self.subjects();
+        let tables = BTreeSet::from_iter(subjects.iter().filter_map(Subject::table));
+        parts.tables.extend(tables.into_iter().cloned());
+        let extra = self.groups(false).flat_map(|group| &group.ours);
+        let extra = Vec::from_iter(extra.map(|line| self.forms.erased_line(line)));
+        for line in self.ours.iter().filter(|l| l.is_effect()) {
+            if extra.contains(&self.forms.erased_line(line)) {
+                parts
+                    .events
+                    .extend(line.cells[0].value.as_str().map(Arc::from));
+            }
+        }
+        parts
+    }
+
+    /// Describes how often an effect has happened in each run.
+    fn effect(&self, line: &Line) -> Remark {
+        let own = self.forms.erased_line(line);
+        let count = |lines: &[&Line]| {
+            let same = lines.iter().filter(|l| self.forms.erased_line(l) == own);
+            times(same.count())
+        };
+        let text = show_cell(line, &line.cells[0]);
+        let ours = count(&self.ours);
+        let theirs = count(&self.theirs);
+        (0, format!("`{text}` happens {ours} instead of {theirs}"))
+    }
+
+    /// Describes the column in which a row differs from the most similar of `others`. Numbers come first.
+    fn column(&self, line: &'a Line, others: &[&'a Line]) -> Option<Remark> {
+        let (other, subjects) = self.closest(line, others)?;
+        let describe = |subject: &Subject| {
+            let ours = find_cell(line, subject)?;
+            let is_number = matches!(&ours.atoms[..], [(_, atom)] if atom.number().is_some());
+            let change = match line.source {
+                Source::Shift => "the change of ",
+                _ => "",
+            };
+            let text = format!(
+                "{change}{}.{} is {} instead of {}{}",
+                line.table,
+                ours.column,
+                show_cell(line, ours),
+                show_cell(line, find_cell(other, subject)?),
+                row_clause(line, other).unwrap_or_default()
+            );
+            Some((if is_number { 0 } else { 2 }, text))
+        };
+        let remarks = subjects.into_iter().filter_map(describe);
+        remarks.min_by_key(|(rank, _)| *rank)
+    }
+
+    /// Describes the first part in which an answer differs from the most similar of `others`.
+    fn answer(&self, line: &'a Line, others: &[&'a Line]) -> Option<Remark> {
+        let (other, subjects) = self.closest(line, others)?;
+        let subject = *subjects.first()?;
+        let actor = &line.table;
+        let text = if matches!(subject, Subject::Status | Subject::ExitStatus) {
+            let ours = &line.cells[0].value;
+            let theirs = &other.cells[0].value;
+            format!("{actor} is {ours} instead of {theirs}")
         } else {
-            let rows = match ours.len().abs_diff(theirs.len()) {
-                1 => "1 row".to_owned(),
-                count => format!("{count} rows"),
+            let atoms = |line| find_cell(line, subject).map_or(&[][..], |cell| &cell.atoms);
+            let ours = atoms(line);
+            let theirs = atoms(other);
+            let hash = |placed| self.forms.erased_atom(placed);
+            let pairs = ours.iter().zip(theirs);
+            let at = pairs.take_while(|(a, b)| hash(*a) == hash(*b)).count();
+            let part = match subject {
+                Subject::Body(Some(field)) => format!("`{field}`"),
+                Subject::Redirect => "its redirect".to_owned(),
+                _ => "its body".to_owned(),
             };
-            let direction = if ours.len() > theirs.len() {
-                "many"
-            } else {
-                "few"
-            };
-            found.push((1, format!("{table} has {rows} too {direction}")));
+            let ours = show_atom(self.forms, ours.get(at));
+            let theirs = show_atom(self.forms, theirs.get(at));
+            format!("{actor} has {ours} instead of {theirs} in {part}")
+        };
+        Some((3, text))
+    }
+
+    fn remark(&self, Excess { ours, theirs }: &Excess<'a>) -> Option<Remark> {
+        let line = *ours.iter().chain(theirs).next()?;
+        match line.source {
+            Source::Effect { .. } => Some(self.effect(line)),
+            Source::Answer(_) => self.answer(line, theirs),
+            Source::Output(_) => {
+                let text = show_cell(line, &line.cells[0]);
+                let direction = if ours.is_empty() { "less" } else { "more" };
+                Some((3, format!("{} has `{text}` {direction} often", line.table)))
+            }
+            Source::Row | Source::Shift if ours.len() == theirs.len() => self.column(line, theirs),
+            Source::Row | Source::Shift => {
+                let rows = match ours.len().abs_diff(theirs.len()) {
+                    1 => "1 row".to_owned(),
+                    count => format!("{count} rows"),
+                };
+                let direction = if ours.len() > theirs.len() {
+                    "many"
+                } else {
+                    "few"
+                };
+                Some((1, format!("{} has {rows} too {direction}", line.table)))
+            }
         }
     }
-    found.sort_by_key(|(rank, _)| *rank);
-    let more = found.len().saturating_sub(DIFFERENCES_SHOWN);
-    let mut parts: Vec<String> = found.into_iter().map(|(_, text)| text).collect();
-    parts.truncate(DIFFERENCES_SHOWN);
-    if parts.is_empty() {
-        parts.push("new rows refer to the wrong keys, or share a generated value".to_owned());
+
+    fn join(&self, are_answers: bool) -> Option<String> {
+        let mut found = Vec::from_iter(self.groups(are_answers).filter_map(|g| self.remark(g)));
+        found.sort_by_key(|(rank, _)| *rank);
+        let more = found.len().saturating_sub(DIFFERENCES_SHOWN);
+        let mut parts = Vec::from_iter(found.into_iter().map(|(_, text)| text));
+        parts.truncate(DIFFERENCES_SHOWN);
+        parts.extend((more > 0).then(|| format!("and {more} more")));
+        (!parts.is_empty()).then(|| parts.join("; "))
     }
-    parts.extend((more > 0).then(|| format!("and {more} more")));
-    parts.join("; ")
+
+    /// Describes how the rows and the effects differ, if they do.
+    pub(crate) fn data_sentence(&self) -> Option<String> {
+        let keys = "new rows refer to the wrong keys, or share a generated value";
+        let of_keys = || (!self.has_equal_data()).then(|| keys.to_owned());
+        self.join(false).or_else(of_keys)
+    }
+
+    /// Describes how the data differs, or else how the answers do.
+    pub(crate) fn sentence(&self) -> String {
+        let keys = "an answer has the key of the wrong row, or two have the same one";
+        let found = self.data_sentence().or_else(|| self.join(true));
+        found.unwrap_or_else(|| keys.to_owned())
+    }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use crate::lines::{Atom, Cell, Line, Place};
+use crate::lines::{Atom, Cell, Line, Place, Source};
 use crate::volatility::{Treatment, Volatility};
 
 /// The number of rounds of color refinement (Weisfeiler and Leman, 1968), which is the length of the
@@ -13,8 +13,11 @@ const ROUNDS: usize = 4;
 /// The hash of each line, with the number of times that it was added rather than removed.
 pub(crate) type Form = BTreeMap<u64, i32>;
 
-/// The color of each renamed value, by its domain.
-type Colors<'a> = BTreeMap<(usize, &'a Atom), u64>;
+/// A renamed value, with its domain.
+type Name<'a> = (usize, &'a Atom);
+
+/// The color of each renamed value.
+type Colors<'a> = BTreeMap<Name<'a>, u64>;
 
 fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -82,10 +85,13 @@ pub(crate) struct Canonicalizer<'a> {
     pub(crate) anchors: &'a Anchors,
     /// The distance up to which two times are equal, in microseconds.
     pub(crate) time_tolerance: f64,
+    /// Whether the clock has jumped, so that no value that depends on it can be compared.
+    pub(crate) erases_times: bool,
 }
 
 impl Canonicalizer<'_> {
-    fn atom_hash(&self, placed: &(Place, Atom), colors: &Colors<'_>) -> u64 {
+    /// Hashes an atom, which is erased if it is generated.
+    pub(crate) fn erased_atom(&self, placed: &(Place, Atom)) -> u64 {
         let (place, atom) = placed;
         let snap = |anchors: &[f64], value: f64, tolerance| {
             hash(
@@ -96,6 +102,7 @@ impl Canonicalizer<'_> {
         };
         let value = match (atom, self.volatility.treatment(placed)) {
             (_, Treatment::Erased) => 0,
+            _ if self.erases_times && self.volatility.depends_on_clock(placed) => 0,
             (Atom::Time(micros), _) => {
                 snap(&self.anchors.times, *micros as f64, self.time_tolerance)
             }
@@ -104,24 +111,26 @@ impl Canonicalizer<'_> {
                 let anchors = self.anchors.numbers.get(place).map_or(&[][..], |a| a);
                 snap(anchors, atom.number().unwrap_or_default(), tolerance)
             }
-            (_, Treatment::Renamed(domain)) => colors.get(&(domain, atom)).copied().unwrap_or(0),
+            (_, Treatment::Renamed(_)) => 0,
         };
         hash((place, value))
     }
 
-    fn line_hash(&self, line: &Line, colors: &Colors<'_>) -> u64 {
-        let atoms = line.atoms().map(|placed| self.atom_hash(placed, colors));
-        hash((&line.table, atoms.collect::<Vec<_>>()))
-    }
-
     /// Hashes a line with all its generated values erased.
     pub(crate) fn erased_line(&self, line: &Line) -> u64 {
-        self.line_hash(line, &Colors::new())
+        if self.erases_times && line.source == Source::Shift {
+            return hash(&line.table);
+        }
+        let cells = line.cells.iter().map(|cell| self.erased_cell(cell));
+        hash((&line.table, Vec::from_iter(cells)))
     }
 
-    /// Hashes an atom, which is erased if it is generated.
-    pub(crate) fn erased_atom(&self, placed: &(Place, Atom)) -> u64 {
-        self.atom_hash(placed, &Colors::new())
+    pub(crate) fn is_erased(&self, placed: &(Place, Atom)) -> bool {
+        matches!(self.volatility.treatment(placed), Treatment::Erased)
+    }
+
+    pub(crate) fn is_renamed(&self, placed: &(Place, Atom)) -> bool {
+        matches!(self.volatility.treatment(placed), Treatment::Renamed(_))
     }
 
     /// Hashes a cell with all its generated values erased.
@@ -130,25 +139,36 @@ impl Canonicalizer<'_> {
         hash(atoms.collect::<Vec<_>>())
     }
 
-    pub(crate) fn form(&self, lines: &[Line]) -> Form {
+    pub(crate) fn form<'l>(&self, lines: impl IntoIterator<Item = &'l Line>) -> Form {
+        // A page has thousands of atoms, of which only the few that are renamed take part in the rounds.
+        let prepare = |line: &'l Line| {
+            let renamed =
+                line.atoms()
+                    .filter_map(|placed| match self.volatility.treatment(placed) {
+                        Treatment::Renamed(domain) => Some((&placed.0, (domain, &placed.1))),
+                        _ => None,
+                    });
+            (self.erased_line(line), line.sign, Vec::from_iter(renamed))
+        };
+        let lines = Vec::from_iter(lines.into_iter().map(prepare));
+        let line_hash = |erased: u64, renamed: &[(&Place, Name<'l>)], colors: &Colors<'l>| {
+            let own = renamed.iter().map(|(_, name)| colors.get(name));
+            hash((erased, Vec::from_iter(own)))
+        };
         let mut colors = Colors::new();
         for _ in 0..ROUNDS {
             let mut refined = Colors::new();
-            for line in lines {
-                let own = self.line_hash(line, &colors);
-                for placed in line.atoms() {
-                    if let Treatment::Renamed(domain) = self.volatility.treatment(placed) {
-                        let color = refined.entry((domain, &placed.1)).or_default();
-                        *color = color.wrapping_add(hash((own, line.sign, &placed.0)));
-                    }
+            for (erased, sign, renamed) in lines.iter().filter(|line| !line.2.is_empty()) {
+                let own = line_hash(*erased, renamed, &colors);
+                for (place, name) in renamed {
+                    let color = refined.entry(*name).or_default();
+                    *color = color.wrapping_add(hash((own, sign, place)));
                 }
             }
             colors = refined;
-            if colors.is_empty() {
-                break;
-            }
         }
-        count(lines.iter().map(|l| (self.line_hash(l, &colors), l.sign)))
+        let hashes = lines.iter();
+        count(hashes.map(|(erased, sign, renamed)| (line_hash(*erased, renamed, &colors), *sign)))
     }
 }
 

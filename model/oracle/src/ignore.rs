@@ -2,23 +2,48 @@
 
 use crate::Table;
 
-/// The session tables of web frameworks, each with a column that tells it from an application's own
-/// table of that name.
-const SESSION_TABLES: [(&str, &str); 10] = [
-    // Django and django-allauth
-    ("django_session", "session_key"),
-    ("usersessions_usersession", "session_key"),
-    // Rails and Flask-Session, Laravel, Symfony, and Express
-    ("sessions", "data"),
-    ("sessions", "payload"),
-    ("sessions", "sess_data"),
-    ("session", "sess"),
-    ("sessions", "sess"),
-    // CodeIgniter and Spring
-    ("ci_sessions", "data"),
-    ("spring_session", "primary_id"),
-    ("spring_session_attributes", "session_primary_id"),
+/// The session tables of web frameworks, each with all the columns that it can have. A table with any
+/// other column is the application's own.
+const SESSION_TABLES: [(&str, &str); 11] = [
+    ("django_session", "session_key session_data expire_date"),
+    // django-allauth
+    (
+        "usersessions_usersession",
+        "id user_id session_key created_at last_seen_at ip user_agent data",
+    ),
+    // Rails and Flask-Session
+    (
+        "sessions",
+        "id session_id data created_at updated_at expiry",
+    ),
+    // express-mysql-session
+    ("sessions", "session_id expires data"),
+    // Laravel
+    (
+        "sessions",
+        "id user_id ip_address user_agent payload last_activity",
+    ),
+    // Symfony
+    ("sessions", "sess_id sess_data sess_lifetime sess_time"),
+    // connect-pg-simple and connect-session-knex
+    ("session", "sid sess expire"),
+    ("sessions", "sid sess expire expired"),
+    // CodeIgniter
+    ("ci_sessions", "id ip_address timestamp data"),
+    (
+        "spring_session",
+        "primary_id session_id creation_time last_access_time max_inactive_interval expiry_time \
+         principal_name",
+    ),
+    (
+        "spring_session_attributes",
+        "session_primary_id attribute_name attribute_bytes",
+    ),
 ];
+
+/// The columns in which those tables hold the sessions themselves.
+const SESSION_CONTENTS: &str =
+    "session_data data payload sess_data sess primary_id attribute_bytes";
 
 /// The names that the user gave, each `TABLE` or `TABLE.COLUMN`, where `*` stands for any table. One
 /// that ends with `?` need not exist.
@@ -49,8 +74,14 @@ pub fn compared_columns(table: &Table, ignore: &[String]) -> Vec<std::sync::Arc<
 
 impl Ignored {
     pub(crate) fn has_table(&self, table: &Table) -> bool {
-        let is_session = |(name, column): &(&str, &str)| {
-            names(name, table, None) && table.columns.iter().any(|c| c.eq_ignore_ascii_case(column))
+        let lists = |list: &str, column: &str| {
+            let mut words = list.split_whitespace();
+            words.any(|word| word.eq_ignore_ascii_case(column))
+        };
+        let is_session = |(name, columns): &(&str, &str)| {
+            names(name, table, None)
+                && table.columns.iter().all(|own| lists(columns, own))
+                && table.columns.iter().any(|own| lists(SESSION_CONTENTS, own))
         };
         SESSION_TABLES.iter().any(is_session) || self.0.iter().any(|e| names(e, table, None))
     }

@@ -1,20 +1,26 @@
-//! Decides whether a concurrent run shows a race: whether its *outcome* differs from that of every
-//! *serial run*, in which the processes run one after another.
+//! Decides the result of a concurrent run by comparing its *outcome* with those of the *serial runs*, in
+//! which the processes run one after another.
 //!
-//! The outcome is the final rows and the multiset of events. The explorer and the proxy for real
-//! servers both collect [`Run`]s and pass them to an [`Oracle`], which needs no knowledge of the
-//! schema. It learns which values are generated from runs of the same order that disagree on them.
-//! `docs/reference/guarantees.md` states the rules for users.
+//! The outcome is the final rows, the effects, and the answer of each *actor*, which is a request or a
+//! process. A backend reports these facts as [`Run`]s, and never decides what they mean. An [`Oracle`]
+//! holds the serial runs. It needs no knowledge of the schema, and learns which values are generated from
+//! runs of the same order that disagree on them. [`judge`] applies the rules, which
+//! `docs/reference/results.md` states for users.
 
 mod answer;
-mod claims;
+mod conduct;
 mod describe;
 mod draws;
 mod failure;
+mod fences;
 mod form;
 mod ignore;
 mod judge;
 mod lines;
+mod masks;
+mod matching;
+mod oracle;
+mod outcome;
 mod overwrites;
 mod serial;
 mod setup;
@@ -32,12 +38,12 @@ use rowlock_model::program::{CALL_STEP, REPORT_STEP};
 use rowlock_model::{Row, Value};
 
 pub use answer::{Answer, AnswerKind};
-pub use describe::Differences;
+pub use conduct::{Conduct, Exchange};
 pub use failure::{SerialFailure, output_tail};
 pub use ignore::compared_columns;
-pub use judge::{Judgment, Oracle};
+pub use judge::{Differences, Judgment, judge};
 pub use lines::without;
-pub use overwrites::Overwrite;
+pub use oracle::Oracle;
 pub use serial::SerialOutcomes;
 pub use setup::setup_error;
 pub use stale::{Access, Client};
@@ -90,11 +96,14 @@ impl Event {
 pub struct Participant {
     /// The name that it shares with the processes that are identical to it.
     pub group: Arc<str>,
-    /// Its answer, or one for each request if it is an HTTP server.
+    /// Its answer, or one for each request that it has answered if it is an HTTP server. A process that
+    /// has crashed, or that a serial run lacks, has none.
     pub answers: Vec<Answer>,
-    /// The number of its commits that wrote a row, even with an equal value. Unless the process has
-    /// several requests, it matters only whether this is 0.
+    /// The number of its commits that wrote a row, even with an equal value. It matters only whether
+    /// this is 0.
     pub writes: u32,
+    /// What its statements have done. Those of a server belong to no particular request.
+    pub conduct: Conduct,
 }
 
 /// A run that has ended.
@@ -106,12 +115,20 @@ pub struct Run {
     pub tables: Vec<Table>,
     /// The events of all processes, in any order.
     pub events: Vec<Event>,
-    /// The processes that have given an answer, in any order.
+    /// The processes, in any order.
     pub processes: Vec<Participant>,
     /// The server's time at the start, in microseconds since 1970-01-01 UTC.
     pub start_micros: i64,
     /// The server's time at the end, in the same unit.
     pub end_micros: i64,
+}
+
+impl Run {
+    /// Returns the answer of each actor, with the index of its process.
+    pub fn answers(&self) -> impl Iterator<Item = (usize, &Answer)> {
+        let processes = self.processes.iter().enumerate();
+        processes.flat_map(|(at, process)| process.answers.iter().map(move |answer| (at, answer)))
+    }
 }
 
 /// A run in which some or all of the processes have run one after another. The requests of an HTTP

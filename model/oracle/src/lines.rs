@@ -1,16 +1,18 @@
-//! Reduces a run to the rows that it added and removed and to its events, and splits their values
-//! into atoms, so that a key inside a JSON document or a text is found too.
+//! Reduces a run to the rows that it added and removed, its effects and its answers, and splits their
+//! values into atoms, so that a key inside a JSON document or a text is found too.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
 use std::sync::Arc;
 
+use rowlock_model::finding::Subject;
 use rowlock_model::value::civil::DAY_MICROS;
 use rowlock_model::{Row, Value};
 
+use crate::answer::route;
 use crate::ignore::Ignored;
 use crate::tokens::{self, Token};
-use crate::{Event, Run, Table};
+use crate::{Answer, AnswerKind, Event, Run, Table};
 
 /// A number counts as a time if it is this close to the start of the run, in seconds, milliseconds,
 /// microseconds or nanoseconds since 1970.
@@ -49,39 +51,97 @@ impl Atom {
     }
 }
 
-/// Where in the schema an atom is stored.
+/// Where in an outcome an atom is.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Place {
-    /// The table, which is empty for an event.
+    /// See [`Line::table`].
     pub(crate) table: Arc<str>,
-    /// The column, or the first word of an event.
+    /// The column, the part of a response, or the first word of an effect or of a printed line.
     pub(crate) column: Arc<str>,
     /// The keys that lead to it in a JSON document, and the position of a word in a text.
     pub(crate) path: String,
 }
 
-/// A value of a row, or the text of an event.
+/// A value of a row, a part of an answer, or the text of an effect.
 #[derive(Clone, Debug)]
 pub(crate) struct Cell {
     pub(crate) column: Arc<str>,
     pub(crate) value: Value,
     pub(crate) atoms: Vec<(Place, Atom)>,
+    /// What a finding names if the cell differs.
+    pub(crate) subject: Subject,
 }
 
-/// A row or an event.
+impl Cell {
+    /// Each of `atoms` comes with its [path](Place::path).
+    fn new(
+        table: &Arc<str>,
+        column: &Arc<str>,
+        value: Value,
+        atoms: Vec<(String, Atom)>,
+        subject: Subject,
+    ) -> Cell {
+        let place = |path| Place {
+            table: Arc::clone(table),
+            column: Arc::clone(column),
+            path,
+        };
+        let placed = atoms.into_iter().map(|(path, atom)| (place(path), atom));
+        Cell {
+            column: Arc::clone(column),
+            value,
+            atoms: placed.collect(),
+            subject,
+        }
+    }
+}
+
+/// What a [`Line`] stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    Row,
+    /// The sum of the intervals that were added to the times in a column.
+    Shift,
+    Effect {
+        is_call: bool,
+    },
+    /// The answer of the actor with this index. The first cell is its status.
+    Answer(usize),
+    /// A line on the standard output of the actor with this index.
+    Output(usize),
+}
+
+/// One element of an outcome.
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
-    /// The table, which is empty for an event.
+    pub(crate) source: Source,
+    /// The table of a row. It is empty for an effect, and names the actor of an answer or an output.
     pub(crate) table: Arc<str>,
     /// 1 if the run added it, and -1 if the run removed it. An update does both.
     pub(crate) sign: i32,
-    pub(crate) is_call: bool,
     pub(crate) cells: Vec<Cell>,
 }
 
 impl Line {
     pub(crate) fn atoms(&self) -> impl Iterator<Item = &(Place, Atom)> + Clone {
         self.cells.iter().flat_map(|cell| &cell.atoms)
+    }
+
+    /// Returns whether it describes the database.
+    pub(crate) fn is_stored(&self) -> bool {
+        matches!(self.source, Source::Row | Source::Shift)
+    }
+
+    pub(crate) fn is_effect(&self) -> bool {
+        matches!(self.source, Source::Effect { .. })
+    }
+
+    /// Returns the index of the actor whose answer or output it is. Other lines are *data*.
+    pub(crate) fn actor(&self) -> Option<usize> {
+        match self.source {
+            Source::Answer(actor) | Source::Output(actor) => Some(actor),
+            Source::Row | Source::Shift | Source::Effect { .. } => None,
+        }
     }
 }
 
@@ -92,14 +152,29 @@ pub(crate) fn looks_generated(word: &str) -> bool {
     word.len() >= 16 || (word.len() >= 4 && has(|c| c.is_ascii_digit())) || is_mixed
 }
 
+/// Returns whether a key of a JSON object is a name, and therefore not generated.
+fn is_name(key: &str) -> bool {
+    key.chars().all(|c| c.is_alphabetic() || c == '_')
+}
+
+/// Returns the word that tells the kind of an effect or of a printed line, which may be empty.
+fn first_word(text: &str) -> &str {
+    let word = text.split(|c: char| !c.is_alphabetic()).next();
+    word.filter(|word| !looks_generated(word))
+        .unwrap_or_default()
+}
+
 /// Splits the values of one run.
 pub(crate) struct Splitter<'a> {
     pub(crate) ignored: &'a Ignored,
     pub(crate) start_micros: i64,
+    /// Whether the values are parts of an answer. A page or a list often has a token beside the value
+    /// that matters, so markup separates words too, and each item of an array has its own place.
+    pub(crate) is_answer: bool,
 }
 
 impl Splitter<'_> {
-    /// Returns what a run has changed.
+    /// Returns what a run has changed, and what its actors have answered.
     pub(crate) fn changes(&self, run: &Run) -> Vec<Line> {
         let mut lines = Vec::new();
         let is_dropped = |old: &&Table| run.tables.iter().all(|new| new.name != old.name);
@@ -118,6 +193,17 @@ impl Splitter<'_> {
         let mut keys = BTreeSet::new();
         let is_first = |e: &&Event| e.idempotency_key.clone().is_none_or(|key| keys.insert(key));
         lines.extend(run.events.iter().filter(is_first).map(|e| self.event(e)));
+        let of_answers = Splitter {
+            is_answer: true,
+            ..*self
+        };
+        for (actor, (process, answer)) in run.answers().enumerate() {
+            let group = &run.processes[process].group;
+            lines.push(of_answers.answer(actor, group, answer));
+            if answer.request.is_none() {
+                lines.extend(of_answers.output(actor, group, &answer.content.0));
+            }
+        }
         lines
     }
 
@@ -131,49 +217,122 @@ impl Splitter<'_> {
         if self.ignored.has_table(table) {
             return Vec::new();
         }
+        let cell = |(column, value): (&Arc<str>, &Value)| {
+            let subject = Subject::Column(Arc::clone(&table.name), Arc::clone(column));
+            self.cell(&table.name, column, value, subject)
+        };
         let line = |row: &Row| Line {
+            source: Source::Row,
             table: Arc::clone(&table.name),
             sign,
-            is_call: false,
             cells: table
                 .columns
                 .iter()
                 .zip(row.iter())
                 .filter(|(column, _)| !self.ignored.has_column(table, column))
-                .map(|(column, value)| self.cell(&table.name, column, value))
+                .map(cell)
                 .collect(),
         };
         rows.map(line).collect()
     }
 
     fn event(&self, event: &Event) -> Line {
-        let kind = event.text.split(|c: char| !c.is_alphabetic()).next();
-        let kind = kind.filter(|word| !looks_generated(word));
+        let kind = first_word(&event.text);
+        let target = event.text.split([' ', '?']).nth(1);
+        let path = target.filter(|_| event.is_call).map(route);
+        let subject = Subject::Effect(format!("{kind}{}", path.unwrap_or_default()).into());
+        let table = Arc::default();
         let text = Value::Text(Arc::clone(&event.text));
         Line {
-            table: "".into(),
+            source: Source::Effect {
+                is_call: event.is_call,
+            },
+            cells: vec![self.cell(&table, &kind.into(), &text, subject)],
+            table,
             sign: 1,
-            is_call: event.is_call,
-            cells: vec![self.cell(&"".into(), &kind.unwrap_or_default().into(), &text)],
         }
     }
 
-    fn cell(&self, table: &Arc<str>, column: &Arc<str>, value: &Value) -> Cell {
+    fn answer(&self, actor: usize, group: &str, answer: &Answer) -> Line {
+        let table: Arc<str> = match &answer.request {
+            Some(request) => format!("a response to {request}").into(),
+            None => format!("the answer of {group}").into(),
+        };
+        let subject = match answer.request {
+            Some(_) => Subject::Status,
+            None => Subject::ExitStatus,
+        };
+        // A status is never generated, so it is not split.
+        let mut status = self.cell(&table, &"status".into(), &Value::Null, subject);
+        status.value = match answer.http_status {
+            Some(status) => Value::Int(status.into()),
+            None => Value::Text(Arc::clone(&answer.text)),
+        };
+        status.atoms[0].1 = Atom::Word(status.value.to_string().into());
+        // Responses with different statuses have different fields and words.
+        let page: Arc<str> = format!("{table}, status {}", status.value).into();
+        let mut cells = vec![status];
+        // The body of an error page describes the error, which `Answer::is_like` compares.
+        if answer.request.is_some() && answer.kind != AnswerKind::Unhandled {
+            if let Some(location) = &answer.location {
+                let segments = Value::text(location.0.replace('/', " / "));
+                let mut cell = self.cell(&page, &"redirect".into(), &segments, Subject::Redirect);
+                cell.value = Value::Text(Arc::clone(&location.0));
+                cells.push(cell);
+            }
+            cells.extend(self.body(&page, &answer.content.0));
+        }
+        Line {
+            source: Source::Answer(actor),
+            table,
+            sign: 1,
+            cells,
+        }
+    }
+
+    /// Returns a cell for each field of a JSON object, or one for the whole of another body.
+    fn body(&self, page: &Arc<str>, body: &str) -> Vec<Cell> {
+        let body = body.trim();
+        let fields: Option<BTreeMap<String, serde_json::Value>> = serde_json::from_str(body).ok();
+        let Some(fields) = fields.filter(|fields| fields.keys().all(|key| is_name(key))) else {
+            let cell = self.cell(page, &"body".into(), &body.into(), Subject::Body(None));
+            return vec![cell];
+        };
+        let cell = |(key, field): (String, serde_json::Value)| {
+            let mut atoms = Vec::new();
+            self.split_json(&field, "", &mut atoms);
+            // A masked number is a string, and must have the place of the number.
+            for (path, _) in atoms.iter_mut().filter(|(path, _)| !path.contains('#')) {
+                path.push_str("#0");
+            }
+            let subject = Subject::Body(Some(key.as_str().into()));
+            let value = Value::text(field.to_string());
+            Cell::new(page, &format!("body.{key}").into(), value, atoms, subject)
+        };
+        fields.into_iter().map(cell).collect()
+    }
+
+    fn output(&self, actor: usize, group: &str, output: &str) -> Vec<Line> {
+        let table: Arc<str> = format!("the output of {group}").into();
+        let line = |text: &str| Line {
+            source: Source::Output(actor),
+            table: Arc::clone(&table),
+            sign: 1,
+            cells: vec![self.cell(
+                &table,
+                &first_word(text).into(),
+                &text.into(),
+                Subject::Output,
+            )],
+        };
+        let texts = output.lines().map(str::trim);
+        texts.filter(|text| !text.is_empty()).map(line).collect()
+    }
+
+    fn cell(&self, table: &Arc<str>, column: &Arc<str>, value: &Value, subject: Subject) -> Cell {
         let mut atoms = Vec::new();
         self.split(value, "", &mut atoms);
-        let place = |path| Place {
-            table: Arc::clone(table),
-            column: Arc::clone(column),
-            path,
-        };
-        Cell {
-            column: Arc::clone(column),
-            value: value.clone(),
-            atoms: atoms
-                .into_iter()
-                .map(|(path, atom)| (place(path), atom))
-                .collect(),
-        }
+        Cell::new(table, column, value.clone(), atoms, subject)
     }
 
     fn split(&self, value: &Value, path: &str, atoms: &mut Vec<(String, Atom)>) {
@@ -204,7 +363,11 @@ impl Splitter<'_> {
         }
         let mut found = Vec::new();
         for (plain, token) in tokens::split(text) {
-            let words = plain.split(|c: char| c.is_whitespace() || "\"{}[],".contains(c));
+            let words = plain.split(|c: char| {
+                c.is_whitespace()
+                    || "\"{}[],".contains(c)
+                    || (self.is_answer && "'()<>;&=".contains(c))
+            });
             found.extend(words.filter(|w| !w.is_empty()).map(|word| self.word(word)));
             found.extend(token.map(|token| match token {
                 Token::Uuid(uuid) => Atom::Uuid(uuid),
@@ -223,17 +386,21 @@ impl Splitter<'_> {
                 members.sort_by_key(|(key, _)| *key);
                 for (key, member) in members {
                     // A key can be generated too, so it is part of the path only if it is a name.
-                    let is_name = key.chars().all(|c| c.is_alphabetic() || c == '_');
-                    let path = format!("{path}.{}", if is_name { key } else { "*" });
+                    let path = format!("{path}.{}", if is_name(key) { key } else { "*" });
                     self.split_text(key, &format!("{path}:"), atoms);
                     self.split_json(member, &path, atoms);
                 }
                 return;
             }
             Json::Array(items) => {
-                return items
-                    .iter()
-                    .for_each(|item| self.split_json(item, path, atoms));
+                for (at, item) in items.iter().enumerate() {
+                    if self.is_answer {
+                        self.split_json(item, &format!("{path}.{at}"), atoms);
+                    } else {
+                        self.split_json(item, path, atoms);
+                    }
+                }
+                return;
             }
             Json::String(text) => return self.split_text(text, path, atoms),
             Json::Number(number) => self.number(&number.to_string(), number.is_f64()),

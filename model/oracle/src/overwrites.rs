@@ -1,14 +1,19 @@
 //! Finds the columns in which the allowance for generated values can hide a lost update.
 
-use std::collections::BTreeSet;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_model::Value;
+use rowlock_model::finding::Subject;
 
 use crate::form::Canonicalizer;
-use crate::lines::{Atom, Cell, Line, Place, looks_generated};
-use crate::volatility::{Sample, Treatment, Volatility};
+use crate::lines::{Atom, Cell, Line, Place, Source};
+use crate::outcome::Sample;
+
+/// How much more than the elapsed time two readings of a clock can be apart, in microseconds, because
+/// a program's clock is coarse.
+const CLOCK_ERROR_MICROS: i64 = 20_000;
+
+const SECOND_MICROS: i64 = 1_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Column {
@@ -16,119 +21,17 @@ pub(crate) struct Column {
     pub(crate) name: Arc<str>,
 }
 
-impl fmt::Display for Column {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.table, self.name)
-    }
-}
-
-/// A run that has the outcome of a serial one, but in which a process has overwritten a random or
-/// encrypted value that it had not read, after reading an earlier one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Overwrite {
-    /// The column ends as if a process had not run.
-    Lost {
-        /// The name of the table.
-        table: Arc<str>,
-        /// A description of the race.
-        detail: String,
-    },
-    /// It is not known whether the new value depends on the one that was read. Holds a sentence that
-    /// says so.
-    Undecided(String),
-}
-
-/// A column whose new values may be computed from the old ones, although they count as equal.
-#[derive(Clone, Debug)]
-pub(crate) struct Watched {
-    pub(crate) column: Column,
-    /// Its opaque values after the complete serial runs, and after the others.
-    complete: Vec<Value>,
-    partial: Vec<Value>,
-}
-
-/// Returns the new cells of a column that have a generated part in which data can be hidden.
-fn opaque_cells<'a>(lines: &'a [Line], column: &Column, volatility: &Volatility) -> Vec<&'a Cell> {
-    let is_opaque = |placed: &(Place, Atom)| {
-        matches!(placed.1, Atom::Word(_) | Atom::Number(..))
-            && !placed.1.is_flag()
-            && matches!(
-                volatility.treatment(placed),
-                Treatment::Erased | Treatment::Renamed(_)
-            )
-    };
-    let rows = lines
-        .iter()
-        .filter(|line| line.sign > 0 && line.table == column.table);
-    let cells = rows.flat_map(|line| &line.cells);
-    cells
-        .filter(|cell| cell.column == column.name && cell.atoms.iter().any(is_opaque))
-        .collect()
-}
-
-impl Watched {
-    /// Returns `None` if the writes are blind: with its seed, a process stores the same value whether
-    /// it comes first or last.
-    pub(crate) fn new(
-        column: Column,
-        samples: &[Sample],
-        volatility: &Volatility,
-    ) -> Option<Watched> {
-        let [complete, partial] = [true, false].map(|is_complete| {
-            let runs = samples.iter().filter(|run| run.is_complete == is_complete);
-            let cells = runs.flat_map(|run| opaque_cells(&run.lines, &column, volatility));
-            Vec::from_iter(cells.map(|cell| cell.value.clone()))
-        });
-        let is_blind = partial.iter().all(|value| complete.contains(value));
-        (!is_blind).then_some(Watched {
-            column,
-            complete,
-            partial,
-        })
-    }
-
-    /// Returns what a stale write to the column means in a run with these changes, or `None` if a
-    /// serial run leaves the very same values. `shares_seed` says whether a process has several
-    /// requests, whose random values then depend on their order.
-    pub(crate) fn judge(
-        &self,
-        lines: &[Line],
-        volatility: &Volatility,
-        shares_seed: bool,
-    ) -> Option<Overwrite> {
-        let mut cells = opaque_cells(lines, &self.column, volatility);
-        let is_partial = |cell: &Cell| self.partial.contains(&cell.value);
-        cells.retain(|cell| {
-            !(self.complete.contains(&cell.value) || shares_seed && is_partial(cell))
-        });
-        // Short values can be equal by chance.
-        let is_token =
-            |(_, atom): &(Place, Atom)| matches!(atom, Atom::Word(w) if looks_generated(w));
-        if cells
-            .iter()
-            .any(|cell| is_partial(cell) && cell.atoms.iter().any(is_token))
-        {
-            return Some(Overwrite::Lost {
-                table: Arc::clone(&self.column.table),
-                detail: format!(
-                    "unlike when they run one after another, an update of {} is lost",
-                    self.column
-                ),
-            });
+impl Column {
+    fn of(line: &Line, cell: &Cell) -> Column {
+        Column {
+            table: Arc::clone(&line.table),
+            name: Arc::clone(&cell.column),
         }
-        (!cells.is_empty()).then(|| Overwrite::Undecided(undecided(std::slice::from_ref(self))))
     }
-}
 
-/// Explains that a stale write to one of some columns cannot be judged.
-pub(crate) fn undecided(watched: &[Watched]) -> String {
-    let names = Vec::from_iter(watched.iter().map(|each| format!("`{}`", each.column)));
-    format!(
-        "a process can read {} and overwrite it after another has changed it, but its values are \
-         random or encrypted, so `no race` cannot tell whether an update is lost; lock the row when \
-         reading it, or ignore the column if the new value does not depend on the old one",
-        names.join(" or ")
-    )
+    pub(crate) fn subject(&self) -> Subject {
+        Subject::Column(Arc::clone(&self.table), Arc::clone(&self.name))
+    }
 }
 
 /// Returns the cells of the rows that a run has added or updated, each with its row.
@@ -136,43 +39,72 @@ fn new_cells(sample: &Sample) -> impl Iterator<Item = (&Line, &Cell)> {
     let rows = sample
         .lines
         .iter()
-        .filter(|line| line.sign > 0 && !line.table.is_empty());
+        .filter(|line| line.sign > 0 && line.source == Source::Row);
     rows.flat_map(|line| line.cells.iter().map(move |cell| (line, cell)))
 }
 
-/// Returns the columns in which the last process of some serial order replaces the
-/// value of an earlier one by a value that counts as equal.
+/// Returns the columns that hold tokens or random values, or times that each turn pushes further ahead,
+/// and in which a turn replaces the value of an earlier one.
 pub(crate) fn columns(samples: &[Sample], forms: &Canonicalizer<'_>) -> BTreeSet<Column> {
-    let orders: BTreeSet<&[Arc<str>]> = samples.iter().map(|sample| &sample.order[..]).collect();
     let mut columns = BTreeSet::new();
-    for order in orders.into_iter().filter(|order| order.len() > 1) {
-        let runs_of = |length: usize| samples.iter().filter(move |s| s.order == order[..length]);
-        let later = || {
-            runs_of(order.len())
-                .flat_map(new_cells)
-                .map(|(_, cell)| cell)
-        };
-        let kept: BTreeSet<&Atom> = later().flat_map(|c| &c.atoms).map(|(_, a)| a).collect();
-        let erased: BTreeSet<u64> = later().map(|cell| forms.erased_cell(cell)).collect();
-        // Times have their own rules, and a key that is still stored elsewhere is tracked by renaming.
-        let is_lost = |placed: &(Place, Atom)| {
-            (!matches!(placed.1, Atom::Time(_)) || forms.volatility.is_drawn(placed))
-                && !matches!(forms.volatility.treatment(placed), Treatment::Exact)
-                && !kept.contains(&placed.1)
-        };
-        let replaced = |earlier: &Sample| -> BTreeSet<Column> {
-            new_cells(earlier)
-                .filter(|(_, cell)| cell.atoms.iter().any(is_lost))
-                .filter(|(_, cell)| erased.contains(&forms.erased_cell(cell)))
-                .map(|(line, cell)| Column {
-                    table: Arc::clone(&line.table),
-                    name: Arc::clone(&cell.column),
-                })
-                .collect()
-        };
-        // Not every run of the shorter order need have been continued.
-        let each = runs_of(order.len() - 1).map(replaced);
-        columns.extend(each.reduce(|a, b| &a & &b).unwrap_or_default());
+    // The earlier runs of an order precede it, so the last one of each length is its prefix.
+    let mut prefixes: Vec<&Sample> = Vec::new();
+    for sample in samples {
+        prefixes.truncate(sample.order.len());
+        if let [.., before, previous] = prefixes[..] {
+            let elapsed = sample.duration_micros - before.duration_micros;
+            columns.extend(replaced_tokens(previous, sample, forms));
+            columns.extend(pushed_times(previous, sample, elapsed));
+        }
+        prefixes.push(sample);
     }
     columns
+}
+
+/// Returns the latest time that a run has stored in each column.
+fn latest_times(sample: &Sample) -> BTreeMap<Column, i64> {
+    let mut latest = BTreeMap::new();
+    for (line, cell) in new_cells(sample) {
+        let is_updated = sample
+            .lines
+            .iter()
+            .any(|l| l.sign < 0 && l.table == line.table);
+        if let (true, [(_, Atom::Time(micros))]) = (is_updated, &cell.atoms[..]) {
+            let known = latest.entry(Column::of(line, cell)).or_insert(*micros);
+            *known = (*known).max(*micros);
+        }
+    }
+    latest
+}
+
+/// Returns the columns whose time the last turn of `later` has moved by more than `elapsed`, which is the
+/// duration of the last two turns in microseconds.
+fn pushed_times(earlier: &Sample, later: &Sample, elapsed: i64) -> Vec<Column> {
+    let old = latest_times(earlier);
+    let mut new = latest_times(later);
+    new.retain(|column, time| {
+        let rounding = i64::from(*time % SECOND_MICROS == 0) * SECOND_MICROS;
+        let margin = elapsed + rounding + CLOCK_ERROR_MICROS;
+        old.get(column)
+            .is_some_and(|old| time.saturating_sub(*old) > margin)
+    });
+    new.into_keys().collect()
+}
+
+/// Returns the columns in which the last turn of `later` has replaced a token by one that counts as equal.
+fn replaced_tokens(earlier: &Sample, later: &Sample, forms: &Canonicalizer<'_>) -> Vec<Column> {
+    let cells = || new_cells(later).map(|(_, cell)| cell);
+    let kept: BTreeSet<&Atom> = cells().flat_map(|c| &c.atoms).map(|(_, a)| a).collect();
+    let erased: BTreeSet<u64> = cells().map(|cell| forms.erased_cell(cell)).collect();
+    // A token that is still stored elsewhere is tracked by renaming.
+    let is_lost = |placed: &(Place, Atom)| {
+        (forms.volatility.is_token(placed) || forms.volatility.is_drawn(placed))
+            && !placed.1.is_flag()
+            && !kept.contains(&placed.1)
+    };
+    new_cells(earlier)
+        .filter(|(_, cell)| cell.atoms.iter().any(is_lost))
+        .filter(|(_, cell)| erased.contains(&forms.erased_cell(cell)))
+        .map(|(line, cell)| Column::of(line, cell))
+        .collect()
 }

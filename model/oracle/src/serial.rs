@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::{Answer, Judgment, Oracle, Run, Table};
+use crate::{Oracle, Run, Table};
 
 /// What the processes leave behind when they run one after another, in every order.
 #[derive(Clone, Debug)]
@@ -33,27 +33,32 @@ impl SerialOutcomes {
         self.are_known() || self.is_endless
     }
 
-    /// Returns whether both have the same rows, events and answers, or if a process never ends in both.
+    /// Returns whether both have the same rows, effects and statuses, or if a process never ends in both.
     pub fn equal(&self, other: &SerialOutcomes) -> bool {
         let (Some(own), Some(other)) = (&self.runs, &other.runs) else {
             return self.is_endless && other.is_endless;
         };
-        let accepts = |oracle: &Oracle, runs: &[Run]| {
-            runs.iter()
-                .all(|run| !matches!(oracle.judge(run), Judgment::Race(_)))
-        };
+        let accepts =
+            |oracle: &Oracle, runs: &[Run]| runs.iter().all(|run| oracle.has_serial_data(run));
         accepts(&own.1, &other.0)
             && accepts(&other.1, &own.0)
             && answers(&own.0) == answers(&other.0)
     }
 }
 
-fn answers(runs: &[Run]) -> BTreeSet<Vec<(&str, &[Answer])>> {
+/// The group of a process, the title of its request, and the summary of its answer.
+type Summary<'a> = (&'a str, Option<&'a str>, &'a str);
+
+fn answers(runs: &[Run]) -> BTreeSet<Vec<Summary<'_>>> {
     let mut all = BTreeSet::new();
     for run in runs {
-        let mut answers = Vec::from_iter(run.processes.iter().map(|p| (&*p.group, &p.answers[..])));
-        answers.sort_unstable();
-        all.insert(answers);
+        let mut summaries = Vec::new();
+        for (process, answer) in run.answers() {
+            let group = &*run.processes[process].group;
+            summaries.push((group, answer.request.as_deref(), &*answer.text));
+        }
+        summaries.sort_unstable();
+        all.insert(summaries);
     }
     all
 }

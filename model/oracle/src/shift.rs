@@ -8,9 +8,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rowlock_model::Value;
+use rowlock_model::finding::Subject;
 
-use crate::lines::{Atom, Cell, Line, Place};
-use crate::volatility::Sample;
+use crate::lines::{Atom, Cell, Line, Place, Source};
+use crate::outcome::Sample;
 
 /// The lengths of the shifts that are tracked, in microseconds. The loss of a longer one is evident
 /// anyway.
@@ -99,21 +100,21 @@ impl Shifts {
             // `greatest(expires, now())` lets a little of the clock in.
             let steps = sum.map(|sum| (sum as f64 / *shortest as f64).round() as i64);
             let atom = steps.map_or(Atom::Null, |n| Atom::Number(n.to_string().into(), false));
-            let table: Arc<str> = format!("the change of {}", place.table).into();
             let own = Place {
-                table: Arc::clone(&table),
+                path: format!("the change of {}", place.path),
                 ..place.clone()
             };
             lines.push(Line {
-                table,
+                source: Source::Shift,
+                table: Arc::clone(&place.table),
                 sign: 1,
-                is_call: false,
                 cells: vec![Cell {
                     column: Arc::clone(&place.column),
                     value: sum.map_or(Value::Null, |s| {
                         format!("{} s", (s as f64 / 1e4).round() / 1e2).into()
                     }),
                     atoms: vec![(own, atom)],
+                    subject: Subject::Column(Arc::clone(&place.table), Arc::clone(&place.column)),
                 }],
             });
         }

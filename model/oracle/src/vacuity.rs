@@ -8,7 +8,7 @@ pub struct SearchFacts {
     /// Describes a part of a process that cannot have run as intended, such as invalid SQL whose error
     /// it has ignored.
     pub unexercised: Option<String>,
-    /// Why `no race` could not compare some outcome with the serial ones.
+    /// Why `no race` has no serial runs to compare with.
     pub uncompared: Option<VacuousReason>,
     /// The name of the first condition that must occur in some run, and has not.
     pub missed_condition: Option<String>,
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn each_reason_is_reported_once_the_earlier_ones_are_removed() {
-        let uncompared = VacuousReason::Uncompared("a column".into());
+        let uncompared = VacuousReason::NoSerialEnd("worker".into());
         let mut facts = SearchFacts {
             unexercised: Some("a step".into()),
             uncompared: Some(uncompared.clone()),

@@ -18,10 +18,11 @@
 //! The random values of the server are found separately, by [`draws`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use crate::draws::{self, Drawn};
 use crate::lines::{Atom, Line, Place, looks_generated};
+use crate::outcome::Sample;
+use crate::varying::VARIES;
 
 /// The tolerance for a number that depends on the clock, as a multiple of its change in the
 /// perturbed run.
@@ -32,15 +33,6 @@ const FLOAT_TOLERANCE: f64 = 1e-9;
 
 /// The number of digits from which two random integers do not coincide by chance.
 const UNIQUE_DIGITS: usize = 9;
-
-/// The changes of a serial run.
-#[derive(Clone, Debug)]
-pub(crate) struct Sample {
-    pub(crate) order: Vec<Arc<str>>,
-    pub(crate) is_complete: bool,
-    pub(crate) duration_micros: i64,
-    pub(crate) lines: Vec<Line>,
-}
 
 /// How a value is compared.
 pub(crate) enum Treatment {
@@ -69,6 +61,8 @@ pub(crate) struct Volatility {
     tolerances: BTreeMap<Place, f64>,
     /// The places that hold random values of the server.
     drawn: BTreeMap<Place, Drawn>,
+    /// The places at which a backend has [masked](crate::varying) a word in some run.
+    masked: BTreeSet<Place>,
 }
 
 /// The sorted atoms at each place.
@@ -124,21 +118,7 @@ impl Volatility {
         if let Some([base, repeated]) = perturbed {
             learned.compare_perturbed(&contents(base), &contents(repeated));
         }
-        let mut first_of_order: BTreeMap<_, (&Sample, Contents<'_>)> = BTreeMap::new();
-        for sample in samples {
-            let own = contents(&sample.lines);
-            for (place, atoms) in &own {
-                let is_new =
-                    |a: &&Atom| matches!(a, Atom::Uuid(_)) && !learned.existing.contains(a);
-                if atoms.iter().any(is_new) {
-                    learned.add(place, true);
-                }
-            }
-            match first_of_order.get(&sample.order) {
-                Some((first, contents)) => learned.compare_instances(first, contents, &own),
-                None => drop(first_of_order.insert(&sample.order, (sample, own))),
-            }
-        }
+        learned.compare_samples(samples);
         for sample in samples {
             learned.join_domains(&sample.lines, false);
         }
@@ -147,6 +127,62 @@ impl Volatility {
         }
         learned.choose_renamed(samples);
         learned
+    }
+
+    /// Learns from the UUIDs in some serial runs, and from those of them that have the same order.
+    pub(crate) fn compare_samples(&mut self, samples: &[Sample]) {
+        let mut first_of_order: BTreeMap<_, (&Sample, Contents<'_>)> = BTreeMap::new();
+        for sample in samples {
+            self.add_masked(self.unknown_masks(&sample.lines));
+            let own = contents(&sample.lines);
+            for (place, atoms) in &own {
+                let is_new = |a: &&Atom| matches!(a, Atom::Uuid(_)) && !self.existing.contains(a);
+                if atoms.iter().any(is_new) {
+                    self.add(place, true);
+                }
+            }
+            match first_of_order.get(&sample.order) {
+                Some((first, contents)) => self.compare_instances(first, contents, &own),
+                None => drop(first_of_order.insert(&sample.order, (sample, own))),
+            }
+        }
+    }
+
+    /// Returns the places at which some lines have a masked word, and which are still compared.
+    pub(crate) fn unknown_masks(&self, lines: &[Line]) -> Vec<Place> {
+        let answers = lines.iter().filter(|line| line.actor().is_some());
+        let is_unknown = |(place, atom): &&(Place, Atom)| {
+            matches!(atom, Atom::Word(word) if word.contains(VARIES))
+                && !self.masked.contains(place)
+        };
+        let atoms = answers.flat_map(Line::atoms).filter(is_unknown);
+        atoms.map(|(place, _)| place.clone()).collect()
+    }
+
+    /// Returns whether an atom is masked, or could have been. `null` or a plain word in the place of a
+    /// token is another answer.
+    fn is_masked(&self, (place, atom): &(Place, Atom)) -> bool {
+        let may_vary = match atom {
+            Atom::Null => false,
+            Atom::Word(word) => {
+                word.contains(VARIES)
+                    || word.contains(|c: char| c.is_ascii_digit())
+                    || looks_generated(word)
+            }
+            Atom::Number(..) | Atom::Time(_) | Atom::Uuid(_) => true,
+        };
+        may_vary && self.masked.contains(place)
+    }
+
+    /// Erases the values that may vary at these places.
+    pub(crate) fn add_masked(&mut self, places: Vec<Place>) {
+        self.masked.extend(places);
+    }
+
+    /// Learns from the perturbed run of another order than the first. The places that only it reveals
+    /// are erased, not renamed.
+    pub(crate) fn compare_order(&mut self, base: &[Line], perturbed: &[Line]) {
+        self.compare_perturbed(&contents(base), &contents(perturbed));
     }
 
     fn add(&mut self, place: &Place, is_token: bool) {
@@ -165,7 +201,8 @@ impl Volatility {
             let b = numbers(theirs);
             if a.iter().chain(&b).any(|number| number.fract() != 0.0) {
                 let tolerance = largest_change(&a, &b) * TOLERANCE_FACTOR;
-                self.tolerances.insert(place.clone(), tolerance);
+                let known = self.tolerances.entry(place.clone()).or_default();
+                *known = known.max(tolerance);
                 continue;
             }
             self.add(place, false);
@@ -201,6 +238,15 @@ impl Volatility {
             .get(&placed.0)
             .is_some_and(|drawn| drawn.contains(&placed.1))
             && !(is_unique() && self.domain(placed).is_some())
+    }
+
+    /// Returns whether an atom is a time, or a number that was computed from one.
+    pub(crate) fn depends_on_clock(&self, (place, atom): &(Place, Atom)) -> bool {
+        match atom {
+            Atom::Time(_) => true,
+            Atom::Number(..) => self.tolerances.contains_key(place),
+            _ => false,
+        }
     }
 
     pub(crate) fn has_tolerances(&self) -> bool {
@@ -316,7 +362,9 @@ impl Volatility {
         let mut renamed: BTreeSet<usize> = self.domains.values().copied().collect();
         for sample in samples.iter().filter(|sample| sample.is_complete) {
             let mut uses: BTreeMap<usize, BTreeMap<&Atom, Vec<&Place>>> = BTreeMap::new();
-            for placed in sample.lines.iter().flat_map(Line::atoms) {
+            // An answer may show a key or not, which says nothing about what the key identifies.
+            let data = sample.lines.iter().filter(|line| line.actor().is_none());
+            for placed in data.flat_map(Line::atoms) {
                 if let Some(domain) = self.domain(placed) {
                     let values = uses.entry(domain).or_default();
                     values.entry(&placed.1).or_default().push(&placed.0);
@@ -361,7 +409,7 @@ impl Volatility {
     }
 
     pub(crate) fn treatment(&self, placed: &(Place, Atom)) -> Treatment {
-        if self.is_drawn(placed) {
+        if self.is_drawn(placed) || self.is_masked(placed) {
             return Treatment::Erased;
         }
         if self.existing.contains(&placed.1)

@@ -19,21 +19,27 @@ from rowlock._result import Result, RowlockError, make_result, parse_objects
 Command = str | Sequence[str | os.PathLike[str]]
 """A shell command, or an executable followed by its arguments."""
 
-_DEFAULT_GUARANTEES = ["no race", "no deadlock", "no leak"]
+_DEFAULT_GUARANTEES = ["no race", "no leak"]
+_REVIEW_ADVICE = (
+    "A concurrent run ends differently from running one after another. If that is harmless, use "
+    "assert_review(), or accept it with `pytest --rowlock-update-baseline`."
+)
 _SETUP_FUNCTION = "(setup)"
-# Passed, failed and inconclusive. The other exit codes mean that the check did not run.
-_VERDICT_EXIT_CODES = (0, 1, 3)
+# Passed, failed, inconclusive, and for review. Other exit codes mean that the check did not run.
+_VERDICT_EXIT_CODES = (0, 1, 3, 6)
 
 
 class Explorer:
     """Checks every interleaving of the SQL statements of concurrent processes.
 
     The methods that configure it change it in place and return it. Their names follow the keys of
-    a scenario file. Nothing runs until `check`, `assert_holds` or `assert_violated` is called.
+    a scenario file. Nothing runs until `check` or one of the assertions is called.
     """
 
-    def __init__(self, title: str = "scenario") -> None:
+    def __init__(self, title: str = "scenario", project: str | os.PathLike[str] = ".") -> None:
+        """`project` is the directory of ``rowlock-baseline.txt`` and of the settings."""
         self._title = title
+        self._project = Path(project).absolute()
         self._html: Path | None = None
         self._setup: list[str] = []
         self._setup_command: Command | _child.Function | None = None
@@ -184,7 +190,7 @@ class Explorer:
     def guarantees(self, *names: str) -> Explorer:
         """Adds built-in checks, such as ``"no race"``, ``"no deadlock"`` and ``"no leak"``.
 
-        Those three apply by default if there is no guarantee, `never` or `at_end`.
+        ``"no race"`` and ``"no leak"`` apply if there is no guarantee, `never` or `at_end`.
         """
         self._guarantees += names
         return self
@@ -256,8 +262,23 @@ class Explorer:
         self._options["--max-time"] = f"{round(seconds * 1000)}ms"
         return self
 
+    def baseline(self, path: str | os.PathLike[str]) -> Explorer:
+        """Names the file of the accepted findings, in place of the project's."""
+        self._options["--baseline"] = str(Path(path).absolute())
+        return self
+
+    def fail_on(self, level: str) -> Explorer:
+        """Selects the findings that fail `assert_holds`.
+
+        Args:
+            level: ``"violated"`` for violations only, ``"review"`` for all findings but those of
+                the kind ``error``, or ``"error"`` for all. The last is the default.
+        """
+        self._options["--fail-on"] = level
+        return self
+
     def html(self, path: str | os.PathLike[str]) -> Explorer:
-        """Sets the file to which the HTML report of a violation is written."""
+        """Sets the file to which the HTML report of a finding is written."""
         self._html = Path(path).absolute()
         return self
 
@@ -294,6 +315,7 @@ class Explorer:
             file.write_text(self._scenario(socket), encoding="utf-8")
             command = [str(binary), "check", file.name, *self._arguments]
             command += ["--allow-programs", "--draw", f"--html={report}"]
+            command += [f"--project={self._project}"]
             command += [f"{option}={value}" for option, value in self._options.items()]
             with ForkServer(socket, functions, hooks) as server:
                 confirm = ["--confirm"] if self._confirms else []
@@ -303,20 +325,21 @@ class Explorer:
             stderr = run.stderr.replace(f"HTML report: {report}\n", "")
             if run.returncode not in _VERDICT_EXIT_CODES or "case" not in objects:
                 raise RowlockError(f"rowlock exited with status {run.returncode}\n{stderr}")
-            is_violated = objects["case"]["verdict"] == "violated"
-            html_report = _keep(report, self._html, self._title) if is_violated else None
+            has_finding = objects["case"]["verdict"] in ("violated", "review")
+            html_report = _keep(report, self._html, self._title) if has_finding else None
         return make_result(objects, stderr, html_report)
 
     def assert_holds(self) -> Result:
         """Checks, prints the scope of the verdict, and returns the result.
 
         Raises:
-            AssertionError: With the report, unless the verdict is ``holds``.
+            AssertionError: With the report, unless the result `passes <Result.passes>`.
         """
         __tracebackhide__ = True
         result = self.check()
         if not result:
-            raise AssertionError(f"expected holds, found {_summary(result)}\n\n{result}")
+            advice = f"\n{_REVIEW_ADVICE}" if result.verdict == "review" else ""
+            raise AssertionError(f"expected holds, found {_summary(result)}{advice}\n\n{result}")
         print(result)
         return result
 
@@ -325,7 +348,7 @@ class Explorer:
 
         Raises:
             AssertionError: With the report, unless the property `name` is violated. Without a
-                name, any violation is accepted, including an uncaught exception. After
+                name, any violation is accepted, but no ``review``. After
                 `confirm`, the real server must show the violation too.
         """
         __tracebackhide__ = True
@@ -335,6 +358,24 @@ class Explorer:
             raise AssertionError(f"expected {expected}, found {_summary(result)}\n\n{result}")
         if result.confirmation not in (None, "confirmed", "reproduced"):
             raise AssertionError(f"the real server did not confirm the violation\n\n{result}")
+        print(result)
+        return result
+
+    def assert_review(self, kind: str | None = None) -> Result:
+        """Checks, prints the run that differs, and returns the result.
+
+        Raises:
+            AssertionError: With the report, unless the verdict is ``review``, and the finding is
+                of this `kind` if one is given. After `confirm`, the real server must give the
+                same result.
+        """
+        __tracebackhide__ = True
+        result = self.check()
+        if result.verdict != "review" or kind not in (None, result.kind):
+            expected = "review" if kind is None else f"review: {kind}"
+            raise AssertionError(f"expected {expected}, found {_summary(result)}\n\n{result}")
+        if result.confirmation not in (None, "same result", "reproduced"):
+            raise AssertionError(f"the real server did not give the same result\n\n{result}")
         print(result)
         return result
 
@@ -419,4 +460,6 @@ def _in_current_directory(command: Command) -> list[str]:
 
 
 def _summary(result: Result) -> str:
+    if result.verdict == "review":
+        return f"review: {result.kind}"
     return f"{result.verdict}: {result.property}" if result.property else result.verdict

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
-Verdict = Literal["holds", "violated", "vacuous", "incomplete", "unsupported"]
+Verdict = Literal["holds", "violated", "review", "vacuous", "incomplete", "unsupported"]
 
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
@@ -21,13 +21,21 @@ class Result:
     """The result of `Explorer.check`. Its string form is the report."""
 
     verdict: Verdict
-    """Only ``holds`` is a pass. The report says within which scope."""
+    """``review`` means that a run differs from the serial ones, which may be harmless."""
+    passes: bool = field(repr=False)
+    """Whether it is ``holds``, or a ``review`` that `Explorer.fail_on` lets pass."""
+    kind: str | None
+    """The kind of the finding of a built-in check, such as ``twice`` or ``differs``."""
+    subjects: tuple[str, ...]
+    """What that finding concerns, such as ``account.balance`` or ``response:status``."""
+    accepted: tuple[str, ...] = field(repr=False)
+    """The findings that the baseline accepts, each as a line of a baseline."""
     property: str | None
     """The name of the violated property."""
     detail: str | None
     """How the property was violated, or why the result is inconclusive."""
     confirmation: str | None
-    """With `Explorer.confirm`: ``confirmed``, ``reproduced``, or why the violation was neither."""
+    """With `Explorer.confirm`: ``confirmed``, ``same result`` for a review, or another answer."""
     program_runs: int | None
     """How many times a function or command was started. Not counted on a real server."""
     counts: Mapping[str, int] = field(repr=False)
@@ -37,14 +45,14 @@ class Result:
     report: str = field(repr=False)
     """The verdict with its scope and notes, or the counterexample with the programs' output."""
     html_report: Path | None = field(default=None, repr=False)
-    """The HTML report of a violation, which shows the rows and locks at each step."""
+    """The HTML report of a finding, which shows the rows and locks at each step."""
 
     def __str__(self) -> str:
         return self.report
 
     def __bool__(self) -> bool:
         """Returns whether the verdict is a pass."""
-        return self.verdict == "holds"
+        return self.passes
 
 
 def parse_objects(output: str) -> dict[str, Any]:
@@ -75,6 +83,10 @@ def make_result(objects: Mapping[str, Any], diagnostics: str, html_report: Path 
     )
     return Result(
         verdict=case["verdict"],
+        passes=case["verdict"] in ("holds", "review") and case["met"],
+        kind=case.get("kind"),
+        subjects=tuple(case.get("subjects", ())),
+        accepted=tuple(finding["key"] for finding in case.get("accepted", ())),
         property=case.get("property"),
         detail=case.get("detail"),
         confirmation=confirmation.get("verdict"),

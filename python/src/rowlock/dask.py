@@ -36,8 +36,16 @@ _RETRIES = 2
 _ENVIRONMENT_ERROR = 4
 
 # The options of `rowlock check` that belong to `rowlock merge`.
-_REPORT_OPTIONS = ("--format", "--html", "--write-schedules", "--color")
-_REPORT_FLAGS = ("--steps", "--timings", "--confirm", "--no-sandbox", "--verbose", "-v")
+_REPORT_OPTIONS = ("--format", "--html", "--write-schedules", "--color", "--fail-on")
+_REPORT_FLAGS = (
+    "--steps",
+    "--timings",
+    "--confirm",
+    "--no-sandbox",
+    "--update-baseline",
+    "--verbose",
+    "-v",
+)
 
 
 def check(
@@ -75,18 +83,26 @@ def check(
         raise RowlockError(f"the numbers of workers and shards must be from 1 to {_SHARDS_MAX}")
 
     search, report = _split([os.fspath(argument) for argument in arguments])
+    # With --update-baseline, the file need not exist yet.
+    options = (each for each in report if each.startswith("--baseline="))
+    named_baseline = [each for each in options if os.path.exists(each.partition("=")[2])]
     binary = str(find_binary())
-    command = [binary, "check", "--describe-tasks", *search]
+    command = [binary, "check", "--describe-tasks", *search, *named_baseline]
     stderr = subprocess.PIPE if capture_output else None
     described = subprocess.run(command, stdout=subprocess.PIPE, stderr=stderr, text=True)
     if described.returncode != 0:
         return described
+    description = json.loads(described.stdout)
+    # A worker may lack the settings that name the baseline.
+    if baseline := description["baseline"]:
+        description["files"].append(baseline)
+        search.append(f"--baseline={baseline}")
     if progress is None:
         progress = sys.stderr.isatty() and not {"-q", "--quiet"} & set(search)
 
     try:
         with _connect(scheduler, workers) as client:
-            contents = _run_shards(client, search, json.loads(described.stdout), shards, progress)
+            contents = _run_shards(client, search, description, shards, progress)
     except (OSError, ValueError, distributed.KilledWorker, CancelledError) as error:
         raise RowlockError(f"the cluster could not run the check: {error}") from error
 
@@ -107,7 +123,9 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
         name, has_value, _ = argument.partition("=")
         if name in ("--jobs", "--threads", "--shard", "--shard-file"):
             raise RowlockError(f"{name} does not apply: Dask runs one shard on each core")
-        if name in _REPORT_OPTIONS:
+        if name == "--baseline":
+            report.append(argument if has_value else f"{name}={next(rest, '')}")
+        elif name in _REPORT_OPTIONS:
             report += [argument] if has_value else [argument, next(rest, "")]
         elif argument in _REPORT_FLAGS:
             report.append(argument)

@@ -34,8 +34,9 @@ _OPTIONS = (
     _Option("ignore", "TABLE[.COLUMN]", "do not compare this table or column", True),
     _Option("ignore-route", "PATTERN", "do not race the routes that match"),
     _Option("only", "PATTERN", "race only the routes that match"),
-    _Option("baseline", "FILE", "the accepted findings, which do not fail the scan"),
+    _Option("baseline", "FILE", "the accepted findings, which do not fail"),
     _Option("update-baseline", None, "accept all findings by writing them to the baseline"),
+    _Option("fail-on", "LEVEL", "the findings that fail: violated, review or error", True),
     _Option("max-time", "DURATION", "the time budget of the scan"),
     _Option("jobs", "N", "how many races run at once"),
     _Option("shard", "I/N", "run only this part of the races"),
@@ -47,7 +48,7 @@ _OPTIONS = (
     _Option("allow-service", "ADDRESS", "let the requests connect to this service", True),
     _Option("ignore-service", "ADDRESS", "let the requests use this service unchecked", True),
     _Option("no-sandbox", None, "run SQL as the superuser of the temporary server", True),
-    _Option("verbose", None, "also list minor findings and skipped requests"),
+    _Option("verbose", None, "also list accepted findings and skipped requests"),
 )
 
 
@@ -98,12 +99,19 @@ def rowlock(request: pytest.FixtureRequest) -> Explorer:
     """An empty `rowlock.Explorer`, which checks every interleaving of the given processes."""
     from rowlock._explorer import Explorer, file_stem
 
-    explorer = Explorer(request.node.name)
-    if cache := getattr(request.config, "cache", None):
+    config = request.config
+    explorer = Explorer(request.node.name, config.rootpath)
+    for path in config.getoption("rowlock_baseline") or ():
+        explorer.baseline(config.invocation_params.dir / path)
+    for level in config.getoption("rowlock_fail_on") or ():
+        explorer.fail_on(level)
+    if config.getoption("rowlock_update_baseline"):
+        explorer.options("--update-baseline")
+    if cache := getattr(config, "cache", None):
         # Before pytest 7, the method has another name.
         make_directory = getattr(cache, "mkdir", None) or cache.makedir
         explorer.html(Path(make_directory("rowlock"), f"{file_stem(request.node.nodeid)}.html"))
-    if request.config.pluginmanager.hasplugin("django"):
+    if config.pluginmanager.hasplugin("django"):
         # pytest-django forbids database access to protect real databases, which a child never uses.
         # It has no blocker if Django is not configured.
         if blocker := request.getfixturevalue("django_db_blocker"):

@@ -71,6 +71,10 @@ pub(crate) struct Member {
     pub(crate) stdout: Arc<str>,
     /// The messages of the errors that the server has sent it, while commits are recorded.
     pub(crate) errors: Vec<Arc<str>>,
+    /// Whether a fault has killed it.
+    pub(crate) has_crashed: bool,
+    /// See [`allow_failure`](Self::allow_failure).
+    pub(crate) is_excused: bool,
     pub(crate) server: Server,
     pub(crate) reports: Reports,
     client: Client,
@@ -89,6 +93,8 @@ impl Member {
             exit: None,
             stdout: Arc::default(),
             errors: Vec::new(),
+            has_crashed: false,
+            is_excused: false,
             server: Server::default(),
             reports: Reports::default(),
             client: Client::Program {
@@ -161,15 +167,20 @@ impl Member {
         matches!(action, Some(Action::Sleep(_) | Action::App(_)))
     }
 
-    /// Accepts an unsuccessful exit. After a lost connection, it is like a crash.
+    /// Makes an unsuccessful end count as a crash, because Rowlock has caused an error: it has broken a
+    /// connection, or the fix that it tries raises an error that the program has yet to handle.
     pub(crate) fn allow_failure(&mut self) {
-        if let Client::Program { may_fail, .. } = &mut self.client {
-            *may_fail = true;
-        }
+        self.is_excused = true;
+    }
+
+    /// Returns whether the case accepts an unsuccessful exit of this process.
+    pub(crate) fn may_fail(&self) -> bool {
+        matches!(self.client, Client::Program { may_fail: true, .. })
     }
 
     pub(crate) fn kill(&mut self) {
         self.phase = Phase::Ended;
+        self.has_crashed = true;
         self.reports.held.clear();
         if let Client::Program { runner, .. } = &mut self.client {
             runner.kill();
@@ -254,6 +265,8 @@ impl Execution<'_> {
                 exit: None,
                 stdout: Arc::default(),
                 errors: Vec::new(),
+                has_crashed: false,
+                is_excused: false,
                 server: Server::new(process),
                 reports: Reports::new(process),
                 client,
@@ -389,7 +402,7 @@ impl Execution<'_> {
                 .extend(events.map(|event| Observation::Emitted(process, event)));
         }
         member.reports.held.extend(reaction.events.iter().cloned());
-        let may_fail = *may_fail;
+        let may_fail = *may_fail || member.is_excused;
         member.exit.clone_from(&reaction.exit);
         member.stdout = Arc::clone(&reaction.stdout);
         if !self.holds_reports {
@@ -674,8 +687,8 @@ impl Execution<'_> {
     /// Tells a client that its connection is lost.
     pub(crate) fn report_loss(&mut self, at: usize, error: DbError) -> Result<(), Halt> {
         let Connection { process, peer, .. } = self.connections[at];
+        self.members[process].allow_failure();
         if self.members[process].is_program() {
-            self.members[process].allow_failure();
             return self.feed(process, Input::Close(peer), true).map(drop);
         }
         self.complete_step(process, &ActionResult::Exec(Err(error)))?;

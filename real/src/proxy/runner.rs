@@ -4,7 +4,8 @@
 //! in a trie and starts the program only to extend that trie. A reaction is reused only after two
 //! runs have agreed on it. A program that generates tokens or timestamps is therefore started in
 //! every run that reaches such a value. That is not so if the value is only in its standard output,
-//! or in a body beyond the excerpt: it is masked there instead.
+//! or in a body beyond the excerpt: the text of the first run is reused, and the search repeats a run
+//! without reuse before it believes that an answer differs.
 //!
 //! A survey also reuses those reactions ([`Reuse::Always`]). It confirms its findings without them.
 
@@ -15,7 +16,6 @@ use std::time::{Duration, Instant};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::program::TIME_GRID;
-use rowlock_oracle::varying;
 use rowlock_program::{
     Activity, ConnectionId, DatabaseUse, Environment, Exit, Files, Instance, Program, ProgramError,
     ServerState, SqliteFile, WireProtocol,
@@ -109,14 +109,6 @@ impl Reaction {
     fn texts(&self) -> impl Iterator<Item = &Arc<str>> {
         let bodies = self.responses.iter().map(|response| &response.content);
         bodies.chain([&self.stdout])
-    }
-
-    /// Masks what differs in the texts of a reaction that is [like](Self::is_like) this one.
-    fn mask_differences(&mut self, other: &Reaction) {
-        self.stdout = varying::mask(&self.stdout, &other.stdout);
-        for (own, other) in self.responses.iter_mut().zip(&other.responses) {
-            own.content = varying::mask(&own.content, &other.content);
-        }
     }
 
     /// Returns whether further activity could make this reaction equal to `whole`.
@@ -248,9 +240,6 @@ impl Histories {
         let node = &mut self.nodes[at];
         let before = node.agreement;
         let is_alike = node.reaction.is_like(reaction);
-        if is_alike && self.reuse == Reuse::Agreed {
-            node.reaction.mask_differences(reaction);
-        }
         node.agreement = match before {
             _ if !is_alike => Agreement::Varies,
             Agreement::Unconfirmed(seen)
@@ -289,6 +278,8 @@ pub(crate) struct Runner {
     node: Option<usize>,
     /// The edges that were answered from the trie, each with its node.
     skipped: Vec<(Edge, usize)>,
+    /// Whether any edge was, even if the program has caught up since.
+    pub(crate) has_reused: bool,
     /// Its inputs and reactions in this run.
     pub(crate) history: Vec<Exchange>,
 }
@@ -357,6 +348,7 @@ impl Runner {
             instance: None,
             node: group.map(|group| histories.root(group)),
             skipped: Vec::new(),
+            has_reused: false,
             history: Vec::new(),
         }
     }
@@ -438,6 +430,7 @@ impl Runner {
             }
         {
             self.skipped.push((edge, at));
+            self.has_reused = true;
             self.node = Some(at);
             return Ok(histories.nodes[at].reaction.clone());
         }
@@ -682,7 +675,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn output_that_varies_is_masked_and_does_not_prevent_reuse() {
+    fn output_that_varies_stays_that_of_the_first_run_and_does_not_prevent_reuse() {
         let exit_with = |stdout: &str| Reaction {
             exit: Some(Exit::Success),
             stdout: stdout.into(),
@@ -692,7 +685,6 @@ mod tests {
         let at = histories.add(exit_with("job 7 by 4711\n"));
         let agrees = histories.compare(at, &exit_with("job 7 by 4712\n"));
         assert!(matches!(agrees, Ok(true)));
-        let expected = format!("job 7 by {}\n", varying::VARIES);
-        assert_eq!(*histories.nodes[at].reaction.stdout, expected);
+        assert_eq!(&*histories.nodes[at].reaction.stdout, "job 7 by 4711\n");
     }
 }

@@ -3,50 +3,49 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::redact;
 use rowlock_model::{ErrorClass, Guarantee, Property, Row, Value};
-use rowlock_oracle::{Differences, Judgment};
+use rowlock_oracle::Differences;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::monitor::{EventMonitor, EventState, MonitorResult};
 use rowlock_scenarios::scenario::{Test, When};
 
-use super::outcome::{Baseline, Start, is_answer};
+use super::outcome::{Baseline, Start};
 use crate::proxy::Halt;
 use crate::proxy::execution::{Execution, Observation};
+use crate::proxy::process::Member;
 
 /// The built-in checks that can be evaluated from outside the server.
 pub(super) const OBSERVABLE: [Guarantee; 3] =
     [Guarantee::NoDeadlock, Guarantee::NoLeak, Guarantee::NoRace];
 
-/// A violated property.
+/// A violated property, or a run that is for review.
 #[derive(Debug)]
 pub(super) struct Breach {
     pub(super) property: Property,
     pub(super) detail: String,
+    pub(super) finding: Option<Finding>,
 }
 
 /// The state of the properties in one run.
 pub(super) struct Checks<'a> {
     case: &'a Case,
-    /// The only property to check, or `None` for all that the case has.
+    /// The only property to check, or `None` for all that the case has. It does not restrict the judge.
     only: Option<&'a Property>,
     baseline: &'a Baseline,
     /// The start of the run, if its outcome is compared with `baseline`.
     start: Option<Start>,
-    /// The label of a process that has failed, but that also fails without concurrency.
-    pub(super) excused: Option<Arc<str>>,
-    /// The first process whose failure has been reported.
+    /// The process whose failure has been reported.
     pub(super) failed: Option<usize>,
+    /// Where the outcome differs from the closest serial one, once it has been judged.
+    pub(super) differences: Differences,
     monitors: Vec<(EventMonitor, EventState)>,
     breach: Option<Breach>,
     /// The names of the `sometimes` properties that have been satisfied.
     pub(super) occurred: BTreeSet<String>,
     /// A property whose query was blocked by a table lock in some state.
     pub(super) skipped: Option<String>,
-    /// The remark of `no race` on an outcome that it accepts.
-    pub(super) warning: Option<String>,
-    /// Why `no race` can neither accept nor reject the run.
-    pub(super) doubt: Option<String>,
 }
 
 impl<'a> Checks<'a> {
@@ -63,14 +62,12 @@ impl<'a> Checks<'a> {
             only,
             baseline,
             start: baseline.record(run)?,
-            excused: None,
             failed: None,
+            differences: Differences::default(),
             monitors: monitors.map(|m| (m.clone(), m.start())).collect(),
             breach: None,
             occurred: BTreeSet::new(),
             skipped: None,
-            warning: None,
-            doubt: None,
         })
     }
 
@@ -83,9 +80,19 @@ impl<'a> Checks<'a> {
     }
 
     fn report(&mut self, property: Property, detail: String) {
-        if self.breach.is_none() && self.is_checked(&property) {
-            self.breach = Some(Breach { property, detail });
+        if self.breach.is_some() || !self.is_checked(&property) {
+            return;
         }
+        let kind = match property {
+            Property::Stuck => Some(FindingKind::Stuck),
+            Property::Guarantee(Guarantee::NoLeak) => Some(FindingKind::Leak),
+            _ => None,
+        };
+        self.breach = Some(Breach {
+            property,
+            detail,
+            finding: kind.map(Finding::of),
+        });
     }
 
     fn report_monitor(&mut self, at: usize, result: MonitorResult) {
@@ -123,16 +130,12 @@ impl<'a> Checks<'a> {
                         monitor.leave(state, process);
                     }
                 }
+                // The judge decides what it means, once the run has ended.
+                Observation::Failed(..) if self.start.is_some() => {}
                 Observation::Failed(process, reason) => {
-                    let label = Arc::clone(&run.members[process].label);
-                    let group = &self.case.processes[process].group;
-                    let answers = run.answers(process)?;
-                    if self.baseline.fails_serially(group, &answers) {
-                        self.excused = Some(label);
-                    } else if !is_answer(self.case, process, &answers) {
-                        self.failed.get_or_insert(process);
-                        self.report(Property::Failed, format!("{label}: {reason}"));
-                    }
+                    let label = &run.members[process].label;
+                    self.failed.get_or_insert(process);
+                    self.report(Property::Failed, format!("{label}: {reason}"));
                 }
                 Observation::Deadlock(victim) => {
                     let detail = format!("the statement of {victim} was aborted by a deadlock");
@@ -154,30 +157,44 @@ impl<'a> Checks<'a> {
             let (monitor, state) = &self.monitors[at];
             self.report_monitor(at, monitor.at_end(state));
         }
-        if let Some(start) = &self.start
-            && self.is_checked(&Guarantee::NoRace.into())
-        {
-            match self
-                .baseline
-                .judge(run, self.case, start, &mut self.doubt)?
-            {
-                Judgment::Serial => {}
-                Judgment::AcceptedTwice(warning) => self.warning = Some(warning),
-                Judgment::Race(detail) => self.report(Guarantee::NoRace.into(), detail),
-            }
+        match self.breach.take() {
+            Some(breach) => Ok(Some(breach)),
+            None => self.judge(run),
         }
-        Ok(self.breach.take())
+    }
+
+    /// Compares the outcome with those of the serial runs, if there are any.
+    fn judge(&mut self, run: &mut Execution<'_>) -> Result<Option<Breach>, Halt> {
+        let Some(start) = &self.start else {
+            return Ok(None);
+        };
+        let Some(judgment) = self.baseline.judge(run, self.case, start)? else {
+            return Ok(None);
+        };
+        let is_error = matches!(
+            judgment.finding.kind,
+            FindingKind::Failed | FindingKind::Error
+        );
+        self.failed = judgment.failed.filter(|_| is_error);
+        self.differences = judgment.differences;
+        let mut breach = Breach {
+            property: Guarantee::NoRace.into(),
+            detail: judgment.detail,
+            finding: Some(judgment.finding),
+        };
+        if let Some(process) = self.failed {
+            breach.property = Property::Failed;
+            // The label tells the instance, so it replaces the name of the group.
+            let Member { label, group, .. } = &run.members[process];
+            let rest = breach.detail.strip_prefix(&format!("{group}: "));
+            breach.detail = format!("{label}: {}", rest.unwrap_or(&breach.detail));
+        }
+        Ok(Some(breach))
     }
 
     /// Returns whether the serial runs disagree, so that no race can be told from chance.
     pub(super) fn is_unstable(&self) -> bool {
         self.baseline.is_unstable()
-    }
-
-    /// Returns the parts of a finished run's outcome that differ from the closest serial one.
-    pub(super) fn differences(&self, run: &mut Execution<'_>) -> Option<Differences> {
-        self.baseline
-            .differences(run, self.case, self.start.as_ref()?)
     }
 
     /// Checks a state in which nothing can proceed, and describes the statements that are blocked.

@@ -1,12 +1,12 @@
-//! Records the transactions that the processes of a run commit.
+//! Records the transactions that the processes of a run commit, and the conflicts that they meet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::schedule::Statement;
 use rowlock_model::sql_text::Verb;
-use rowlock_model::{BatchResult, ErrorClass, QueryResult, Row, TransactionStatus};
-use rowlock_oracle::Access;
+use rowlock_model::{BatchResult, Dialect, ErrorClass, QueryResult, Row, TransactionStatus};
+use rowlock_oracle::{Access, Conduct, Exchange};
 
 use crate::proxy::connection::Running;
 use crate::proxy::execution::Execution;
@@ -63,6 +63,8 @@ pub(super) struct CommitLog {
     pub(super) watched: Vec<Arc<str>>,
     /// What the clients have done, if a table is watched.
     pub(super) accesses: Vec<Access>,
+    /// By process. That of an HTTP server begins with its first request.
+    pub(super) conducts: BTreeMap<usize, Conduct>,
 }
 
 fn command(reply: &QueryResult) -> &str {
@@ -93,8 +95,16 @@ impl CommitLog {
         }
     }
 
-    /// Records a completed request.
-    fn record(&mut self, process: usize, connection: usize, running: &Running, is_mysql: bool) {
+    /// Records a completed request. Returns whether its connection has a transaction afterward that can
+    /// still commit.
+    fn record(
+        &mut self,
+        process: usize,
+        connection: usize,
+        running: &Running,
+        dialect: Dialect,
+    ) -> bool {
+        let is_mysql = dialect == Dialect::MySql;
         let request = &running.request;
         let result = &running.result;
         self.is_partial |= request.continues;
@@ -143,12 +153,20 @@ impl CommitLog {
         if result.error.is_some() || last.is_some() {
             open.has_failed = result.error.is_some() || last == Some("ROLLBACK");
         }
+        let is_in_transaction = !ends && (result.error.is_none() || open.is_in_block);
         if ends && open.has_failed {
             self.open.remove(&connection);
         } else if ends || (last == Some("COMMIT") && !open.has_failed) {
             self.commit(process, connection);
         }
+        is_in_transaction
     }
+}
+
+/// Returns whether a process is an HTTP server that has not received a request yet.
+fn is_starting(run: &Execution<'_>, process: usize) -> bool {
+    let state = run.members[process].server.state.as_ref();
+    state.is_some_and(|state| state.sent == 0)
 }
 
 /// Returns the number of tables that a run may have written, if they are known.
@@ -195,18 +213,30 @@ impl Listener for CommitLog {
     }
 
     fn on_completions(&mut self, run: &mut Execution<'_>, completed: &[(usize, Running)]) {
-        let is_mysql = run.database.mysql().is_some();
+        let dialect = run.dialect();
         for (at, running) in completed {
             let process = run.connections[*at].process;
-            self.record(process, *at, running, is_mysql);
+            let is_in_transaction = self.record(process, *at, running, dialect);
+            if !is_starting(run, process) {
+                let statement = running.request.statement.as_ref();
+                let exchange = Exchange {
+                    connection: *at,
+                    sql: statement.map_or("", |statement| &statement.sql),
+                    replies: &running.result.replies,
+                    error: running.result.error.as_ref(),
+                    has_matched: running.has_matched,
+                    is_in_transaction,
+                };
+                let conduct = self.conducts.entry(process).or_default();
+                conduct.record(&exchange, dialect);
+            }
             let error = running.result.error.iter();
             run.members[process]
                 .errors
                 .extend(error.map(|e| e.message.to_string().into()));
         }
         for transaction in &mut self.committed[self.seen..] {
-            let state = &run.members[transaction.process].server.state;
-            transaction.is_startup = state.as_ref().is_some_and(|state| state.sent == 0);
+            transaction.is_startup = is_starting(run, transaction.process);
         }
         let new = self.committed[self.seen..].iter_mut();
         let new: Vec<_> = new.filter(|t| !t.statements.is_empty()).collect();

@@ -21,7 +21,7 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
-use super::checks::{Checks, OBSERVABLE};
+use super::checks::{Breach, Checks, OBSERVABLE};
 use super::differences::{Differences, OtherValues, shape};
 use super::outcome::{Baseline, SerialRuns};
 use super::serializable;
@@ -135,6 +135,8 @@ struct Attempt<'a> {
     is_violated: bool,
     /// Why the server's run is no violation, if that needs saying.
     reason: Option<String>,
+    /// Whether it does not refute the counterexample either.
+    is_undecided: bool,
     differences: Differences<'a>,
 }
 
@@ -171,7 +173,11 @@ fn try_confirm(
     }
     let points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
     let evidence = evidence(violation);
-    let baseline = baseline(database, counterexample, interrupt)?;
+    let mut baseline = baseline(database, counterexample, interrupt)?;
+    if has_clock_jump(violation) {
+        baseline.expect_clock_jump();
+    }
+    let mut is_undecided = false;
     let mut difference = None;
     let mut outcomes = Vec::new();
     let mut ignored = Vec::new();
@@ -184,6 +190,12 @@ fn try_confirm(
             std::thread::sleep(AGREEMENT_INTERVAL);
         }
         let mut run = attempt(database, counterexample, &baseline, mode, interrupt)?;
+        // Values that vary can pass for a finding that is for review, or change the kind of another.
+        while (violation.is_for_review() || !run.is_violated)
+            && serial_runs(database, counterexample, interrupt).reconsider(&mut baseline)
+        {
+            run = attempt(database, counterexample, &baseline, mode, interrupt)?;
+        }
         let differences = &mut run.differences;
         differences.first = differences.unexplained(&earlier);
         if evidence == Evidence::Outcomes && differences.first.is_none() {
@@ -213,6 +225,7 @@ fn try_confirm(
             difference = run.differences.first;
             outcomes = run.differences.outcomes;
             reason = run.reason;
+            is_undecided = run.is_undecided;
             if run.is_violated {
                 return Ok(ConfirmationRun {
                     confirmation: Confirmation::Confirmed(evidence),
@@ -234,6 +247,9 @@ fn try_confirm(
             (Some(reason), Some(difference)) => format!("{reason}; {difference}"),
             (reason, difference) => reason.or(difference).unwrap_or(same.into()),
         };
+        if is_undecided {
+            return Err(Halt::Limit(text));
+        }
         return Ok(ConfirmationRun {
             confirmation: Confirmation::Refuted(text),
             outcomes,
@@ -263,26 +279,43 @@ fn try_confirm(
     })
 }
 
+/// Returns whether a violation comes from the comparison of a whole run with the serial ones.
+fn is_judged(violation: &Violation) -> bool {
+    violation.property == Guarantee::NoRace
+        || (violation.property == Property::Failed && violation.finding.is_some())
+}
+
+fn has_clock_jump(violation: &Violation) -> bool {
+    let mut events = violation.schedule.events.iter();
+    events.any(|event| matches!(event.choice, Choice::Advance(_)))
+}
+
+fn serial_runs<'a>(
+    database: &'a mut Database,
+    counterexample: Counterexample<'a>,
+    interrupt: Interrupt<'a>,
+) -> SerialRuns<'a> {
+    SerialRuns {
+        database,
+        case: counterexample.case,
+        policy: policy(counterexample, Mode::Forced(NO_DEADLOCK_CHECK)),
+        histories: None,
+        interrupt,
+    }
+}
+
 /// Runs the processes one after another, if the property needs that.
 fn baseline(
     database: &mut Database,
     counterexample: Counterexample<'_>,
     interrupt: Interrupt<'_>,
 ) -> Result<Baseline, Halt> {
-    let case = counterexample.case;
     let violation = counterexample.violation;
-    let is_race = violation.property == Guarantee::NoRace;
+    let is_race = is_judged(violation);
     if !is_race && violation.property != Property::Failed {
         return Ok(Baseline::default());
     }
-    let mut serial = SerialRuns {
-        database,
-        case,
-        policy: policy(counterexample, Mode::Forced(NO_DEADLOCK_CHECK)),
-        histories: None,
-        interrupt,
-    };
-    match serial.baseline(is_race || case.guarantees.contains(&Guarantee::NoRace)) {
+    match serial_runs(database, counterexample, interrupt).baseline(is_race) {
         Ok(Baseline {
             endless: Some(label),
             ..
@@ -440,19 +473,31 @@ fn attempt<'a>(
     }
     let programs_wait = |e: &Event| is_wake(e) || e.statement.iter().any(|s| is_listen(&s.sql));
     follower.ends_idle = !follower.differences.has_diverged && events.iter().any(programs_wait);
-    follower.ends_idle &=
-        guarantee != Some(Guarantee::NoRace) && violation.property != Property::Stuck;
+    follower.ends_idle &= !is_judged(violation) && violation.property != Property::Stuck;
+    let mut is_undecided = false;
     let mut reason = None;
     let mut history = None;
     if !is_violated && evidence(violation) == Evidence::Property {
-        let needs_end = guarantee == Some(Guarantee::NoRace) || is_serializable;
+        let needs_end = is_judged(violation) || is_serializable;
         match follower.drain(&mut checks)? {
-            End::Violated => is_violated = true,
-            End::Finished if is_serializable => history = Some(follower.run.history()?),
-            End::Finished if needs_end => match checks.doubt.take() {
-                Some(doubt) => return Err(Halt::Limit(doubt)),
-                None => reason = Some(baseline.acceptance()),
+            End::Violated(breach) => match (breach.finding, &violation.finding) {
+                (Some(found), Some(expected)) if found.kind != expected.kind => {
+                    is_undecided = true;
+                    reason = Some(format!(
+                        "the server gives `{}` instead of `{}`: {}",
+                        found.kind, expected.kind, breach.detail
+                    ));
+                }
+                _ => is_violated = true,
             },
+            End::Finished if is_serializable => history = Some(follower.run.history()?),
+            End::Finished if needs_end && has_clock_jump(violation) => {
+                is_undecided = true;
+                let text = "the outcome is that of a serial order apart from its times, which the \
+                            server cannot compare after a pause";
+                reason = Some(text.to_owned());
+            }
+            End::Finished if needs_end => reason = Some(baseline.acceptance()),
             End::Unfinished if needs_end || violation.property == Property::Stuck => {
                 let difference = follower.differences.first.iter().map(|d| format!("; {d}"));
                 let reason = "the run did not end".to_owned() + &String::from_iter(difference);
@@ -473,10 +518,13 @@ fn attempt<'a>(
             }
         });
     }
-    if let Some(label) = checks
-        .excused
-        .filter(|_| violation.property == Property::Failed)
+    if let Some(process) = checks.failed.map(|at| &case.processes[at])
+        && violation.property == Property::Failed
+        && !is_judged(violation)
+        && baseline.always_fails(&process.group)
     {
+        let label = &process.label;
+        is_violated = false;
         reason = Some(format!(
             "{label} also fails when the processes run one after another"
         ));
@@ -486,13 +534,14 @@ fn attempt<'a>(
     Ok(Attempt {
         is_violated: is_violated && !is_unrelated,
         reason,
+        is_undecided,
         differences,
     })
 }
 
 /// The way in which a run ends after its schedule.
 enum End {
-    Violated,
+    Violated(Breach),
     /// The processes have ended or are idle, without a violation.
     Finished,
     Unfinished,
@@ -886,15 +935,15 @@ impl Follower<'_, '_> {
         self.run.settle()?;
         let start = Instant::now();
         for turn in 0.. {
-            if checks.after_step(&mut self.run)?.is_some() {
-                return Ok(End::Violated);
+            if let Some(breach) = checks.after_step(&mut self.run)? {
+                return Ok(End::Violated(breach));
             }
             let moves = self.run.work();
             // The schedule has gone on for as long as its workers were not idle.
             let is_idle = self.ends_idle && !self.run.connections.iter().any(|c| c.is_busy());
             if moves.is_empty() && (is_idle || self.run.is_finished()) {
                 let finding = checks.at_end(&mut self.run)?;
-                return Ok(finding.map_or(End::Finished, |_| End::Violated));
+                return Ok(finding.map_or(End::Finished, End::Violated));
             }
             if start.elapsed() > EVENT_TIMEOUT {
                 break;
@@ -909,7 +958,7 @@ impl Follower<'_, '_> {
                     let reason = "a statement is still waiting, but it may have a timeout";
                     return Err(Halt::Limit(reason.to_owned()));
                 }
-                return Ok(finding.map_or(End::Unfinished, |_| End::Violated));
+                return Ok(finding.map_or(End::Unfinished, End::Violated));
             }
         }
         Ok(End::Unfinished)

@@ -5,7 +5,7 @@
 //! with one preemption, with two, and with any number. A *preemption* is a switch away from a
 //! connection that could have continued.
 
-pub(super) mod findings;
+mod findings;
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,13 +13,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::finding::FindingKind;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::note::Note;
 use rowlock_model::schedule::{Event, Loss};
 use rowlock_model::verdict::{Counts, Exploration, Verdict, Violation};
-use rowlock_model::{Guarantee, Outcome, Property};
-use rowlock_oracle::{SearchFacts, SerialOutcomes, vacuity};
+use rowlock_model::{ErrorClass, Guarantee, Outcome, Property};
+use rowlock_oracle::{KnownTurn, SearchFacts, SerialOutcomes, vacuity};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Process, StepAction, When};
 
@@ -54,6 +54,9 @@ const MAX_BOUNDED_RUNS: u64 = 200;
 
 /// The number of consecutive runs without news after which the search gives up on an order.
 const MAX_FRUITLESS_RUNS: u32 = 50;
+
+/// The note of a search that passes although a statement was the victim of a deadlock.
+const DEADLOCK_NOTE: &str = "a deadlock can occur, and is retried or handled";
 
 /// A choice of the search. It holds the index of a connection, unless it says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -143,17 +146,15 @@ struct Progress {
     may_have_written: bool,
     /// Describes invalid SQL whose error a program has ignored.
     invalid_sql: Option<String>,
-    /// The first remark of `no race`.
-    warning: Option<String>,
     errors: Errors,
     /// The moves of the last run.
     moves: Vec<(usize, Move)>,
     /// The index of the first event of each of them.
     first_events: Vec<usize>,
-    /// The distinct violations, if the search goes on after one.
+    /// The findings after which the search has gone on. None covers another.
     sighted: Vec<Sighted>,
-    /// Describes the first lost update that `no race` has been unable to rule out.
-    doubt: Option<String>,
+    /// A finding of the last run that may be an artifact of reused reactions.
+    doubtful: Option<Sighted>,
     /// Describes the first statement that could race with another process while it runs.
     inner_race: Option<String>,
     /// The largest number of steps in a run that has ended.
@@ -168,8 +169,8 @@ struct Explorer<'a> {
     reduces: bool,
     /// The starts of the runs that remain of [`Orders::Promising`].
     promising: Vec<Vec<(usize, Move)>>,
-    /// The violation whose order is being repeated at the end of a search that goes on.
-    repeated: Option<Finding>,
+    /// The kind of the finding whose order is being repeated at the end of the search.
+    repeated: Option<FindingKind>,
     /// A description of the outcome of each run, if they are wanted.
     outcomes: Option<Vec<String>>,
     /// The observations of the last run, if it had a witness and a violation.
@@ -223,15 +224,8 @@ fn search(
     let baseline = &mut Baseline::default();
     check_supported(case).map_err(ProxyError::Unsupported)?;
     let mut histories = Histories::default();
-    let is_survey = options.survey.is_some();
     let has_oracle = case.guarantees.contains(&Guarantee::NoRace);
-    let mut serial = SerialRuns {
-        database,
-        case,
-        policy: explorer.policy.clone(),
-        histories: is_survey.then_some(&mut histories),
-        interrupt,
-    };
+    let mut serial = explorer.serial_runs(database, Some(&mut histories), interrupt);
     let mut stop = None;
     match has_oracle.then(|| serial.baseline(true)) {
         None => {}
@@ -239,10 +233,7 @@ fn search(
         Some(Err(halt)) => stop = Some(halt),
     }
     explorer.policy.known_turns.clear();
-    // A failure that the test expects is no mistake.
-    if !is_survey {
-        baseline.check_setup()?;
-    }
+    baseline.check_setup()?;
     explorer.serial = (has_oracle && stop.is_none()).then(|| baseline.outcomes());
     let mut verdict = loop {
         if let Some(label) = &baseline.endless {
@@ -265,23 +256,24 @@ fn search(
             Err(halt) => Err(halt),
         };
         on_run(&explorer.progress.counts);
-        let mut serial = SerialRuns {
-            database,
-            case,
-            policy: explorer.policy.clone(),
-            histories: is_survey.then_some(&mut histories),
-            interrupt,
-        };
+        if explorer.is_brisk() {
+            baseline.trust_data();
+        }
+        let mut serial = explorer.serial_runs(database, Some(&mut histories), interrupt);
         match result {
-            _ if !explorer.is_brisk() && serial.reconsider(baseline) => {
+            _ if serial.reconsider(baseline) => {
                 explorer.serial = Some(baseline.outcomes());
                 explorer.restart();
             }
             Ok(Some(mut violation)) => {
                 explorer.observe(database, baseline, &mut violation, interrupt);
-                break Verdict::Violated(Box::new(violation));
+                break Verdict::from(violation);
             }
-            Ok(None) => {}
+            Ok(None) => {
+                if let Some(violation) = explorer.resolve_doubt(database, baseline) {
+                    break Verdict::from(violation);
+                }
+            }
             Err(Halt::Restart) => explorer.restart(),
             Err(Halt::Limit(reason)) => {
                 break explorer.stopped(reason, histories.doubt().is_some());
@@ -292,26 +284,33 @@ fn search(
     let (passed, unrepeated) = explorer.confirm_all(database, baseline);
     let is_partial = options.orders == Orders::Promising;
     let partial = is_partial.then(|| "only the most promising orders were tried".to_owned());
-    if let (Verdict::Holds, Some(reason)) = (&verdict, unrepeated.or(partial)) {
+    let is_about_all_orders = matches!(
+        verdict,
+        Verdict::Holds
+            | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten)
+    );
+    if let Some(reason) = unrepeated.or(partial).filter(|_| is_about_all_orders) {
         verdict = Verdict::stopped(reason);
     }
     let mut scope = Proxy::scope(case, &database.version());
     if let Orders::Preemptions(count) = options.orders {
         scope.switches = Some(count);
     }
-    let progress = &mut explorer.progress;
+    let progress = &explorer.progress;
     let mut exploration = Exploration::new(verdict, scope);
     exploration.counts = progress.counts.clone();
-    exploration.add_violations(passed);
-    if exploration.verdict == Verdict::Holds {
+    // It also passes if its author accepts what is for review.
+    if exploration.verdict == Verdict::Holds && passed.iter().all(Violation::is_for_review) {
         exploration.counts.orders = Some(progress.unfolding.order_count());
-        let remarks = progress
-            .warning
-            .take()
-            .into_iter()
-            .chain(baseline.blind_spot());
+        let remarks = baseline.blind_spots().into_iter();
         exploration.notes.extend(remarks.map(Note::coverage));
-    } else if let (Verdict::Violated(_), Some(text)) = (&exploration.verdict, case.deployment()) {
+        let mut errors = progress.errors.values();
+        if passed.is_empty() && errors.any(|class| *class == ErrorClass::Deadlock) {
+            exploration.notes.push(Note::coverage(DEADLOCK_NOTE));
+        }
+    }
+    exploration.add_violations(passed);
+    if let (Some(_), Some(text)) = (exploration.verdict.violation(), case.deployment()) {
         exploration
             .notes
             .push(Note::hint(format!("found with {text}")));
@@ -320,13 +319,7 @@ fn search(
         .violations()
         .any(|found| found.property == Property::Failed);
     if has_failed && case.has_programs() && !has_oracle {
-        let mut serial = SerialRuns {
-            database,
-            case,
-            policy: explorer.policy.clone(),
-            histories: is_survey.then_some(&mut histories),
-            interrupt,
-        };
+        let mut serial = explorer.serial_runs(database, Some(&mut histories), interrupt);
         // The failure stands if the serial runs cannot be completed.
         serial.baseline(false).unwrap_or_default().check_setup()?;
     }
@@ -497,22 +490,48 @@ impl<'a> Explorer<'a> {
         self.options.survey.map(|survey| survey.cache)
     }
 
-    /// Returns whether a race is taken as one without further serial runs. At worst, that loses a fix.
-    fn is_brisk(&self) -> bool {
-        self.options.survey.is_some() && self.options.trial.is_some()
+    /// Returns the results that a test has recorded for the requests, if there is a test.
+    fn known_turns(&self) -> &'a [KnownTurn] {
+        self.options.survey.map_or(&[], |s| &s.known_turns)
     }
 
-    /// Returns whether a run continues after a violation, which may leave wrong rows as well.
-    fn finishes_runs(&self) -> bool {
-        let repeated = self.repeated.as_ref();
-        self.options.goes_on && repeated.is_none_or(|finding| finding.kind != FindingKind::Error)
+    /// Returns whether wrong data is believed without further serial runs, in a search that has many
+    /// findings to try fixes for. At worst, that loses a fix.
+    fn is_brisk(&self) -> bool {
+        self.options.goes_on && self.options.trial.is_some()
+    }
+
+    /// Prepares serial runs. Only a survey reuses their reactions, and so adds them to `histories`.
+    fn serial_runs<'b>(
+        &self,
+        database: &'b mut Database,
+        histories: Option<&'b mut Histories>,
+        interrupt: Interrupt<'b>,
+    ) -> SerialRuns<'b>
+    where
+        'a: 'b,
+    {
+        SerialRuns {
+            database,
+            case: self.case,
+            policy: self.policy.clone(),
+            histories: histories.filter(|_| self.policy.is_survey()),
+            interrupt,
+        }
     }
 
     fn restart(&mut self) {
+        // The serial runs have shown that these requests do what they are meant to, even if that is
+        // to be refused.
+        let known = self.known_turns();
+        let requests = known.iter().flat_map(|turn| {
+            let own = self.case.processes[turn.process].http_requests().iter();
+            own.map(|request| (turn.process, Arc::clone(&request.title)))
+        });
         self.progress = Progress {
             unfolding: Unfolding::new(self.case, self.cache()),
-            // A survey need not find out, because it is never vacuous.
-            may_have_written: self.options.survey.is_some(),
+            accepted: requests.collect(),
+            may_have_written: known.iter().any(|turn| turn.writes),
             ..Progress::default()
         };
     }
@@ -561,6 +580,24 @@ impl<'a> Explorer<'a> {
         }
     }
 
+    /// Does `work` with a run that is no part of the search, and that reuses no reaction.
+    fn run_aside<T>(
+        &mut self,
+        database: &mut Database,
+        interrupt: Interrupt<'_>,
+        work: impl FnOnce(&mut Self, &mut Execution<'_>) -> Result<T, Halt>,
+    ) -> Result<T, Halt> {
+        database.restore(self.case, interrupt)?;
+        let policy = self.policy.clone();
+        let mut histories = Histories::default();
+        let mut run = Execution::of_case(database, self.case, policy, &mut histories, interrupt)?;
+        let progress = std::mem::take(&mut self.progress);
+        self.restart();
+        let result = work(self, &mut run);
+        self.progress = progress;
+        result
+    }
+
     /// Makes some moves again, with a [`Witness`] if possible, and returns the violation if there is one.
     fn repeat(
         &mut self,
@@ -569,19 +606,12 @@ impl<'a> Explorer<'a> {
         moves: &[(usize, Move)],
         interrupt: Interrupt<'_>,
     ) -> Option<Violation> {
-        database.restore(self.case, interrupt).ok()?;
-        let policy = self.policy.clone();
-        let mut histories = Histories::default();
-        let mut run =
-            Execution::of_case(database, self.case, policy, &mut histories, interrupt).ok()?;
-        if let Some(analysis) = database.analysis() {
-            run.start_witness(analysis, self.case.database);
-        }
-        // This run is no part of the search.
-        let progress = std::mem::take(&mut self.progress);
-        self.restart();
-        let repeated = self.run(&mut run, baseline, moves);
-        self.progress = progress;
+        let repeated = self.run_aside(database, interrupt, |explorer, run| {
+            if let Some(analysis) = run.database.analysis() {
+                run.start_witness(analysis, explorer.case.database);
+            }
+            explorer.run(run, baseline, moves)
+        });
         repeated.ok()?
     }
 
@@ -619,7 +649,7 @@ impl<'a> Explorer<'a> {
         let course = |violation: &Violation| {
             let step = |e: &Event| (e.choice, e.outcome.as_ref().map(std::mem::discriminant));
             let steps = Vec::from_iter(violation.schedule.events.iter().map(step));
-            (violation.property.clone(), steps)
+            (violation.property.clone(), violation.finding.clone(), steps)
         };
         if course(&repeated) != course(violation) {
             return None;
@@ -651,10 +681,6 @@ impl<'a> Explorer<'a> {
         if let Some(gap) = &progress.gap {
             return Some(self.incomplete(IncompleteReason::Program(gap.clone())));
         }
-        if self.options.survey.is_some() {
-            let reason = progress.invalid_sql.clone()?;
-            return Some(self.incomplete(IncompleteReason::Program(reason)));
-        }
         if let Some(reason) = rejected_request(self.case, &progress.accepted) {
             return Some(self.incomplete(IncompleteReason::Program(reason)));
         }
@@ -669,7 +695,8 @@ impl<'a> Explorer<'a> {
             properties.find(|p| p.when == When::Sometimes && !progress.occurred.contains(&*p.name));
         SearchFacts {
             unexercised: progress.invalid_sql.clone(),
-            uncompared: progress.doubt.clone().map(VacuousReason::Uncompared),
+            // The search does not start if no serial order ends.
+            uncompared: None,
             missed_condition: missed.map(|property| property.name.to_string()),
             // A run that does not end stops the search, and the clock of a server is real.
             lacks_end: false,
@@ -722,22 +749,22 @@ impl<'a> Explorer<'a> {
         let is_open = !self.progress.may_have_written;
         let initial_version = is_open.then(|| run.data_version()).flatten();
         run.start_processes(self.case)?;
-        let breach = self.follow(run, &mut checks, prefix);
+        let breaches = self.follow(run, &mut checks, prefix);
         let sent = run.events.iter().filter(|event| event.statement.is_some());
         self.progress.counts.statements += sent.count() as u64;
         self.progress.counts.waits += run.waits;
-        let breach = breach?;
+        let breaches = breaches?;
         let is_lockstep = prefix.is_empty();
         if is_lockstep && self.options.orders == Orders::Promising {
             self.promising = promising_orders(&self.progress, run, self.cache());
         }
-        if let Some(mut violation) = self.triage(run, &checks, breach, is_lockstep) {
+        if let Some(mut violation) = self.triage(run, &checks, breaches, is_lockstep) {
             let is_wanted = (run.listeners.get::<Witness>().is_none() || self.repeated.is_some())
                 && self.policy.rewriter.is_none();
             if is_wanted {
                 violation.stacks = run.stacks(self.options.limits.is_interrupted);
             }
-            self.witness = run.finish_witness(self.case, &checks, &violation.property);
+            self.witness = run.finish_witness(self.case, &checks, &violation);
             violation.output = match run.histories.reuse {
                 // Nobody reads it, and the programs would have to run for it.
                 Reuse::Always => Vec::new(),
@@ -753,8 +780,6 @@ impl<'a> Explorer<'a> {
         let activity = std::mem::take(&mut run.activity);
         progress.errors.extend(activity.errors);
         progress.invalid_sql = progress.invalid_sql.take().or(activity.invalid_sql);
-        progress.warning = progress.warning.take().or(checks.warning.take());
-        progress.doubt = progress.doubt.take().or(checks.doubt.take());
         progress.inner_race = progress.inner_race.take().or_else(|| run.inner_race());
         progress.has_sent_write |= activity.has_sent_write;
         progress.may_have_written |= activity.has_matched
@@ -788,8 +813,8 @@ impl<'a> Explorer<'a> {
         run: &mut Execution<'_>,
         checks: &mut Checks<'_>,
         mut prefix: &[(usize, Move)],
-    ) -> Result<Option<Breach>, Halt> {
-        let goes_on = self.finishes_runs();
+    ) -> Result<Vec<Breach>, Halt> {
+        let goes_on = self.options.goes_on;
         let progress = &mut self.progress;
         let is_lockstep = prefix.is_empty();
         let mut current = options(self.case, run);
@@ -800,15 +825,17 @@ impl<'a> Explorer<'a> {
         run.take_step(None);
         progress.moves.clear();
         progress.first_events.clear();
-        let mut first = None;
+        let mut breaches = Vec::new();
         let mut has_had_rivals = false;
         let mut since = Instant::now();
         let timeout = self.options.limits.program_timeout * RUN_TIMEOUT_FACTOR;
         let max_choices = self.options.limits.depth.min(MAX_CHOICES) as usize;
         loop {
-            first = first.or(checks.after_step(run)?);
-            if first.is_some() && !goes_on {
-                return Ok(first);
+            if let Some(breach) = checks.after_step(run)? {
+                if !goes_on || breach.finding.is_none() {
+                    return Ok(vec![breach]);
+                }
+                breaches.push(breach);
             }
             // A run that is no longer than an earlier one is slow at worst, as on a busy machine.
             if trace.steps.len() <= progress.longest_run {
@@ -826,7 +853,8 @@ impl<'a> Explorer<'a> {
                     if goes_on {
                         progress.add(trace);
                     }
-                    return Ok(first.or(Some(breach)));
+                    breaches.push(breach);
+                    return Ok(breaches);
                 }
                 // The work of a timer counts as a part of the previous step.
                 run.take_step(None);
@@ -887,10 +915,10 @@ impl<'a> Explorer<'a> {
         match checks.at_end(run) {
             Err(Halt::Limit(reason)) if goes_on && checks.is_unstable() => {
                 progress.gap.get_or_insert(reason);
-                Ok(first)
             }
-            last => Ok(findings::graver(run, checks, first, last?)),
+            last => breaches.extend(last?),
         }
+        Ok(breaches)
     }
 }
 

@@ -80,7 +80,8 @@ pub struct Trial<'a> {
     pub rewriter: Arc<dyn Rewriter>,
     /// A statement to run after the setup.
     pub setup: Option<&'a str>,
-    /// The violations that may remain. Any other ends the search, and is not explained.
+    /// The findings that may remain, with those that they cover. Any other ends the search, even if it is
+    /// for review, and is not explained.
     pub tolerated: &'a [Finding],
 }
 
@@ -90,8 +91,8 @@ pub struct SearchOptions<'a> {
     pub limits: SearchLimits,
     /// The orders to cover.
     pub orders: Orders,
-    /// Whether to go on after a violation of a built-in check. The order of each distinct one is repeated
-    /// at the end, and it is reported only if it occurs again.
+    /// Whether to go on after a violation that has a finding, as every search does after a run that is for
+    /// review. The order of each is repeated at the end, and it is reported only if it occurs again.
     pub goes_on: bool,
     /// The rows and the requests of a test. The setup then runs only if it differs from the last one.
     pub survey: Option<&'a Survey>,
@@ -99,7 +100,7 @@ pub struct SearchOptions<'a> {
     pub trial: Option<Trial<'a>>,
     /// Stops the search.
     pub interrupt: Interrupt<'a>,
-    /// Stops the repetitions at the end of a search that [goes on](Self::goes_on).
+    /// Stops the repetitions of the findings after which the search has [gone on](Self::goes_on).
     pub last_interrupt: Interrupt<'a>,
     /// Derives the cause of a violation from what its repetition has shown.
     pub explain: fn(&mut Violation, &Observed),
@@ -170,7 +171,7 @@ impl Proxy {
     }
 
     /// Runs the processes of `case` together in the order of a counterexample, and checks whether
-    /// they violate the same property. `server_ids` are the simulator's session and transaction IDs
+    /// they violate the same property, with a finding of the same kind. `server_ids` are the simulator's session and transaction IDs
     /// in the counterexample. Unless it has a [trace](Violation::trace), even the results that only
     /// describe the server must be equal. `seed` is that of the check, from which the programs get the
     /// seeds that they had on the simulator.

@@ -5,18 +5,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_model::Guarantee;
-use rowlock_model::schedule::Choice;
-use rowlock_model::sql_text::is_named;
+use rowlock_model::Dialect;
+use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_oracle::{
-    Answer, AnswerKind, Differences, Judgment, KnownTurn, Oracle, Overwrite, Participant, Run,
-    SerialFailure, SerialOutcomes, SerialRun, Table, TurnPosition, setup_error,
+    Answer, AnswerKind, Conduct, Judgment, KnownTurn, Oracle, Participant, Run, SerialFailure,
+    SerialOutcomes, SerialRun, Table, TurnPosition, judge, setup_error,
 };
 use rowlock_scenarios::Case;
 
 use super::commits::CommitLog;
 use super::explore::Move;
-use super::explore::findings::written_tables;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::process::Phase;
@@ -90,28 +88,32 @@ impl Execution<'_> {
         })
     }
 
-    fn has_fault(&self) -> bool {
-        let is_fault = |choice| matches!(choice, Choice::Crash(_) | Choice::LoseConnection(..));
-        self.has_killed || self.events.iter().any(|event| is_fault(event.choice))
-    }
-
     /// Returns the answers that a process has given so far.
-    pub(super) fn answers(&mut self, process: usize) -> Result<Vec<Answer>, Halt> {
+    fn answers(&mut self, process: usize) -> Result<Vec<Answer>, Halt> {
         let member = &self.members[process];
-        if member.server.state.is_some() || !member.server.responses.is_empty() {
-            return Ok(member.server.answers.clone());
+        let is_server = member.server.state.is_some() || !member.server.responses.is_empty();
+        let mut answers = member.server.answers.clone();
+        if member.has_crashed || answers.iter().any(Answer::is_failure) {
+            return Ok(answers);
         }
         let stdout = Arc::clone(&member.stdout);
-        let answer = match member.exit.clone() {
+        let exit = match member.exit.clone() {
             // Reading the log starts a program whose reactions have come from an earlier run.
             Some(exit) if exit.failure().is_some() => {
                 let errors = member.errors.clone();
                 Answer::of_exit(exit.status(), &self.log(process)?, &errors)
             }
-            None if member.is_program() => return Ok(Vec::new()),
-            _ => Answer::success(),
+            None if member.is_program() => return Ok(answers),
+            None => Answer::of_script(),
+            Some(_) => Answer::success(),
         };
-        Ok(vec![answer.with_output(&stdout)])
+        if !is_server {
+            answers.push(exit.with_output(&stdout));
+        } else if exit.kind == AnswerKind::Unhandled {
+            // No response shows an error in the work that follows it.
+            answers.push(exit);
+        }
+        Ok(answers)
     }
 
     /// Explains the failure of a process in a serial run, if it has failed.
@@ -132,7 +134,7 @@ impl Execution<'_> {
         Ok(Some(failure.to_string()))
     }
 
-    /// Returns the outcome of the processes that satisfy `has_run`.
+    /// Returns the outcome so far. The processes that do not satisfy `has_run` have done nothing in it.
     fn outcome(
         &mut self,
         case: &Case,
@@ -141,17 +143,33 @@ impl Execution<'_> {
     ) -> Result<Run, Halt> {
         let mut events = Vec::new();
         let mut processes = Vec::new();
-        for process in (0..self.members.len()).filter(|process| has_run(*process)) {
-            events.extend(self.members[process].reports.effects.iter().cloned());
-            let log = self.commits().into_iter().flat_map(|log| &log.committed);
-            let writes = log.filter(|t| t.process == process && t.has_written && !t.is_startup);
-            processes.push(Participant {
-                group: Arc::clone(&case.processes[process].group),
-                writes: writes.count() as u32,
-                answers: self.answers(process)?,
-            });
+        for (process, spec) in case.processes.iter().enumerate() {
+            let mut participant = Participant {
+                group: Arc::clone(&spec.group),
+                answers: Vec::new(),
+                writes: 0,
+                conduct: Conduct::default(),
+            };
+            if has_run(process) {
+                events.extend(self.members[process].reports.effects.iter().cloned());
+                participant.answers = self.answers(process)?;
+                let member = &self.members[process];
+                for answer in &mut participant.answers {
+                    // Only a program says whether it has succeeded.
+                    let is_success = member.is_program() && answer.kind == AnswerKind::Accepted;
+                    answer.is_excused = (member.is_excused && !is_success)
+                        || (member.may_fail() && answer.is_failure());
+                }
+                if let Some(log) = self.commits() {
+                    let own = log.committed.iter().filter(|t| t.process == process);
+                    let writes = own.filter(|t| t.has_written && !t.is_startup);
+                    participant.writes = writes.count() as u32;
+                    participant.conduct = log.conducts.get(&process).cloned().unwrap_or_default();
+                    participant.conduct.close();
+                }
+            }
+            processes.push(participant);
         }
-        processes.retain(|process| !process.answers.is_empty());
         Ok(Run {
             initial: Arc::clone(&start.tables),
             tables: self.tables()?,
@@ -255,6 +273,15 @@ impl Execution<'_> {
     }
 }
 
+/// Returns the name of each turn, as in [`SerialRun::order`].
+fn names(case: &Case, order: &[Turn]) -> Vec<Arc<str>> {
+    let name = |turn: &Turn| {
+        let group = &case.processes[turn.process].group;
+        Arc::clone(turn.request.as_ref().unwrap_or(group))
+    };
+    order.iter().map(name).collect()
+}
+
 fn turns(case: &Case) -> Vec<Turn> {
     let mut turns = Vec::new();
     for (process, spec) in case.processes.iter().enumerate() {
@@ -347,8 +374,6 @@ struct Ordered {
     /// The groups of the processes that failed, each with an explanation.
     failures: Vec<(Arc<str>, String)>,
     errors: Errors,
-    /// See [`Baseline::revised`].
-    revised: BTreeSet<Arc<str>>,
 }
 
 /// What the processes of a case do when they run one after another.
@@ -366,13 +391,29 @@ pub(super) struct Baseline {
     initial: Arc<[Table]>,
     runs: Vec<Run>,
     errors: Errors,
-    /// The tables that the serial runs of a survey write other than with `INSERT`.
-    revised: BTreeSet<Arc<str>>,
     /// The first order that ends, and the outcomes of its repetitions since the oracle was made.
     first_order: Vec<Turn>,
     repetitions: Vec<Run>,
-    /// The last outcome that the oracle has rejected.
-    suspect: RefCell<Option<Run>>,
+    /// The other orders that end, until each has had a perturbed run.
+    other_orders: Vec<Vec<Turn>>,
+    /// The last outcome that the oracle has rejected, unless it has been reconsidered.
+    suspect: RefCell<Option<Suspect>>,
+    /// One of the earlier ones for each finding.
+    upheld: Vec<Suspect>,
+}
+
+/// An outcome that may differ from the serial ones only in values that vary.
+#[derive(Debug)]
+struct Suspect {
+    run: Run,
+    finding: Finding,
+}
+
+impl Suspect {
+    /// Returns whether `oracle` gives it the same finding.
+    fn is_upheld(&self, oracle: &Oracle, dialect: Dialect) -> bool {
+        judge(oracle, &self.run, &[], dialect).is_some_and(|found| found.finding == self.finding)
+    }
 }
 
 impl SerialRuns<'_> {
@@ -397,10 +438,6 @@ impl SerialRuns<'_> {
         let start = run.record_outcome()?;
         run.start_serial_run(case)?;
         let is_server = |process: usize| !case.processes[process].http_requests().is_empty();
-        let name = |turn: &Turn| {
-            let group = &case.processes[turn.process].group;
-            Arc::clone(turn.request.as_ref().unwrap_or(group))
-        };
         let mut prefixes = Vec::new();
         let mut waiter = None;
         let mut failures = Vec::new();
@@ -418,7 +455,7 @@ impl SerialRuns<'_> {
             }
             let has_run = |p: usize| is_server(p) || prefix.iter().any(|turn| turn.process == p);
             prefixes.push(SerialRun {
-                order: prefix.iter().map(name).collect(),
+                order: names(case, prefix),
                 is_complete: length == order.len(),
                 run: run.outcome(case, &start, has_run)?,
             });
@@ -431,55 +468,85 @@ impl SerialRuns<'_> {
             prefixes,
             waiter,
             failures,
-            revised: written_tables(&run, |_, is_insert| !is_insert),
             errors: std::mem::take(&mut run.activity.errors),
         })
     }
 
     /// Returns the outcome of an order, if it ends.
-    fn complete(&mut self, order: &[Turn], is_perturbed: bool) -> Result<Option<Run>, Halt> {
+    fn complete(&mut self, order: &[Turn], is_perturbed: bool) -> Result<Option<SerialRun>, Halt> {
         let last = self.run(order, is_perturbed)?.prefixes.pop();
-        Ok(last.filter(|last| last.is_complete).map(|last| last.run))
+        Ok(last.filter(|last| last.is_complete))
     }
 
     fn repeat(&mut self, order: &[Turn]) -> Result<Run, Halt> {
-        self.complete(order, false)?
-            .ok_or_else(|| unstable("only one of them ended"))
+        let repeated = self.complete(order, false)?.map(|serial| serial.run);
+        repeated.ok_or_else(|| unstable("only one of them ended"))
     }
 
-    /// Repeats a serial order if the outcome that `baseline` has just rejected may differ only in a
-    /// random choice. Returns whether that has changed the judgment.
+    /// Makes more serial runs if the outcome that `baseline` has just rejected may differ only in values
+    /// that vary. Returns whether that has changed any finding. They stand if the runs cannot be completed.
     pub(super) fn reconsider(&mut self, baseline: &mut Baseline) -> bool {
         let (Some(suspect), Some(oracle)) = (baseline.suspect.take(), &baseline.oracle) else {
             return false;
         };
-        let known = baseline.repetitions.len();
+        let dialect = self.case.database;
         let was_stable = oracle.instability().is_none();
-        let mut needed = oracle.repetitions_needed(&suspect);
+        let mut has_learned = self.perturb_other_orders(baseline);
+        let rejects = |oracle: &Oracle| judge(oracle, &suspect.run, &[], dialect).is_some();
+        if baseline.oracle.as_ref().is_some_and(rejects) {
+            has_learned |= self.repeat_first_order(baseline, &suspect.run);
+        }
+        let upheld = &mut baseline.upheld;
+        upheld.retain(|earlier| earlier.finding != suspect.finding);
+        upheld.push(suspect);
+        let has_changed = |oracle: &Oracle| {
+            oracle.instability().is_none() != was_stable
+                || !upheld.iter().all(|own| own.is_upheld(oracle, dialect))
+        };
+        let has_changed = has_learned && baseline.oracle.as_ref().is_some_and(has_changed);
+        if has_changed {
+            upheld.clear();
+        }
+        has_changed
+    }
+
+    /// Learns which values the orders after the first generate. Returns false if there is nothing new.
+    fn perturb_other_orders(&mut self, baseline: &mut Baseline) -> bool {
+        let orders = std::mem::take(&mut baseline.other_orders);
+        let runs = orders.iter().map_while(|o| self.complete(o, true).ok());
+        let runs = Vec::from_iter(runs.flatten());
+        if let Some(oracle) = baseline.oracle.take_if(|_| !runs.is_empty()) {
+            baseline.oracle = Some(oracle.with_other_orders(&runs));
+        }
+        !runs.is_empty()
+    }
+
+    /// Learns the random choices that could explain `suspect`. Returns false if there is nothing new.
+    fn repeat_first_order(&mut self, baseline: &mut Baseline, suspect: &Run) -> bool {
+        let Some(oracle) = &baseline.oracle else {
+            return false;
+        };
+        let known = baseline.repetitions.len();
+        let mut needed = oracle.repetitions_needed(suspect);
         // A signed time, as in a link that resets a password, is the same in all runs of one second.
-        let mut ends = baseline
-            .runs
-            .first()
-            .zip(baseline.repetitions.last())
-            .into_iter();
-        if needed > 0 && ends.any(|(first, last)| last.start_micros < first.end_micros + 1_000_000)
+        let ends = baseline.runs.first().zip(baseline.repetitions.last());
+        if needed > 0
+            && ends.is_some_and(|(first, last)| last.start_micros < first.end_micros + 1_000_000)
         {
             needed = needed.max(known + 1);
         }
-        // The judgment stands if the runs cannot be completed.
         let runs = (known..needed).map_while(|_| self.repeat(&baseline.first_order).ok());
         baseline.repetitions.extend(runs);
         if baseline.repetitions.len() == known {
             return false;
         }
         let mut learned = oracle.clone().with_repetitions(&baseline.repetitions);
-        let is_rejected = |run: &Run| matches!(learned.judge(run), Judgment::Race(_));
+        let is_rejected = |run: &Run| judge(&learned, run, &[], self.case.database).is_some();
         if baseline.repetitions.iter().any(is_rejected) {
             learned = learned.with_draws(&baseline.repetitions);
         }
-        let oracle = baseline.oracle.insert(learned);
-        oracle.instability().is_none() != was_stable
-            || !matches!(oracle.judge(&suspect), Judgment::Race(_))
+        baseline.oracle = Some(learned);
+        true
     }
 
     /// Repeats the order of the first complete run in `serial`, to learn which values are generated.
@@ -487,7 +554,7 @@ impl SerialRuns<'_> {
         let case = self.case;
         let oracle = |runs: &[Run]| Oracle::new(serial, runs, &case.ignore).map_err(Halt::invalid);
         // With other keys, a process may wait for a row that does not exist.
-        let perturbed = self.complete(order, true)?;
+        let perturbed = self.complete(order, true)?.map(|serial| serial.run);
         let mut repetitions = vec![perturbed.map_or_else(|| self.repeat(order), Ok)?];
         let first = oracle(&repetitions)?;
         if !first.has_varying_fractions() && first.instability().is_none() {
@@ -531,7 +598,6 @@ impl SerialRuns<'_> {
             let mut ordered = self.run(&order, false)?;
             serial.append(&mut ordered.prefixes);
             baseline.errors.append(&mut ordered.errors);
-            baseline.revised.append(&mut ordered.revised);
             if let Some(process) = ordered.waiter {
                 baseline.endless = Some(Arc::clone(&self.case.processes[process].label));
             } else if first.is_none() {
@@ -553,6 +619,15 @@ impl SerialRuns<'_> {
         if let Some(order) = first.filter(|_| has_oracle) {
             baseline.oracle = Some(self.learn(&serial, &order)?);
             baseline.endless = None;
+            let mut unseen = BTreeSet::from_iter(
+                serial
+                    .iter()
+                    .filter_map(|run| run.is_complete.then_some(&run.order)),
+            );
+            unseen.remove(&names(self.case, &order));
+            let others = distinct_orders(self.case).into_iter();
+            let others = others.filter(|other| unseen.remove(&names(self.case, other)));
+            baseline.other_orders = others.collect();
             baseline.first_order = order;
         }
         for SerialRun {
@@ -598,29 +673,6 @@ impl Baseline {
         (outcomes, self.errors.clone())
     }
 
-    /// Returns the parts of a finished run's outcome that differ from the closest serial one.
-    pub(super) fn differences(
-        &self,
-        run: &mut Execution<'_>,
-        case: &Case,
-        start: &Start,
-    ) -> Option<Differences> {
-        let oracle = self.oracle.as_ref()?;
-        let outcome = run.outcome(case, start, |_| true).ok()?;
-        let mut differences = oracle.differences(&outcome);
-        let accesses = run.commits().map_or(&[][..], |log| &log.accesses);
-        if let Some(Overwrite::Lost { table, .. }) =
-            oracle.overwrite(&outcome, accesses, case.database)
-        {
-            differences.tables.push(table);
-        }
-        // After a fault, only the calls are compared.
-        if run.has_fault() {
-            differences.tables.clear();
-        }
-        Some(differences)
-    }
-
     /// Explains that a run shows no race. The runs on a server take time, which can hide a difference
     /// that the simulator sees.
     pub(super) fn acceptance(&self) -> String {
@@ -653,83 +705,58 @@ impl Baseline {
             .is_some_and(|oracle| oracle.instability().is_some())
     }
 
-    /// See [`Oracle::blind_spot`].
-    pub(super) fn blind_spot(&self) -> Option<String> {
-        self.oracle.as_ref()?.blind_spot()
+    /// See [`Oracle::blind_spots`].
+    pub(super) fn blind_spots(&self) -> Vec<String> {
+        self.oracle.iter().flat_map(Oracle::blind_spots).collect()
     }
 
-    /// Returns whether a process of this group also fails with these answers without concurrency.
-    pub(super) fn fails_serially(&self, group: &str, answers: &[Answer]) -> bool {
-        match &self.oracle {
-            Some(oracle) => oracle.fails_serially(group, answers),
-            None => self.failing.iter().any(|(other, _)| **other == *group),
-        }
+    /// Returns whether a process of this group fails in every serial order.
+    pub(super) fn always_fails(&self, group: &str) -> bool {
+        self.failing.iter().any(|(other, _)| **other == *group)
     }
 
-    /// Returns the tables in which the refused requests of a survey may have recorded their refusal.
-    /// Where serial runs update rows, a row that is unlike theirs may be unfinished work.
-    fn refusal_tables(&self, run: &mut Execution<'_>) -> Result<BTreeSet<Arc<str>>, Halt> {
-        let mut refused = Vec::new();
-        for process in 0..run.members.len() {
-            let answers = run.answers(process)?;
-            refused.push(answers.iter().any(|a| a.kind == AnswerKind::Refused));
-        }
-        let inserted = written_tables(run, |process, is_insert| is_insert && refused[process]);
-        Ok(&inserted - &self.revised)
+    /// Prepares for runs in which the clock jumps. See [`Oracle::after_clock_jump`].
+    pub(super) fn expect_clock_jump(&mut self) {
+        self.oracle = self.oracle.as_ref().map(Oracle::after_clock_jump);
     }
 
-    /// Compares a finished run with the serial ones. Sets `doubt` if an update may have been lost.
+    /// Spares the serial runs that would [reconsider](SerialRuns::reconsider) the last finding, unless
+    /// only an answer differs.
+    pub(super) fn trust_data(&mut self) {
+        let suspect = self.suspect.get_mut();
+        suspect.take_if(|suspect| suspect.finding.kind != FindingKind::Answer);
+    }
+
+    /// Passes the facts of a finished run to the judge. Returns `None` if it holds.
+    ///
+    /// # Errors
+    /// Fails if the judgment rests on a comparison with serial runs that disagree with each other.
     pub(super) fn judge(
         &self,
         run: &mut Execution<'_>,
         case: &Case,
         start: &Start,
-        doubt: &mut Option<String>,
-    ) -> Result<Judgment, Halt> {
+    ) -> Result<Option<Judgment>, Halt> {
         let Some(oracle) = &self.oracle else {
-            return Ok(Judgment::Serial);
+            return Ok(None);
         };
         let outcome = run.outcome(case, start, |_| true)?;
-        if run.has_fault() {
-            return Ok(oracle
-                .repeated_call(&outcome)
-                .map_or(Judgment::Serial, Judgment::Race));
-        }
-        let mut judgment = oracle.judge(&outcome);
-        if run.policy.is_survey() && matches!(judgment, Judgment::Race(_)) {
-            let tables = self.refusal_tables(run)?;
-            let is_inserted = |name: &str| tables.iter().any(|folded| is_named(name, folded));
-            if oracle.only_records_refusal(&outcome, is_inserted) {
-                judgment = Judgment::Serial;
-            }
-        }
-        if matches!(judgment, Judgment::Race(_)) {
-            self.suspect.replace(Some(outcome));
-            return oracle
-                .instability()
-                .map_or(Ok(judgment), |how| Err(unstable(how)));
-        }
         let accesses = run.commits().map_or(&[][..], |log| &log.accesses);
-        match oracle.overwrite(&outcome, accesses, case.database) {
-            Some(Overwrite::Lost { detail, .. }) => return Ok(Judgment::Race(detail)),
-            Some(Overwrite::Undecided(text)) => *doubt = Some(text),
-            None => {}
+        let Some(judgment) = judge(oracle, &outcome, accesses, case.database) else {
+            return Ok(None);
+        };
+        let kind = judgment.finding.kind;
+        // Their data is that of a serial run, so no value that varies can have caused them.
+        if matches!(kind, FindingKind::Overwrite | FindingKind::Error) {
+            return Ok(Some(judgment));
         }
-        // An ORM omits an update that changes nothing, so nearly every edit looks like a claim.
-        let is_silent = run.policy.is_survey()
-            && matches!(judgment, Judgment::AcceptedTwice(_))
-            && !oracle.has_extra_success(&outcome);
-        Ok(if is_silent {
-            Judgment::Serial
-        } else {
-            judgment
-        })
+        self.suspect.replace(Some(Suspect {
+            run: outcome,
+            finding: judgment.finding.clone(),
+        }));
+        match oracle.instability() {
+            Some(how) if kind != FindingKind::Failed => Err(unstable(how)),
+            _ => Ok(Some(judgment)),
+        }
     }
-}
-
-/// Returns whether the unsuccessful exit of a process is only its answer.
-pub(super) fn is_answer(case: &Case, process: usize, answers: &[Answer]) -> bool {
-    case.guarantees.contains(&Guarantee::NoRace)
-        && case.processes[process].http_requests().is_empty()
-        && answers.iter().all(|a| a.kind == AnswerKind::Refused)
 }

@@ -5,13 +5,14 @@ use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
 use super::CaseReport;
 use crate::brief;
+use crate::finding;
 use crate::frame::EventKind;
 use crate::layout::{pluralize, wrap};
 use crate::plans;
 use crate::replay::{self, ReplayReport};
 use crate::status::{StatusLine, continuation};
 use crate::style::{Palette, paint};
-use crate::terminal::{self, Case, RenderOptions};
+use crate::terminal::{self, Case, CaseResult, RenderOptions};
 
 /// The lines for a verdict, its notes, its counterexample and its fixes. With what precedes and follows
 /// them, a report of one finding has at most 40 lines.
@@ -73,6 +74,7 @@ pub fn before_fixes(
     let taken = head.lines().count()
         + confirmation.as_ref().map_or(0, |text| text.lines().count())
         + report.fixes.as_ref().map_or(0, |_| FIXES_LINES)
+        + acceptance(report, options).lines().count()
         + usize::from(report.replay_hint.is_some());
     let steps = match drawing {
         Drawing::Everything => terminal::counterexample(violation, options),
@@ -180,9 +182,10 @@ pub(super) fn outcome(report: &CaseReport) -> String {
     };
     let found = match &result.reason {
         Some(reason) => format!("{}: {reason}", result.found),
-        None => result.found.clone(),
+        None => result.verdict(),
     };
     match (result.expected.as_str(), result.as_expected) {
+        _ if result.is_tolerated() => format!("{found} (not failing, because of --fail-on)"),
         ("holds", _) => found,
         (_, true) => format!("{found} (expected)"),
         (expected, false) => format!("{found} (expected: {expected})"),
@@ -255,6 +258,20 @@ fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
     let palette = &options.palette;
     let scope = report.scope().map(|scope| format!("scope: {scope}"));
     let mut lines = Vec::from_iter(scope.map(|scope| (scope, palette.dim)));
+    let further = report
+        .result()
+        .into_iter()
+        .flat_map(CaseResult::further_findings);
+    lines.extend(further.map(|line| (line, Style::new())));
+    if options.verbose {
+        let accepted = report
+            .result()
+            .into_iter()
+            .flat_map(|result| &result.accepted);
+        let accepted =
+            accepted.map(|violation| format!("accepted: {}", finding::sentence(violation)));
+        lines.extend(accepted.map(|line| (line, palette.dim)));
+    }
     let notes = report.notes().iter();
     lines.extend(notes.map(|note| (format!("note: {note}"), palette.warn)));
     if let Some(violation) = report.violation() {
@@ -279,9 +296,28 @@ pub(super) fn plan_warnings(report: &CaseReport) -> Vec<String> {
     }
 }
 
-/// Renders the fixes of a drawn counterexample, and the command that replays it.
+/// Renders how to accept the findings of a case that is for review. Each line ends with a newline.
+pub(crate) fn acceptance(report: &CaseReport, options: &RenderOptions) -> String {
+    let (Some(result), Some(exploration)) = (report.result(), report.exploration()) else {
+        return String::new();
+    };
+    if result.expected != "holds" || !matches!(exploration.verdict, Verdict::Review(_)) {
+        return String::new();
+    }
+    let advice =
+        "If this is harmless, accept it with --update-baseline, which adds to the baseline:";
+    let mut out = paragraph(advice, Style::new(), options) + "\n";
+    for entry in exploration.violations().filter_map(|v| result.entry(v)) {
+        // An entry is never wrapped, so that it can be copied.
+        out += &format!("  {}\n", paint(options.palette.strong, &entry.to_string()));
+    }
+    out
+}
+
+/// Renders the fixes of a drawn counterexample or how to accept it, and the command that replays it.
 fn follow_up(report: &CaseReport, options: &RenderOptions) -> String {
     let mut out = String::from_iter(report.fixes.iter().map(|fixes| fixes.text(options)));
+    out.push_str(&acceptance(report, options));
     if let Some(hint) = &report.replay_hint {
         // A command is never wrapped, so that it can be copied.
         let hint = paint(options.palette.strong, hint);

@@ -10,6 +10,7 @@ use rowlock_scenarios::Source;
 use super::{CaseReport, FileReport, detail};
 use crate::diagnose::Diagnostic;
 use crate::sanitize;
+use crate::terminal::CaseResult;
 
 /// A message that GitHub shows beside a line of a file. It is displayed as a workflow command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,15 +125,23 @@ fn case_annotations(report: &CaseReport) -> Vec<Annotation> {
     all
 }
 
-/// Returns the error for a case that did not succeed, unless its problems say everything.
+/// Returns the error for a case that did not succeed, unless its problems say everything. A finding
+/// that does not fail is a warning.
 pub(super) fn failure(report: &CaseReport) -> Option<Annotation> {
     let has_more = report.problems.is_empty() || report.exploration().is_some();
     let (file, line) = report.location();
-    (has_more && !report.status().is_success()).then(|| Annotation {
-        level: "error",
+    let (level, title) = if !report.status().is_success() {
+        ("error", detail::failure_reason(report))
+    } else if report.result().is_some_and(CaseResult::is_tolerated) {
+        ("warning", detail::outcome(report))
+    } else {
+        return None;
+    };
+    has_more.then(|| Annotation {
+        level,
         file: Some(file.to_owned()),
         line,
-        title: detail::failure_reason(report),
+        title,
         message: detail::plain(report),
     })
 }

@@ -70,7 +70,7 @@ fn test_case(report: &CaseReport) -> TestCase {
 
 pub(crate) fn non_success(status: Status, message: &str, description: &str) -> TestCaseStatus {
     let mut result = TestCaseStatus::non_success(match status {
-        Status::Fail => NonSuccessKind::Failure,
+        Status::Fail | Status::Review => NonSuccessKind::Failure,
         _ => NonSuccessKind::Error,
     });
     result.set_type(status.word());

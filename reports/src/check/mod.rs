@@ -115,14 +115,26 @@ pub enum ProblemKind {
 
 impl CaseResult {
     fn status(&self) -> Status {
-        let verdict = self.exploration.as_ref().map(|found| &found.verdict);
-        let is_conclusive = matches!(verdict, Some(Verdict::Holds | Verdict::Violated(_)));
+        let exploration = self.exploration.as_ref();
+        let of_findings = exploration.map_or(Status::Pass, |e| self.fail_on.worst_status(e));
+        let is_conclusive = exploration
+            .is_some_and(|e| e.verdict == Verdict::Holds || e.verdict.violation().is_some());
         match (self.expected.as_str(), self.as_expected) {
             ("holds", true) => Status::Pass,
+            ("holds", false) => of_findings.max(Status::Inconclusive),
             (_, true) => Status::XFail,
             (_, false) if is_conclusive => Status::Fail,
             (_, false) => Status::Inconclusive,
         }
+    }
+
+    /// Returns whether there are findings, but none of them fails the command.
+    fn is_tolerated(&self) -> bool {
+        self.exploration.as_ref().is_some_and(|e| {
+            self.expected == "holds"
+                && e.verdict.violation().is_some()
+                && self.fail_on.worst_status(e).is_success()
+        })
     }
 }
 
@@ -171,12 +183,9 @@ impl CaseReport {
         self.result()?.exploration.as_ref()
     }
 
-    /// Returns the violation that the search found, if any.
+    /// Returns the counterexample of `violated` or `review`.
     pub fn violation(&self) -> Option<&Violation> {
-        match &self.exploration()?.verdict {
-            Verdict::Violated(violation) => Some(violation),
-            _ => None,
-        }
+        self.exploration()?.verdict.violation()
     }
 
     /// Returns the file and the one-based line at which to report the case: those of the statement

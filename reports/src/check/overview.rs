@@ -36,6 +36,7 @@ pub fn file_line(file: &FileReport, path_width: usize, options: &RenderOptions) 
     if file.unchecked > 0 {
         parts.push(format!("{} not checked", file.unchecked));
     }
+    parts.extend(accepted(file.cases.iter()));
     parts.extend(hidden_remarks(&file.cases));
     let status = file.status();
     let result = parts.join(", ");
@@ -83,6 +84,7 @@ enum Group {
     Other(Status),
     Holds(String),
     NoViolation(String),
+    Tolerated,
     PinnedOnly,
 }
 
@@ -102,6 +104,7 @@ impl Group {
                 };
                 match exploration.verdict {
                     Verdict::Holds => Group::Holds(scope),
+                    Verdict::Review(_) => Group::Tolerated,
                     _ => Group::NoViolation(scope),
                 }
             }
@@ -116,6 +119,7 @@ impl Group {
             Group::Holds(scope) if count == 1 => format!("1 holds ({scope})"),
             Group::Holds(scope) => format!("{count} hold ({scope})"),
             Group::NoViolation(scope) => format!("{count} found no violation ({scope})"),
+            Group::Tolerated => format!("{count} for review but not failing"),
             Group::PinnedOnly => format!("{count} as pinned"),
         }
     }
@@ -127,10 +131,18 @@ fn counted(status: Status, count: u64) -> String {
         Status::Pass => "passed",
         Status::XFail => "xfailed",
         Status::Inconclusive => "inconclusive",
+        Status::Review => "for review",
         Status::Fail => "failed",
         Status::Error => return pluralize(count, "error"),
     };
     format!("{} {word}", with_separators(count))
+}
+
+/// Counts the findings that the baseline accepts, if there are any.
+fn accepted<'a>(cases: impl Iterator<Item = &'a CaseReport>) -> Option<String> {
+    let results = cases.filter_map(CaseReport::result);
+    let count: usize = results.map(|result| result.accepted.len()).sum();
+    (count > 0).then(|| format!("{} accepted", pluralize(count as u64, "finding")))
 }
 
 /// The scope that a file's line does not repeat.
@@ -227,12 +239,20 @@ pub fn summary(run: &RunReport, options: &RenderOptions) -> String {
     let matched = pinned.filter(|pinned| pinned.simulator_status().is_success());
     let all = cases().map(|case| case.pinned_count).sum();
     out.extend(ratio(matched.count(), all, "pinned schedule", "matched"));
-    if cases().any(|case| case.confirmation.is_some()) {
-        let confirmations = cases().filter_map(|case| case.confirmation.as_ref());
-        let confirmed = confirmations.filter(|c| c.status().is_success()).count();
-        let all = cases().filter_map(CaseReport::violation).count();
-        let verb = "confirmed on a real database";
-        out.extend(ratio(confirmed, all, "counterexample", verb));
+    let wordings = [
+        (false, "counterexample", "confirmed on a real database"),
+        (true, "difference", "also seen on a real database"),
+    ];
+    for (is_for_review, noun, verb) in wordings {
+        let own = cases().filter(|case| {
+            case.violation()
+                .is_some_and(|v| v.is_for_review() == is_for_review)
+        });
+        if own.clone().any(|case| case.confirmation.is_some()) {
+            let confirmations = own.clone().filter_map(|case| case.confirmation.as_ref());
+            let agreeing = confirmations.filter(|c| c.status().is_success()).count();
+            out.extend(ratio(agreeing, own.count(), noun, verb));
+        }
     }
 
     let broken = run.files.iter().filter(|file| !file.errors.is_empty());
@@ -257,6 +277,7 @@ pub fn summary(run: &RunReport, options: &RenderOptions) -> String {
         out.push_str(&format!(" in {}", pluralize(files as u64, "file")));
     }
     out.push_str(&format!(": {}", parts.join(", ")));
+    out.extend(accepted(cases()).map(|text| format!("; {text}")));
     if let Some(elapsed) = run.elapsed {
         out.push_str(&format!(" ({:.1} s)", elapsed.as_secs_f64()));
     }

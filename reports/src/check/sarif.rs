@@ -71,7 +71,7 @@ pub(crate) fn result(
         .as_deref()
         .and_then(|f| location(f, annotation.line, resolve));
     let mut result = json!({
-        "ruleId": violation.map_or(level.to_owned(), |v| format!("violation/{}", v.property)),
+        "ruleId": violation.map_or(level.to_owned(), rule),
         "level": level,
         "message": message(&format!("{}\n\n{}", annotation.title, annotation.message)),
         "locations": Vec::from_iter(place),
@@ -82,6 +82,13 @@ pub(crate) fn result(
         result["codeFlows"] = json!([{ "threadFlows": [{ "locations": flow }] }]);
     }
     result
+}
+
+fn rule(violation: &Violation) -> String {
+    match &violation.finding {
+        Some(finding) if violation.is_for_review() => format!("review/{}", finding.kind),
+        _ => format!("violation/{}", violation.property),
+    }
 }
 
 /// Returns the locations of the statements that make up a violation, in the order of the run.

@@ -7,10 +7,12 @@ mod locks;
 mod sentence;
 
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, LockFate, Pattern};
+use rowlock_model::finding::Finding;
 use rowlock_model::inspection::{RowVersion, Trace};
 use rowlock_model::schedule::{Loss, SessionId};
 use rowlock_model::verdict::Violation;
 
+use crate::finding;
 use crate::frame::{EventKind, Frame, OutcomeDetail};
 use crate::layout::duration;
 use sentence::{code, error, list, phrase, session};
@@ -23,8 +25,11 @@ pub use sentence::{Phrase, Piece};
 /// Why a run violates its property. Both parts are empty if nothing could be derived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Explanation {
-    /// The pattern of the bug and what it means in this run, without a final period.
+    /// The headline of the finding, and then the pattern of a bug and what it means in this run. It has no
+    /// final period.
     pub headline: Option<Phrase>,
+    /// The pattern that the explanation names.
+    pub pattern: Option<Pattern>,
     /// What happened, one sentence for each fact.
     pub sentences: Vec<Phrase>,
 }
@@ -33,26 +38,68 @@ impl Explanation {
     /// Explains a counterexample.
     pub fn from_violation(violation: &Violation) -> Explanation {
         let frames = Frame::from_events(&violation.schedule.events);
-        Explanation::new(frames.iter().collect(), violation.trace.as_deref())
+        let trace = violation.trace.as_deref();
+        Explanation::new(frames.iter().collect(), trace, violation.finding.as_ref())
     }
 
-    pub(crate) fn new(frames: Vec<&Frame>, trace: Option<&Trace>) -> Explanation {
+    pub(crate) fn new(
+        frames: Vec<&Frame>,
+        trace: Option<&Trace>,
+        finding: Option<&Finding>,
+    ) -> Explanation {
+        let lead = finding.map(finding::headline);
         let is_whole = |trace: &&Trace| {
             let mut steps = trace.cause.facts.iter().flat_map(Fact::steps);
             steps.all(|step| step < frames.len())
         };
         let Some(trace) = trace.filter(is_whole) else {
-            return Explanation::default();
+            return Explanation {
+                headline: lead.map(Phrase::from),
+                ..Explanation::default()
+            };
         };
-        let narrator = Narrator { frames, trace };
+        let narrator = Narrator {
+            frames,
+            trace,
+            noun: finding::noun(finding),
+        };
         let facts = trace.cause.facts.iter();
         let mut sentences: Vec<Phrase> = facts.filter_map(|f| narrator.sentence(f)).collect();
         sentences.extend(narrator.faults());
+        if finding::is_for_review(finding) {
+            let pattern = possible_pattern(&trace.cause);
+            sentences.extend(pattern.map(|pattern| {
+                phrase![
+                    "If this matters, the pattern to look up is \"",
+                    pattern.name(),
+                    "\"."
+                ]
+            }));
+            return Explanation {
+                headline: lead.map(Phrase::from),
+                pattern,
+                sentences,
+            };
+        }
+        let headline = match (lead, narrator.headline(&trace.cause)) {
+            (Some(lead), Some(pattern)) => Some(phrase![lead, ". ", pattern]),
+            (lead, pattern) => pattern.or(lead.map(Phrase::from)),
+        };
         Explanation {
-            headline: narrator.headline(&trace.cause),
+            headline,
+            pattern: trace.cause.pattern,
             sentences,
         }
     }
+}
+
+/// Returns the pattern of a run that is for review, if its stale read is known. A "check then" pattern
+/// claims that the read was a check on which the program relied, and only the author knows that.
+fn possible_pattern(cause: &Cause) -> Option<Pattern> {
+    let has_stale_read = cause.facts.iter().any(|f| matches!(f, Fact::Missed { .. }));
+    cause.pattern.filter(|pattern| {
+        has_stale_read && !matches!(pattern, Pattern::CheckThenAct | Pattern::CheckThenInsert)
+    })
 }
 
 /// Returns the label of a session.
@@ -78,6 +125,8 @@ pub(crate) fn is_same_version(a: &RowVersion, b: &RowVersion) -> bool {
 struct Narrator<'a> {
     frames: Vec<&'a Frame>,
     trace: &'a Trace,
+    /// What the run is said to have, such as `violation`.
+    noun: &'static str,
 }
 
 fn step(index: usize) -> Phrase {
@@ -269,7 +318,7 @@ impl Narrator<'_> {
                         phrase![self.actor(first.step), what, " ", step(first.step)]
                     }
                 });
-                phrase!["The violation occurred after ", list(steps)]
+                phrase!["The ", self.noun, " occurred after ", list(steps)]
             }
             Fact::Waits { .. } => self.wait(fact)?,
             Fact::Expired {
@@ -323,7 +372,7 @@ impl Narrator<'_> {
             }
         };
         let later = phrase![writer, verb, object, " only later. If "];
-        let remedy = " reads after that, the violation does not occur";
+        let remedy = phrase![" reads after that, the ", self.noun, " does not occur"];
         Some(phrase![reads, ". ", later, reader, remedy])
     }
 

@@ -1,5 +1,6 @@
 //! The input of the HTML report.
 
+use rowlock_model::finding;
 use rowlock_model::inspection::Trace;
 use rowlock_model::schedule::Event;
 use rowlock_model::verdict::{Counts, Violation};
@@ -150,6 +151,8 @@ pub struct Finding {
     pub property: String,
     /// A description of the violation, such as the rows that the invariant's query returned.
     pub detail: String,
+    /// Its kind and its subjects, unless the user has stated the property.
+    pub finding: Option<finding::Finding>,
     /// The invariant's query, if it has one.
     pub sql: Option<String>,
 }
@@ -166,6 +169,14 @@ impl Step {
 }
 
 impl Run {
+    pub(super) fn finding(&self) -> Option<&finding::Finding> {
+        self.violation.as_ref()?.finding.as_ref()
+    }
+
+    pub(super) fn is_for_review(&self) -> bool {
+        crate::finding::is_for_review(self.finding())
+    }
+
     /// Creates the run of a counterexample, with one step per event.
     pub fn from_violation(violation: &Violation) -> Run {
         let frames = Frame::from_violation(violation).into_iter().enumerate();
@@ -180,6 +191,7 @@ impl Run {
             violation: Some(Finding {
                 property: violation.property.to_string(),
                 detail: violation.detail.clone(),
+                finding: violation.finding.clone(),
                 sql: None,
             }),
             output: violation.output.clone(),

@@ -11,6 +11,7 @@ fn badge(status: Status) -> (&'static str, &'static str) {
     match status {
         Status::Error => ("bad", "could not be checked"),
         Status::Fail => ("bad", "failed"),
+        Status::Review => ("warn", "for review"),
         Status::Inconclusive => ("warn", "inconclusive"),
         Status::XFail => ("warn", "failed as expected"),
         Status::Pass => ("good", "passed"),

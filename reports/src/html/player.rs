@@ -82,8 +82,9 @@ fn step(view: &View<'_>, number: usize) -> Vec<Markup> {
             p.muted { "The setup has run, and no session has taken a step." }
         }];
     };
+    let noun = crate::finding::noun(view.run.finding());
     let mut fragments = vec![html! {
-        h2 { "Step " (number) @if step.is_relevant { " " span.failed { "· part of the violation" } } }
+        h2 { "Step " (number) @if step.is_relevant { " " span.failed { "· part of the " (noun) } } }
     }];
     for action in &step.actions {
         fragments.extend(action_details(view, number, action));

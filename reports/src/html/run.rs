@@ -3,18 +3,23 @@
 use maud::{Markup, html};
 
 use super::text::{self, View};
-use super::{Case, Run, RunKind, focus, graph, overview, player};
+use super::{Case, Finding, Run, RunKind, focus, graph, overview, player};
 use crate::explain::{Explanation, Phrase};
 use crate::layout::truncate;
 
 fn explain(run: &Run) -> Explanation {
     let first = run.steps.iter().map_while(|step| step.actions.first());
     let trace = run.trace.as_ref().filter(|_| run.violation.is_some());
-    Explanation::new(first.map(|action| &action.frame).collect(), trace)
+    Explanation::new(
+        first.map(|action| &action.frame).collect(),
+        trace,
+        run.finding(),
+    )
 }
 
 pub(super) fn kind(run: &Run) -> &'static str {
     match run.kind {
+        RunKind::Counterexample if run.is_for_review() => "For review",
         RunKind::Counterexample => "Counterexample",
         RunKind::PlanWarning => "Plan-dependent warning",
         RunKind::Pinned => "Pinned schedule",
@@ -24,6 +29,10 @@ pub(super) fn kind(run: &Run) -> &'static str {
 pub(super) fn title(run: &Run) -> &str {
     match &run.violation {
         _ if !run.title.is_empty() => &run.title,
+        Some(Finding {
+            finding: Some(finding),
+            ..
+        }) if run.is_for_review() => crate::finding::headline(finding),
         Some(finding) => &finding.property,
         None => "schedule",
     }
@@ -33,6 +42,7 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
     let view = View::new(run, number);
     let explanation = explain(run);
     let tone = match run.kind {
+        RunKind::Counterexample if run.is_for_review() => "warn",
         RunKind::Counterexample => "bad",
         RunKind::PlanWarning => "warn",
         RunKind::Pinned => "info",
@@ -59,7 +69,9 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
                     }
                 }
                 p.muted {
-                    @if explanation.headline.is_some() { "Violated: " (title(run)) " · " }
+                    @if explanation.headline.is_some() && !run.is_for_review() {
+                        "Violated: " (title(run)) " · "
+                    }
                     @if !case.title.is_empty() { (case.title) " · " }
                     (case.file)
                     @if let Some(variant) = &case.variant { " (" (variant) ")" }
@@ -90,7 +102,11 @@ fn summary(view: &View<'_>, sentences: &[Phrase]) -> Markup {
         div.summary {
             @if !sentences.is_empty() || !run.description.is_empty() {
                 section.card.why {
-                    h2 { @if sentences.is_empty() { "About this schedule" } @else { "What went wrong" } }
+                    h2 {
+                        @if sentences.is_empty() { "About this schedule" }
+                        @else if run.is_for_review() { "What happened" }
+                        @else { "What went wrong" }
+                    }
                     @if !sentences.is_empty() {
                         p.explanation { @for sentence in sentences { (view.phrase(sentence)) " " } }
                     }
@@ -100,7 +116,7 @@ fn summary(view: &View<'_>, sentences: &[Phrase]) -> Markup {
             @if let Some(finding) = &run.violation {
                 @if finding.sql.is_some() || !finding.detail.is_empty() {
                     section.card.finding {
-                        h2 { "Violation" }
+                        h2 { @if run.is_for_review() { "Difference" } @else { "Violation" } }
                         @if let Some(sql) = &finding.sql { pre.sql { (text::sql(&text::unindent(sql))) } }
                         pre.failed { (truncate(&finding.detail, 4_000)) }
                     }

@@ -1,13 +1,15 @@
 //! Groups the sightings of a scan into findings, and ranks them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::verdict::Violation;
 
 use super::{Coverage, FindingKind, Group, Race, RaceReport, ScanReport, Sighting};
+use crate::explain::Explanation;
+use crate::finding;
 use crate::location::decisive_frame;
+use crate::policy::{Entry, FailOn, Policy};
 use crate::status::Status;
 
 impl Race {
@@ -20,38 +22,6 @@ impl Race {
     }
 }
 
-impl Sighting {
-    /// Returns the line of a baseline that accepts it, such as `wrong-rows account bank.py:withdraw`.
-    /// The line has no `#`, no line number, and single spaces between its words.
-    pub fn key(&self, race: &Race) -> String {
-        let place = match (self.group(race), &self.place) {
-            (Group::Line(..), Some(place)) => match &place.function {
-                Some(function) => format!("{}:{function}", portable(&place.path)),
-                // The file alone would stand for all its anonymous handlers.
-                None => format!("{} {}", portable(&place.path), race.name()),
-            },
-            _ => race.name(),
-        };
-        let tables = if self.finding.tables.is_empty() {
-            "-".to_owned()
-        } else {
-            self.finding.tables.join(",")
-        };
-        let words = [self.finding.kind.name(), &tables, &place];
-        let words = Vec::from_iter(words.into_iter().flat_map(str::split_whitespace));
-        words.join(" ").replace('#', "%23")
-    }
-}
-
-/// Returns the end of an absolute path, because its start differs between machines.
-fn portable(path: &str) -> &str {
-    let start = path
-        .rmatch_indices('/')
-        .nth(1)
-        .filter(|_| Path::new(path).is_absolute());
-    start.map_or(path, |(at, _)| &path[at + 1..])
-}
-
 /// The sightings of one [`Group`].
 #[derive(Clone, Debug)]
 pub struct Finding<'a> {
@@ -61,16 +31,19 @@ pub struct Finding<'a> {
     pub sighting: &'a Sighting,
     /// The remaining ones, each with its race.
     pub others: Vec<(&'a RaceReport, &'a Sighting)>,
+    /// The status that it gives the scan unless it is accepted. It is `Pass` if it is only listed.
+    pub status: Status,
 }
 
 impl<'a> Finding<'a> {
     /// Chooses the sighting that a reader learns most from, and among equals the first.
-    fn new(mut all: Vec<(&'a RaceReport, &'a Sighting)>) -> Option<Finding<'a>> {
+    fn new(mut all: Vec<(&'a RaceReport, &'a Sighting)>, fail_on: FailOn) -> Option<Finding<'a>> {
         all.sort_by_key(|(race, sighting)| {
             let report = sighting.report.as_ref();
             let confirmation = report.and_then(|report| report.confirmation.as_ref());
             let fixes = report.and_then(|report| report.fixes.as_ref());
             (
+                !fail_on.fails(&sighting.finding),
                 confirmation.is_none_or(|c| c.status() != Status::Pass),
                 fixes.is_none_or(|fixes| fixes.found.is_empty()),
                 race.race.routes.len(),
@@ -83,6 +56,7 @@ impl<'a> Finding<'a> {
             race,
             sighting,
             others: all.collect(),
+            status: fail_on.status(Some(&sighting.finding)),
         })
     }
 
@@ -106,14 +80,26 @@ impl<'a> Finding<'a> {
         }
     }
 
-    /// Returns its class and its pattern, such as `Wrong data (lost update)`.
+    /// Returns its headline and the pattern of a violation, such as `Done twice (check then act)`.
     pub(super) fn kind(&self) -> String {
-        let trace = self.violation().and_then(|v| v.trace.as_ref());
-        let words = self.sighting.finding.kind.words();
-        match trace.and_then(|trace| trace.cause.pattern) {
+        let words = finding::headline(&self.sighting.finding);
+        let violation = self.violation().filter(|v| !v.is_for_review());
+        match violation.and_then(|v| Explanation::from_violation(v).pattern) {
             Some(pattern) => format!("{words} ({})", pattern.name()),
             None => words.to_owned(),
         }
+    }
+
+    /// Returns the lines of a baseline that together accept all its sightings.
+    pub(super) fn entries(&self) -> Vec<Entry> {
+        let mut entries = vec![self.sighting.entry(&self.race.race)];
+        for (race, sighting) in &self.others {
+            let own = sighting.entry(&race.race);
+            if !entries.iter().any(|entry| entry.accepts(&own)) {
+                entries.push(own);
+            }
+        }
+        entries
     }
 
     /// Returns its kind, its routes and its place.
@@ -121,7 +107,7 @@ impl<'a> Finding<'a> {
         let place = self
             .place()
             .map_or(String::new(), |place| format!(", at {place}"));
-        format!("{} in {}{place}", self.kind(), self.race.race.name())
+        format!("{}, in {}{place}", self.kind(), self.race.race.name())
     }
 
     /// Returns the names of the races with another route that show it, in alphabetical order.
@@ -132,14 +118,15 @@ impl<'a> Finding<'a> {
         Vec::from_iter(BTreeSet::from_iter(races.map(Race::name)))
     }
 
-    /// Returns the tables that only the other sightings name, in alphabetical order.
-    pub(super) fn other_tables(&self) -> Vec<&'a str> {
-        let tables = self
+    /// Returns the subjects that only the other sightings have.
+    pub(super) fn other_subjects(&self) -> Vec<String> {
+        let own = &self.sighting.finding.subjects;
+        let others = self
             .others
             .iter()
-            .flat_map(|(_, other)| &other.finding.tables);
-        let tables = tables.filter(|table| !self.sighting.finding.tables.contains(table));
-        Vec::from_iter(BTreeSet::from_iter(tables.map(String::as_str)))
+            .flat_map(|(_, other)| &other.finding.subjects);
+        let others = BTreeSet::from_iter(others.filter(|subject| !own.contains(subject)));
+        others.into_iter().map(ToString::to_string).collect()
     }
 
     /// Says whether a real server has shown it.
@@ -158,25 +145,23 @@ impl<'a> Finding<'a> {
 /// finding for one of its routes alone.
 fn shared_group(race: &Race, sighting: &Sighting, all: &BTreeSet<Group>) -> Group {
     let own = sighting.group(race);
-    let Group::Routes(class, routes, tables) = &own else {
+    let Group::Routes(kind, routes, subjects) = &own else {
         return own;
     };
-    let alone = |route: &String| Group::Routes(*class, vec![route.clone()], tables.clone());
+    let alone = |route: &String| Group::Routes(*kind, vec![route.clone()], subjects.clone());
     let shared = routes.iter().map(alone).find(|group| all.contains(group));
     shared.unwrap_or(own)
 }
 
-/// A scan as it is reported. Each list is ordered by class, and then by place or route.
+/// A scan as it is reported. Each list is ordered by kind, and then by place or route.
 #[derive(Clone, Debug)]
 pub struct Findings<'a> {
     /// The scan.
     pub scan: &'a ScanReport,
-    /// The findings that fail it. They contain no sighting that the baseline accepts.
+    /// The findings that the baseline does not accept. Those that do not fail the scan come last.
     pub new: Vec<Finding<'a>>,
     /// The findings whose sightings are all in the baseline.
     pub accepted: Vec<Finding<'a>>,
-    /// The findings of [`FindingKind::AcceptedTwice`].
-    pub minor: Vec<Finding<'a>>,
     /// The number of entries of the baseline that match no sighting.
     pub unmatched: usize,
     /// Whether the user has stopped the scan.
@@ -184,50 +169,51 @@ pub struct Findings<'a> {
 }
 
 impl<'a> Findings<'a> {
-    /// Groups the sightings. `baseline` has the [keys](Sighting::key) of the accepted ones.
-    pub fn new(scan: &'a ScanReport, baseline: &BTreeSet<String>) -> Findings<'a> {
+    /// Groups the sightings.
+    pub fn new(scan: &'a ScanReport, policy: &Policy) -> Findings<'a> {
         let mut groups: BTreeMap<(FindingKind, Group), [Vec<_>; 2]> = BTreeMap::new();
-        let mut unmatched = baseline.clone();
         let of_race = |race: &'a RaceReport| race.sightings.iter().map(|s| s.group(&race.race));
         let all = BTreeSet::from_iter(scan.races.iter().flat_map(of_race));
         for race in &scan.races {
             for sighting in &race.sightings {
-                let key = sighting.key(&race.race);
-                unmatched.remove(&key);
-                // The class comes first, because it ranks the findings.
+                // The kind comes first, because it ranks the findings.
                 let group = groups.entry((
                     sighting.finding.kind,
                     shared_group(&race.race, sighting, &all),
                 ));
-                group.or_default()[usize::from(baseline.contains(&key))].push((race, sighting));
+                let is_accepted = policy.accepts(&sighting.finding, &race.race.routes);
+                group.or_default()[usize::from(is_accepted)].push((race, sighting));
             }
         }
         let mut new = Vec::new();
         let mut accepted = Vec::new();
-        let mut minor = Vec::new();
-        for ((class, _), [unknown, known]) in groups {
-            match class {
-                FindingKind::AcceptedTwice => minor.extend(Finding::new([unknown, known].concat())),
-                _ if unknown.is_empty() => accepted.extend(Finding::new(known)),
-                _ => new.extend(Finding::new(unknown)),
+        for [unknown, known] in groups.into_values() {
+            if unknown.is_empty() {
+                accepted.extend(Finding::new(known, policy.fail_on));
+            } else {
+                new.extend(Finding::new(unknown, policy.fail_on));
             }
         }
+        new.sort_by_key(|finding| finding.status.is_success());
+        let found = Vec::from_iter(scan.entries());
+        let is_unmatched = |entry: &&Entry| !found.iter().any(|own| entry.accepts(own));
         Findings {
             scan,
             new,
             accepted,
-            minor,
-            unmatched: unmatched.len(),
+            unmatched: policy.entries.iter().filter(is_unmatched).count(),
             is_interrupted: false,
         }
     }
 
-    /// Returns `Fail` if there is a new finding, and `Inconclusive` if most requests were not raced or
-    /// some may be missing.
+    /// Returns the status of the worst new finding that fails the scan. Without one, returns
+    /// `Inconclusive` if most requests were not raced or some may be missing.
     pub fn status(&self) -> Status {
         let has_finished = self.raced().any(|race| cut(race).is_none());
-        if !self.new.is_empty() {
-            Status::Fail
+        let statuses = self.new.iter().map(|finding| finding.status);
+        let worst = statuses.fold(Status::Pass, Status::max);
+        if !worst.is_success() {
+            worst
         } else if !self.is_whole()
             || self.is_mostly_skipped()
             || !(has_finished || self.is_empty_shard())

@@ -10,19 +10,25 @@ use crate::check::detail::embedded;
 use crate::check::github::Annotation;
 use crate::check::junit::non_success;
 use crate::check::sarif::{self, Resolver};
+use crate::finding::{FindingKeys, verdict};
 use crate::fixes::Fixes;
 use crate::html;
 use crate::json::{ExplanationKeys, FrameObject, SCHEMA, line};
+use crate::policy::FailOn;
 use crate::real::ConfirmationReport;
 use crate::status::Status;
 
 fn annotation(finding: &Finding<'_>) -> Annotation {
     let location = finding.location();
     Annotation {
-        level: "error",
+        level: if finding.status.is_success() {
+            "warning"
+        } else {
+            "error"
+        },
         file: location.map(|(file, _)| file.to_owned()),
         line: location.and_then(|(_, line)| line),
-        title: format!("{} in {}", finding.kind(), finding.race.race.name()),
+        title: format!("{}, in {}", finding.kind(), finding.race.race.name()),
         message: text::plain(finding),
     }
 }
@@ -46,7 +52,7 @@ fn gaps(findings: &Findings<'_>) -> Option<Annotation> {
     })
 }
 
-/// Returns an error for each new finding, and one more annotation if something was not raced.
+/// Returns an error or a warning for each new finding, and one more annotation if something was not raced.
 pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
     let new = findings.new.iter().map(annotation);
     new.chain(gaps(findings)).collect()
@@ -63,16 +69,17 @@ pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> S
     sarif::log(&Vec::from_iter(results), version, is_complete)
 }
 
-/// Renders JUnit XML, with a failure for each new finding, and a test case for each race that has none.
+/// Renders JUnit XML, with a test case for each new finding, and for each race that has none.
 pub fn junit(findings: &Findings<'_>) -> String {
     let mut cases = Vec::new();
     for finding in &findings.new {
-        let status = non_success(
-            Status::Fail,
-            &finding.sighting.detail,
-            &text::plain(finding),
-        );
-        let mut case = TestCase::new(finding.headline(), status);
+        let text = text::plain(finding);
+        let mut case = TestCase::new(finding.headline(), TestCaseStatus::success());
+        if finding.status.is_success() {
+            case.set_system_out(text);
+        } else {
+            case.status = non_success(finding.status, &finding.sighting.detail, &text);
+        }
         case.set_classname(&finding.race.race.test);
         if let Some((file, line)) = finding.location() {
             case.extra.insert("file".into(), file.into());
@@ -114,11 +121,12 @@ struct FindingObject<'a> {
     schema: u32,
     r#type: &'static str,
     status: &'static str,
-    class: &'static str,
-    key: String,
+    verdict: &'static str,
+    #[serde(flatten)]
+    keys: FindingKeys,
+    fails: bool,
     routes: &'a [String],
     test: &'a str,
-    tables: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     location: Option<FrameObject<'a>>,
     detail: &'a str,
@@ -142,22 +150,22 @@ fn fixes<'a>(finding: &Finding<'a>) -> Option<&'a Fixes> {
     finding.sighting.report.as_ref()?.fixes.as_ref()
 }
 
-fn finding_object(finding: &Finding<'_>, status: &'static str) -> String {
+fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
     let race = &finding.race.race;
     let sighting = finding.sighting;
     line(&FindingObject {
         schema: SCHEMA,
         r#type: "finding",
-        status,
-        class: sighting.finding.kind.name(),
-        key: sighting.key(race),
+        status: if is_accepted { "accepted" } else { "new" },
+        verdict: verdict(sighting.finding.kind),
+        keys: FindingKeys::new(&sighting.finding, &race.routes),
+        fails: !is_accepted && !finding.status.is_success(),
         routes: &race.routes,
         test: &race.test,
-        tables: &sighting.finding.tables,
         location: finding.place().map(FrameObject::new),
         detail: &sighting.detail,
         answers: &sighting.answers,
-        explanation: finding.violation().and_then(ExplanationKeys::new),
+        explanation: finding.violation().map(ExplanationKeys::new),
         server: finding.race.server.as_deref(),
         confirmation: confirmation(finding).map(ConfirmationReport::verdict),
         fixes: fixes(finding),
@@ -171,13 +179,11 @@ fn finding_object(finding: &Finding<'_>, status: &'static str) -> String {
 pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
     let scan = findings.scan;
     let mut lines = Vec::new();
-    let lists = [
-        ("new", &findings.new),
-        ("accepted", &findings.accepted),
-        ("minor", &findings.minor),
-    ];
-    for (status, list) in lists {
-        lines.extend(list.iter().map(|finding| finding_object(finding, status)));
+    for (list, is_accepted) in [(&findings.new, false), (&findings.accepted, true)] {
+        lines.extend(
+            list.iter()
+                .map(|finding| finding_object(finding, is_accepted)),
+        );
     }
     for race in &scan.races {
         let gap = skip(race)
@@ -206,7 +212,7 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
         "runs": scan.races.iter().map(|race| race.runs).sum::<u64>(),
         "new": findings.new.len(),
         "accepted": findings.accepted.len(),
-        "minor": findings.minor.len(),
+        "failing": findings.new.iter().filter(|finding| !finding.status.is_success()).count(),
         "unmatched": findings.unmatched,
         "notes": scan.notes,
         "problem": scan.problem,
@@ -242,6 +248,7 @@ fn case(finding: &Finding<'_>) -> html::Case {
     });
     let mut notes = vec![text::answers(finding)];
     notes.extend(text::others(finding, true));
+    notes.extend(text::tolerance(finding).map(str::to_owned));
     html::Case {
         file: finding
             .place()
@@ -249,7 +256,7 @@ fn case(finding: &Finding<'_>) -> html::Case {
         title: race.test.clone(),
         variant: Some(race.name()),
         database: finding.race.server.clone().unwrap_or_default(),
-        status: Status::Fail,
+        status: FailOn::Error.status(Some(&sighting.finding)),
         verdict: format!("{}: {}", finding.kind(), sighting.detail),
         notes,
         fixes: fixes(finding).cloned(),

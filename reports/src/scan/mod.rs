@@ -4,12 +4,15 @@ mod findings;
 pub mod formats;
 pub mod text;
 
+use std::collections::BTreeSet;
+
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::finding;
 pub use rowlock_model::finding::FindingKind;
 use rowlock_model::verdict::Violation;
 
 use crate::check::CaseReport;
+use crate::policy::Entry;
 
 pub use findings::{Finding, Findings};
 
@@ -35,6 +38,16 @@ pub struct ScanReport {
     pub problem: Option<String>,
 }
 
+impl ScanReport {
+    /// Returns the line of a baseline for each sighting.
+    pub fn entries(&self) -> impl Iterator<Item = Entry> {
+        self.races.iter().flat_map(|race| {
+            let sightings = race.sightings.iter();
+            sightings.map(|sighting| sighting.entry(&race.race))
+        })
+    }
+}
+
 /// Two concurrent requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Race {
@@ -52,7 +65,7 @@ pub struct Race {
 pub struct RaceReport {
     /// The requests.
     pub race: Race,
-    /// The violations that differ in their class, their place or their tables.
+    /// The violations that differ in their kind or their subjects.
     pub sightings: Vec<Sighting>,
     /// How far the search has come.
     pub coverage: Coverage,
@@ -126,17 +139,17 @@ pub struct Sighting {
     /// The answer that each of the two requests got in the concurrent run, in the order of the routes:
     /// its status and the target of a redirect, such as `302 /orders/*`. Never a body or a cookie.
     pub answers: Vec<String>,
-    /// The counterexample with its confirmation and its fixes. [`FindingKind::AcceptedTwice`] has none.
+    /// The counterexample with its confirmation and its fixes.
     pub report: Option<CaseReport>,
 }
 
 /// The key that the sightings of one finding share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
-    /// The class, and the path and number of a source line.
+    /// The kind, and the path and number of a source line.
     Line(FindingKind, String, u32),
-    /// The class, the routes, and the tables.
-    Routes(FindingKind, Vec<String>, Vec<String>),
+    /// The kind, the routes, and the subjects.
+    Routes(FindingKind, Vec<String>, BTreeSet<finding::Subject>),
 }
 
 impl Sighting {
@@ -144,7 +157,7 @@ impl Sighting {
     pub fn new(violation: &Violation) -> Sighting {
         let finding = violation.finding.clone();
         Sighting {
-            finding: finding.unwrap_or_else(|| finding::Finding::of(FindingKind::Error)),
+            finding: finding.unwrap_or_else(|| finding::Finding::of(FindingKind::Failed)),
             place: violation.blamed_frame().cloned(),
             detail: violation.detail.clone(),
             answers: violation.answers.clone(),
@@ -154,15 +167,15 @@ impl Sighting {
 
     /// Returns the finding to which it belongs.
     pub fn group(&self, race: &Race) -> Group {
-        match (self.finding.kind, &self.place) {
-            (FindingKind::WrongRows | FindingKind::Error, Some(place)) => {
-                Group::Line(self.finding.kind, place.path.clone(), place.line)
-            }
-            _ => Group::Routes(
-                self.finding.kind,
-                race.routes.clone(),
-                self.finding.tables.clone(),
-            ),
+        let finding::Finding { kind, subjects } = &self.finding;
+        match &self.place {
+            Some(place) => Group::Line(*kind, place.path.clone(), place.line),
+            None => Group::Routes(*kind, race.routes.clone(), subjects.clone()),
         }
+    }
+
+    /// Returns the line of a baseline that accepts it.
+    pub fn entry(&self, race: &Race) -> Entry {
+        Entry::new(&self.finding, &race.routes)
     }
 }

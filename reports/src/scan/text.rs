@@ -10,6 +10,7 @@ use super::{Finding, Findings, RaceReport};
 use crate::brief;
 use crate::check::detail::{embedded, paragraph};
 use crate::layout::{pluralize, truncate, with_separators};
+use crate::policy::FailOn;
 use crate::status::Status;
 use crate::style::paint;
 use crate::terminal::RenderOptions;
@@ -23,30 +24,25 @@ const ROUTES_SHOWN: usize = 3;
 /// The most reasons that are listed for skipped races, and for those cut short, likewise.
 const REASONS_SHOWN: usize = 8;
 
-/// Renders the new findings and the summary. In verbose mode, the others are listed too.
+/// Renders the new findings and the summary. In verbose mode, the accepted ones are listed too.
 pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
     let mut out = String::new();
     for (number, finding) in (1..).zip(&findings.new) {
-        let headline = format!("{number}. {}", finding.headline());
-        out += &(paragraph(&headline, options.palette.bad, options) + "\n");
+        let status = FailOn::Error.status(Some(&finding.sighting.finding));
+        let headline = match status {
+            Status::Review => format!("{number}. [{}] {}", status.word(), finding.headline()),
+            _ => format!("{number}. {}", finding.headline()),
+        };
+        out += &(paragraph(&headline, status.style(&options.palette), options) + "\n");
         out += &(body(finding, options) + "\n");
     }
-    let lists = [
-        ("In the baseline:", &findings.accepted),
-        (
-            "Both requests succeed, and the data is right:",
-            &findings.minor,
-        ),
-    ];
-    for (title, list) in lists {
-        if options.verbose && !list.is_empty() {
-            out += &(paint(options.palette.strong, title) + "\n");
-            for finding in list {
-                let line = format!("  {}: {}", finding.headline(), finding.sighting.detail);
-                out += &(paragraph(&line, Style::new(), options) + "\n");
-            }
-            out.push('\n');
+    if options.verbose && !findings.accepted.is_empty() {
+        out += &(paint(options.palette.strong, "In the baseline:") + "\n");
+        for finding in &findings.accepted {
+            let line = format!("  {}: {}", finding.headline(), finding.sighting.detail);
+            out += &(paragraph(&line, Style::new(), options) + "\n");
         }
+        out.push('\n');
     }
     out + &summary(findings, options)
 }
@@ -104,7 +100,33 @@ fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
     for text in others(finding, options.verbose) {
         out += &line(&text, Style::new());
     }
+    if let Some(text) = tolerance(finding) {
+        out += &line(text, Style::new());
+    } else if finding.status == Status::Review {
+        let entries = finding.entries();
+        let shown = if options.verbose {
+            entries.len()
+        } else {
+            ROUTES_SHOWN
+        };
+        out += &line(
+            "If this is harmless, accept it in the baseline:",
+            Style::new(),
+        );
+        for entry in entries.iter().take(shown) {
+            out += &format!("    {entry}\n");
+        }
+        if entries.len() > shown {
+            out += &format!("    and {} more; -v lists them\n", entries.len() - shown);
+        }
+    }
     out + &format!("  repeat it: {}\n", paint(palette.strong, &race.command))
+}
+
+/// Says that a finding does not fail the scan, if so.
+pub(super) fn tolerance(finding: &Finding<'_>) -> Option<&'static str> {
+    let text = "This does not fail the scan; with --fail-on error, every finding does.";
+    finding.status.is_success().then_some(text)
 }
 
 /// Says which requests were sent and what they got, under the labels that they have in a counterexample.
@@ -122,10 +144,10 @@ pub(super) fn answers(finding: &Finding<'_>) -> String {
 /// Describes what the other sightings of a finding add.
 pub(super) fn others(finding: &Finding<'_>, is_verbose: bool) -> Vec<String> {
     let races = finding.other_races();
-    let tables = finding.other_tables();
+    let subjects = finding.other_subjects();
     let races = (!races.is_empty()).then(|| format!("also in: {}", some_of(&races, is_verbose)));
-    let tables = (!tables.is_empty()).then(|| format!("also affects: {}", tables.join(", ")));
-    races.into_iter().chain(tables).collect()
+    let subjects = (!subjects.is_empty()).then(|| format!("also affects: {}", subjects.join(", ")));
+    races.into_iter().chain(subjects).collect()
 }
 
 fn some_of(names: &[String], is_verbose: bool) -> String {
@@ -169,13 +191,6 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     lines.extend(reasons("Skipped", &scan.races, skip, is_verbose));
     lines.extend(reasons("Cut short", &scan.races, cut, is_verbose));
     lines.extend(scan.notes.iter().cloned());
-    if !findings.minor.is_empty() {
-        let hint = if is_verbose { "" } else { "; -v lists them" };
-        lines.push(format!(
-            "Not failing: {} in which both requests succeed and the data is right{hint}",
-            pluralize(findings.minor.len() as u64, "finding"),
-        ));
-    }
     if !findings.accepted.is_empty() || findings.unmatched > 0 {
         let unmatched = match findings.unmatched {
             0 => String::new(),
@@ -241,27 +256,17 @@ fn reasons(
 pub(super) fn verdict(findings: &Findings<'_>) -> String {
     let has_baseline = !findings.accepted.is_empty() || findings.unmatched > 0;
     let new = if has_baseline { "new " } else { "" };
+    let listed = count_new(findings, new);
+    let new = if listed.is_empty() { new } else { "other " };
     let caveat = match (findings.is_interrupted, &findings.scan.problem) {
         (true, _) => "The scan was interrupted. ",
         (false, Some(_)) => "The recording is incomplete. ",
         (false, None) => "",
     };
     let result = match findings.status() {
-        Status::Fail => {
-            let classes = findings
-                .new
-                .chunk_by(|a, b| a.sighting.finding.kind == b.sighting.finding.kind);
-            let classes = classes.map(|same| {
-                let words = same[0].sighting.finding.kind.words().to_lowercase();
-                format!("{words}: {}", same.len())
-            });
-            format!(
-                "{} ({}). To accept what you will not fix, use --update-baseline \
-                 (with pytest, --rowlock-update-baseline).",
-                pluralize(findings.new.len() as u64, &format!("{new}finding")),
-                Vec::from_iter(classes).join(", "),
-            )
-        }
+        Status::Fail | Status::Review => "To accept what you will not fix, use --update-baseline \
+             (with pytest, --rowlock-update-baseline)."
+            .to_owned(),
         _ if findings.raced().next().is_none() => format!("Nothing was raced: {}.", hint(findings)),
         Status::Inconclusive if findings.is_mostly_skipped() => {
             format!("There is no {new}finding so far, but most requests were skipped.")
@@ -272,7 +277,23 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
         Status::Inconclusive => format!("The races that ran have no {new}finding."),
         _ => format!("No {new}race found {}", bound(findings)),
     };
-    format!("{caveat}{result}")
+    format!("{caveat}{listed}{result}")
+}
+
+/// Counts the new findings by status, in a sentence that a space follows. It is empty if there are none.
+fn count_new(findings: &Findings<'_>, adjective: &str) -> String {
+    if findings.new.is_empty() {
+        return String::new();
+    }
+    let words = |finding: &Finding<'_>| match finding.status {
+        Status::Fail => "violated",
+        Status::Review => "for review",
+        _ => "listed without failing",
+    };
+    let groups = findings.new.chunk_by(|a, b| a.status == b.status);
+    let groups = groups.map(|same| format!("{} {}", same.len(), words(&same[0])));
+    let all = pluralize(findings.new.len() as u64, &format!("{adjective}finding"));
+    format!("{all}: {}. ", Vec::from_iter(groups).join(", "))
 }
 
 /// Returns the words that say what a scan without findings has covered.

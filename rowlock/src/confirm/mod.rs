@@ -9,13 +9,13 @@ use std::thread;
 
 use rowlock_explorer::Explorer;
 use rowlock_model::Property;
-use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_model::verdict::{Exploration, Violation};
 
 use crate::live::Sandbox;
 use crate::report::{Confirmation, ConfirmationReport, Evidence, Status};
 use crate::run::{Failure, Scenario};
-use crate::verify::{fail, sanitized};
-use crate::{Verify, describe, plans};
+use crate::verify::{explore, fail, fail_unexpected, sanitized};
+use crate::{describe, plans};
 use selected::SelectedCase;
 use servers::{Servers, TimeLimit};
 
@@ -42,10 +42,10 @@ pub trait Confirm: Sized {
     /// Fails if the exploration cannot run, or if the server cannot be started or used.
     fn confirm(self) -> Result<(Exploration, Option<ConfirmationReport>), Failure>;
 
-    /// Asserts that the property `name` is violated, on the simulator and on a real server.
+    /// Asserts that the property `name` is violated or for review, on the simulator and on a real server.
     ///
     /// # Panics
-    /// Panics as [`Verify::assert_violated`] does, and unless the server shows the violation. A
+    /// Panics if the simulator gives another result, and unless the server gives the same one. A
     /// server that is not installed is a failure too.
     #[track_caller]
     fn assert_confirmed(self, name: &str) -> Violation;
@@ -63,9 +63,9 @@ impl Confirm for Explorer {
                 crate::ExploreError::Internal(cause) => crate::supervise::internal_error(&cause),
                 error => Failure::Usage(format!("could not run the exploration: {error}")),
             })?;
-        let report = match &exploration.verdict {
-            Verdict::Violated(violation) => Some(rerun(&scenario, violation)?),
-            _ => None,
+        let report = match exploration.verdict.violation() {
+            Some(violation) => Some(rerun(&scenario, violation)?),
+            None => None,
         };
         Ok((exploration, report))
     }
@@ -73,13 +73,14 @@ impl Confirm for Explorer {
     fn assert_confirmed(self, name: &str) -> Violation {
         let explorer = self.or_default_guarantees();
         let scenario = describe::scenario(&explorer, "");
-        let violation = explorer.assert_violated(name);
+        let exploration = explore(explorer);
+        let verdict = &exploration.verdict;
+        let Some(violation) = verdict.violation().filter(|v| v.property == name).cloned() else {
+            fail_unexpected(&format!("violated: {name}"), &exploration)
+        };
         match rerun(&scenario, &violation) {
             Ok(report) if report.status() == Status::Pass => {
-                println!(
-                    "{}",
-                    sanitized(&format!("violated: {name}; {}", report.message()))
-                );
+                println!("{}", sanitized(&format!("{verdict}; {}", report.message())));
                 violation
             }
             Ok(report) => fail(&format!(
@@ -110,6 +111,7 @@ fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationRepor
             server: case.version.to_string(),
             has_programs: case.has_programs(),
             compares_steps: false,
+            is_for_review: violation.is_for_review(),
             confirmation: Confirmation::Inconclusive(reason.to_owned()),
             ignored: Vec::new(),
             case: selected.named,

@@ -130,6 +130,7 @@ impl Servers {
             server,
             has_programs: case.has_programs(),
             compares_steps: selected.has_schedules(),
+            is_for_review: violation.is_for_review(),
             confirmation: run.confirmation,
             ignored: run.ignored,
         };
@@ -276,6 +277,7 @@ fn replay_violation(
         result => result?,
     };
     let report = ReplayReport {
+        is_for_review: false,
         case: selected.named.clone(),
         schedule: "schedule".to_owned(),
         replay,

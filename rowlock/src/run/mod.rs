@@ -112,6 +112,8 @@ pub struct ExploreOptions {
     /// Whether a case that holds may be cross-checked, which needs the outlines of its programs.
     #[doc(hidden)]
     pub may_cross_check: bool,
+    /// Whether to go on after a violation that has a finding. See [`Explorer::keep_going`].
+    pub goes_on: bool,
     /// Whether to record the server's state at each step of a counterexample. See
     /// [`Explorer::record_traces`].
     pub record_traces: bool,
@@ -241,6 +243,9 @@ fn check_on(
     if options.record_traces {
         explorer = explorer.record_traces();
     }
+    if options.goes_on {
+        explorer = explorer.keep_going();
+    }
     let explorer = explorer
         .plan_share(options.plan_share.clone())
         .reductions(options.reductions);
@@ -269,7 +274,7 @@ fn check_on(
                 notes.extend(coverage::vacuous_hint(case, reason));
             }
         }
-        Verdict::Violated(violation) => {
+        Verdict::Violated(violation) | Verdict::Review(violation) => {
             notes.extend(hints::notes(case, violation).into_iter().map(Note::hint));
         }
         Verdict::Incomplete(_) => {}

@@ -6,6 +6,7 @@ use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, limits};
 use rowlock_explorer::{OnProgress, ProcessSpec, output_tail};
 use rowlock_model::Guarantee;
+use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict};
@@ -56,14 +57,18 @@ pub(super) fn check_case(
         let CaseOutcome::Done(exploration, _) = &mut attempt.outcome else {
             return attempt;
         };
-        let is_repeated = match &exploration.verdict {
-            // A random choice can explain an outcome that no serial run with one seed has.
-            Verdict::Violated(found) if found.property != Guarantee::NoRace => false,
-            Verdict::Unsupported(_) => false,
+        let worst = exploration.verdict.violation();
+        let is_repeated = match exploration.verdict_without_violations() {
             // Another search would stop at once, and could not say what takes so long.
             Verdict::Incomplete(_) if options.programs.must_stop() || interrupt::is_pending() => {
                 false
             }
+            // A random choice can explain an outcome that no serial run with one seed has.
+            Verdict::Incomplete(IncompleteReason::AtViolation) => {
+                worst.is_some_and(|found| found.property == Guarantee::NoRace)
+                    && (seeds.separate() || seeds.widen(&options.programs))
+            }
+            Verdict::Unsupported(_) => false,
             verdict @ Verdict::Incomplete(_) if !verdict.is_clean_sample() => seeds.separate(),
             _ => seeds.separate() || seeds.widen(&options.programs),
         };
@@ -127,7 +132,7 @@ fn search(
     if let CaseOutcome::Done(exploration, notes) = &mut attempt.outcome {
         exploration.scope.deployment = case.deployment();
         exploration.scope.ignored_services = case.ignored_services();
-        if let Verdict::Violated(violation) = &mut exploration.verdict {
+        if let Some(violation) = exploration.verdict.violation_mut() {
             start.make_relative(violation);
             // A violation is reported without its scope.
             notes.extend(
@@ -136,8 +141,12 @@ fn search(
             );
             exploration.notes.clone_from(notes);
         }
-        for warning in &mut exploration.plans.warnings {
-            start.make_relative(warning);
+        for other in exploration
+            .others
+            .iter_mut()
+            .chain(&mut exploration.plans.warnings)
+        {
+            start.make_relative(other);
         }
     }
     attempt

@@ -24,6 +24,7 @@ pub fn schedule_file(scenario: &Scenario, case: &Case, violation: &Violation) ->
         scenario: scenario.source.path.clone(),
         variant: case.variant.clone(),
         property: violation.property.name().into(),
+        kind: violation.finding.as_ref().map(|finding| finding.kind),
         detail: violation.detail.as_str().into(),
         check: check_query(case, &violation.property),
         database: case.database,

@@ -9,6 +9,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use rowlock_explorer::Explorer;
+use rowlock_model::finding::FindingKind;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::plan::PlanCoverage;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
@@ -49,7 +50,7 @@ pub trait Verify: Sized {
     /// It fails the test only with [`Explorer::plans`] set to `All`, or with `ROWLOCK_PLANS=all`.
     ///
     /// # Panics
-    /// Panics if a property is violated. The message shows the steps that matter, with their source
+    /// Panics if a property is violated or a run is for review. The message shows the steps that matter, with their source
     /// lines, and ends with the commands that replay it and, with the feature `html`, the path of
     /// an HTML report, which shows the rows and locks at each step. Also panics if the result is
     /// inconclusive (no two processes conflicted, a sleep never ended, a process ignored the error
@@ -62,10 +63,19 @@ pub trait Verify: Sized {
     /// bug, so that the test fails once the bug is fixed.
     ///
     /// # Panics
-    /// Panics if the property holds, a different property is violated, or the result is
-    /// inconclusive.
+    /// Panics if the property holds, a different property is violated, a run is only for review, or
+    /// the result is inconclusive.
     #[track_caller]
     fn assert_violated(self, name: &str) -> Violation;
+
+    /// Explores and asserts that the worst run is for review, with a finding of this kind. Use this
+    /// for code that can end differently from every serial run in a way that you accept.
+    ///
+    /// # Panics
+    /// Panics if there is no such run, a property is violated, a finding has another kind, or the
+    /// rest of the search is inconclusive.
+    #[track_caller]
+    fn assert_review(self, kind: FindingKind) -> Violation;
 }
 
 impl Verify for Explorer {
@@ -87,7 +97,7 @@ impl Verify for Explorer {
                 metadata.print_plan_findings(&exploration.plans, &test);
                 exploration
             }
-            Verdict::Violated(violation) => {
+            Verdict::Violated(violation) | Verdict::Review(violation) => {
                 let dialect = metadata.file(violation).database;
                 rowlock_model::redact::remember(|secrets| {
                     secrets.add_violation(violation, dialect)
@@ -103,23 +113,71 @@ impl Verify for Explorer {
                     &test,
                 );
                 let message = metadata.failure_message(violation, &test);
-                fail(&format!("{message}{notes}{report}"))
+                let advice = review_advice(violation);
+                fail(&format!("{message}{notes}{advice}{report}"))
             }
             _ => fail(&format!("the result is inconclusive: {exploration}")),
         }
     }
 
     fn assert_violated(self, name: &str) -> Violation {
-        match with_default_plan_mode(self.or_default_guarantees()).run() {
-            Ok(exploration) => match exploration.verdict {
-                Verdict::Violated(violation) if violation.property == name => *violation,
-                other => fail(&format!(
-                    "expected `violated: {name}`, found `{other}`\nscope: {}",
-                    exploration.scope
-                )),
-            },
-            Err(error) => fail(&format!("could not run the exploration: {error}")),
+        let exploration = explore(self);
+        match exploration.verdict {
+            Verdict::Violated(violation) if violation.property == name => *violation,
+            _ => fail_unexpected(&format!("violated: {name}"), &exploration),
         }
+    }
+
+    fn assert_review(self, kind: FindingKind) -> Violation {
+        let exploration = explore(self);
+        let has_kind = |found: &Violation| found.finding.as_ref().is_some_and(|f| f.kind == kind);
+        let rest = exploration.verdict_without_violations();
+        let Verdict::Review(violation) = &exploration.verdict else {
+            fail_unexpected(&format!("review: {kind}"), &exploration)
+        };
+        if let Some(other) = exploration.violations().find(|found| !has_kind(found)) {
+            let found = Verdict::from(other.clone());
+            fail(&format!(
+                "expected only `review: {kind}`, found `{found}`: {}",
+                other.detail
+            ));
+        }
+        if rest != Verdict::Holds {
+            fail(&format!(
+                "apart from the review, the result is inconclusive: {rest}"
+            ));
+        }
+        Violation::clone(violation)
+    }
+}
+
+/// Explores without recording traces.
+#[track_caller]
+pub(crate) fn explore(explorer: Explorer) -> Exploration {
+    match with_default_plan_mode(explorer.or_default_guarantees()).run() {
+        Ok(exploration) => exploration,
+        Err(error) => fail(&format!("could not run the exploration: {error}")),
+    }
+}
+
+#[track_caller]
+pub(crate) fn fail_unexpected(expected: &str, found: &Exploration) -> ! {
+    fail(&format!(
+        "expected `{expected}`, found `{}`\nscope: {}",
+        found.verdict, found.scope
+    ))
+}
+
+/// Says what a review is and how to proceed. Returns nothing for a violation.
+fn review_advice(violation: &Violation) -> String {
+    match &violation.finding {
+        Some(finding) if violation.is_for_review() => format!(
+            "This run is for review: it differs from running the processes one after another, and \
+             only you know whether that matters.\nIf it does, fix the code. If not, use \
+             `assert_review(FindingKind::{:?})`, or state a property instead.\n",
+            finding.kind
+        ),
+        _ => String::new(),
     }
 }
 
@@ -273,26 +331,14 @@ fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Explorati
         Ok(replayed) => replayed,
         Err(error) => fail(&format!("the run diverged from the schedule: {error}")),
     };
-    let Some((property, detail)) = replayed.violation else {
-        let timeline = terminal::timeline(&replayed.schedule, &[], &render_options());
+    let timeline = terminal::timeline(&replayed.schedule, &[], &render_options());
+    let Some(violation) = replayed.into_violation() else {
         println!(
             "{}\nthe schedule no longer violates any property",
             sanitized(&timeline)
         );
         let verdict = Verdict::Incomplete(IncompleteReason::OneSchedule);
         return Exploration::new(verdict, scope);
-    };
-    let violation = Violation {
-        property,
-        detail,
-        schedule: replayed.schedule,
-        relevant_events: replayed.relevant_events,
-        output: replayed.output,
-        stacks: Default::default(),
-        trace: replayed.trace,
-        finding: None,
-        blamed_event: None,
-        answers: Vec::new(),
     };
     let text = terminal::violation(
         &file.title,

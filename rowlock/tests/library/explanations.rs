@@ -52,10 +52,7 @@ fn explore(scenario: &Scenario, case: &Case) -> Option<Violation> {
     };
     let mut keep_going = |_: &_| ControlFlow::Continue(());
     match check_case(scenario, case, &options, &mut keep_going) {
-        CaseOutcome::Done(exploration, _) => match exploration.verdict {
-            Verdict::Violated(violation) => Some(*violation),
-            _ => None,
-        },
+        CaseOutcome::Done(exploration, _) => exploration.verdict.violation().cloned(),
         _ => None,
     }
 }

@@ -120,6 +120,29 @@ fn fixed_version_holds() {
 }
 
 #[test]
+fn a_review_fails_a_test_until_it_is_expected() {
+    let numbering = || {
+        Explorer::new(rowlock::postgres())
+            .setup("CREATE TABLE t (n int); INSERT INTO t VALUES (0); CREATE TABLE log (n int)")
+            .process("worker", |mut worker| async move {
+                let mut session = worker.session();
+                session.execute("UPDATE t SET n = n + 1", &[]).await?;
+                let log = "INSERT INTO log SELECT n FROM t";
+                session.execute(log, &[]).await.map(drop)
+            })
+            .count(2)
+    };
+    let text = panic_text(|| drop(numbering().assert_holds()));
+    assert!(
+        text.contains("assert_review(FindingKind::Differs)"),
+        "{text}"
+    );
+    let text = panic_text(|| drop(numbering().assert_violated("no race")));
+    assert!(text.contains("found `review: differs`"), "{text}");
+    numbering().assert_review(rowlock::FindingKind::Differs);
+}
+
+#[test]
 fn assert_violated_checks_the_invariant_name() {
     let violation = broken().assert_violated("a job runs once");
     assert_eq!(violation.schedule.events.len(), 4);

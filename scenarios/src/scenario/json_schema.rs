@@ -521,7 +521,7 @@ fn built_in_checks() -> Value {
 
 fn verdicts() -> Value {
     json!([
-        { "enum": ["holds", "vacuous", "incomplete", "unsupported"] },
+        { "enum": ["holds", "review", "vacuous", "incomplete", "unsupported"] },
         { "pattern": "^violated: " },
     ])
 }

@@ -466,8 +466,10 @@ pub struct Event {
 pub enum Expectation {
     /// Every property holds.
     Holds,
-    /// The named property is violated.
+    /// The named property is violated, or its finding is for review.
     Violated(Arc<str>),
+    /// A run is for review, and none violates a property.
+    Review,
     /// No two processes conflict, or a `sometimes` property never holds.
     Vacuous,
     /// A search limit is reached.
@@ -481,6 +483,7 @@ impl std::fmt::Display for Expectation {
         match self {
             Expectation::Holds => f.write_str("holds"),
             Expectation::Violated(name) => write!(f, "violated: {name}"),
+            Expectation::Review => f.write_str("review"),
             Expectation::Vacuous => f.write_str("vacuous"),
             Expectation::Incomplete => f.write_str("incomplete"),
             Expectation::Unsupported => f.write_str("unsupported"),

@@ -673,13 +673,14 @@ fn expectation(
 ) -> Result<Expectation, String> {
     Ok(match text {
         "holds" => Expectation::Holds,
+        "review" => Expectation::Review,
         "vacuous" => Expectation::Vacuous,
         "incomplete" => Expectation::Incomplete,
         "unsupported" => Expectation::Unsupported,
         _ => {
             let name = text.strip_prefix("violated: ").ok_or_else(|| {
                 format!(
-                    "unknown verdict `{text}`; expected holds, violated: NAME, vacuous, \
+                    "unknown verdict `{text}`; expected holds, violated: NAME, review, vacuous, \
                      incomplete or unsupported"
                 )
             })?;

@@ -10,6 +10,7 @@ mod write;
 
 use std::sync::Arc;
 
+use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::schedule::{Granularity, Schedule};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Bounds;
@@ -32,6 +33,8 @@ pub struct ScheduleFile {
     pub variant: Arc<str>,
     /// The violated property, or empty if the schedule is not a counterexample.
     pub property: Arc<str>,
+    /// The kind of the finding, if a built-in check has one.
+    pub kind: Option<FindingKind>,
     /// A description of the violation.
     pub detail: Arc<str>,
     /// The property's query, if it is one that must return no rows. A replay runs it at the end of
@@ -120,6 +123,11 @@ pub fn with_valid_labels(file: &ScheduleFile) -> ScheduleFile {
 }
 
 impl ScheduleFile {
+    /// Returns the finding that the schedule shows. The file does not record its subjects.
+    pub fn finding(&self) -> Option<Finding> {
+        self.kind.map(Finding::of)
+    }
+
     /// Returns the name of the database, with its version if the file records one.
     pub fn database_name(&self) -> DatabaseName {
         DatabaseName::new(self.database, self.version)

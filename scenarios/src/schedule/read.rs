@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use rowlock_model::finding::FindingKind;
 use rowlock_model::plan::{PlanChoice, PlanForcing, StatementPlan};
 use rowlock_model::schedule::{
     Choice, Event, Granularity, Loss, ProcessId, RequestId, Schedule, SessionId, Statement,
@@ -45,6 +46,7 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
         scenario: "".into(),
         variant: "".into(),
         property: "".into(),
+        kind: None,
         detail: "".into(),
         check: None,
         database: Dialect::Postgres,
@@ -219,6 +221,10 @@ fn header<'a>(
         "variant" => file.variant = text(line, &mut cursor, lines)?,
         "property" => file.property = text(line, &mut cursor, lines)?,
         "detail" => file.detail = text(line, &mut cursor, lines)?,
+        "kind" => {
+            let kind = text(line, &mut cursor, lines)?.parse::<FindingKind>();
+            file.kind = Some(kind.map_err(|error| line.problem(error))?);
+        }
         "check" => file.check = Some(text(line, &mut cursor, lines)?),
         "setup" => file.setup = Some(text(line, &mut cursor, lines)?),
         "database" => {
@@ -284,7 +290,7 @@ fn header<'a>(
         _ => {
             let message = format!("unknown header `{key}`");
             return Err(line.problem(message).help(
-                "valid headers: title, scenario, variant, property, detail, check, database, \
+                "valid headers: title, scenario, variant, property, detail, kind, check, database, \
                  isolation, bounds, granularity, pooler, found-rows, matters, process-ids, \
                  transaction-ids, process, connect, setup, plan, force; followed by `events`",
             ));

@@ -30,6 +30,9 @@ impl fmt::Display for ScheduleFile {
                 writeln!(f, "{key}{}", text(value))?;
             }
         }
+        if let Some(kind) = self.kind {
+            writeln!(f, "kind: {kind}")?;
+        }
         if let Some(check) = &self.check {
             writeln!(f, "check{}", text(check))?;
         }

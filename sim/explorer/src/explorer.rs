@@ -10,6 +10,7 @@ use std::rc::Rc;
 use rowlock_engine::database::{Abstraction, BoxedEngine, Engine, MemoMode, StatementId};
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
+use rowlock_model::finding::Finding;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
@@ -79,8 +80,10 @@ pub struct Explorer {
     pub(crate) guarantees: Vec<Guarantee>,
     /// The tables and columns that `no race` does not compare.
     pub(crate) ignored: Vec<String>,
-    /// Whether the search itself starts the perturbed run of `no race`, if it needs one.
-    pub(crate) defers_perturbed_run: bool,
+    /// The findings that count as passing.
+    pub(crate) tolerated: Vec<Finding>,
+    /// Whether the search goes on after a violation that has a finding, as it does after a review.
+    pub(crate) goes_on: bool,
     /// The plan mode, if the caller chose one.
     pub(crate) plan_mode: Option<PlanMode>,
     pub(crate) plan_share: Option<PlanShare>,
@@ -157,7 +160,8 @@ impl Explorer {
             verifies_memoization: false,
             guarantees: Vec::new(),
             ignored: Vec::new(),
-            defers_perturbed_run: false,
+            tolerated: Vec::new(),
+            goes_on: false,
             plan_mode: None,
             plan_share: None,
             records_traces: false,
@@ -426,13 +430,11 @@ impl Explorer {
         progress: &mut OnProgress<'_>,
         detailed: bool,
     ) -> Result<DetailedExploration, ExploreError> {
-        self.memoized()
-            .deferring_perturbed_run()
-            .run_limited(|run, limits| {
-                run.in_passes_and_plans(limits, progress, |run, progress| {
-                    run.search(limits, progress, detailed)
-                })
+        self.memoized().run_limited(|run, limits| {
+            run.in_passes_and_plans(limits, progress, |run, progress| {
+                run.search(limits, progress, detailed)
             })
+        })
     }
 
     /// Runs randomly sampled interleavings.
@@ -468,6 +470,7 @@ impl Explorer {
             Err(exploration) => Ok(match exploration.verdict {
                 Verdict::Violated(violation) => ReplayResult {
                     violation: Some((violation.property, violation.detail)),
+                    finding: violation.finding,
                     ..ReplayResult::default()
                 },
                 Verdict::Unsupported(unsupported) => {
@@ -488,20 +491,22 @@ impl Explorer {
             let verdict = match abort {
                 PathAbort::Error(error) => return Err(error),
                 PathAbort::Unsupported(unsupported) => Verdict::Unsupported(Box::new(unsupported)),
-                PathAbort::Violation { property, detail } => {
-                    Verdict::Violated(Box::new(Violation {
-                        property,
-                        detail,
-                        schedule: Schedule::default(),
-                        relevant_events: Vec::new(),
-                        output,
-                        stacks: Default::default(),
-                        trace: None,
-                        finding: None,
-                        blamed_event: None,
-                        answers: Vec::new(),
-                    }))
-                }
+                PathAbort::Violation {
+                    property,
+                    detail,
+                    finding,
+                } => Verdict::Violated(Box::new(Violation {
+                    property,
+                    detail,
+                    schedule: Schedule::default(),
+                    relevant_events: Vec::new(),
+                    output,
+                    stacks: Default::default(),
+                    trace: None,
+                    finding,
+                    blamed_event: None,
+                    answers: Vec::new(),
+                })),
             };
             Ok(Err(Exploration::new(verdict, scope)))
         };
@@ -546,6 +551,7 @@ impl Explorer {
                 // A memoized step does not tell whether it has written.
                 global.config.memo_mode = MemoMode::Off;
             }
+            global.config.tolerated = self.tolerated;
             global.config.no_leak = self.guarantees.contains(&Guarantee::NoLeak);
             let mut anomalies = self.guarantees.clone();
             anomalies.retain(|guarantee| Guarantee::ANOMALIES.contains(guarantee));
@@ -567,7 +573,7 @@ impl Explorer {
             global.config.initial_writes = global.write_count();
             let started = global.start_checking_setup(&self.specs);
             output = global.initial_output();
-            started.and_then(|()| global.learn_serial_runs(self.defers_perturbed_run))?;
+            started.and_then(|()| global.learn_serial_runs())?;
             Ok(global)
         });
         match started {
@@ -744,7 +750,7 @@ impl ActiveExploration {
         // A process that was cut off never finishes, which is no evidence against liveness.
         let is_conclusive = match &verdict {
             Verdict::Violated(violation) => violation.property != Guarantee::CanFinish,
-            Verdict::Unsupported(_) => true,
+            Verdict::Review(_) | Verdict::Unsupported(_) => true,
             _ => false,
         };
         let cutoff = self.programs().find_map(ExternalProgram::cutoff);
@@ -795,8 +801,9 @@ impl ActiveExploration {
         let found = self.search_with_threads(limits, until, reducer, progress)?;
         self.global.db.set_clock_abstraction(Abstraction::Exact);
         if quick && !found.violations.is_empty() {
+            let finding = found.finding.clone();
             let minimize = |run: &mut Self| run.minimize(found, limits, progress);
-            return self.with_more_runs(MINIMIZE_RUNS, minimize).0;
+            return self.seeking(finding, |run| run.with_more_runs(MINIMIZE_RUNS, minimize).0);
         }
         let complete =
             found.violations.is_empty() && found.unsupported.is_none() && found.stopped.is_none();
@@ -899,7 +906,7 @@ impl ActiveExploration {
                 |choice| global.process_of(choice),
                 global.config.actors.len(),
             );
-            Verdict::Violated(Box::new(self.counterexample(&path)?))
+            self.counterexample(&path)?.into()
         } else if let Some(unsupported) = found.unsupported {
             Verdict::Unsupported(Box::new(unsupported))
         } else if let Some(limit) = found.stopped {
@@ -951,20 +958,8 @@ impl ActiveExploration {
         if replayed.violation.is_none() {
             ExploreError::check_interrupt()?;
         }
-        let (property, detail) = replayed
-            .violation
-            .expect("replaying a counterexample should reproduce the violation");
-        Ok(Violation {
-            property,
-            detail,
-            schedule: replayed.schedule,
-            relevant_events: replayed.relevant_events,
-            output: replayed.output,
-            stacks: Default::default(),
-            trace: None,
-            finding: None,
-            blamed_event: None,
-            answers: Vec::new(),
-        })
+        Ok(replayed
+            .into_violation()
+            .expect("replaying a counterexample should reproduce the violation"))
     }
 }

@@ -147,8 +147,9 @@ pub trait ExternalProgram {
     fn cutoff(&self) -> Option<Cutoff>;
 
     /// Returns the assumptions to state beside a verdict without a violation, one sentence each. Those that
-    /// are hints also stand beside a violation.
-    fn notes(&self) -> Vec<Note>;
+    /// are hints also stand beside a violation. With `has_reported_failure`, the search has gone on after a
+    /// finding about an unhandled error, so such errors were not accepted.
+    fn notes(&self, has_reported_failure: bool) -> Vec<Note>;
 
     /// Returns whether its timers are explored.
     fn has_virtual_time(&self) -> bool;

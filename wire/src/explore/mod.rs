@@ -329,7 +329,7 @@ impl ExternalProgram for SharedRecording {
         is_seeded.then(|| recording.seeds.most_options().unwrap_or(1) as u32)
     }
 
-    fn notes(&self) -> Vec<Note> {
+    fn notes(&self, has_reported_failure: bool) -> Vec<Note> {
         let name = &self.name;
         let recording = self.recording.borrow();
         let reads_clock = recording.steps().any(|step| !step.readings.is_empty());
@@ -363,11 +363,11 @@ impl ExternalProgram for SharedRecording {
                  listening connection",
             ),
             (
-                recording.steps().any(has_failed),
+                !has_reported_failure && recording.steps().any(has_failed),
                 "exited unsuccessfully in some runs, which was accepted",
             ),
             (
-                responses.any(|response| response.failure().is_some()),
+                !has_reported_failure && responses.any(|response| response.failure().is_some()),
                 "gave a server error or no response in some runs, which was accepted",
             ),
             (!measurements.is_empty(), measured.as_str()),

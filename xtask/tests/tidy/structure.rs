@@ -41,7 +41,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "commands",
-        "model scenarios engine explorer sim program wire real reports rowlock",
+        "model oracle scenarios engine explorer sim program wire real reports rowlock",
     ),
     ("cli", "rowlock commands"),
     ("examples", "rowlock"),

@@ -129,13 +129,14 @@ impl HtmlReport {
             let entry = draft.entry(&report.case);
             entry.status = report.status();
             let exploration = result.exploration.as_ref();
-            entry.verdict.clone_from(&result.found);
+            entry.verdict = result.verdict();
             entry.expected = Some(result.expected.clone());
             entry.scope = result.scope();
             entry.counts = exploration.map(|e| e.counts.clone());
             entry
                 .notes
                 .extend(result.reason.iter().chain(&result.notes).cloned());
+            entry.notes.extend(result.further_findings());
             entry.runs = runs::counterexamples(scenario, case, result);
         });
     }
@@ -201,7 +202,7 @@ impl HtmlReport {
             } else {
                 result.simulator_status()
             };
-            add_schedule(entry, run, status, result.summary().name());
+            add_schedule(entry, run, status, result.verdict());
         });
     }
 

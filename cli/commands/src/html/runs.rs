@@ -13,7 +13,7 @@ use rowlock_scenarios::replay::{
 use crate::replay::scripts::ReplayItem;
 use crate::report::CaseResult;
 use crate::run::{Case, Scenario, schedule_file};
-use crate::{Verdict, Violation, database};
+use crate::{Violation, database};
 
 /// Returns the counterexample of a case, followed by those of its plan-dependent warnings.
 pub(super) fn counterexamples(scenario: &Scenario, case: &Case, result: &CaseResult) -> Vec<Run> {
@@ -31,7 +31,7 @@ pub(super) fn counterexamples(scenario: &Scenario, case: &Case, result: &CaseRes
         run
     };
     let mut runs = Vec::new();
-    if let Verdict::Violated(violation) = &exploration.verdict {
+    if let Some(violation) = exploration.verdict.violation() {
         let file = result.schedule_file.as_ref();
         runs.push(convert(violation, RunKind::Counterexample, file));
     }
@@ -86,7 +86,7 @@ pub(super) fn simulate(item: &ReplayItem<'_>) -> Option<(Run, Replay)> {
 
 /// Returns the result of a replay in a few words, such as `differs at step 3`.
 pub(super) fn summary(result: &ReplayReport) -> String {
-    let name = result.summary().name();
+    let name = result.verdict();
     match result.replay.conclusion {
         Conclusion::DivergedAt(at) => format!("{name} at step {}", at + 1),
         Conclusion::Confirmed | Conclusion::Refuted => name.to_owned(),
@@ -133,6 +133,7 @@ fn from_replay(item: &ReplayItem<'_>, replay: &Replay, trace: Option<Trace>) -> 
             run.violation = Some(Finding {
                 property: file.property.to_string(),
                 detail: file.detail.to_string(),
+                finding: file.finding(),
                 sql: file.check.as_deref().map(str::to_owned),
             });
         }

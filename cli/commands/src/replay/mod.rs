@@ -14,7 +14,7 @@ use rowlock::internals::confirm::replay_with_retries;
 use rowlock_reports::check::{Problem, ProblemKind};
 use rowlock_reports::replay::{MirrorReport, ReplayReport};
 use rowlock_reports::unforced::UnforcedReport;
-use rowlock_scenarios::replay::ReplayError;
+use rowlock_scenarios::replay::{ReplayError, ReplaySource};
 
 use crate::html::HtmlReport;
 use crate::input::{CaseFilter, InputFile};
@@ -123,6 +123,10 @@ pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Fai
             }
         };
         let replayed = ReplayReport {
+            is_for_review: matches!(
+             item.script,
+             ReplaySource::File(file) if file.kind.is_some_and(|kind| !kind.is_violation())
+            ),
             case: item.case.clone(),
             schedule: item.name.clone(),
             replay: run,

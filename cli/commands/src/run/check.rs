@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::interrupt;
 use rowlock_reports::check::{CaseReport, Problem, ProblemKind};
+use rowlock_reports::policy::FailOn;
 use rowlock_reports::replay::ReplayReport;
 use rowlock_reports::status::Status;
 use rowlock_reports::terminal::CrossCheck;
@@ -21,7 +22,7 @@ use super::{
 use crate::output::{file, write_schedule};
 use crate::replay::scripts::{ReplayFailure, ReplayItem, pinned_items};
 use crate::report::{CaseResult, Diagnostic};
-use crate::{Exploration, Limits, PlanMode, Verdict, Violation, database, supervise};
+use crate::{Exploration, Limits, PlanMode, Verdict, Violation, database, route, supervise};
 
 /// The time that pinned schedules get even if the search has used up the time limit.
 const PINNED_TIME_MIN_MS: u64 = 400;
@@ -109,7 +110,7 @@ impl<'a> Checker<'a> {
     ) -> Result<(), Failure> {
         if self.add_cross_checked(selected, attempt, elapsed, report)? {
             let mut backend = Simulator::new(self.subject(selected), &[]);
-            let options = SearchOptions::of_check(self.config);
+            let options = SearchOptions::of_check(self.config, selected.case);
             self.follow_up(&mut backend, selected, &options, elapsed, report);
         }
         Ok(())
@@ -128,10 +129,10 @@ impl<'a> Checker<'a> {
         self.add_confirmation(backend, elapsed, report);
         report.replay_hint = self.replay_hint(selected, report);
         let start = Instant::now();
-        let others = report
-            .exploration()
-            .into_iter()
-            .flat_map(|found| &found.others);
+        let others = report.result().into_iter().flat_map(|result| {
+            let others = result.exploration.iter().flat_map(|found| &found.others);
+            others.chain(&result.accepted)
+        });
         let others = Vec::from_iter(others.filter_map(|other| other.finding.clone()));
         // The fixes come last, because everything else is printed before they are searched for.
         let result = self
@@ -213,6 +214,9 @@ impl<'a> Checker<'a> {
             found: "unsupported".to_owned(),
             as_expected: *expect == Expectation::Unsupported,
             exploration: None,
+            accepted: Vec::new(),
+            routes: route::of_case(selected.case),
+            fail_on: self.config.policy.fail_on,
             reason: None,
             cross_check,
             notes: Vec::new(),
@@ -238,8 +242,9 @@ impl<'a> Checker<'a> {
             }
             CaseOutcome::Done(mut exploration, notes) => {
                 remember_secrets(selected, &exploration);
+                result.accepted = self.config.take_accepted(selected.case, &mut exploration);
                 result.found = exploration.verdict.to_string();
-                result.as_expected = meets_expectation(expect, &exploration.verdict);
+                result.as_expected = meets_expectation(expect, &exploration, result.fail_on);
                 result.notes = origin::render(&notes, self.config.origin);
                 if let Some(directory) = &self.config.write_schedules
                     && selected.has_schedules()
@@ -253,8 +258,8 @@ impl<'a> Checker<'a> {
                 {
                     add_failure(report, failure);
                 }
-                if let (Verdict::Violated(violation), Origin::Files) =
-                    (&mut exploration.verdict, self.config.origin)
+                if let Some(violation) = exploration.verdict.violation_mut()
+                    && self.config.origin == Origin::Files
                 {
                     locations::add_step_lines(selected, violation);
                     report.line = locations::property_line(selected, violation);
@@ -286,6 +291,7 @@ impl<'a> Checker<'a> {
                     case: item.case.clone(),
                     schedule: item.name.clone(),
                     replay,
+                    is_for_review: false,
                     tries: 1,
                 };
                 self.config.html.add_replay(item, &replayed, false);
@@ -396,13 +402,20 @@ fn add_failure(report: &mut CaseReport, failure: Failure) {
     }
 }
 
-/// Returns whether a verdict meets the expectation. A random search cannot be exhaustive, so it
-/// satisfies `holds` if it finds no violation.
-fn meets_expectation(expected: &Expectation, found: &Verdict) -> bool {
-    match (expected, found) {
-        (Expectation::Holds, Verdict::Holds) => true,
-        (Expectation::Holds, Verdict::Incomplete(_)) => found.is_clean_sample(),
-        (Expectation::Violated(name), Verdict::Violated(v)) => v.property == **name,
+/// Returns whether a result meets the expectation. A random search cannot be exhaustive, so it
+/// satisfies `holds` if it finds no violation. A finding that does not fail leaves that to the rest of
+/// the search.
+fn meets_expectation(expected: &Expectation, found: &Exploration, fail_on: FailOn) -> bool {
+    match (expected, &found.verdict) {
+        (Expectation::Holds, _) => {
+            let rest = found.verdict_without_violations();
+            fail_on.worst_status(found).is_success()
+                && (rest == Verdict::Holds || rest.is_clean_sample())
+        }
+        (Expectation::Violated(name), Verdict::Violated(v) | Verdict::Review(v)) => {
+            v.property == **name
+        }
+        (Expectation::Review, Verdict::Review(_)) => true,
         (Expectation::Vacuous, Verdict::Vacuous(_)) => true,
         (Expectation::Incomplete, Verdict::Incomplete(_)) => true,
         _ => false,
@@ -418,7 +431,7 @@ fn save_all(
     result: &mut CaseResult,
 ) -> Result<(), Failure> {
     let path = schedule_path(selected, directory);
-    if let Verdict::Violated(violation) = &exploration.verdict {
+    if let Some(violation) = exploration.verdict.violation() {
         result.schedule_file = Some(save(selected, violation, &path, limits)?);
     }
     for (warning, number) in exploration.plans.warnings.iter().zip(1..) {

@@ -128,7 +128,7 @@ impl Checker<'_> {
             note: Some(format!("continued on {server}: {reason}")),
             ..ServerCase::new(case)
         };
-        let mut options = SearchOptions::of_check(self.config);
+        let mut options = SearchOptions::of_check(self.config, selected.case);
         if options.time_limit.is_zero() {
             options.time_limit = DEFAULT_TIME_LIMIT;
         }

@@ -3,12 +3,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rowlock_reports::policy::Policy;
+use rowlock_scenarios::scenario::{Case as ScenarioCase, Expectation};
+
 use super::{ExploreOptions, Origin, SearchMode};
 use crate::html::HtmlReport;
 use crate::input::CaseFilter;
 use crate::live::{Sandbox, Target};
 use crate::report::Case;
-use crate::{Progress, Random};
+use crate::{Exploration, Progress, Random, Violation, route};
 
 /// Options for [`check`](super::check()) and for a [`Suite`](super::Suite).
 #[derive(Clone, Debug, Default)]
@@ -24,6 +27,8 @@ pub struct CheckOptions {
     pub confirm: bool,
     /// The findings for which fixes are tried.
     pub fixes: TryFixes,
+    /// Which findings are accepted, and which of the others fail.
+    pub policy: Policy,
     /// Whether the SQL runs without the rights of a superuser on a temporary server.
     pub sandbox: Sandbox,
     /// The number of random searches, with different seeds and strategies, that make up the swarm of
@@ -56,6 +61,31 @@ impl CheckOptions {
             SearchMode::Random(random) => Some(random),
             _ => None,
         }
+    }
+
+    /// Returns whether the search of a case must go on after a violation, which may be accepted.
+    pub(crate) fn goes_on(&self, case: &ScenarioCase) -> bool {
+        case.expect == Expectation::Holds && self.policy.may_accept_violation(&route::of_case(case))
+    }
+
+    /// Removes the accepted findings from the result of a case, and returns them. A case whose file
+    /// expects anything but `holds` is compared with that alone.
+    pub(crate) fn take_accepted(
+        &self,
+        case: &ScenarioCase,
+        found: &mut Exploration,
+    ) -> Vec<Violation> {
+        if case.expect != Expectation::Holds {
+            return Vec::new();
+        }
+        self.policy.take_accepted(found, &route::of_case(case))
+    }
+
+    /// Returns whether a case holds once its accepted findings are removed.
+    pub(crate) fn holds(&self, case: &ScenarioCase, found: &Exploration) -> bool {
+        let mut rest = found.clone();
+        self.take_accepted(case, &mut rest);
+        rest.verdict == crate::Verdict::Holds
     }
 
     /// Returns the first seed of the random search.

@@ -27,7 +27,6 @@ fn flag_phrase(setting: Setting) -> &'static str {
         }
         Setting::AllowService => "add `--allow-service ADDRESS`",
         Setting::IgnoreService => "add `--ignore-service ADDRESS`",
-        Setting::IgnoreColumn => "add `--ignore TABLE` or `--ignore TABLE.COLUMN`",
         Setting::WorkerProperty => {
             "add `--never 'SELECT id FROM job WHERE runs > 1'` or `--at-most-once 'job * handled'`"
         }

@@ -50,7 +50,7 @@ impl Checker<'_> {
         }
         let searched = ServerCase::new(self.subject(selected).checked_case());
         let target = target_for(&searched.case, self.config.real.as_ref())?;
-        let options = SearchOptions::of_check(self.config);
+        let options = SearchOptions::of_check(self.config, selected.case);
         self.with_server(selected, &target, searched, |checker, backend| {
             let start = Instant::now();
             let attempt = backend.search(&options)?;

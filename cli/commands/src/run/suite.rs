@@ -256,6 +256,7 @@ pub(super) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> Explor
     let mut options = config.explore.clone();
     // Every report explains its counterexample from the trace.
     options.record_traces = true;
+    options.goes_on = config.goes_on(selected.case);
     options.may_cross_check |= config.real_server != super::RealServer::Never;
     if let (SearchMode::Random(random), Some(seed)) = (&mut options.search, selected.named.seed) {
         random.seed = seed;
@@ -291,7 +292,8 @@ fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer
         config,
         progress: bar,
     };
-    let searched = Simulator::new(subject, &[]).search(&SearchOptions::of_check(config));
+    let searched =
+        Simulator::new(subject, &[]).search(&SearchOptions::of_check(config, selected.case));
     let attempt = searched.unwrap_or_else(|failure| {
         let problem = Diagnostic::file(&*selected.named.file, failure.to_string());
         CaseOutcome::Internal(problem).into()

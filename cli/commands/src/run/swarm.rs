@@ -2,6 +2,7 @@
 //! searches that differ in their seed and strategy, for a case that is too large to exhaust.
 
 use rowlock_model::scope::Scope;
+use rowlock_model::verdict::Remainder;
 
 use super::{CaseOutcome, CheckOptions};
 use crate::{
@@ -24,10 +25,16 @@ pub(crate) fn member(config: &CheckOptions, index: usize) -> (u64, Strategy) {
     (seed, STRATEGIES[index % STRATEGIES.len()].0)
 }
 
+/// Returns whether a member has stopped at a violation. It goes on after a finding that is for review
+/// or may be accepted, and so must its swarm.
+fn has_stopped(member: &Exploration) -> bool {
+    matches!(member.verdict, Verdict::Violated(_)) && member.remainder == Remainder::Unknown
+}
+
 /// Returns whether the outcome of a member ends its swarm.
 pub(crate) fn is_decisive(outcome: &CaseOutcome) -> bool {
     match outcome {
-        CaseOutcome::Done(exploration, _) => matches!(exploration.verdict, Verdict::Violated(_)),
+        CaseOutcome::Done(exploration, _) => has_stopped(exploration),
         CaseOutcome::Unsupported(_) | CaseOutcome::Invalid(_) | CaseOutcome::Internal(_) => true,
     }
 }
@@ -50,14 +57,16 @@ pub(crate) fn combine(
         }
     }
     let counts = total(&members);
+    let has_ended = members.last().is_some_and(has_stopped);
+    let worst = members
+        .iter()
+        .enumerate()
+        .filter_map(|(at, member)| Some((&member.verdict.violation()?.finding, at)))
+        .min();
+    let hint = worst.map(|(_, at)| Note::hint(how_to_repeat(config, at)));
+    let violations = Vec::from_iter(members.iter_mut().flat_map(Exploration::take_violations));
     let mut swarm = match members.last() {
-        Some(last) if matches!(last.verdict, Verdict::Violated(_)) => {
-            let mut found = last.clone();
-            found
-                .notes
-                .push(Note::hint(how_to_repeat(config, members.len() - 1)));
-            found
-        }
+        Some(last) if has_ended => last.clone(),
         Some(_) if config.swarm.map(usize::from) == Some(members.len()) => {
             without_violation(&members, &counts, config)
         }
@@ -66,6 +75,8 @@ pub(crate) fn combine(
             Exploration::new(Verdict::stopped("interrupted"), scope)
         }
     };
+    swarm.add_violations(violations);
+    swarm.notes.extend(hint);
     swarm.scope.random_runs = Some(counts.executions);
     swarm.counts = counts;
     let notes = swarm.notes.clone();
@@ -107,7 +118,7 @@ fn is_refutable(verdict: &Verdict) -> bool {
     )
 }
 
-/// Returns the result of a swarm in which all members ran and none found a violation.
+/// Returns the result of a swarm in which all members ran and none stopped at a violation.
 fn without_violation(
     members: &[Exploration],
     counts: &Counts,

@@ -13,7 +13,7 @@ use super::{
     Attempt, CaseOutcome, CheckOptions, ExploreOptions, Observer, Outlines, Rejected, SearchMode,
     attempt, swarm,
 };
-use crate::{Verdict, supervise};
+use crate::supervise;
 
 /// One search.
 #[derive(Clone, Copy, Debug)]
@@ -242,7 +242,7 @@ fn join_outcomes(mut results: Vec<Finished>, config: &CheckOptions) -> CaseOutco
     }
     if let Some(failure) = failures.into_iter().next() {
         // A violation is valid whatever went wrong with the plans of another share.
-        shares.retain(|(found, _)| matches!(found.verdict, Verdict::Violated(_)));
+        shares.retain(|(found, _)| found.verdict.violation().is_some());
         if shares.is_empty() {
             return failure;
         }

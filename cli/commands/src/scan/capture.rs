@@ -54,15 +54,9 @@ impl Captured {
         format!("{} {}", self.method, self.route)
     }
 
-    /// Puts a placeholder in place of each segment of the route that contains a secret. The route is
-    /// written to the baseline, and must be the same wherever the tests run.
+    /// Puts a placeholder in place of each segment of the route that contains a secret.
     pub(super) fn hide_secrets(&mut self, secrets: &Secrets) {
-        let mut segments = Vec::from_iter(self.route.split('/'));
-        for secret in secrets.find(&self.route) {
-            let index = |at: usize| self.route[..at].matches('/').count();
-            segments[index(secret.range.start)..=index(secret.range.end)].fill("{id}");
-        }
-        self.route = segments.join("/");
+        self.route = crate::route::without_secrets(&self.route, secrets);
     }
 }
 

@@ -5,7 +5,6 @@
 //! of itself, and against the requests of its test that use a common table. `docs/how-to/scan.md` describes
 //! this for users.
 
-mod baseline;
 mod capture;
 mod dump;
 mod plan;
@@ -13,26 +12,17 @@ mod protocol;
 mod queue;
 mod race;
 mod record;
-mod settings;
 mod shape;
 mod state;
 mod warm;
 
-use std::sync::Arc;
-
-pub use baseline::Baseline;
 pub use protocol::capture;
 pub use record::{Traffic, record};
-use rowlock_reports::scan::{Race, Sighting};
-pub use settings::Settings;
 
 use crate::Dialect;
 use crate::run::fixes::CACHE_TABLE;
 use crate::run::{CheckOptions, Services};
 use crate::shard::Shard;
-
-/// Tells whether the baseline accepts a sighting.
-pub type Acceptance = Arc<dyn Fn(&Race, &Sighting) -> bool + Send + Sync>;
 
 /// The options of a scan.
 #[derive(Clone, Default)]
@@ -57,8 +47,6 @@ pub struct ScanOptions {
     pub shard: Option<Shard>,
     /// Whether every request that writes is raced, and requests that only read are paired.
     pub is_thorough: bool,
-    /// Selects the sightings for which no fixes are tried.
-    pub is_accepted: Option<Acceptance>,
 }
 
 impl ScanOptions {

@@ -270,10 +270,6 @@ impl Scan<'_> {
     /// Returns whether a sighting may be the one that is shown for its finding. Whichever thread is
     /// faster, that of the first race gets fixes.
     fn wants_fixes(&self, at: usize, job: &Job, sighting: &Sighting) -> bool {
-        let accepted = self.options.is_accepted.as_ref();
-        if accepted.is_some_and(|is_accepted| is_accepted(&job.race, sighting)) {
-            return false;
-        }
         // A request against itself is easier to understand than a pair.
         let rank = (job.requests.len() - 1) * (usize::MAX / 2) + at;
         let mut queue = lock(&self.queue);

@@ -11,6 +11,7 @@ use rowlock_oracle::KnownTurn;
 use rowlock_real::proxy::Proxy;
 use rowlock_real::search::Survey;
 use rowlock_reports::check::CaseReport;
+use rowlock_reports::policy::Policy;
 use rowlock_reports::scan::{Coverage, Race, RaceReport, Sighting};
 use rowlock_scenarios::scenario::{
     Body, CommandLine, External, Launch, Process, default_isolation,
@@ -82,6 +83,7 @@ struct Racing<'a> {
     effort: Effort,
     wants_fixes: &'a dyn Fn(&Sighting) -> bool,
     config: &'a CheckOptions,
+    policy: &'a Policy,
     report: RaceReport,
 }
 
@@ -95,7 +97,7 @@ impl<'a> Racer<'a> {
         }
     }
 
-    /// Runs a race. `wants_fixes` is called once for each sighting.
+    /// Runs a race. `wants_fixes` is called once for each violation that is not accepted.
     ///
     /// # Errors
     /// Fails only if no race can run, as when the server that the user has named cannot start.
@@ -111,6 +113,7 @@ impl<'a> Racer<'a> {
             effort,
             wants_fixes,
             config: &config,
+            policy: &self.options.check.policy,
             report: RaceReport {
                 race: job.race.clone(),
                 sightings: Vec::new(),
@@ -174,7 +177,7 @@ impl<'a> Racer<'a> {
         let database = job.state.database;
         let version = crate::input::default_versions()?.resolve(DatabaseName::Product(database));
         let mut case = Case::new(version, default_isolation(database));
-        case.guarantees = vec![Guarantee::NoDeadlock, Guarantee::NoLeak, Guarantee::NoRace];
+        case.guarantees = Guarantee::DEFAULT.to_vec();
         case.needs_contention = false;
         case.bounds.delays = Some(0);
         case.ignore = self.options.all_ignored();
@@ -379,8 +382,11 @@ impl Racing<'_> {
         let findings = Vec::from_iter(found.violations().filter_map(|v| v.finding.clone()));
         for violation in found.violations() {
             let mut sighting = Sighting::new(violation);
-            if violation.is_failing() {
-                let verdict = Verdict::Violated(Box::new(violation.clone()));
+            let is_new = !self
+                .policy
+                .accepts(&sighting.finding, &self.job.race.routes);
+            if is_new {
+                let verdict = Verdict::from(violation.clone());
                 let alone = Exploration {
                     counts: found.counts.clone(),
                     ..Exploration::new(verdict, found.scope.clone())
@@ -393,7 +399,9 @@ impl Racing<'_> {
                 checker.add_outcome(selected, outcome, None, elapsed, report);
                 checker.add_confirmation(backend, elapsed, report);
             }
-            if (self.wants_fixes)(&sighting)
+            if is_new
+                && !violation.is_for_review()
+                && (self.wants_fixes)(&sighting)
                 && let Some(report) = &mut sighting.report
             {
                 let fixed = checker.add_fixes(

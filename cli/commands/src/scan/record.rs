@@ -1,6 +1,5 @@
 //! Records the HTTP requests that any command sends to an application, for `rowlock scan --server`.
 
-mod route;
 mod session;
 
 use std::path::PathBuf;

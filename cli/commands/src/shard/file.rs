@@ -25,7 +25,7 @@ use crate::report::Diagnostic;
 use crate::run::suite::SelectedCase;
 use crate::run::tasks::{Finished, Task};
 use crate::run::{CaseOutcome, Failure, Outlines, Rejected};
-use crate::{Exploration, Note, Verdict, Violation};
+use crate::{Exploration, Note, Violation};
 
 const SIGNATURE: &str = "rowlock shard ";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -142,11 +142,8 @@ fn counterexamples(outcome: &mut CaseOutcome) -> Vec<&mut Violation> {
     else {
         return Vec::new();
     };
-    let violation = match verdict {
-        Verdict::Violated(violation) => Some(&mut **violation),
-        _ => None,
-    };
-    violation
+    verdict
+        .violation_mut()
         .into_iter()
         .chain(others)
         .chain(&mut plans.warnings)

@@ -7,8 +7,9 @@ mod shard;
 use std::path::PathBuf;
 
 use rowlock::run::Failure;
+use rowlock_commands::baseline::Baseline;
 use rowlock_commands::input;
-use rowlock_commands::report::{ProblemKind, RunReport, Status};
+use rowlock_commands::report::{CaseReport, ProblemKind, RunReport, Status};
 use rowlock_commands::run::{Suite, SuiteEvent};
 
 use crate::exit::Exit;
@@ -98,7 +99,19 @@ pub(super) fn report(
             .add_failure(&Failure::Environment(message));
     }
     let exit = exit_status(&report);
+    let mut added = None;
+    if config.options.policy.accepts_all {
+        let cases = report.files.iter().flat_map(|file| &file.cases);
+        let entries = cases.filter_map(CaseReport::result).flat_map(|result| {
+            let accepted = result.accepted.iter();
+            accepted.filter_map(|violation| result.entry(violation))
+        });
+        added = Some(Baseline::update(&config.baseline, entries)?);
+    }
     reporter.finish(&report, exit)?;
+    if let Some(count) = added {
+        output.baseline_update(&config.baseline, count, config.is_human())?;
+    }
     Ok(exit)
 }
 
@@ -111,6 +124,7 @@ fn exit_status(run: &RunReport) -> Exit {
         match file.status() {
             Status::Pass | Status::XFail => Exit::Passed,
             Status::Inconclusive => Exit::Inconclusive,
+            Status::Review => Exit::Review,
             Status::Fail => Exit::Failed,
             Status::Error if has(ProblemKind::Internal) => Exit::Internal,
             Status::Error if file.errors.is_empty() && !has(ProblemKind::Invalid) => {

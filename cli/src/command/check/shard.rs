@@ -51,7 +51,8 @@ impl Args {
 pub(super) fn run(args: super::Args, output: &Output) -> Result<Exit, Failure> {
     refuse_report_options(&args.options)?;
     let described = describe_options(&args)?;
-    let options = config::Check::from_args(args.options, args.allow_programs)?.options;
+    let config = config::Check::from_args(args.options, args.allow_programs)?;
+    let options = config.options;
     shard::refuse_real_server(&options)?;
     let loaded = input::load_each_scenario(&args.paths, &options.filter)?;
     let suite = Suite::select(&loaded, &options);
@@ -60,6 +61,7 @@ pub(super) fn run(args: super::Args, output: &Output) -> Result<Exit, Failure> {
         let description = serde_json::json!({
             "tasks": Shard::WHOLE.task_counts(&suite).1,
             "files": shard::input_paths(&suite),
+            "baseline": config.baseline.exists().then(|| config.baseline.display().to_string()),
             "has_programs": suite.has_programs(),
         });
         output.json(&description.to_string())?;
@@ -108,6 +110,8 @@ fn refuse_report_options(options: &args::CheckOptions) -> Result<(), Failure> {
         ("--steps", options.report.steps),
         ("--html", options.report.html.is_some()),
         ("--timings", options.timings),
+        ("--update-baseline", options.findings.update_baseline),
+        ("--fail-on", options.findings.fail_on.is_some()),
         ("--confirm", options.confirm),
         ("--write-schedules", options.write_schedules.is_some()),
     ];

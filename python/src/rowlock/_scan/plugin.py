@@ -54,7 +54,9 @@ _Remarks = tuple[list[str], bool]
 _POLL_SECONDS = 0.01
 _START_SECONDS = 60
 _STOP_SECONDS = 10
-_FOUND_RACES, _INCONCLUSIVE = 1, 3
+_FOUND_RACES = 1
+_INCONCLUSIVE = 3
+_FOR_REVIEW = 6
 
 # Bound here, since tests replace the attributes of modules.
 _sleep = time.sleep
@@ -276,7 +278,7 @@ class Command:
         self._client.close()
         status = self._process.wait()
         text = (self._directory / "report").read_text(encoding="utf-8", errors="replace")
-        if status not in (0, _FOUND_RACES, _INCONCLUSIVE):
+        if status not in (0, _FOUND_RACES, _INCONCLUSIVE, _FOR_REVIEW):
             problems = [f"rowlock exited with status {status}"]
         # `splitlines` would also break at U+2028, and so could start a workflow command.
         self._report = text.removesuffix("\n").split("\n") if text else []
@@ -284,6 +286,9 @@ class Command:
         if status == _FOUND_RACES:
             self._report.append("The scan has found new races, so pytest fails.")
             return pytest.ExitCode.TESTS_FAILED
+        if status == _FOR_REVIEW:
+            self._report.append("The scan has new findings for review, so pytest fails.")
+            return _FOR_REVIEW
         if status == _INCONCLUSIVE:
             if not any(has_statements for _, has_statements in self._remarks):
                 self._report.append(_NOTHING_RECORDED)

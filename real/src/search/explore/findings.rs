@@ -1,9 +1,10 @@
-//! Tells the violations of a search apart, and finds the statement to blame for each.
+//! Keeps the findings of a search, and chooses the statement to blame for each.
 //!
-//! A search that goes on keeps one order for each [`Finding`]. At the end it runs each of those again,
+//! A search goes on after a run that is for review, and if it is told to, after any other finding. It
+//! keeps one order for each [`Finding`] that no other covers. At the end it runs each of those again,
 //! which confirms and explains it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
@@ -15,6 +16,7 @@ use rowlock_model::{DbError, ErrorClass, Guarantee, Outcome, Property};
 use super::{Explorer, Move, Progress};
 use crate::proxy::database::Database;
 use crate::proxy::execution::Execution;
+use crate::proxy::process::Member;
 use crate::search::checks::{Breach, Checks};
 use crate::search::outcome::Baseline;
 
@@ -23,9 +25,21 @@ use crate::search::outcome::Baseline;
 pub(super) struct Sighted {
     /// It has no schedule yet.
     violation: Violation,
+    finding: Finding,
     moves: Vec<(usize, Move)>,
     /// Whether it is the lockstep, and how often a statement waits. Both make it harder to read.
     intricacy: (bool, u64),
+}
+
+impl Sighted {
+    /// Returns whether there is no reason to report `other` beside it.
+    fn supersedes(&self, other: &Sighted) -> bool {
+        if self.finding == other.finding {
+            self.intricacy <= other.intricacy
+        } else {
+            self.finding.covers(&other.finding)
+        }
+    }
 }
 
 /// A statement of a run.
@@ -38,6 +52,17 @@ struct Sent<'a> {
     error: Option<&'a DbError>,
 }
 
+impl Execution<'_> {
+    /// Returns the event in which the statement of the event `start` has completed, if it has.
+    pub(in crate::search) fn completion(&self, start: usize) -> Option<usize> {
+        (start..self.events.len()).find(|at| {
+            let later = &self.events[*at];
+            later.actor == self.events[start].actor
+                && !matches!(later.outcome, Some(Outcome::Waits(_)))
+        })
+    }
+}
+
 fn statements<'a>(run: &'a Execution<'_>) -> Vec<Sent<'a>> {
     let sent = |start: usize| {
         let event = &run.events[start];
@@ -48,10 +73,7 @@ fn statements<'a>(run: &'a Execution<'_>) -> Vec<Sent<'a>> {
         let Choice::Step(process, _) = event.choice else {
             return None;
         };
-        let end = (start..run.events.len()).find(|at| {
-            let later = &run.events[*at];
-            later.actor == event.actor && !matches!(later.outcome, Some(Outcome::Waits(_)))
-        });
+        let end = run.completion(start);
         Some(Sent {
             start,
             end: end.unwrap_or(run.events.len()),
@@ -75,24 +97,6 @@ fn tables_of(run: &Execution<'_>, sql: &str) -> Vec<Arc<str>> {
         Some(reach) => reach.written.into_iter().collect(),
         None => Vec::new(),
     }
-}
-
-/// Returns the tables that some statements of a survey have written. `selects` gets the process of a
-/// statement, and whether it is an `INSERT`.
-pub(in crate::search) fn written_tables(
-    run: &Execution<'_>,
-    selects: impl Fn(usize, bool) -> bool,
-) -> BTreeSet<Arc<str>> {
-    let Some(analysis) = run.database.analysis().filter(|_| run.policy.is_survey()) else {
-        return BTreeSet::new();
-    };
-    let selected = statements(run).into_iter().filter(|sent| {
-        let is_insert = Verb::of(sent.sql, run.dialect()) == Verb::Insert;
-        sent.error.is_none() && selects(sent.process, is_insert)
-    });
-    selected
-        .flat_map(|sent| analysis.reach(sent.sql).written)
-        .collect()
 }
 
 /// Returns the first write to one of `tables` that the last of their writers made after the other.
@@ -151,53 +155,44 @@ fn uses_only_cache(run: &Execution<'_>, sql: &str, cache: Option<&str>) -> bool 
     cache.is_some_and(|cache| tables_of(run, sql) == [cache.into()])
 }
 
-/// Returns the finding of a violated built-in check, and the event of the statement to blame.
-fn diagnose(
-    run: &mut Execution<'_>,
-    checks: &Checks<'_>,
-    property: &Property,
-    cache: Option<&str>,
-) -> (Finding, Option<usize>) {
-    if *property != Guarantee::NoRace {
-        let failed = checks.failed.filter(|_| *property == Property::Failed);
-        let Some(sent) = failed_statement(run, failed) else {
-            return (Finding::of(FindingKind::Error), None);
-        };
-        let finding = Finding {
-            code: sent.error.map(|error| error.code.to_string()),
-            ..Finding::new(FindingKind::Error, tables_of(run, sent.sql))
-        };
-        return (finding, Some(sent.start));
-    }
-    let differences = checks.differences(run).unwrap_or_default();
-    if differences.tables.is_empty() && !differences.events.is_empty() {
-        return (
-            Finding::of(FindingKind::EffectTwice),
-            repeated_write(run, cache),
-        );
-    }
-    let surplus = differences.surplus.iter();
-    let finding = Finding {
-        surplus: Vec::from_iter(surplus.map(|(table, rows)| (table.to_string(), *rows))),
-        ..Finding::new(FindingKind::WrongRows, &differences.tables)
+/// Returns the last statement that uses a table which another process has written before.
+fn late_use(run: &Execution<'_>) -> Option<usize> {
+    let all = statements(run);
+    let follows_rival = |at: &usize| {
+        let used = tables_of(run, all[*at].sql);
+        all[..*at].iter().any(|earlier| {
+            earlier.process != all[*at].process
+                && Verb::of(earlier.sql, run.dialect()).is_write_or_copy()
+                && tables_of(run, earlier.sql).iter().any(|t| used.contains(t))
+        })
     };
-    (finding, late_write(run, &differences.tables))
+    let at = (0..all.len()).rfind(follows_rival)?;
+    Some(all[at].start)
 }
 
-/// Chooses between the `first` breach during a run and the one at its `end`. An event that is missing
-/// after a failure only follows from that.
-pub(super) fn graver(
-    run: &mut Execution<'_>,
+/// Returns the event of the statement to blame for the breach of a built-in check.
+fn blame(
+    run: &Execution<'_>,
     checks: &Checks<'_>,
-    first: Option<Breach>,
-    end: Option<Breach>,
-) -> Option<Breach> {
-    if first.is_none() || end.is_none() {
-        return end.or(first);
-    }
-    match checks.differences(run) {
-        Some(found) if found.tables.is_empty() && found.events.is_empty() => first,
-        _ => end,
+    breach: &Breach,
+    cache: Option<&str>,
+) -> Option<usize> {
+    let tables = &checks.differences.tables;
+    let has_extra_events = !checks.differences.events.is_empty();
+    let is_answer = |finding: &Finding| finding.kind == FindingKind::Answer;
+    match breach.property {
+        Property::Failed => Some(failed_statement(run, checks.failed)?.start),
+        Property::Guarantee(Guarantee::NoDeadlock) => Some(failed_statement(run, None)?.start),
+        Property::Guarantee(Guarantee::NoRace) => {
+            if breach.finding.as_ref().is_some_and(is_answer) {
+                late_use(run).or_else(|| late_write(run, tables))
+            } else if tables.is_empty() && has_extra_events {
+                repeated_write(run, cache)
+            } else {
+                late_write(run, tables)
+            }
+        }
+        _ => None,
     }
 }
 
@@ -238,121 +233,159 @@ pub(super) fn promising_orders(
 }
 
 impl Explorer<'_> {
-    /// Returns the violation of a run, without its schedule, if it ends the search. Otherwise it is kept
-    /// for the end.
+    /// Returns the violation of a run, without its schedule, if it ends the search. The others are kept for
+    /// the end.
     pub(super) fn triage(
         &mut self,
-        run: &mut Execution<'_>,
+        run: &Execution<'_>,
         checks: &Checks<'_>,
-        breach: Option<Breach>,
+        breaches: Vec<Breach>,
         is_lockstep: bool,
     ) -> Option<Violation> {
-        let violation = self.describe(run, checks, breach)?;
-        let Some(finding) = violation.finding.as_ref().filter(|_| self.options.goes_on) else {
-            return Some(violation);
-        };
-        if let Some(repeated) = &self.repeated {
-            return (finding == repeated).then_some(violation);
+        let describe = |breach| self.describe(run, checks, breach);
+        let violations = Vec::from_iter(breaches.into_iter().map(describe));
+        if let Some(repeated) = self.repeated {
+            let kind = |violation: &Violation| violation.finding.as_ref().map(|found| found.kind);
+            let all = violations.into_iter();
+            return all.min_by_key(|violation| kind(violation) != Some(repeated));
         }
-        if let Some(trial) = &self.options.trial {
-            let may_remain = !finding.is_failing() || trial.tolerated.contains(finding);
-            return (!may_remain).then_some(violation);
-        }
-        let intricacy = (is_lockstep, run.waits);
-        let is_same = |known: &Sighted| known.violation.finding == violation.finding;
-        let sighted = &mut self.progress.sighted;
-        sighted.retain(|known| !is_same(known) || known.intricacy <= intricacy);
-        if !sighted.iter().any(is_same) {
-            sighted.push(Sighted {
+        let mut runners = run.members.iter().filter_map(Member::runner);
+        let has_reused = runners.any(|runner| runner.has_reused);
+        for violation in violations {
+            let is_passed = self.options.goes_on || violation.is_for_review();
+            let Some(finding) = violation.finding.clone().filter(|_| is_passed) else {
+                return Some(violation);
+            };
+            let sighted = Sighted {
                 violation,
+                finding,
                 moves: self.progress.moves.clone(),
-                intricacy,
-            });
+                intricacy: (is_lockstep, run.waits),
+            };
+            if !self.is_new(&sighted) {
+                continue;
+            }
+            if has_reused && sighted.finding.kind == FindingKind::Answer {
+                self.progress.doubtful = Some(sighted);
+            } else if let Some(violation) = self.keep(sighted) {
+                return Some(violation);
+            }
         }
         None
     }
 
-    /// Returns the violation of a run without its schedule. Only a search that goes on takes the remark of
-    /// `no race` for one.
-    fn describe(
-        &self,
-        run: &mut Execution<'_>,
-        checks: &Checks<'_>,
-        breach: Option<Breach>,
+    /// Returns whether a finding is neither known nor tolerated.
+    fn is_new(&self, sighted: &Sighted) -> bool {
+        let mut known = self.progress.sighted.iter();
+        let mut tolerated = self.options.trial.iter().flat_map(|trial| trial.tolerated);
+        !known.any(|known| known.supersedes(sighted))
+            && !tolerated.any(|finding| finding.covers(&sighted.finding))
+    }
+
+    /// Keeps a new finding for the end. Returns its violation instead if it refutes a fix.
+    fn keep(&mut self, sighted: Sighted) -> Option<Violation> {
+        if self.options.trial.is_some() {
+            return Some(sighted.violation);
+        }
+        let all = &mut self.progress.sighted;
+        all.retain(|known| !sighted.supersedes(known));
+        all.push(sighted);
+        None
+    }
+
+    /// Runs the last order again if only an answer was wrong in it, and that may have been the text of an
+    /// earlier run. It cannot wait for the end, because it would hide a true finding with the same
+    /// subjects. Returns a violation that ends the search.
+    pub(super) fn resolve_doubt(
+        &mut self,
+        database: &mut Database,
+        baseline: &Baseline,
     ) -> Option<Violation> {
-        let mut finding = None;
-        let mut blamed_event = None;
-        let Breach { property, detail } = match breach {
-            Some(breach) if matches!(breach.property, Property::Stated(_)) => breach,
-            Some(breach) => {
-                let (found, event) = diagnose(run, checks, &breach.property, self.cache());
-                finding = Some(found);
-                blamed_event = event;
-                breach
-            }
-            None => {
-                finding = Some(Finding::of(FindingKind::AcceptedTwice));
-                Breach {
-                    property: Guarantee::NoRace.into(),
-                    detail: checks.warning.clone().filter(|_| self.options.goes_on)?,
-                }
-            }
-        };
+        let sighted = self.progress.doubtful.take()?;
+        let is_artifact = self.run_aside(database, self.options.interrupt, |explorer, run| {
+            let mut checks = Checks::new(explorer.case, None, baseline, run)?;
+            run.start_processes(explorer.case)?;
+            let breaches = explorer.follow(run, &mut checks, &sighted.moves)?;
+            Ok(breaches.is_empty() && explorer.progress.moves == sighted.moves)
+        });
+        match is_artifact {
+            Ok(true) => None,
+            Ok(false) | Err(_) => self.keep(sighted),
+        }
+    }
+
+    /// Returns the violation of a run without its schedule.
+    fn describe(&self, run: &Execution<'_>, checks: &Checks<'_>, breach: Breach) -> Violation {
         let answers = run.members.iter().flat_map(|member| &member.server.answers);
-        Some(Violation {
-            property,
-            detail,
+        Violation {
+            blamed_event: blame(run, checks, &breach, self.cache()),
+            property: breach.property,
+            detail: breach.detail,
             schedule: Schedule::default(),
             relevant_events: Vec::new(),
             output: Vec::new(),
             stacks: BTreeMap::new(),
             trace: None,
-            finding,
-            blamed_event,
+            finding: breach.finding,
             answers: answers.map(|answer| answer.text.to_string()).collect(),
-        })
+        }
     }
 
-    /// Repeats the violations after which the search has gone on, the most severe first. Returns those
-    /// that occur again, and the reason if any does not.
+    /// Repeats the violations after which the search has gone on, the most severe first. Returns what the
+    /// repetitions have shown, and the reason if any has not been as severe.
     pub(super) fn confirm_all(
         &mut self,
         database: &mut Database,
-        baseline: &Baseline,
+        baseline: &mut Baseline,
     ) -> (Vec<Violation>, Option<String>) {
-        let mut sighted = std::mem::take(&mut self.progress.sighted);
-        sighted.sort_by(|a, b| a.violation.finding.cmp(&b.violation.finding));
-        let count = sighted.len();
-        let confirm = |sighted| self.confirm(database, baseline, sighted);
-        let confirmed = Vec::from_iter(sighted.into_iter().filter_map(confirm));
-        let unrepeated = (confirmed.len() < count).then(|| {
+        let mut all = std::mem::take(&mut self.progress.sighted);
+        all.sort_by(|a, b| a.finding.cmp(&b.finding));
+        let interrupt = self.options.last_interrupt;
+        let mut confirmed = Vec::new();
+        let mut are_all_repeated = true;
+        for sighted in all {
+            let mut repeated = self.confirm(database, baseline, &sighted);
+            // A value that follows the clock may have been the same in all runs of a short search.
+            let has_changed = |found: &Violation| found.finding.as_ref() != Some(&sighted.finding);
+            if repeated.as_ref().is_some_and(has_changed)
+                && self
+                    .serial_runs(database, None, interrupt)
+                    .reconsider(baseline)
+            {
+                repeated = self.confirm(database, baseline, &sighted);
+            }
+            are_all_repeated &= repeated.as_ref().is_some_and(|found| {
+                let kind = found.finding.as_ref().map(|finding| finding.kind);
+                kind <= Some(sighted.finding.kind)
+            });
+            confirmed.extend(repeated);
+        }
+        let unrepeated = (!are_all_repeated).then(|| {
             let reason = "an order had a wrong outcome, but not when it was repeated";
-            let interruption = (self.options.last_interrupt)().break_value();
+            let interruption = interrupt().break_value();
             interruption.unwrap_or_else(|| reason.to_owned())
         });
         (confirmed, unrepeated)
     }
 
-    /// Runs the order of a violation again. Returns `None` if it does not occur.
+    /// Runs the order of a finding again, and explains it. Returns `None` if nothing is wrong then.
     fn confirm(
         &mut self,
         database: &mut Database,
         baseline: &Baseline,
-        sighted: Sighted,
+        sighted: &Sighted,
     ) -> Option<Violation> {
-        if !sighted.violation.is_failing() {
-            return Some(sighted.violation);
-        }
         let interrupt = self.options.last_interrupt;
-        self.repeated = sighted.violation.finding;
+        self.repeated = Some(sighted.finding.kind);
         // If it does not occur with a stack logger, that may be the reason.
-        let mut violation = [true, false].into_iter().find_map(|logs_stacks| {
+        let repeated = [true, false].into_iter().find_map(|logs_stacks| {
             self.policy.logs_stacks = logs_stacks;
             self.repeat(database, baseline, &sighted.moves, interrupt)
-        })?;
+        });
+        self.repeated = None;
+        self.policy.logs_stacks = false;
+        let mut violation = repeated?;
         self.conclude(database, &mut violation, interrupt);
-        // The repetition of an error ends before the other responses.
-        violation.answers = sighted.violation.answers;
         Some(violation)
     }
 }

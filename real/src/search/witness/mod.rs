@@ -17,7 +17,10 @@ use rowlock_model::inspection::{TableState, Trace};
 use rowlock_model::observed::{Observed, RowChange, Subject};
 use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
 use rowlock_model::sql_text::fold;
-use rowlock_model::{BatchResult, Dialect, ErrorClass, Guarantee, Property, Row, Value, sql_text};
+use rowlock_model::verdict::Violation;
+use rowlock_model::{
+    BatchResult, Dialect, ErrorClass, Guarantee, Outcome, Property, Row, Value, sql_text,
+};
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
@@ -204,6 +207,12 @@ impl Execution<'_> {
             .rposition(|event| event.actor.split('/').next() == Some(label))
     }
 
+    /// Returns the step in which the statement of the step `start` has failed, if it has.
+    fn error_of(&self, start: usize) -> Option<usize> {
+        let end = self.completion(start)?;
+        matches!(self.events[end].outcome, Some(Outcome::Failed(_))).then_some(end)
+    }
+
     /// Notes that a process has emitted an event of the property with this index.
     pub(super) fn witness_event(&mut self, process: usize, property: usize, per: Option<Value>) {
         if let (Some(step), Some(witness)) =
@@ -213,13 +222,14 @@ impl Execution<'_> {
         }
     }
 
-    /// Ends the observation of a run that has violated `property`, and evaluates its snapshots.
+    /// Ends the observation of a run that has this violation, and evaluates its snapshots.
     pub(super) fn finish_witness(
         &mut self,
         case: &Case,
         checks: &Checks<'_>,
-        property: &Property,
+        violation: &Violation,
     ) -> Option<Witness> {
+        let property = &violation.property;
         let mut witness = self.listeners.detach::<Witness>()?;
         witness.is_finished = self.is_finished();
         for (at, connection) in self.connections.iter().enumerate() {
@@ -237,18 +247,25 @@ impl Execution<'_> {
             .position(|p| property.is_stated_as(&p.name))
         {
             Some(at) => witness.subject_of(&case.properties[at].test, at),
+            // The run has gone on, so its last step may be that of another process.
+            None if *property == Property::Failed && violation.finding.is_some() => {
+                let error = violation.blamed_event.and_then(|at| self.error_of(at));
+                Subject::Steps(Vec::from_iter(error))
+            }
             None if *property == Property::Failed => Subject::Failure,
             None if *property == Property::Stuck => Subject::Waits,
             None if *property == Guarantee::NoDeadlock => {
                 Subject::Steps(Vec::from_iter(locks::victim(&self.events)))
             }
-            None if *property == Guarantee::NoRace => match checks.differences(self) {
-                Some(found) if found.tables.is_empty() => {
+            None if *property == Guarantee::NoRace => match &checks.differences {
+                found if !found.tables.is_empty() => Subject::Tables(found.tables.clone()),
+                found if !found.events.is_empty() => {
                     let lines = witness.reports.iter();
                     let repeated = lines.filter(|(text, _)| found.events.contains(text));
                     Subject::Steps(repeated.map(|(_, step)| *step).collect())
                 }
-                found => found.map_or(Subject::Other, |found| Subject::Tables(found.tables)),
+                // Only an answer differs.
+                _ => Subject::Steps(Vec::from_iter(violation.blamed_event)),
             },
             None => Subject::Other,
         };

@@ -1,5 +1,6 @@
 //! Turns coverage into the reasons for a `vacuous` verdict and into notes.
 
+use rowlock_model::finding::FindingKind;
 use rowlock_model::note::{Note, NoteKind, Setting};
 use rowlock_model::sql_text::statements;
 use rowlock_model::verdict::{Bounds, Verdict};
@@ -46,6 +47,9 @@ impl ActiveExploration {
     /// Returns the notes that accompany `verdict`, one sentence each.
     pub(crate) fn notes(&self, verdict: &Verdict) -> Vec<Note> {
         let dialect = self.global.db.dialect();
+        let mut passed = self.global.config.tolerated.iter();
+        let has_reported_failure =
+            passed.any(|finding| matches!(finding.kind, FindingKind::Failed | FindingKind::Error));
         match verdict {
             Verdict::Holds | Verdict::Vacuous(_) => {}
             Verdict::Violated(violation) if violation.property == Property::Stuck => {
@@ -55,12 +59,12 @@ impl ActiveExploration {
                     .filter_map(|coverage| coverage.uncommitted_note(dialect))
                     .collect();
             }
-            Verdict::Violated(_) => {
+            Verdict::Violated(_) | Verdict::Review(_) => {
                 let coverage = self.coverage();
                 let programs = coverage
                     .iter()
                     .filter_map(|each| each.spec.external.as_ref());
-                let notes = programs.flat_map(|program| program.notes());
+                let notes = programs.flat_map(|program| program.notes(has_reported_failure));
                 return notes.filter(|note| note.kind == NoteKind::Hint).collect();
             }
             Verdict::Incomplete(_) => return self.reduction_notes(),
@@ -78,7 +82,7 @@ impl ActiveExploration {
                 .chain(coverage.deadlock_note());
             notes.extend(unexercised.map(Note::coverage));
             if let Some(program) = &coverage.spec.external {
-                notes.extend(program.notes());
+                notes.extend(program.notes(has_reported_failure));
                 continue;
             }
             notes.extend(coverage.uncommitted_note(dialect));

@@ -26,10 +26,7 @@ impl GlobalState {
         if let Some(history) = &mut self.state.history {
             history.cycle_events = events;
         }
-        Err(PathAbort::Violation {
-            property: anomaly.guarantee.into(),
-            detail,
-        })
+        Err(PathAbort::violation(anomaly.guarantee.into(), detail))
     }
 
     /// Describes a dependency cycle in terms of transactions and event numbers.

@@ -3,6 +3,7 @@
 
 use rowlock_engine::database::{BoxedEngine, StatementId};
 use rowlock_engine::{interrupt, uncommitted};
+use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Property, Row, Value};
 
@@ -151,11 +152,14 @@ impl PropertyChecker {
                 global.check_race()?;
                 global.check_pool()?;
             }
-            TerminalKind::Stuck if !self.allow_blocked_forever => {
-                return Err(PathAbort::Violation {
-                    property: Property::Stuck,
-                    detail: global.describe_stuck(),
-                });
+            TerminalKind::Stuck
+                if !self.allow_blocked_forever
+                    && !global.tolerates(&Finding::of(FindingKind::Stuck)) =>
+            {
+                return Err(PathAbort::violation(
+                    Property::Stuck,
+                    global.describe_stuck(),
+                ));
             }
             // Committed transactions are final, however the execution would continue.
             TerminalKind::Stuck | TerminalKind::Truncated => global.check_serializable()?,
@@ -194,10 +198,10 @@ impl PropertyChecker {
             }
             self.occurred[at] = true;
             if property.kind != PropertyKind::Sometimes {
-                return Err(PathAbort::Violation {
-                    property: Property::Stated(property.name.as_str().into()),
-                    detail: describe_rows(&rows),
-                });
+                return Err(PathAbort::violation(
+                    Property::Stated(property.name.as_str().into()),
+                    describe_rows(&rows),
+                ));
             }
         }
         Ok(())

@@ -2,30 +2,38 @@
 //! process has finished.
 
 use rowlock_model::Guarantee;
+use rowlock_model::finding::{Finding, FindingKind};
 
 use crate::state::global::{ClientState, GlobalState, PathAbort};
 
 impl GlobalState {
+    fn reports_leaks(&self) -> bool {
+        self.config.no_leak && !self.tolerates(&Finding::of(FindingKind::Leak))
+    }
+
     /// Checks for resources left on a pooler's server connections once all processes have finished.
     /// Before that, they could belong to any process.
     pub(crate) fn check_pool(&self) -> Result<(), PathAbort> {
-        let held = self.config.no_leak.then(|| self.db.pool_held_resources());
+        let held = self.reports_leaks().then(|| self.db.pool_held_resources());
         match held.filter(|held| !held.is_empty()) {
             None => Ok(()),
-            Some(held) => Err(PathAbort::Violation {
-                property: Guarantee::NoLeak.into(),
-                detail: format!(
+            Some(held) => Err(PathAbort::violation(
+                Guarantee::NoLeak.into(),
+                format!(
                     "all processes have finished, but a server connection of the pooler \
                      still holds {}",
                     held.join(", ")
                 ),
-            }),
+            )),
         }
     }
 
     /// Checks for resources that a finished process holds permanently. Closed or lost sessions are
     /// exempt, because the server releases their resources when it detects the disconnect.
     pub(super) fn check_leaks(&self, process: usize) -> Result<(), PathAbort> {
+        if !self.reports_leaks() {
+            return Ok(());
+        }
         for (at, conn) in self.state.connections.iter().enumerate() {
             let server = self.server_id(at);
             let is_owned = usize::from(conn.process) == process && conn.client == ClientState::Open;
@@ -39,14 +47,14 @@ impl GlobalState {
                 held.remove(0);
             }
             if !held.is_empty() {
-                return Err(PathAbort::Violation {
-                    property: Guarantee::NoLeak.into(),
-                    detail: format!(
+                return Err(PathAbort::violation(
+                    Guarantee::NoLeak.into(),
+                    format!(
                         "{} has finished but still holds {}",
                         self.session_name(at),
                         held.join(", ")
                     ),
-                });
+                ));
             }
         }
         Ok(())

@@ -31,10 +31,7 @@ impl GlobalState {
         self.state.serial = Some(serial);
         match result? {
             None => Ok(()),
-            Some(detail) => Err(PathAbort::Violation {
-                property: Guarantee::Serializable.into(),
-                detail,
-            }),
+            Some(detail) => Err(PathAbort::violation(Guarantee::Serializable.into(), detail)),
         }
     }
 

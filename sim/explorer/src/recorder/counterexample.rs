@@ -2,8 +2,8 @@
 
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
-use rowlock_model::cause::Cause;
-use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_model::cause::{Cause, Fact};
+use rowlock_model::verdict::{Exploration, Violation};
 use rowlock_model::{Guarantee, Property};
 
 use super::tables::without_sessions;
@@ -15,9 +15,9 @@ use crate::state::global::GlobalState;
 
 impl Explorer {
     /// Records the server's rows and locks at each step of a counterexample in
-    /// [`Violation::trace`], and derives its cause and its relevant events. This replays each
-    /// counterexample and a few variations of it after the search, and has no effect on the verdict or
-    /// the counts.
+    /// [`Violation::trace`], and derives its cause, its relevant events and the blamed one. This
+    /// replays each counterexample and a few variations of it after the search, and has no effect on
+    /// the verdict or the counts.
     #[must_use]
     pub fn record_traces(mut self) -> Explorer {
         self.records_traces = true;
@@ -32,26 +32,29 @@ impl ActiveExploration {
         if !self.records_traces {
             return;
         }
-        let violation = match &mut exploration.verdict {
-            Verdict::Violated(violation) => Some(&mut **violation),
-            _ => None,
-        };
-        let mut violations = Vec::from_iter(violation);
+        let mut violations = Vec::from_iter(exploration.verdict.violation_mut());
+        violations.extend(&mut exploration.others);
         violations.extend(&mut exploration.plans.warnings);
         let _grace = limits::grace_period(&self.limits);
+        let tolerated = self.global.config.tolerated.clone();
         for violation in violations {
-            self.record(violation);
-            // The time that a program takes here must not cut a trace short.
-            interrupt::suspended(|| self.add_stacks(violation));
+            let own = violation.finding.clone();
+            let others = tolerated
+                .iter()
+                .filter(|known| Some(*known) != own.as_ref());
+            self.global.config.tolerated = others.cloned().collect();
+            self.switch_plans(&violation.schedule.plans);
+            self.seeking(own, |run| {
+                run.record(violation);
+                // The time that a program takes here must not cut a trace short.
+                interrupt::suspended(|| run.add_stacks(violation));
+            });
         }
     }
 
     /// Adds the trace to a counterexample, unless the replay does not repeat it exactly.
     fn record(&mut self, violation: &mut Violation) {
         let schedule = &violation.schedule;
-        if !schedule.plans.is_empty() {
-            self.global.use_plans(&schedule.plans);
-        }
         let mut recorder = self.global.start_recording();
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
         recorder.anomaly = anomalies.find(|anomaly| violation.property == *anomaly);
@@ -76,6 +79,10 @@ impl ActiveExploration {
             violation.relevant_events = replayed.relevant_events;
         } else if let Some(trace) = &mut violation.trace {
             trace.cause = Cause::default();
+        }
+        if !matches!(violation.property, Property::Stated(_)) {
+            let facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
+            violation.blamed_event = facts.flat_map(Fact::steps).max();
         }
     }
 }
@@ -144,7 +151,10 @@ impl GlobalState {
                 Subject::Cycle(vec![*kind])
             }
             Property::Guarantee(Guarantee::NoDeadlock) => Subject::Steps(counted.to_vec()),
-            Property::Failed => Subject::Failure,
+            Property::Failed => {
+                let process = self.judged_failure();
+                Subject::Failure(process.map(|at| self.config.actors[at].name.to_string()))
+            }
             Property::Stuck => Subject::Waits,
             Property::Guarantee(_) | Property::Panic => Subject::Other,
         }

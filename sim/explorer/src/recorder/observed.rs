@@ -44,7 +44,7 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
             ..Differences::default()
         }),
         observed::Subject::Steps(steps) => Subject::Steps(steps.clone()),
-        observed::Subject::Failure => Subject::Failure,
+        observed::Subject::Failure => Subject::Failure(None),
         observed::Subject::Waits => Subject::Waits,
         observed::Subject::Other => Subject::Other,
     };

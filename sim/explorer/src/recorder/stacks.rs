@@ -25,9 +25,6 @@ impl ActiveExploration {
             return;
         }
         let schedule = &violation.schedule;
-        if !schedule.plans.is_empty() {
-            self.global.use_plans(&schedule.plans);
-        }
         let replayed = self
             .global
             .replay_schedule(&mut self.checks, schedule, None);

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 
 use rowlock_engine::database::MemoMode;
 use rowlock_model::Property;
+use rowlock_model::finding::Finding;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Unsupported};
 
@@ -43,6 +44,8 @@ pub(crate) struct SearchResult {
     pub(crate) violations: Vec<u32>,
     /// A path to the first of them.
     pub(crate) witness: Vec<Choice>,
+    /// The finding of the first of them, if it has one.
+    pub(crate) finding: Option<Finding>,
     pub(crate) graph: StateGraph,
     /// The resource limit that was reached, if any.
     pub(crate) stopped: Option<String>,
@@ -218,6 +221,7 @@ impl<'a> Search<'a> {
 
     fn explore(&mut self, mark: GlobalMark, progress: &mut OnProgress<'_>) -> Result<(), Stop> {
         ExploreError::check_interrupt().map_err(PathAbort::Error)?;
+        self.global.learn_wanted_jumps().map_err(PathAbort::Error)?;
         self.checks.occurred.fill(false);
         self.rules_version = self.global.rules_version();
         if self.until == StopCondition::Exhausted {
@@ -457,8 +461,13 @@ impl<'a> Search<'a> {
         let choices = self.choices.len();
         match self.check_and_expand(before) {
             Ok(()) => {}
-            Err(PathAbort::Violation { property, .. }) => {
+            Err(PathAbort::Violation {
+                property, finding, ..
+            }) => {
                 self.choices.truncate(choices);
+                if self.result.violations.is_empty() {
+                    self.result.finding = finding;
+                }
                 self.record_violation(state, &property);
             }
             Err(abort) => return Err(abort),

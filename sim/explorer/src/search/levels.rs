@@ -54,7 +54,7 @@ type Pass<'a, T> =
 
 fn is_finding(exploration: &Exploration) -> bool {
     let verdict = &exploration.verdict;
-    matches!(verdict, Verdict::Violated(_) | Verdict::Unsupported(_))
+    verdict.violation().is_some() || matches!(verdict, Verdict::Unsupported(_))
 }
 
 /// Returns whether a search is incomplete because it has reached a limit.
@@ -94,6 +94,7 @@ impl ActiveExploration {
         let is_cut_short = self.refusals() > refusals;
         if is_cut_short {
             self.checks.left_asleep = left_asleep;
+            self.global.forget_refused_jumps();
             for (trie, length) in self.global.tries.iter_mut().zip(lengths) {
                 trie.truncate(length);
             }
@@ -330,8 +331,10 @@ impl ActiveExploration {
                 .extend(self.global.findings.unreached_deadline.map(unreached_note));
         }
         match &mut found.verdict {
-            Verdict::Violated(violation) => {
-                let replayed = self.shorten_advances(violation).unwrap_or_default();
+            Verdict::Violated(violation) | Verdict::Review(violation) => {
+                let finding = violation.finding.clone();
+                let replayed = self.seeking(finding, |run| run.shorten_advances(violation));
+                let replayed = replayed.unwrap_or_default();
                 found.counts.program_runs = self.program_runs();
                 let premature = self.programs().find_map(ExternalProgram::premature_end);
                 if let Some(cutoff) = premature.filter(|_| replayed.idle_program.is_some()) {
@@ -411,6 +414,8 @@ impl ActiveExploration {
                 .relevant_events
                 .clone_from(&replayed.relevant_events);
             violation.output.clone_from(&replayed.output);
+            violation.finding.clone_from(&replayed.finding);
+            violation.answers.clone_from(&replayed.answers);
             best = replayed;
             if let Some((_, detail)) = best.violation.take() {
                 violation.detail = detail;

@@ -17,17 +17,19 @@ impl Explorer {
     /// unless a violation was found before.
     pub(crate) fn run_limited<T: AsMut<Exploration> + From<Exploration>>(
         self,
-        search: impl FnOnce(&mut ActiveExploration, &Limits) -> Result<T, ExploreError>,
+        search: impl FnMut(&mut ActiveExploration, &Limits) -> Result<T, ExploreError>,
     ) -> Result<T, ExploreError> {
         let limits = self.limits.clone();
         let scope = self.scope();
+        let goes_on = self.goes_on;
         let _limits = limits::enforce(&limits);
         let result = self.start().and_then(|started| match started {
             Ok(mut run) => run.describing_panics(|run| {
                 if let Some(exploration) = run.without_search() {
                     return Ok(exploration.into());
                 }
-                let mut found = search(run, &limits)?;
+                let mut found = run.past_findings(&limits, goes_on, search)?;
+                run.add_traces(found.as_mut());
                 let verdict = &found.as_mut().verdict;
                 if scope.has_programs
                     && matches!(verdict, Verdict::Violated(v) if v.property == Property::Failed)
@@ -41,20 +43,26 @@ impl Explorer {
         let Some(reason) = interrupt::description() else {
             return result;
         };
-        let incomplete = Verdict::stopped(reason);
         let Ok(mut result) = result else {
-            return Ok(Exploration::new(incomplete, scope).into());
+            return Ok(Exploration::new(Verdict::stopped(reason), scope).into());
         };
-        let exploration = result.as_mut();
-        match &exploration.verdict {
-            Verdict::Violated(_) => {}
-            verdict @ Verdict::Incomplete(_) if !verdict.is_clean_sample() => {}
-            _ => {
-                exploration.verdict = incomplete;
-                exploration.notes.clear();
-            }
-        }
+        note_interrupt(result.as_mut());
         Ok(result)
+    }
+}
+
+/// Makes a result incomplete if a limit has interrupted the search before it found anything.
+pub(super) fn note_interrupt(exploration: &mut Exploration) {
+    let Some(reason) = interrupt::description() else {
+        return;
+    };
+    match &exploration.verdict {
+        Verdict::Violated(_) | Verdict::Review(_) => {}
+        verdict @ Verdict::Incomplete(_) if !verdict.is_clean_sample() => {}
+        _ => {
+            exploration.verdict = Verdict::stopped(reason);
+            exploration.notes.clear();
+        }
     }
 }
 

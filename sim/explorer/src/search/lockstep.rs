@@ -5,7 +5,7 @@
 
 use rowlock_engine::database::Footprint;
 use rowlock_model::schedule::Choice;
-use rowlock_model::verdict::{Exploration, Verdict};
+use rowlock_model::verdict::Exploration;
 
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
@@ -26,6 +26,7 @@ impl ActiveExploration {
         if !self.global.config.has_programs {
             return Ok(None);
         }
+        self.global.learn_wanted_jumps()?;
         let mark = self.global.mark();
         let observed = self.global.observation_count();
         let mut taken = Vec::new();
@@ -33,9 +34,9 @@ impl ActiveExploration {
         let result = self.run_lockstep(&mut taken);
         self.global.config.tracks_footprints = false;
         self.global.undo_to(mark);
-        match result {
+        let finding = match result {
             _ if self.global.observation_count() != observed => return self.try_lockstep(),
-            Err(PathAbort::Violation { .. }) if taken.len() > SHORT_SCHEDULE => {}
+            Err(PathAbort::Violation { finding, .. }) if taken.len() > SHORT_SCHEDULE => finding,
             // The search stops at once, and says why.
             Err(PathAbort::Error(ExploreError::Interrupted(_))) => return Ok(None),
             Err(PathAbort::Error(error)) => return Err(error),
@@ -43,16 +44,20 @@ impl ActiveExploration {
             Ok(()) | Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => {
                 return Ok(None);
             }
-        }
+        };
         let mut path = group_by_process(&taken);
-        let replayed = self.global.replay(&mut self.checks, &path);
+        let replayed = self.seeking(finding.clone(), |run| {
+            run.global.replay(&mut run.checks, &path)
+        });
         if !replayed.is_ok_and(|replayed| replayed.violation.is_some()) {
             path = taken.iter().map(|(choice, ..)| *choice).collect();
         }
         let mut counts = self.counts();
         counts.states = path.len() as u64 + 1;
         counts.transitions = path.len() as u64;
-        let verdict = Verdict::Violated(Box::new(self.counterexample(&path)?));
+        let verdict = self
+            .seeking(finding, |run| run.counterexample(&path))?
+            .into();
         Ok(Some(self.exploration(verdict, counts)))
     }
 

@@ -1,6 +1,7 @@
 //! Search algorithms over the state space, and the replay and shrinking of counterexamples.
 
 pub(crate) mod dfs;
+mod findings;
 pub(crate) mod levels;
 mod limited;
 mod lockstep;

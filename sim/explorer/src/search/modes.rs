@@ -28,6 +28,12 @@ impl ActiveExploration {
     /// Shrinks a violating path and returns its verdict.
     pub(crate) fn shrunk_verdict(&mut self, path: Vec<Choice>) -> Result<Verdict, ExploreError> {
         let found = self.counterexample(&path)?;
+        self.seeking(found.finding.clone(), |run| run.shrink(found, path))
+            .map(Verdict::from)
+    }
+
+    /// Shrinks `path`, whose counterexample is `found`.
+    fn shrink(&mut self, found: Violation, path: Vec<Choice>) -> Result<Violation, ExploreError> {
         let _grace = limits::grace_period(&self.limits);
         let mut best = path.clone();
         let shrunk = self
@@ -38,13 +44,11 @@ impl ActiveExploration {
             Err(ExploreError::Interrupted(_)) => {}
             Err(error) => return Err(error),
         }
-        Ok(Verdict::Violated(Box::new(
-            if best == path && interrupt::is_pending() {
-                found
-            } else {
-                self.counterexample(&best)?
-            },
-        )))
+        if best == path && interrupt::is_pending() {
+            Ok(found)
+        } else {
+            self.counterexample(&best)
+        }
     }
 
     /// Returns the counterexample that the exhaustive search would report, if a search limited to

@@ -8,7 +8,7 @@ use rowlock_model::verdict::{Exploration, Limits, Verdict};
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
 use crate::progress::OnProgress;
-use crate::state::global::{Budget, GlobalState, PathAbort};
+use crate::state::global::{Budget, GlobalState};
 use crate::state::learned::Counters;
 
 impl GlobalState {
@@ -22,8 +22,8 @@ impl GlobalState {
 }
 
 impl ActiveExploration {
-    /// Tries the lockstep schedule, runs `search` [in passes](Self::in_passes) with the default plans, explores the alternative
-    /// plans, and records the counterexamples if that was requested.
+    /// Tries the lockstep schedule, runs `search` [in passes](Self::in_passes) with the default plans,
+    /// and explores the alternative plans.
     pub(crate) fn in_passes_and_plans<T: AsMut<Exploration> + From<Exploration>>(
         &mut self,
         limits: &Limits,
@@ -35,20 +35,11 @@ impl ActiveExploration {
         }
         let mut found = match self.try_lockstep()? {
             Some(exploration) => exploration.into(),
-            None => {
-                if let Err(PathAbort::Error(error)) = self.global.run_perturbed() {
-                    return Err(error);
-                }
-                if self.global.config.has_programs {
-                    self.in_levels(progress, &mut search)?
-                } else {
-                    self.in_passes(&mut |run| search(run, progress))?
-                }
-            }
+            None if self.global.config.has_programs => self.in_levels(progress, &mut search)?,
+            None => self.in_passes(&mut |run| search(run, progress))?,
         };
         self.explore_plans(found.as_mut(), limits, progress)?;
         self.explain_delays(found.as_mut());
-        self.add_traces(found.as_mut());
         Ok(found)
     }
 

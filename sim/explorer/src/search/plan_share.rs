@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanMode};
-use rowlock_model::verdict::{Exploration, Verdict};
+use rowlock_model::verdict::{Exploration, Remainder, Verdict};
 
 use super::plans::has_warning;
 use crate::explorer::Explorer;
@@ -56,6 +56,12 @@ impl PlanShare {
         is_own
     }
 
+    /// Forgets the searches so far, because the exploration repeats them after a finding.
+    pub(super) fn clear_log(&self) {
+        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        log.clear();
+    }
+
     /// Returns the searches that the exploration has started.
     pub fn log(&self) -> PlanLog {
         let log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
@@ -64,10 +70,24 @@ impl PlanShare {
 
     /// Joins the results of all shares of an exploration. There must be at least one.
     pub fn combine(shares: &[(Exploration, PlanLog)]) -> Exploration {
+        let mut shares = shares.to_vec();
+        let mut passed = Vec::new();
+        for (result, _) in &mut shares {
+            if result.remainder != Remainder::Unknown {
+                passed.append(&mut result.take_violations());
+            }
+        }
+        let mut combined = PlanShare::combine_last_searches(&shares);
+        combined.add_violations(passed);
+        combined
+    }
+
+    /// Joins results that have no violation except the one at which they have stopped.
+    fn combine_last_searches(shares: &[(Exploration, PlanLog)]) -> Exploration {
         let results = || shares.iter().map(|(result, _)| result);
         // The first search decided. The shares can differ only in whether they ran out of resources.
         let early = results().filter(|result| result.plans.mode == PlanMode::Default);
-        let is_violated = |result: &&Exploration| matches!(result.verdict, Verdict::Violated(_));
+        let is_violated = |result: &&Exploration| result.verdict.violation().is_some();
         if let Some(result) = early.max_by_key(is_violated) {
             let violation = std::iter::once(result).chain(results()).find(is_violated);
             return violation.unwrap_or(result).clone();

@@ -63,6 +63,9 @@ impl ActiveExploration {
         progress: &mut OnProgress<'_>,
     ) -> Result<(), ExploreError> {
         let mode = self.plan_mode;
+        if let Some(share) = &self.plan_share {
+            share.clear_log();
+        }
         // Processes that never conflict under the default plans may do so under another.
         let passed = matches!(exploration.verdict, Verdict::Holds | Verdict::Vacuous(_));
         if mode == PlanMode::Default || !passed {
@@ -100,7 +103,7 @@ impl ActiveExploration {
                 }
                 flow
             });
-            let is_violated = |found: &Exploration| matches!(found.verdict, Verdict::Violated(_));
+            let is_violated = |found: &Exploration| found.verdict.violation().is_some();
             if let Some(limit) = interrupt::description()
                 && !found.as_ref().is_ok_and(is_violated)
             {
@@ -116,13 +119,15 @@ impl ActiveExploration {
                         coverage.delayed_purge = true;
                         continue;
                     }
-                    Verdict::Violated(violation) => {
+                    Verdict::Violated(violation) | Verdict::Review(violation) => {
                         violation.schedule.plans = vec![plan];
                         // Prefer a counterexample without any purge, which a replay can force.
                         let plan = PlanChoice::DelayedPurge;
                         let found = self.search_with_plan(&plan, limits, progress)?;
-                        if let Verdict::Violated(forcible) = found.verdict {
-                            *violation = forcible;
+                        if let Some(forcible) = found.verdict.violation()
+                            && forcible.is_for_review() == violation.is_for_review()
+                        {
+                            **violation = forcible.clone();
                             violation.schedule.plans = vec![plan];
                         }
                     }
@@ -139,12 +144,12 @@ impl ActiveExploration {
                     coverage.explored += 1;
                     continue;
                 }
-                Ok(Verdict::Violated(mut violation)) => {
+                Ok(Verdict::Violated(mut violation) | Verdict::Review(mut violation)) => {
                     coverage.explored += 1;
                     let is_verdict = mode == PlanMode::All || matches!(plan, PlanChoice::Cached(_));
                     violation.schedule.plans = vec![plan];
                     if is_verdict {
-                        exploration.verdict = Verdict::Violated(violation);
+                        exploration.verdict = Verdict::from(*violation);
                         exploration.notes.clear();
                         return Ok(());
                     }
@@ -172,6 +177,14 @@ impl ActiveExploration {
         Ok(())
     }
 
+    /// Switches to the plans of a schedule, or back to the default ones.
+    pub(crate) fn switch_plans(&mut self, plans: &[PlanChoice]) {
+        if self.plan.is_some() || !plans.is_empty() {
+            self.global.use_plans(plans);
+            self.plan = plans.first().cloned();
+        }
+    }
+
     /// Runs the exhaustive search with one alternative plan.
     fn search_with_plan(
         &mut self,
@@ -179,8 +192,7 @@ impl ActiveExploration {
         limits: &Limits,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        self.global.use_plans(std::slice::from_ref(plan));
-        self.plan = Some(plan.clone());
+        self.switch_plans(std::slice::from_ref(plan));
         let root = self.global.mark();
         let found = self.in_passes(&mut |run| run.search(limits, progress, false));
         // An error may have ended the search in the middle of a path.

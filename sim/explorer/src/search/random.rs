@@ -81,6 +81,7 @@ impl ActiveExploration {
             self.begin_level(self.bounds.delays.unwrap_or(REQUIRED_DELAYS));
         }
         let sampled = loop {
+            self.global.learn_wanted_jumps()?;
             let sampler = Sampler::new(&mut self.global, &mut self.checks, random, limits);
             let sampled = sampler.run(random.executions, progress)?;
             if !sampled.is_stale {
@@ -109,7 +110,6 @@ impl ActiveExploration {
         };
         let mut exploration = self.exploration(verdict, counts);
         self.explain_delays(&mut exploration);
-        self.add_traces(&mut exploration);
         Ok(exploration)
     }
 }
@@ -182,6 +182,10 @@ impl<'a> Sampler<'a> {
             self.result.executions += 1;
             self.length = self.length.max(path.len() as u64);
             match abort {
+                None if self.global.wanted_jump().is_some() => {
+                    self.result.is_stale = true;
+                    break;
+                }
                 None => {}
                 Some(PathAbort::Error(ExploreError::Interrupted(reason))) => {
                     self.result.stopped = Some(reason);

@@ -1,9 +1,11 @@
 //! Replays a sequence of choices and records the effect of each.
 
+use rowlock_model::finding::Finding;
 use rowlock_model::inspection::Trace;
 use rowlock_model::preemption::PausePoint;
 use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Choice, Event, RequestId, Schedule};
+use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Property};
 
 use super::pauses::{LongestPause, PauseLog};
@@ -22,6 +24,10 @@ pub struct ReplayResult {
     pub schedule: Schedule,
     /// The violated property and a description of the violation.
     pub violation: Option<(Property, String)>,
+    /// See [`Violation::finding`].
+    pub finding: Option<Finding>,
+    /// See [`Violation::answers`].
+    pub answers: Vec<String>,
     /// The indexes of the events that are relevant to the violation.
     pub relevant_events: Vec<usize>,
     /// The label of each external program that printed something, with its output.
@@ -41,6 +47,25 @@ pub struct ReplayResult {
     pub longest_pause: Option<LongestPause>,
     /// The server's state at each step, if the explorer was asked to record it.
     pub trace: Option<Box<Trace>>,
+}
+
+impl ReplayResult {
+    /// Returns the run as a counterexample, if it violates a property.
+    pub fn into_violation(self) -> Option<Violation> {
+        let (property, detail) = self.violation?;
+        Some(Violation {
+            property,
+            detail,
+            schedule: self.schedule,
+            relevant_events: self.relevant_events,
+            output: self.output,
+            stacks: Default::default(),
+            trace: self.trace,
+            finding: self.finding,
+            blamed_event: None,
+            answers: self.answers,
+        })
+    }
 }
 
 impl GlobalState {
@@ -66,7 +91,15 @@ impl GlobalState {
             _ => (event.choice, None),
         });
         self.set_preemptions(self.state.budget.preemptions.max(schedule.preemptions()));
-        self.replay_steps(checks, &steps.collect::<Vec<_>>(), recorder)
+        let steps = Vec::from_iter(steps);
+        // A recorded replay cannot be repeated, so the serial runs with its jumps must be known.
+        let advances = steps
+            .iter()
+            .any(|(choice, _)| matches!(choice, Choice::Advance(_)));
+        if recorder.is_some() && self.race.is_some() && advances {
+            self.replay_steps(checks, &steps, None)?;
+        }
+        self.replay_steps(checks, &steps, recorder)
     }
 
     fn replay_steps(
@@ -75,6 +108,7 @@ impl GlobalState {
         choices: &[(Choice, Option<&PausePoint>)],
         recorder: Option<Recorder>,
     ) -> Result<ReplayResult, ExploreError> {
+        self.learn_wanted_jumps()?;
         // A recorder makes the server track everything from the start.
         let observed = recorder.is_none().then(|| self.observation_count());
         let mark = self.mark();
@@ -171,6 +205,7 @@ impl GlobalState {
         }
         replayed.longest_pause = pauses.longest();
         replayed.output = self.program_output(&visited);
+        replayed.answers = self.response_statuses();
         let was_aborted = abort.is_some();
         if abort.is_none() {
             enabled.clear();
@@ -187,7 +222,12 @@ impl GlobalState {
         }
         match abort {
             None => {}
-            Some(PathAbort::Violation { property, detail }) => {
+            Some(PathAbort::Violation {
+                property,
+                detail,
+                finding,
+            }) => {
+                replayed.finding = finding;
                 replayed.relevant_events = self.relevant_events(&property, &histories, was_aborted);
                 replayed.violation = Some((property, detail));
             }

@@ -158,6 +158,7 @@ impl GlobalState {
         path: &[Choice],
         property: &Property,
     ) -> Result<Option<Vec<Choice>>, ExploreError> {
+        self.learn_wanted_jumps()?;
         let mark = self.mark();
         let mut taken = Vec::new();
         let mut enabled = Vec::new();
@@ -186,6 +187,7 @@ impl GlobalState {
         }
         self.undo_to(mark);
         match abort {
+            None if self.wanted_jump().is_some() => self.run_candidate(checks, path, property),
             Some(PathAbort::Error(error)) => Err(error),
             Some(PathAbort::Violation {
                 property: found, ..

@@ -148,6 +148,9 @@ impl<'a> DporSearch<'a> {
         let mark = self.global.mark();
         self.global.config.tracks_footprints = true;
         let result = loop {
+            if let Err(error) = self.global.learn_wanted_jumps() {
+                break Err(error.into());
+            }
             self.rules = self.global.rules_version();
             let result = self.explore(&mut Vec::new(), None, progress);
             self.global.undo_to(mark);
@@ -156,6 +159,7 @@ impl<'a> DporSearch<'a> {
                 Err(PathAbort::Unsupported(_)) if self.global.rules_version() != self.rules => {
                     Ok(SearchStatus::Restart)
                 }
+                Ok(_) if self.global.wanted_jump().is_some() => Ok(SearchStatus::Restart),
                 other => other,
             };
             match result {

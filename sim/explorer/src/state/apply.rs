@@ -28,12 +28,14 @@ impl GlobalState {
     /// Applies a choice returned by [`choices`](GlobalState::choices).
     #[inline]
     pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
-        self.truncate_accesses(self.state.path.len());
+        let is_tallied = self.race.is_some();
+        if is_tallied {
+            self.begin_tallied_step();
+        }
         self.state.path.push(choice);
-        let writes = self.race.is_some().then(|| self.write_count());
         let applied = self.apply_choice(choice);
-        if let Some(before) = writes {
-            self.tally_writes(before);
+        if is_tallied {
+            self.end_tallied_step();
         }
         // This takes precedence, because the SQL or the process may have handled the error.
         if interrupt::is_pending() {
@@ -186,6 +188,7 @@ impl GlobalState {
                 self.spend_budget(Some(Fault::Cancel), |budget| &mut budget.cancels);
                 let process = usize::from(p);
                 self.record_request(process, request.0);
+                self.tally_cancellation(process);
                 self.deliver(process, ProcessInput::Cancel(request.0))
             }
             Choice::Preempt(run, point) => self.preempt(run, point),
@@ -226,7 +229,6 @@ impl GlobalState {
         }
         let mut budget = self.state.budget;
         if !matches!(fault, Some(Fault::Preemption | Fault::Delay)) {
-            self.mark_disturbed();
             budget.awaits_recovery = self.config.has_programs;
         }
         *counter(&mut budget) -= 1;
@@ -522,7 +524,7 @@ impl GlobalState {
             self.effects.response = Some(response.clone());
         }
         if self.race.is_some() {
-            self.record_response(request, conn, &response);
+            self.tally_response(request, conn, &response);
         }
         let orphan = self
             .node(process)
@@ -666,6 +668,7 @@ impl GlobalState {
     }
 
     pub(crate) fn end_process(&mut self, process: usize, phase: Phase) {
+        self.tally_end(process);
         let old = self.state.processes[process];
         let node = NodeId::NONE;
         self.set_process(

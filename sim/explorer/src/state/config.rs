@@ -6,6 +6,7 @@ use rowlock_engine::database::{MemoMode, StatementId};
 use rowlock_engine::trace::TraceLevel;
 use rowlock_model::Isolation;
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::finding::Finding;
 
 use super::client_actions::SIGNALS_MAX;
 use super::global::PathAbort;
@@ -28,6 +29,11 @@ pub(crate) struct Config {
     pub(super) one_session_each: bool,
     /// Whether a finished process must have released all its resources.
     pub(crate) no_leak: bool,
+    /// The findings that count as passing, with those that they cover.
+    pub(crate) tolerated: Vec<Finding>,
+    /// The finding of the counterexample that is being shrunk or explained. The judge's findings that
+    /// do not cover it count as passing.
+    pub(crate) sought: Option<Finding>,
     /// Whether the server detects a crash immediately, making it one event instead of several.
     pub(crate) detect_crashes_immediately: bool,
     /// The maximum number of rounds per process, or 0 for no limit.

@@ -635,10 +635,6 @@ impl GlobalState {
             let may_resume = !matches!(target, Some(Target::Timer | Target::Polling(_)));
             self.set_pause(process, Pause::new(left.saturating_sub(steps), may_resume));
         }
-        // No serial run is that slow.
-        if is_own && target != Some(Target::Timer) && self.has_pause() {
-            self.mark_disturbed();
-        }
         is_own
     }
 

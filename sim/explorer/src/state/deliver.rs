@@ -189,9 +189,11 @@ impl GlobalState {
         );
         self.update_timers(process);
         self.tally_node(process);
-        let failed = |property: Property, detail: &str| PathAbort::Violation {
-            property,
-            detail: format!("{}: {detail}", self.config.actors[process].name),
+        let failed = |property: Property, detail: &str| {
+            PathAbort::violation(
+                property,
+                format!("{}: {detail}", self.config.actors[process].name),
+            )
         };
         if let Some(error) = self.tries[trie].node(id).failure()
             && !self.step_checks.is_answer(self, process)

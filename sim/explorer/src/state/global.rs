@@ -11,10 +11,11 @@ use std::sync::Arc;
 use rowlock_engine::database::{BoxedEngine, Mark, MemoMode, Progress, Request, Response};
 use rowlock_engine::interrupt;
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
+use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::program::coarse_time;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::{Bounds, SqlOwner, Unsupported};
-use rowlock_model::{DbError, ErrorClass, Property};
+use rowlock_model::{DbError, ErrorClass, Guarantee, Property};
 use rustc_hash::FxHashMap;
 
 use super::clock_experiment::ClockExperimentCache;
@@ -163,7 +164,12 @@ pub(crate) struct GlobalMark {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PathAbort {
     /// A property is violated.
-    Violation { property: Property, detail: String },
+    Violation {
+        property: Property,
+        detail: String,
+        /// See [`Violation::finding`](rowlock_model::verdict::Violation::finding).
+        finding: Option<Finding>,
+    },
     /// A process uses a feature that the simulator does not support.
     Unsupported(Unsupported),
     /// The exploration itself failed.
@@ -171,6 +177,20 @@ pub(crate) enum PathAbort {
 }
 
 impl PathAbort {
+    /// Creates an abort for a violation that the judge has no part in.
+    pub(crate) fn violation(property: Property, detail: String) -> PathAbort {
+        let kind = match property {
+            Property::Stuck => Some(FindingKind::Stuck),
+            Property::Guarantee(Guarantee::NoLeak) => Some(FindingKind::Leak),
+            _ => None,
+        };
+        PathAbort::Violation {
+            property,
+            detail,
+            finding: kind.map(Finding::of),
+        }
+    }
+
     /// Creates an abort for an unsupported feature that is not tied to a statement.
     pub(crate) fn unsupported(feature: String) -> PathAbort {
         PathAbort::Unsupported(Unsupported {
@@ -209,7 +229,7 @@ impl From<ExploreError> for PathAbort {
 /// The decisions that a step needs before it can end. Apart from monitors, this is the only way in
 /// which the state calls the properties. A step in which none of these events occurs makes no call.
 pub(crate) trait StepChecks {
-    /// Returns whether the failure of a process is its answer, and not a violation.
+    /// Returns whether the failure of a process is its answer, which is judged when the run ends.
     fn is_answer(&self, global: &GlobalState, process: usize) -> bool;
 
     /// Checks a process that has just finished, if [`Config::no_leak`] is set.
@@ -367,6 +387,8 @@ impl GlobalState {
             initial_writes: 0,
             one_session_each,
             no_leak: false,
+            tolerated: Vec::new(),
+            sought: None,
             detect_crashes_immediately,
             rounds: bounds.rounds,
             sleeps: bounds.sleeps,
@@ -628,13 +650,27 @@ impl GlobalState {
     #[inline]
     pub(crate) fn rules_version(&self) -> u64 {
         let adds_stops = |fact| u64::from(self.config.has_clock_budget && self.learned.knows(fact));
-        4 * self.db.rules_version() + 2 * adds_stops(Fact::Slept) + adds_stops(Fact::ClockObserved)
+        let version = self.db.rules_version() + self.jump_requests() as u64;
+        4 * version + 2 * adds_stops(Fact::Slept) + adds_stops(Fact::ClockObserved)
     }
 
     /// Returns the number of kinds of state that statements have observed. If it grows during a run,
     /// the run may have lacked data that the server did not track yet, so its failure proves nothing.
+    /// It also grows if the run could not be judged, because serial runs are missing.
     pub(crate) fn observation_count(&self) -> usize {
-        self.db.observations().len()
+        self.db.observations().len() + self.jump_requests()
+    }
+
+    #[inline]
+    fn jump_requests(&self) -> usize {
+        let race = self.race.as_ref();
+        race.map_or(0, |race| race.baseline.jump_requests)
+    }
+
+    /// Returns whether a run with this finding counts as passing.
+    pub(crate) fn tolerates(&self, finding: &Finding) -> bool {
+        let mut tolerated = self.config.tolerated.iter();
+        tolerated.any(|known| known.covers(finding))
     }
 
     /// Returns the fingerprint of the global state.

@@ -67,8 +67,8 @@ pub(crate) struct Findings {
     pub(crate) has_skipped_deadlines: bool,
     /// Whether the bound on delays has disabled a choice.
     pub(crate) has_more_delays: bool,
-    /// Whether a run has had a stale write that `no race` cannot judge.
-    pub(crate) has_undecided_overwrite: bool,
+    /// Whether a run has had a deadlock, and has passed `no race` all the same.
+    pub(crate) has_harmless_deadlock: bool,
     /// The nearest deadline that idle programs have not reached.
     pub(crate) unreached_deadline: Option<UnreachedDeadline>,
     /// For each monitor, whether it has reported its required event.
@@ -84,7 +84,7 @@ impl Findings {
             has_preemption,
             has_skipped_deadlines,
             has_more_delays,
-            has_undecided_overwrite,
+            has_harmless_deadlock,
             // Programs are searched on one thread.
             unreached_deadline: _,
             occurred,
@@ -94,7 +94,7 @@ impl Findings {
             has_preemption,
             has_skipped_deadlines,
             has_more_delays,
-            has_undecided_overwrite,
+            has_harmless_deadlock,
         ]
         .into_iter()
         .chain(occurred)

@@ -140,10 +140,7 @@ impl GlobalState {
             MonitorResult::Ok => {}
             MonitorResult::Happened => self.findings.occurred[at] = true,
             MonitorResult::Violated(detail) => {
-                return Err(PathAbort::Violation {
-                    property: self.monitors[at].property(),
-                    detail,
-                });
+                return Err(PathAbort::violation(self.monitors[at].property(), detail));
             }
             MonitorResult::Failed(error) => {
                 return Err(PathAbort::from_query_error(self.monitors[at].name(), error));

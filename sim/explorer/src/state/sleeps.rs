@@ -18,6 +18,7 @@ use rowlock_model::schedule::Choice;
 
 use super::global::{Budget, GlobalState, ProcessState, Timer};
 use super::object::ExplorerObject;
+use super::outcome::tally::Lapse;
 use super::stops::MARGIN_MICROS;
 use crate::runtime::HostRequest;
 
@@ -87,7 +88,13 @@ impl GlobalState {
     pub(super) fn advance_clock(&mut self, by: i64) {
         self.touch(ExplorerObject::Advances);
         let mut charges_timeouts = false;
+        let had_pause = self.has_pause();
         let is_for_programs = self.config.has_programs && self.pass_time(by);
+        let mut lapse = match (had_pause, self.has_pause()) {
+            (true, _) => Lapse::LongerJump,
+            (false, true) => Lapse::Jump,
+            (false, false) => Lapse::Wait,
+        };
         if !is_for_programs && !self.ends_sleep(Choice::Advance(by)) {
             match self.state.budget.clock.checked_sub(1) {
                 Some(clock) => {
@@ -95,11 +102,12 @@ impl GlobalState {
                         clock,
                         ..self.state.budget
                     });
-                    self.mark_disturbed();
+                    lapse = Lapse::Jump;
                 }
                 None => charges_timeouts = true,
             }
         }
+        self.tally_lapse(lapse, by);
         let before = self.db.now_micros();
         let now = before + by;
         let mut charged: Vec<usize> = self

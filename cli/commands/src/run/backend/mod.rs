@@ -97,7 +97,8 @@ impl Subject<'_> {
 pub(crate) struct SearchOptions {
     /// The orders that must be covered. A backend may cover more, and its scope says which it has.
     pub(crate) orders: Orders,
-    /// Whether to go on after a violation. The remainder of the result says whether the backend has.
+    /// Whether to go on after a violation, as every search does after a run that is for review. The
+    /// remainder of the result says whether the backend has.
     pub(crate) goes_on: bool,
     /// Zero means no limit.
     pub(crate) time_limit: Duration,
@@ -106,11 +107,11 @@ pub(crate) struct SearchOptions {
 }
 
 impl SearchOptions {
-    /// Returns the options of `check` and `run`.
-    pub(crate) fn of_check(config: &CheckOptions) -> SearchOptions {
+    /// Returns the options of `check` and `run` for a case.
+    pub(crate) fn of_check(config: &CheckOptions, case: &Case) -> SearchOptions {
         SearchOptions {
             orders: Orders::All,
-            goes_on: false,
+            goes_on: config.goes_on(case),
             time_limit: Duration::from_millis(config.explore.limits.time_ms),
             deadline: None,
         }
@@ -143,7 +144,7 @@ pub(crate) struct Trial<'a> {
     pub(crate) rewriter: Arc<dyn Rewriter>,
     /// A statement to run after the setup.
     pub(crate) setup: Option<&'a str>,
-    /// The violations that may remain, if the search goes on after one.
+    /// The findings that may remain. The search may end at any other, even if it is for review.
     pub(crate) tolerated: &'a [Finding],
     pub(crate) errors: ErrorRules,
 }

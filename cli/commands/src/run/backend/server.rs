@@ -102,7 +102,7 @@ impl<'a> Server<'a> {
             proxy,
             subject,
             searched,
-            last: SearchOptions::of_check(subject.config),
+            last: SearchOptions::of_check(subject.config, subject.selected.case),
             serial: None,
         }
     }
@@ -141,10 +141,10 @@ impl<'a> Server<'a> {
         };
         match found.verdict {
             Verdict::Holds => found.verdict = partial("violation"),
-            Verdict::Violated(_) if has_passed => {
+            Verdict::Violated(_) | Verdict::Review(_) if has_passed => {
                 found.remainder = partial("other violation").into()
             }
-            Verdict::Violated(_) => {}
+            Verdict::Violated(_) | Verdict::Review(_) => {}
             _ => found.notes.push(Note::hint(left_out)),
         }
     }
@@ -250,16 +250,18 @@ impl Backend for Server<'_> {
 
     fn confirm(
         &mut self,
-        _: &Violation,
+        violation: &Violation,
         _: Duration,
         _: &mut Servers,
     ) -> Result<Option<ConfirmationReport>, Failure> {
-        // A search that goes on returns only the violations that it could repeat.
-        Ok(self.last.goes_on.then(|| ConfirmationReport {
+        // A scan tells the findings that a server has repeated from those of the simulator.
+        let is_scan = self.searched.survey.is_some();
+        Ok(is_scan.then(|| ConfirmationReport {
             case: self.subject.selected.named.clone(),
             server: self.name(),
             has_programs: self.searched.case.has_programs(),
             compares_steps: false,
+            is_for_review: violation.is_for_review(),
             confirmation: Confirmation::Confirmed(Evidence::Property),
             ignored: Vec::new(),
         }))

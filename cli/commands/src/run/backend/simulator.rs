@@ -12,10 +12,7 @@ use rowlock::internals::run::{load_programs, simulator, with_default_mode};
 use rowlock_explorer::{
     CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind, ProcessSpec,
 };
-use rowlock_model::cause::Fact;
-use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::rewrite::{Rewrite, Rewriter};
-use rowlock_model::{Guarantee, Property};
 use rowlock_oracle::{Departure, KnownTurn, SerialOutcomes, TurnResult, describe_unwritten};
 use rowlock_real::proxy::Errors;
 use rowlock_reports::real::ConfirmationReport;
@@ -36,7 +33,7 @@ use crate::{
 /// multiple of their runs in the finding.
 const RUNS: (u64, u64) = (128, 3);
 
-/// The simulator, and the case to search on it. It covers all orders, and stops at its first violation.
+/// The simulator, and the case to search on it. It covers all orders.
 pub(crate) struct Simulator<'a> {
     subject: Subject<'a>,
     /// The start of a serial order as a test has run it, if the case comes from one.
@@ -109,22 +106,6 @@ fn not_searched(reason: String) -> Exploration {
     Exploration::new(verdict, Scope::default())
 }
 
-/// Derives the finding of a violated built-in check, and the event to blame, from its cause.
-fn diagnose(violation: &mut Violation) {
-    let kind = match violation.property {
-        Property::Stated(_) => return,
-        Property::Guarantee(Guarantee::NoRace) => FindingKind::WrongRows,
-        _ => FindingKind::Error,
-    };
-    let mut facts = Vec::from_iter(violation.trace.iter().flat_map(|t| t.cause.facts.clone()));
-    violation.blamed_event = facts.iter().flat_map(Fact::steps).max();
-    let changes = facts.iter_mut().flat_map(Fact::changes_mut);
-    violation.finding = Some(Finding::new(
-        kind,
-        changes.map(|change| change.table.clone()),
-    ));
-}
-
 impl Backend for Simulator<'_> {
     fn name(&self) -> String {
         format!("simulated {}", self.subject.selected.case.version)
@@ -138,6 +119,7 @@ impl Backend for Simulator<'_> {
         } = self.subject;
         let mut explore = suite::mode(config, selected);
         explore.limits.time_ms = options.time_left_ms(Duration::ZERO);
+        explore.goes_on = options.goes_on;
         let departure = self.departure(explore.limits.time_ms);
         if let Some((Departure::Status, reason)) = departure {
             return Ok(CaseOutcome::Done(not_searched(reason), Vec::new()).into());
@@ -157,21 +139,24 @@ impl Backend for Simulator<'_> {
         let CaseOutcome::Done(found, _) = &mut attempt.outcome else {
             return Ok(attempt);
         };
-        match &mut found.verdict {
-            // The write may have matched no row in the test either, so a violation counts.
-            Verdict::Violated(violation) => diagnose(violation),
+        // The write may have matched no row in the test either, so a violation counts.
+        let violations = found.take_violations();
+        match found.verdict {
             Verdict::Holds
             | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten) => {
                 match departure {
-                    Some((Departure::Unwritten(_), reason)) => {
+                    Some((Departure::NoWrite, reason)) if violations.is_empty() => {
+                        *found = not_searched(reason);
+                    }
+                    Some((_, reason)) => {
                         found.verdict = Verdict::Incomplete(IncompleteReason::Program(reason));
                     }
-                    Some((_, reason)) => *found = not_searched(reason),
                     None => {}
                 }
             }
             _ => {}
         }
+        found.add_violations(violations);
         Ok(attempt)
     }
 
@@ -365,6 +350,7 @@ impl<'a> SimulatorTrials<'a> {
         });
         Some(
             explorer
+                .tolerate(trial.tolerated.iter().cloned())
                 .limits(self.options.limits.clone())
                 .reductions(self.options.reductions),
         )

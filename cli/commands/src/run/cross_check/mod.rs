@@ -38,7 +38,7 @@ impl Checker<'_> {
         let mut cross_check = None;
         let mut result = Ok(true);
         if let CaseOutcome::Done(exploration, _) = &mut outcome
-            && exploration.verdict == Verdict::Holds
+            && config.holds(case, exploration)
             && config.real_server != RealServer::Never
             && (case.has_programs() || config.confirm)
         {
@@ -65,7 +65,9 @@ impl Checker<'_> {
                     Ok(()) => return Ok(false),
                     Err(cause) => {
                         let reason = format!("{difference}; the server cannot take over: {cause}");
+                        let accepted = exploration.take_violations();
                         exploration.verdict = Verdict::stopped(reason);
+                        exploration.add_violations(accepted);
                     }
                 },
             }

@@ -53,7 +53,9 @@ impl Checker<'_> {
         spent: Duration,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        let (Some(result), Some(_)) = (report.result(), report.violation()) else {
+        // Only the author knows what the right outcome of a run for review would be.
+        let violation = report.violation().filter(|found| !found.is_for_review());
+        let (Some(result), Some(_)) = (report.result(), violation) else {
             return Ok(());
         };
         let is_wanted = match self.config.fixes {

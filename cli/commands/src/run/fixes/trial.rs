@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use rowlock_model::finding::Finding;
+use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::rewrite::{Rewrite, Rewriter};
-use rowlock_model::verdict::Exploration;
+use rowlock_model::verdict::{Exploration, Violation};
 use rowlock_model::{DbError, Dialect, Guarantee, Value};
 use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::Errors;
@@ -29,6 +29,8 @@ impl Rewriter for Rules {
             .rewrite(step, sql, args, self.dialect)
     }
 
+    /// A process that fails because of a new transient error counts as crashed. The change is then still
+    /// a remedy if the data is right, and is reported with the error that the program must handle.
     fn excuses(&self, error: &DbError) -> bool {
         self.candidate.is_some()
             && is_transient(error.class)
@@ -40,9 +42,9 @@ impl Rewriter for Rules {
 pub(super) struct Goal {
     /// The errors that occur without any change.
     pub(super) known: Errors,
-    /// Whether a deadlock counts as a new error, and not as a violation.
+    /// Whether a deadlock counts as a new error even if the case has the check `no deadlock`.
     pub(super) excuses_deadlocks: bool,
-    /// The other violations of the case that may remain.
+    /// The findings of the case's other races, which may remain.
     pub(super) tolerated: Vec<Finding>,
 }
 
@@ -106,21 +108,57 @@ impl Goal {
         trials.serial_runs(&trial)
     }
 
-    /// Searches the case with a change. Returns the result and the new errors, unless it cannot run.
+    fn is_tolerated(&self, violation: &Violation) -> bool {
+        let is_covered = |own: &Finding| self.tolerated.iter().any(|other| other.covers(own));
+        violation.finding.as_ref().is_some_and(is_covered)
+    }
+
+    /// Searches the case with a change. Returns the result without the tolerated findings, and the new
+    /// errors, unless it cannot run.
     pub(super) fn search(
         &self,
         trials: &mut dyn Trials,
         candidate: &Candidate,
     ) -> Option<(Exploration, Errors)> {
         let trial = self.trial(trials.case(), Some(candidate));
-        trials.search(&trial)
+        let (mut found, errors) = trials.search(&trial)?;
+        let mut violations = found.take_violations();
+        violations.retain(|violation| !self.is_tolerated(violation));
+        found.add_violations(violations);
+        Some((found, errors))
     }
 }
 
-/// Returns whether the fix of `finding` may leave `other`. One that is as grave, in the same tables, is
-/// probably the same race.
+/// Returns whether the fix of the violation `finding` may leave `other`. One that shares a table or another
+/// subject with it is probably the same race, unless its data is right.
 fn tolerates(finding: &Finding, other: &Finding) -> bool {
-    let tables = &finding.tables;
-    let is_related = tables.is_empty() || tables.iter().any(|table| other.tables.contains(table));
-    other.kind > finding.kind || !is_related
+    let tables = other.tables();
+    let is_related = finding.covers(other)
+        || !finding.subjects.is_disjoint(&other.subjects)
+        || finding.tables().iter().any(|table| tables.contains(table));
+    !is_related || (other.kind == FindingKind::Error && finding.kind != FindingKind::Failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::finding::Subject;
+
+    use super::*;
+
+    #[test]
+    fn a_fix_may_leave_only_the_findings_of_other_races() {
+        use FindingKind::{Differs, Error, Failed, Lost, Stuck, Twice};
+        let of = |kind, table: &str, column: &str| Finding {
+            kind,
+            subjects: [Subject::Column(table.into(), column.into())].into(),
+        };
+        let lost = of(Lost, "account", "balance");
+        assert!(!tolerates(&lost, &lost));
+        assert!(!tolerates(&lost, &of(Differs, "account", "version")));
+        assert!(tolerates(&lost, &of(Twice, "coupon", "uses")));
+        let error = of(Error, "account", "balance");
+        assert!(tolerates(&lost, &error));
+        assert!(!tolerates(&of(Failed, "account", "balance"), &error));
+        assert!(!tolerates(&Finding::of(Stuck), &Finding::of(Stuck)));
+    }
 }

@@ -10,8 +10,8 @@ use rowlock_real::proxy::{Live, ProgramId};
 use super::super::capture::{Captured, Handler, Replay};
 use super::super::state::{Additions, Source, State, States};
 use super::failure;
-use super::route::{route, without_tokens};
 use crate::Dialect;
+use crate::route::{route, without_tokens};
 use crate::run::Failure;
 
 /// The range of the pauses between two looks at the programs.

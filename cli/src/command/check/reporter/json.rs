@@ -65,10 +65,10 @@ impl Reporter for Json<'_> {
         if let Some(result) = report.result() {
             self.output.json(&json::case(result))?;
         }
-        if let Some(violation) = report.violation().filter(|_| self.config.draw) {
-            let options = &self.output.render_options;
-            self.output
-                .json(&json::counterexample(&report.case, violation, options))?;
+        if self.config.draw
+            && let Some(object) = json::counterexample(report, &self.output.render_options)
+        {
+            self.output.json(&object)?;
         }
         if self.config.report.steps {
             self.steps(report)?;
@@ -112,11 +112,15 @@ fn count(report: &CaseReport, tally: &mut Tally) {
     }
     tally.cases += 1;
     tally.as_expected += u64::from(report.result().is_some_and(|result| result.as_expected));
+    tally.accepted += report
+        .result()
+        .map_or(0, |result| result.accepted.len() as u64);
     let exploration = report.exploration();
     tally.plan_warnings += u64::from(exploration.is_some_and(|e| !e.plans.warnings.is_empty()));
     match exploration.map(|e| &e.verdict) {
         Some(Verdict::Holds) => tally.holds += 1,
         Some(Verdict::Violated(_)) => tally.violated += 1,
+        Some(Verdict::Review(_)) => tally.review += 1,
         _ => tally.inconclusive += 1,
     }
 }

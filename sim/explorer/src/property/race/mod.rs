@@ -1,16 +1,18 @@
 //! Implements the guarantee `no race`: every run must end like one in which the processes run one
-//! after another. `rowlock_oracle` compares the outcomes, `serial` produces the serial runs, and
+//! after another. `rowlock_oracle` judges the runs, `serial` and `jumps` produce the serial ones, and
 //! `state::outcome` records the facts of a run.
 
+mod jumps;
 mod outcomes;
 mod serial;
 
+use rowlock_model::finding::FindingKind;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_model::{Guarantee, Property};
-use rowlock_oracle::{AnswerKind, Differences, Judgment, Oracle, Overwrite, Run};
+use rowlock_oracle::{AnswerKind, Differences, Judgment, Oracle, SerialRun, judge};
 
 use self::serial::SerialRuns;
 use crate::error::ExploreError;
@@ -18,6 +20,7 @@ use crate::explorer::{ActiveExploration, Explorer};
 use crate::program::ProcessSpec;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::outcome::OutcomeTracker;
+use crate::state::outcome::baseline::{Baseline, Step};
 
 impl Explorer {
     /// Leaves a table (`audit_log`) or a column (`account.last_login`) out of the outcomes that
@@ -37,13 +40,6 @@ impl Explorer {
     pub fn guarantees(&self) -> &[Guarantee] {
         &self.guarantees
     }
-
-    /// Leaves the perturbed run to a search that tries the lockstep schedule first, which may not
-    /// need it.
-    pub(crate) fn deferring_perturbed_run(mut self) -> Explorer {
-        self.defers_perturbed_run = true;
-        self
-    }
 }
 
 impl GlobalState {
@@ -60,12 +56,7 @@ impl GlobalState {
     }
 
     /// Runs the processes one after another from the current state, which must be the initial one.
-    /// With `defers_perturbed_run`, generated keys are recognized only after
-    /// [`run_perturbed`](Self::run_perturbed).
-    pub(crate) fn learn_serial_runs(
-        &mut self,
-        defers_perturbed_run: bool,
-    ) -> Result<(), PathAbort> {
+    pub(crate) fn learn_serial_runs(&mut self) -> Result<(), PathAbort> {
         if self.race.is_none() {
             return Ok(());
         }
@@ -74,14 +65,15 @@ impl GlobalState {
         let race = self.race();
         race.initial = initial.into();
         race.start_micros = now;
-        race.baseline.oracle = None;
-        race.baseline.shortfall = None;
-        race.baseline.awaiting_perturbed_run = None;
-        race.baseline.plans.get_or_insert_default();
-        let found = SerialRuns::collect(self)?;
-        // A random value can equal the one that it replaces, so even the number of changes varies.
-        let defers_perturbed_run =
-            defers_perturbed_run && !self.db.random_usage().has_drawn_number();
+        let old = std::mem::take(&mut race.baseline);
+        race.baseline = Baseline {
+            ignore: old.ignore,
+            plans: Some(old.plans.unwrap_or_default()),
+            jump_requests: old.jump_requests,
+            omits_jumps: old.omits_jumps,
+            ..Baseline::default()
+        };
+        let found = SerialRuns::collect(self, None)?;
         let race = self.race();
         if let Some(error) = found.setup_error(&race.specs) {
             return Err(error.into());
@@ -92,39 +84,27 @@ impl GlobalState {
         match (found.into_complete(), cutoff) {
             (Err(reason), _) => race.baseline.shortfall = Some(reason),
             (_, Some(cutoff)) => {
-                race.baseline.shortfall = Some(VacuousReason::NotExercised(cutoff.reason))
+                race.baseline.shortfall = Some(VacuousReason::NotExercised(cutoff.reason));
             }
-            (Ok((runs, steps)), None) => {
-                if defers_perturbed_run {
-                    let oracle = Oracle::new(&runs, &[], &race.baseline.ignore);
-                    race.baseline.oracle = Some(oracle.map_err(ExploreError::Setup)?);
-                }
-                race.baseline.awaiting_perturbed_run = Some((runs, steps));
-            }
+            (Ok((runs, steps)), None) => self.learn_oracle(runs, &steps)?,
         }
-        if defers_perturbed_run {
-            Ok(())
-        } else {
-            self.run_perturbed()
-        }
+        Ok(())
     }
 
-    /// Repeats a serial run with other generated keys and random values, unless that has been done.
-    pub(crate) fn run_perturbed(&mut self) -> Result<(), PathAbort> {
-        let Some((runs, steps)) = self
-            .race
-            .as_mut()
-            .and_then(|race| race.baseline.awaiting_perturbed_run.take())
-        else {
-            return Ok(());
-        };
-        let perturbed = serial::repeat_with_key_gaps(self, &steps)?;
-        let redrawn = serial::repeat_with_other_draws(self, &steps)?;
+    /// Repeats `steps`, which are those of the first complete run, with other generated keys and random
+    /// values, and creates the oracle.
+    fn learn_oracle(&mut self, runs: Vec<SerialRun>, steps: &[Step]) -> Result<(), PathAbort> {
+        let perturbed = serial::repeat_with_key_gaps(self, steps)?;
+        let redrawn = serial::repeat_with_other_draws(self, steps)?;
         let race = self.race();
-        let oracle = Oracle::new(&runs, perturbed.as_slice(), &race.baseline.ignore);
-        race.baseline.oracle = Some(oracle.map_err(ExploreError::Setup)?.with_draws(&redrawn));
+        let baseline = &mut race.baseline;
+        let oracle = Oracle::new(&runs, perturbed.as_slice(), &baseline.ignore);
+        baseline.oracle = Some(oracle.map_err(ExploreError::Setup)?.with_draws(&redrawn));
+        baseline.turns = runs.iter().map(|run| run.order.len()).max().unwrap_or(0);
         let complete = runs.into_iter().filter(|serial| serial.is_complete);
-        race.baseline.complete_runs = complete.map(|serial| serial.run).collect();
+        baseline.complete_runs = complete.map(|serial| serial.run).collect();
+        // A tally depends on the columns that the oracle watches.
+        race.successors.clear();
         Ok(())
     }
 
@@ -138,7 +118,7 @@ impl GlobalState {
             return;
         };
         *used = plans.to_vec();
-        if self.learn_serial_runs(false).is_err() {
+        if self.learn_serial_runs().is_err() {
             // The search meets the same error.
             let reason = "the serial runs fail with this plan".to_owned();
             let race = self.race();
@@ -147,95 +127,83 @@ impl GlobalState {
         }
     }
 
-    /// Returns whether the failure of a process is its answer, and not a violation.
+    /// Returns whether the failure of a process is its answer, which is judged when the run ends.
     pub(super) fn is_answer(&self, process: usize) -> bool {
         let answers = self.node(process).answers();
         let Some(race) = self.race.as_ref().filter(|_| !answers.is_empty()) else {
             return false;
         };
-        let group = &race.specs[self.config.actors[process].trie].name;
-        let is_serial = |o: &Oracle| o.fails_serially(group, &self.tally(process).answers);
-        answers.iter().all(|a| a.kind != AnswerKind::Unhandled)
-            || race
-                .baseline
-                .oracle
-                .as_ref()
-                .map_or(race.baseline.shortfall.is_none(), is_serial)
+        // Without serial runs, nothing else would report an unhandled error.
+        race.baseline.shortfall.is_none() || answers.iter().all(|a| a.kind != AnswerKind::Unhandled)
     }
 
     /// Returns the parts of the current outcome that [`check_race`](Self::check_race) objects to.
     pub(crate) fn race_differences(&mut self) -> Option<Differences> {
-        self.race.as_ref()?;
-        let run = self.current_run().ok()?;
-        let mut differences = self.race().baseline.oracle.as_ref()?.differences(&run);
-        if let Some(Overwrite::Lost { table, .. }) = self.overwrite(&run)
-            && differences == Differences::default()
-        {
-            differences.tables.push(table);
-        }
-        let mut tallies = (0..self.state.processes.len()).filter_map(|p| self.stored_tally(p));
-        // After a fault, only the calls are compared.
-        if tallies.any(|tally| tally.is_disturbed) {
-            differences.tables.clear();
-        }
-        Some(differences)
+        Some(self.judge_current_run().ok()??.differences)
     }
 
-    /// Compares the outcome of a state in which all processes have ended with the serial ones.
+    /// Returns the process with an unhandled error for which [`check_race`](Self::check_race) fails.
+    pub(crate) fn judged_failure(&mut self) -> Option<usize> {
+        self.is_complete().then_some(())?;
+        self.judge_current_run().ok()??.failed
+    }
+
+    /// Judges a state in which all processes have ended.
     pub(crate) fn check_race(&mut self) -> Result<(), PathAbort> {
-        if self
-            .race
-            .as_ref()
-            .is_none_or(|race| race.baseline.oracle.is_none())
-        {
-            return Ok(());
-        }
-        let tallies = || (0..self.state.processes.len()).filter_map(|p| self.stored_tally(p));
-        let is_disturbed = tallies().any(|tally| tally.is_disturbed);
-        if is_disturbed && tallies().all(|tally| tally.events.is_empty()) {
-            return Ok(());
-        }
-        let run = self.current_run()?;
-        let race = self.race();
-        let Some(oracle) = &race.baseline.oracle else {
+        let Some(judgment) = self.judge_current_run()? else {
             return Ok(());
         };
-        let detail = if is_disturbed {
-            oracle.repeated_call(&run)
-        } else if race.baseline.awaiting_perturbed_run.is_some() && oracle.has_serial_counts(&run) {
-            None
-        } else {
-            match oracle.judge(&run) {
-                Judgment::Serial => None,
-                Judgment::AcceptedTwice(warning) => {
-                    race.baseline.warning.get_or_insert(warning);
-                    None
-                }
-                Judgment::Race(detail) => Some(detail),
-            }
+        let Judgment {
+            finding,
+            mut detail,
+            failed,
+            ..
+        } = judgment;
+        let is_reported = match &self.config.sought {
+            Some(sought) => finding.covers(sought),
+            None => !self.tolerates(&finding),
         };
-        let is_compared = !is_disturbed && race.baseline.awaiting_perturbed_run.is_none();
-        let detail = detail.or_else(|| match is_compared.then(|| self.overwrite(&run))?? {
-            Overwrite::Lost { detail, .. } => Some(detail),
-            Overwrite::Undecided(_) => {
-                self.findings.has_undecided_overwrite = true;
-                None
-            }
-        });
-        detail.map_or(Ok(()), |detail| {
-            let property = Guarantee::NoRace.into();
-            Err(PathAbort::Violation { property, detail })
+        if !is_reported {
+            return Ok(());
+        }
+        let mut property = Guarantee::NoRace.into();
+        if let (FindingKind::Failed | FindingKind::Error, Some(process)) = (finding.kind, failed) {
+            property = Property::Failed;
+            let trie = self.config.actors[process].trie;
+            // The label tells the instance, so it replaces the name of the group.
+            let group = format!("{}: ", self.race().specs[trie].name);
+            let rest = detail.strip_prefix(&group).unwrap_or(&detail);
+            detail = format!("{}: {rest}", self.config.actors[process].name);
+        }
+        Err(PathAbort::Violation {
+            property,
+            detail,
+            finding: Some(finding),
         })
     }
 
-    /// Looks for a lost update on the current path that `run`, its outcome, cannot show.
-    fn overwrite(&mut self, run: &Run) -> Option<Overwrite> {
-        self.truncate_accesses(self.state.path.len());
-        let race = self.race.as_ref()?;
-        race.baseline
-            .oracle
-            .as_ref()?
-            .overwrite(run, &race.accesses, self.db.dialect())
+    /// Returns what is wrong with the run that has ended in the current state. Returns `None` if it
+    /// holds, or cannot be judged yet.
+    fn judge_current_run(&mut self) -> Result<Option<Judgment>, PathAbort> {
+        let race = self.race.as_ref();
+        let Some(oracle) = race.and_then(|race| race.baseline.oracle.as_ref()) else {
+            return Ok(None);
+        };
+        let jumps = self.jumps();
+        if !jumps.is_empty() && race.is_some_and(|race| race.baseline.after_jump.is_none()) {
+            let after_jump = oracle.after_clock_jump();
+            self.race().baseline.after_jump = Some(after_jump);
+        }
+        self.truncate_accesses();
+        let run = self.current_run()?;
+        let dialect = self.db.dialect();
+        let race = self.race();
+        let accesses = &race.accesses;
+        let judge_with = |oracle: &Oracle| judge(oracle, &run, accesses, dialect);
+        let judgment = race.baseline.judge(&jumps, judge_with);
+        let has_deadlock = run.processes.iter().any(|p| p.conduct.has_deadlocked());
+        self.findings.has_harmless_deadlock |= has_deadlock && judgment.is_none();
+        Ok(judgment)
     }
 }
 
@@ -260,7 +228,7 @@ impl ActiveExploration {
             return Ok(());
         }
         self.global.race = Some(OutcomeTracker::new(&self.specs, Vec::new()));
-        let found = SerialRuns::collect(&mut self.global);
+        let found = SerialRuns::collect(&mut self.global, None);
         self.global.race = None;
         let error = found.ok().and_then(|found| found.setup_error(&self.specs));
         error.map_or(Ok(()), Err)
@@ -268,11 +236,7 @@ impl ActiveExploration {
 
     /// Returns why the check cannot pass although it has found no race, if there is a reason.
     pub(crate) fn race_shortfall(&self) -> Option<VacuousReason> {
-        let race = self.global.race.as_ref()?;
-        let is_undecided = self.global.findings.has_undecided_overwrite;
-        let oracle = race.baseline.oracle.as_ref().filter(|_| is_undecided);
-        let doubt = oracle.map(|oracle| VacuousReason::Uncompared(oracle.undecided_overwrite()));
-        race.baseline.shortfall.clone().or(doubt)
+        self.global.race.as_ref()?.baseline.shortfall.clone()
     }
 
     /// Returns the remarks of the check on a verdict.
@@ -285,14 +249,13 @@ impl ActiveExploration {
                 let advice = "state what must never happen instead; for example, ";
                 vec![Note::hint(advice).setting(Setting::WorkerProperty, "")]
             }
-            Verdict::Violated(violation) if violation.property == Guarantee::NoRace => {
-                let advice = "if the difference is harmless, ";
-                vec![Note::hint(advice).setting(Setting::IgnoreColumn, "")]
-            }
             Verdict::Holds => {
-                let blind_spot = race.baseline.oracle.as_ref().and_then(Oracle::blind_spot);
-                let texts = race.baseline.warning.clone().into_iter().chain(blind_spot);
-                texts.map(Note::coverage).collect()
+                let oracle = race.baseline.oracle.iter();
+                let mut texts = Vec::from_iter(oracle.flat_map(Oracle::blind_spots));
+                if self.global.findings.has_harmless_deadlock {
+                    texts.push("a deadlock can occur, and is retried or handled".to_owned());
+                }
+                texts.into_iter().map(Note::coverage).collect()
             }
             _ => Vec::new(),
         }

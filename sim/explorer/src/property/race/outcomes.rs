@@ -12,9 +12,8 @@ impl Explorer {
     /// started.
     pub fn serial_outcomes(self) -> Option<SerialOutcomes> {
         let _limits = limits::enforce(&self.limits);
-        let explorer = self.guarantee(Guarantee::NoRace).deferring_perturbed_run();
+        let explorer = self.guarantee(Guarantee::NoRace);
         let mut global = explorer.start().ok()?.ok()?.global;
-        global.run_perturbed().ok()?;
         let race = *global.race.take()?;
         Some(SerialOutcomes {
             tables: race.initial,

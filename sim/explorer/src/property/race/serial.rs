@@ -55,8 +55,17 @@ struct Turn {
     error: Option<DbError>,
 }
 
+/// A jump of the clock in each serial run.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Jump {
+    /// The number of turns that precede it.
+    pub(super) turn: usize,
+    pub(super) micros: i64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct SerialRuns {
+    jump: Option<Jump>,
     runs: Vec<SerialRun>,
     order: Vec<Arc<str>>,
     path: Vec<Step>,
@@ -74,13 +83,19 @@ pub(super) struct SerialRuns {
 
 impl SerialRuns {
     /// Collects the runs from the current state, which is restored afterward.
-    pub(super) fn collect(global: &mut GlobalState) -> Result<SerialRuns, PathAbort> {
+    pub(super) fn collect(
+        global: &mut GlobalState,
+        jump: Option<Jump>,
+    ) -> Result<SerialRuns, PathAbort> {
         let mark = global.mark();
         let counters = global.counters;
         let was_recording = std::mem::replace(&mut global.config.recording, true);
         let result = loop {
             let observed = global.observation_count();
-            let mut found = SerialRuns::default();
+            let mut found = SerialRuns {
+                jump,
+                ..SerialRuns::default()
+            };
             for process in 0..global.state.processes.len() {
                 if global.state.processes[process].phase != Phase::Running {
                     found.note_failure(global, &Turn::new(global, process));
@@ -95,6 +110,11 @@ impl SerialRuns {
         global.config.recording = was_recording;
         global.counters = counters;
         result
+    }
+
+    /// Returns the runs, even if some are missing.
+    pub(super) fn into_runs(self) -> Vec<SerialRun> {
+        self.runs
     }
 
     /// Returns the runs with the steps of the first complete one, unless some are missing.
@@ -136,6 +156,10 @@ impl SerialRuns {
         });
         if waiting.is_empty() {
             self.first.get_or_insert_with(|| self.path.clone());
+        }
+        if let Some(jump) = self.jump.filter(|jump| jump.turn == self.order.len()) {
+            let now = global.db.now_micros();
+            global.db.set_now_micros(now + jump.micros);
         }
         for (at, process) in waiting.iter().enumerate() {
             // The turns of the earlier instances have shown whether instances differ.
@@ -414,8 +438,6 @@ pub(super) fn repeat_with_other_draws(
 /// Takes the steps of a run again, and returns the outcome if the processes follow them to the end.
 fn repeat(global: &mut GlobalState, steps: &[Step]) -> Result<Option<Run>, PathAbort> {
     let counters = global.counters;
-    // An unsuccessful exit is accepted while there is no oracle.
-    global.race().baseline.oracle = None;
     let mut follow = || {
         for step in steps {
             let has_followed = match *step {

@@ -39,8 +39,8 @@ pub(crate) enum Subject {
     Outcome(Differences),
     /// These steps, which a monitor counted.
     Steps(Vec<usize>),
-    /// The failure of the process that took the last step.
-    Failure,
+    /// The failure of the process with this label, or else of the one that took the last step.
+    Failure(Option<String>),
     /// The waits that remain at the end of the run.
     Waits,
     /// Something that the reads, writes and waits do not explain.
@@ -150,8 +150,9 @@ fn find_effects<'a>(subject: &Subject, trace: &Trace, log: &'a Accesses<'a>) -> 
             let last = steps.last().copied();
             effects.failure = last.filter(|step| error_class(&log.events[*step]).is_some());
         }
-        Subject::Failure => {
-            effects.failure = fatal_error(trace, log.events);
+        Subject::Failure(label) => {
+            let label = label.as_deref().or(log.events.last().map(process));
+            effects.failure = label.and_then(|label| fatal_error(trace, log.events, label));
             effects.steps.extend(effects.failure);
         }
         Subject::Cycle(_) | Subject::Waits | Subject::Other => {}
@@ -170,9 +171,8 @@ fn affects(log: &Accesses<'_>, write: &Write<'_>, read: &TraceEvent) -> bool {
     }
 }
 
-/// Returns the failed statement after which the last process to act did nothing but clean up.
-fn fatal_error(trace: &Trace, events: &[Event]) -> Option<usize> {
-    let last = process(events.last()?);
+/// Returns the failed statement after which the process with this label did nothing but clean up.
+fn fatal_error(trace: &Trace, events: &[Event], label: &str) -> Option<usize> {
     let is_work = |step: &usize| match &events[*step].outcome {
         Some(Outcome::Failed(error)) => error.class != ErrorClass::TransactionAborted,
         Some(Outcome::Done(result)) => {
@@ -180,7 +180,7 @@ fn fatal_error(trace: &Trace, events: &[Event]) -> Option<usize> {
         }
         _ => false,
     };
-    let own = (0..events.len()).filter(|step| process(&events[*step]) == last);
+    let own = (0..events.len()).filter(|step| process(&events[*step]) == label);
     let step = own.rev().find(is_work)?;
     error_class(&events[step]).map(|_| step)
 }

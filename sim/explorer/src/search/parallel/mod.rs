@@ -121,6 +121,7 @@ impl ActiveExploration {
             injected_bug: self.injected_bug,
             plan_mode: self.plan_mode,
             plan: self.plan.clone(),
+            tolerated: self.global.config.tolerated.clone(),
             preemptions: self.global.state.budget.preemptions,
             outcome_query: self
                 .checks

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use rowlock_engine::interrupt::{self, Watcher};
 use rowlock_engine::{discovery, limits};
+use rowlock_model::finding::Finding;
 use rowlock_model::plan::{PlanChoice, PlanMode};
 use rowlock_model::verdict::Limits;
 use rustc_hash::FxHashSet;
@@ -33,6 +34,7 @@ pub(super) struct Job<'a> {
     pub(super) injected_bug: InjectedBug,
     pub(super) plan_mode: PlanMode,
     pub(super) plan: Option<PlanChoice>,
+    pub(super) tolerated: Vec<Finding>,
     pub(super) preemptions: u32,
     pub(super) outcome_query: Option<Arc<str>>,
 }
@@ -117,9 +119,13 @@ impl Job<'_> {
         explorer.reductions = self.reductions;
         explorer.injected_bug = self.injected_bug;
         explorer.plan_mode = Some(self.plan_mode);
+        explorer.tolerated.clone_from(&self.tolerated);
         let Ok(Ok(mut run)) = explorer.memoized().start() else {
             return Err(Ending::Failed("an explorer did not start".to_owned()));
         };
+        if let Some(race) = &mut run.global.race {
+            race.baseline.omits_jumps = true;
+        }
         if let Some(plan) = &self.plan {
             run.global.use_plans(std::slice::from_ref(plan));
         }

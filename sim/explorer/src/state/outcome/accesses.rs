@@ -1,15 +1,18 @@
 //! Records the statements and commits on the current path, if a lost update could leave no trace in
 //! the outcome.
 //!
-//! The record is not part of the state. If a path with a stale write merges with one that has none,
-//! both leave the very same values, so that write has lost nothing.
+//! The record itself is not part of the state, because it orders independent steps. Instead the tally
+//! of a process has what it has read from the watched columns, and the rows that it has replaced. So a
+//! path with a stale write never merges with one that has none, even if both leave the same values.
 
 use std::sync::Arc;
 
 use rowlock_engine::database::Response;
-use rowlock_oracle::{Access, Oracle};
+use rowlock_oracle::{Access, Oracle, Table, without};
 
+use super::tally::replies;
 use crate::state::global::GlobalState;
+use crate::state::hash::digest_of;
 
 impl GlobalState {
     fn watched_tables(&self) -> impl Iterator<Item = &Arc<str>> {
@@ -20,9 +23,9 @@ impl GlobalState {
         oracle.into_iter().flat_map(Oracle::watches)
     }
 
-    /// Drops the accesses of the steps that have been undone. The path has `length` steps.
-    #[inline]
-    pub(crate) fn truncate_accesses(&mut self, length: usize) {
+    /// Drops the accesses of the steps that have been undone.
+    pub(crate) fn truncate_accesses(&mut self) {
+        let length = self.state.path.len();
         if let Some(race) = &mut self.race {
             let kept = race.access_steps.partition_point(|step| *step <= length);
             race.access_steps.truncate(kept);
@@ -37,23 +40,12 @@ impl GlobalState {
         race.accesses.push(access);
     }
 
-    /// Records the response to a request that is still pending.
-    pub(crate) fn record_response(&mut self, request: u32, conn: usize, response: &Response) {
-        if self.watched_tables().next().is_none() {
-            return;
-        }
-        let results = match response {
-            Response::Exec(Ok(result)) => vec![result.clone()],
-            Response::Batch(Ok(batch)) if batch.error.is_none() => batch.replies.clone(),
-            _ => return,
-        };
-        let process = usize::from(self.state.connections[conn].process);
-        let node = self.node(process);
-        let sql = node
-            .find(request)
-            .and_then(|(at, _)| node.host_request(at).sql().cloned());
-        if let Some(sql) = sql {
-            self.push_access(Access::Statement((process, conn), sql, results));
+    /// Records the response to some SQL.
+    pub(super) fn record_statement(&mut self, conn: usize, sql: &Arc<str>, response: &Response) {
+        if self.watched_tables().next().is_some() && response.error().is_none() {
+            let client = (self.state.connections[conn].process.into(), conn);
+            let results = replies(response).to_vec();
+            self.push_access(Access::Statement(client, Arc::clone(sql), results));
         }
     }
 
@@ -65,7 +57,26 @@ impl GlobalState {
             && let Some(conn) = self.effects.session
             && let Ok(tables) = self.read_tables(|name| watched.iter().any(|own| **own == *name))
         {
+            let replaced = self.replaced_rows(&tables);
+            self.update_tally(process, |tally| tally.seen.extend(replaced));
             self.push_access(Access::Commit((process, conn.into()), tables));
         }
+    }
+
+    /// Returns the digests of the rows that the previous commit has left, and that `tables` lack.
+    fn replaced_rows(&mut self, tables: &[Table]) -> Vec<u64> {
+        let race = self.race();
+        let previous = race.accesses.iter().rev().find_map(|access| match access {
+            Access::Commit(_, tables) => Some(&tables[..]),
+            Access::Statement(..) => None,
+        });
+        let mut digests = Vec::new();
+        for old in previous.unwrap_or(&race.initial) {
+            if let Some(new) = tables.iter().find(|new| new.name == old.name) {
+                let rows = without(&old.rows, &new.rows);
+                digests.extend(rows.map(|row| digest_of(&(&old.name, row)) as u64));
+            }
+        }
+        digests
     }
 }

@@ -1,10 +1,12 @@
 //! What the serial runs have shown. `property::race` fills it in and reads it. It is kept with the
-//! state because a step depends on it: it tells which tables to watch, and which failures are answers.
+//! state because a step depends on it: it tells which tables to watch, and whether runs are judged.
+
+use std::collections::BTreeMap;
 
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::Choice;
-use rowlock_oracle::{Oracle, Run, SerialRun};
+use rowlock_oracle::{Oracle, Run};
 
 /// The serial runs, with which other runs are compared.
 #[derive(Default)]
@@ -13,16 +15,32 @@ pub(crate) struct Baseline {
     pub(crate) ignore: Vec<String>,
     /// The plans that the serial runs have used, once there are any runs.
     pub(crate) plans: Option<Vec<PlanChoice>>,
-    /// The serial runs and the steps of the first complete one, until the perturbed run has
-    /// repeated it.
-    pub(crate) awaiting_perturbed_run: Option<(Vec<SerialRun>, Vec<Step>)>,
     pub(crate) oracle: Option<Oracle>,
-    /// The serial runs in which all processes have run, once the perturbed run has.
+    /// The serial runs in which all processes have run.
     pub(crate) complete_runs: Vec<Run>,
+    /// The number of turns in such a run.
+    pub(crate) turns: usize,
     /// Why there is no oracle, unless the serial runs are still in progress.
     pub(crate) shortfall: Option<VacuousReason>,
-    /// The remark on the first outcome that was accepted with one.
-    pub(crate) warning: Option<String>,
+    /// The oracle for runs in which the clock has jumped, once there has been one.
+    pub(crate) after_jump: Option<Oracle>,
+    /// The serial runs with a jump of the clock, by its length in microseconds.
+    pub(crate) jumps: BTreeMap<i64, JumpRuns>,
+    /// How often such runs have been wanted. Each time, the search starts again.
+    pub(crate) jump_requests: usize,
+    /// Whether a run that needs such runs counts as a violation instead. The other threads of a search
+    /// then leave it to the first one.
+    pub(crate) omits_jumps: bool,
+}
+
+/// The serial runs with one jump of the clock before each turn.
+pub(crate) enum JumpRuns {
+    /// They must be run once the explorer is back in the initial state.
+    Wanted,
+    /// The programs could not be started often enough, which voids the current search.
+    Refused,
+    /// This oracle accepts them too.
+    Known(Box<Oracle>),
 }
 
 /// A step of a serial run.

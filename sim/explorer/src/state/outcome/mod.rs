@@ -4,7 +4,7 @@
 
 mod accesses;
 pub(crate) mod baseline;
-mod tally;
+pub(crate) mod tally;
 
 use std::sync::Arc;
 
@@ -27,6 +27,10 @@ pub(crate) struct OutcomeTracker {
     pub(crate) start_micros: i64,
     pub(crate) baseline: Baseline,
     tallies: FxHashMap<u64, Tally>,
+    /// The digest of the tally after a response, by that of the tally before and of the exchange.
+    pub(crate) successors: FxHashMap<u128, u64>,
+    /// The server's count of writes before the current step.
+    writes_before_step: u64,
     /// The names of the columns, by the query that reads a table.
     columns: FxHashMap<String, Arc<[Arc<str>]>>,
     /// The accesses on the current path, and the length of the path at each.
@@ -107,15 +111,22 @@ impl GlobalState {
         for process in 0..self.state.processes.len() {
             let mut tally = self.tally(process);
             if tally.answers.is_empty() && self.state.processes[process].phase == Phase::Done {
-                tally.answers.push(Answer::success());
+                let mut answer = if self.is_script(process) {
+                    Answer::of_script()
+                } else {
+                    Answer::success()
+                };
+                answer.is_excused = tally.is_interrupted;
+                tally.answers.push(answer);
             }
             events.append(&mut tally.events);
             let trie = self.config.actors[process].trie;
-            processes.extend((!tally.answers.is_empty()).then(|| Participant {
+            processes.push(Participant {
                 group: self.race().specs[trie].name.as_str().into(),
                 answers: tally.answers,
                 writes: tally.writes,
-            }));
+                conduct: tally.conduct,
+            });
         }
         Ok(Run {
             tables: self.read_tables(|_| true)?,

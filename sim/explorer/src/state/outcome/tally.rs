@@ -1,67 +1,125 @@
 //! The part of an outcome that each process accumulates.
 //!
-//! A process's state holds only the digest of its tally. Events and answers are multisets, so the
-//! order of the steps leaves no trace, and states merge as they do without the check.
+//! A process's state holds only the digest of its tally. A tally has no trace of the order of
+//! independent steps and no number that depends on the position of its process, so the reductions
+//! merge and permute states as they do without the check.
 
-use rowlock_model::http;
-use rowlock_oracle::{Answer, AnswerKind, Event};
+use std::collections::BTreeSet;
 
-use crate::state::global::{GlobalState, ProcessState};
+use rowlock_engine::database::Response;
+use rowlock_engine::protocol::{ClientRequest, ExtendedAction};
+use rowlock_model::{Dialect, ErrorClass, QueryResult, http};
+use rowlock_oracle::{Answer, Conduct, Event, Exchange};
+
+use crate::runtime::HostRequest;
+use crate::state::global::{ClientState, GlobalState, ProcessState};
 use crate::state::hash::digest_of;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Tally {
     pub(crate) events: Vec<Event>,
     pub(crate) answers: Vec<Answer>,
+    /// Whether a fault has kept it from doing its work: one of its tasks was canceled, or it is a script
+    /// and has lost a connection.
+    pub(crate) is_interrupted: bool,
     /// See [`Participant::writes`](rowlock_oracle::Participant::writes).
     pub(crate) writes: u32,
-    /// Whether the run has had a fault or a jump of the clock. Only calls to services and
-    /// unhandled errors then count.
-    pub(crate) is_disturbed: bool,
+    pub(crate) conduct: Conduct,
+    /// The digests of what it has read from the watched columns, and of the rows that it has replaced
+    /// in their tables. See [`super::accesses`].
+    pub(crate) seen: BTreeSet<u64>,
+    /// The same in all processes.
+    pub(crate) elapsed: Elapsed,
+}
+
+/// The advances of the clock in a run, in microseconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Elapsed {
+    /// The length of each pause, and of each advance that has used the clock budget.
+    pub(crate) jumps: Vec<i64>,
+    /// The sum of the other advances, which end sleeps and timeouts.
+    pub(crate) waits: i64,
+}
+
+/// The reason for an advance of the clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lapse {
+    /// A pause begins, or the clock budget is used.
+    Jump,
+    /// A pause goes on.
+    LongerJump,
+    /// A sleep or a timeout ends.
+    Wait,
+}
+
+/// Returns the results of the statements that have succeeded.
+pub(super) fn replies(response: &Response) -> &[QueryResult] {
+    match response {
+        Response::Exec(Ok(result)) => std::slice::from_ref(result),
+        Response::Batch(Ok(batch)) => &batch.replies,
+        Response::Exec(Err(_)) | Response::Batch(Err(_)) => &[],
+    }
+}
+
+/// Returns whether a request analyzes its statement without executing it.
+fn only_describes(request: &HostRequest) -> bool {
+    let HostRequest::Client(_, request) = request else {
+        return false;
+    };
+    matches!(&**request, ClientRequest::Extended(step, _) if step.action == ExtendedAction::Describe)
 }
 
 impl GlobalState {
-    /// Returns the tally of a process, unless it has none yet.
-    pub(crate) fn stored_tally(&self, process: usize) -> Option<&Tally> {
-        self.race
-            .as_ref()?
-            .tallies
-            .get(&self.state.processes[process].tally)
-    }
-
     pub(crate) fn tally(&self, process: usize) -> Tally {
-        self.stored_tally(process).cloned().unwrap_or_default()
+        let digest = self.state.processes[process].tally;
+        let stored = self.race.as_ref().and_then(|r| r.tallies.get(&digest));
+        stored.cloned().unwrap_or_default()
     }
 
-    fn update_tally(&mut self, process: usize, change: impl FnOnce(&mut Tally)) {
+    fn set_tally(&mut self, process: usize, tally: u64) {
+        let old = self.state.processes[process];
+        if old.tally != tally {
+            self.set_process(process, ProcessState { tally, ..old });
+        }
+    }
+
+    pub(super) fn update_tally(&mut self, process: usize, change: impl FnOnce(&mut Tally)) {
         let mut new = self.tally(process);
         change(&mut new);
-        if new.is_disturbed {
-            new.events.retain(|event| event.is_call);
-            new.answers
-                .retain(|answer| answer.kind == AnswerKind::Unhandled);
-            new.writes = 0;
-        }
         // A server's answers are its responses.
         if new.answers.iter().any(|answer| answer.request.is_some()) {
             new.answers.retain(|answer| answer.request.is_some());
         }
+        // Counting would keep a loop from returning to a state. A program never does.
+        if !self.config.actors[process].is_external {
+            new.writes = new.writes.min(1);
+            new.conduct.saturate();
+        }
         new.events.sort_unstable();
         new.answers.sort_unstable();
-        let tally = digest_of(&new) as u64;
-        self.race().tallies.insert(tally, new);
-        let old = self.state.processes[process];
-        self.set_process(process, ProcessState { tally, ..old });
+        let digest = if new == Tally::default() {
+            0
+        } else {
+            digest_of(&new) as u64
+        };
+        self.race().tallies.insert(digest, new);
+        self.set_tally(process, digest);
+    }
+
+    /// Returns whether a process runs the steps of a scenario.
+    pub(super) fn is_script(&self, process: usize) -> bool {
+        let trie = self.config.actors[process].trie;
+        let mut steps = self.race.iter().flat_map(|race| &race.specs[trie].steps);
+        steps.any(|step| step.sql.is_some())
     }
 
     /// Adds the events and answers of the node that a process has just entered.
     pub(crate) fn tally_node(&mut self, process: usize) {
-        let Some(race) = &self.race else {
+        if self.race.is_none() {
             return;
-        };
+        }
         // The events of a script exist only for the properties of its scenario.
-        let steps = &race.specs[self.config.actors[process].trie].steps;
-        let is_script = steps.iter().any(|step| step.sql.is_some());
+        let is_script = self.is_script(process);
         let node = self.node(process);
         let emitted = node
             .emitted
@@ -69,6 +127,10 @@ impl GlobalState {
             .filter(|e| !is_script && *e.name != *http::Response::STEP);
         let mut events: Vec<Event> = emitted.map(|e| Event::new(&e.name, &e.values)).collect();
         let mut answers = node.answers().to_vec();
+        // A program that may fail gives such an answer without reporting a failure.
+        for answer in &mut answers {
+            answer.is_excused = answer.is_failure() && node.failure().is_none();
+        }
         if !events.is_empty() || !answers.is_empty() {
             self.update_tally(process, |tally| {
                 tally.events.append(&mut events);
@@ -77,30 +139,110 @@ impl GlobalState {
         }
     }
 
+    /// Adds the response to a request that is still pending.
+    pub(crate) fn tally_response(&mut self, request: u32, conn: usize, response: &Response) {
+        let connection = self.state.connections[conn];
+        let process = usize::from(connection.process);
+        let node = self.node(process);
+        let sent = node.find(request).map(|(at, _)| node.host_request(at));
+        let error = response.error();
+        let sent = sent.filter(|sent| error.is_some() || !only_describes(sent));
+        let Some(sql) = sent.and_then(HostRequest::sql).cloned() else {
+            return;
+        };
+        self.record_statement(conn, &sql, response);
+        let dialect = self.db.dialect();
+        let exchange = Exchange {
+            connection: connection.local.into(),
+            sql: &sql,
+            replies: replies(response),
+            error,
+            // The count also grows if an `UPDATE` leaves a row as it is.
+            has_matched: dialect == Dialect::MySql
+                && self.write_count() > self.race().writes_before_step,
+            is_in_transaction: connection.client != ClientState::Lost
+                && self.db.has_transaction(self.server_id(conn)),
+        };
+        let is_script = self.is_script(process);
+        let key = digest_of(&(
+            self.state.processes[process].tally,
+            (self.config.actors[process].is_external, is_script),
+            (exchange.connection, exchange.sql, response),
+            (exchange.has_matched, exchange.is_in_transaction),
+        ));
+        if let Some(&known) = self.race().successors.get(&key) {
+            return self.set_tally(process, known);
+        }
+        let oracle = self.race().baseline.oracle.as_ref();
+        let is_watched = oracle.is_some_and(|oracle| oracle.watches_read(&sql, dialect));
+        self.update_tally(process, |tally| {
+            tally.conduct.record(&exchange, dialect);
+            let is_lost = error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
+            tally.is_interrupted |= is_lost && is_script;
+            if is_watched {
+                tally.seen.insert(digest_of(&exchange.replies) as u64);
+            }
+        });
+        let new = self.state.processes[process].tally;
+        self.race().successors.insert(key, new);
+    }
+
+    /// Records that a task of a process is canceled.
+    pub(crate) fn tally_cancellation(&mut self, process: usize) {
+        if self.race.is_some() {
+            self.update_tally(process, |tally| tally.is_interrupted = true);
+        }
+    }
+
+    /// Records that a process has ended or crashed.
+    pub(crate) fn tally_end(&mut self, process: usize) {
+        if self.race.is_some() {
+            self.update_tally(process, |tally| tally.conduct.close());
+        }
+    }
+
     /// Returns a number that grows whenever a write that matched a row is committed.
     pub(crate) fn write_count(&mut self) -> u64 {
         self.db.tracer().map_or(0, |tracer| tracer.write_count())
     }
 
-    /// Attributes the writes since the count was `before` to the process that has taken a step.
-    pub(crate) fn tally_writes(&mut self, before: u64) {
-        if let (Some(process), true) = (self.effects.process, self.write_count() > before) {
-            let process = usize::from(process);
+    /// Prepares to tally a step that is about to be added to the path.
+    pub(crate) fn begin_tallied_step(&mut self) {
+        self.truncate_accesses();
+        self.race().writes_before_step = self.write_count();
+    }
+
+    /// Attributes the writes of the last step to its process.
+    pub(crate) fn end_tallied_step(&mut self) {
+        if let Some(process) = self.effects.process.map(usize::from)
+            && self.write_count() > self.race().writes_before_step
+        {
             self.record_commit(process);
-            // Counting would keep a loop from returning to a state. A program never does.
-            let counts = self.config.actors[process].is_external;
-            self.update_tally(process, |t| {
-                t.writes = if counts { t.writes + 1 } else { 1 }
+            self.update_tally(process, |tally| tally.writes += 1);
+        }
+    }
+
+    /// Records an advance of the clock by `micros`.
+    pub(crate) fn tally_lapse(&mut self, lapse: Lapse, micros: i64) {
+        if self.race.is_none() {
+            return;
+        }
+        for process in 0..self.state.processes.len() {
+            self.update_tally(process, |tally| {
+                let Elapsed { jumps, waits } = &mut tally.elapsed;
+                match (lapse, jumps.last_mut()) {
+                    (Lapse::Wait, _) => *waits += micros,
+                    (Lapse::LongerJump, Some(last)) => *last += micros,
+                    (Lapse::Jump | Lapse::LongerJump, _) => jumps.push(micros),
+                }
             });
         }
     }
 
-    /// Excludes the current run from the comparison.
-    pub(crate) fn mark_disturbed(&mut self) {
-        if self.race.is_some() {
-            for process in 0..self.state.processes.len() {
-                self.update_tally(process, |tally| tally.is_disturbed = true);
-            }
-        }
+    /// Returns the status of each HTTP response so far, in the order of the processes.
+    pub(crate) fn response_statuses(&self) -> Vec<String> {
+        let answers = (0..self.state.processes.len()).flat_map(|at| self.tally(at).answers);
+        let responses = answers.filter(|answer| answer.request.is_some());
+        responses.map(|answer| answer.text.to_string()).collect()
     }
 }

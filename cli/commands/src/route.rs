@@ -1,12 +1,46 @@
 //! Guesses the route of a request from its path, since a proxy cannot ask the application.
 
+use rowlock_model::http::Request;
+use rowlock_model::redact::{self, Secrets};
+
+use crate::run::Case;
+
+/// Returns what a baseline knows a case by: the routes of its requests, and the groups of its other
+/// processes.
+pub(crate) fn of_case(case: &Case) -> Vec<String> {
+    let endpoint = |request: &Request| {
+        let path = request.path.split('?').next().unwrap_or_default();
+        let route = without_secrets(&route(path), &redact::known());
+        format!("{} {route}", request.method)
+    };
+    let mut names = Vec::new();
+    for process in &case.processes {
+        match process.http_requests() {
+            [] => names.push(process.group.to_string()),
+            requests => names.extend(requests.iter().map(endpoint)),
+        }
+    }
+    names
+}
+
+/// Returns the route with `{id}` in place of each segment that contains a secret. A route is written to
+/// the baseline, and must be the same wherever the tests run.
+pub(crate) fn without_secrets(route: &str, secrets: &Secrets) -> String {
+    let mut segments = Vec::from_iter(route.split('/'));
+    for secret in secrets.find(route) {
+        let index = |at: usize| route[..at].matches('/').count();
+        segments[index(secret.range.start)..=index(secret.range.end)].fill("{id}");
+    }
+    segments.join("/")
+}
+
 /// Returns the path with `{id}` in place of each segment that looks like a parameter.
-pub(super) fn route(path: &str) -> String {
+pub(crate) fn route(path: &str) -> String {
     mask(path, |segment| is_number(segment) || is_token(segment))
 }
 
 /// Returns the path with `{id}` in place of each segment that may be a secret.
-pub(super) fn without_tokens(path: &str) -> String {
+pub(crate) fn without_tokens(path: &str) -> String {
     mask(path, is_token)
 }
 

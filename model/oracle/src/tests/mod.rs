@@ -1,3 +1,7 @@
+mod results;
+
+use rowlock_model::Dialect;
+
 use super::*;
 
 const START: i64 = 1_800_000_000_000_000;
@@ -46,6 +50,7 @@ impl Pair {
             group: "app".into(),
             answers: vec![Answer::of_exit(Ok(status), "", &[])],
             writes,
+            conduct: Conduct::default(),
         };
         Run {
             initial: Arc::clone(&self.initial),
@@ -66,48 +71,31 @@ impl Pair {
         self
     }
 
-    fn judge(&self, perturbed: Option<&str>, text: &str, processes: &[(i32, u32)]) -> Judgment {
+    fn judge(
+        &self,
+        perturbed: Option<&str>,
+        text: &str,
+        processes: &[(i32, u32)],
+    ) -> Option<String> {
         let perturbed = perturbed.map(|text| self.run(text, BOTH));
         let oracle = Oracle::new(&self.serial, perturbed.as_slice(), &[]).unwrap();
         assert_eq!(oracle.instability(), None);
-        oracle.judge(&self.run(text, processes))
+        detail(&oracle, &self.run(text, processes))
     }
 }
 
 const ONE: &[(i32, u32)] = &[(0, 1)];
 const BOTH: &[(i32, u32)] = &[(0, 1), (0, 1)];
 
-fn race(difference: &str) -> Judgment {
-    Judgment::Race(format!(
+/// Returns the description of what is wrong with a run.
+fn detail(oracle: &Oracle, run: &Run) -> Option<String> {
+    judge(oracle, run, &[], Dialect::Postgres).map(|judgment| judgment.detail)
+}
+
+fn race(difference: &str) -> Option<String> {
+    Some(format!(
         "unlike when they run one after another, {difference}"
     ))
-}
-
-#[test]
-fn a_process_drops_out_only_with_another_answer_or_without_a_write() {
-    let pair = Pair::new("t(n): 0")
-        .serial("t(n): 1", ONE)
-        .serial("t(n): 2", BOTH);
-    let judge = |processes| pair.judge(None, "t(n): 1", processes);
-    assert_eq!(judge(BOTH), race("t.n is 1 instead of 2"));
-    assert_eq!(judge(&[(0, 1), (0, 0)]), Judgment::Serial);
-    assert_eq!(judge(&[(0, 1), (3, 1)]), Judgment::Serial);
-    assert_eq!(
-        pair.judge(None, "t(n): 0", &[(3, 0), (3, 0)]),
-        Judgment::Serial
-    );
-}
-
-#[test]
-fn two_successful_deletions_are_a_warning() {
-    let pair = Pair::new("t(n): 0")
-        .serial("t(n):", ONE)
-        .serial("t(n):", &[(0, 1), (4, 0)]);
-    let judgment = pair.judge(None, "t(n):", &[(0, 1), (0, 0)]);
-    assert!(
-        matches!(judgment, Judgment::AcceptedTwice(_)),
-        "{judgment:?}"
-    );
 }
 
 #[test]
@@ -118,10 +106,7 @@ fn keys_are_renamed_together_with_their_references() {
         .serial(&state("1|2", r#"1,{"order":1}|2,{"order":2}"#), BOTH);
     let perturbed = state("1001|2002", r#"1008,{"order":1001}|2016,{"order":2002}"#);
     let judge = |orders, lines| pair.judge(Some(&perturbed), &state(orders, lines), BOTH);
-    assert_eq!(
-        judge("1|3", r#"1,{"order":3}|2,{"order":1}"#),
-        Judgment::Serial
-    );
+    assert_eq!(judge("1|3", r#"1,{"order":3}|2,{"order":1}"#), None);
     assert_eq!(
         judge("1|2", r#"1,{"order":2}|2,{"order":2}"#),
         race("new rows refer to the wrong keys, or share a generated value")
@@ -135,8 +120,8 @@ fn the_identity_of_a_worker_is_erased() {
         let pair = Pair::new(&state("-", "-"))
             .serial(&state(a, a), &[(0, 1), (0, 0)])
             .serial(&state(b, b), &[(0, 1), (0, 0)]);
-        assert_eq!(pair.judge(None, &state(a, b), BOTH), Judgment::Serial);
-        assert_ne!(pair.judge(None, &state(a, "-"), BOTH), Judgment::Serial);
+        assert_eq!(pair.judge(None, &state(a, b), BOTH), None);
+        assert_ne!(pair.judge(None, &state(a, "-"), BOTH), None);
     }
 }
 
@@ -155,14 +140,8 @@ fn random_amounts_and_picked_rows_are_not_erased() {
         .serial(&state("AX1B2"), ONE)
         .serial(&state("BX3C4"), ONE)
         .serial(&state("AX1B2|BX3C4"), BOTH);
-    assert_eq!(
-        pair.judge(None, &state("AX1B2|CX5D6"), BOTH),
-        Judgment::Serial
-    );
-    assert_ne!(
-        pair.judge(None, &state("AX1B2|AX1B2"), BOTH),
-        Judgment::Serial
-    );
+    assert_eq!(pair.judge(None, &state("AX1B2|CX5D6"), BOTH), None);
+    assert_ne!(pair.judge(None, &state("AX1B2|AX1B2"), BOTH), None);
 }
 
 #[test]
@@ -171,14 +150,8 @@ fn close_times_are_equal_and_distant_ones_are_not() {
     let pair = Pair::new(&state(0))
         .serial(&state(30 * DAY), ONE)
         .serial(&state(60 * DAY), BOTH);
-    assert_eq!(
-        pair.judge(None, &state(60 * DAY + 999), BOTH),
-        Judgment::Serial
-    );
-    assert_ne!(
-        pair.judge(None, &state(30 * DAY + 5), BOTH),
-        Judgment::Serial
-    );
+    assert_eq!(pair.judge(None, &state(60 * DAY + 999), BOTH), None);
+    assert_ne!(pair.judge(None, &state(30 * DAY + 5), BOTH), None);
 }
 
 #[test]
@@ -187,8 +160,8 @@ fn a_number_that_depends_on_the_clock_does_not_hide_a_lost_update() {
         .serial("bucket(n): 4.0001", ONE)
         .serial("bucket(n): 3.0002", BOTH);
     let judge = |text| pair.judge(Some("bucket(n): 3.0102"), text, BOTH);
-    assert_eq!(judge("bucket(n): 3.0004"), Judgment::Serial);
-    assert_ne!(judge("bucket(n): 4.0002"), Judgment::Serial);
+    assert_eq!(judge("bucket(n): 3.0004"), None);
+    assert_ne!(judge("bucket(n): 4.0002"), None);
 }
 
 #[test]
@@ -197,10 +170,11 @@ fn only_named_tables_and_those_of_frameworks_are_ignored() {
         let pair = Pair::new(&format!("{head}: 0")).serial(&format!("{head}: 2"), BOTH);
         let ignore: Vec<String> = ignore.iter().map(ToString::to_string).collect();
         let oracle = Oracle::new(&pair.serial, &[], &ignore)?;
-        Ok::<_, String>(oracle.judge(&pair.run(&format!("{head}: 1"), BOTH)) == Judgment::Serial)
+        Ok::<_, String>(detail(&oracle, &pair.run(&format!("{head}: 1"), BOTH)) == None)
     };
     assert_eq!(judge("sessions(payload)", &[]), Ok(true));
     assert_eq!(judge("sessions(seats)", &[]), Ok(false));
+    assert_eq!(judge("sessions(seats,payload)", &[]), Ok(false));
     assert_eq!(judge("app.page(views)", &["page.views"]), Ok(true));
     assert!(judge("page(views)", &["page.veiws"]).is_err());
     assert_eq!(judge("page(views)", &["page.veiws?"]), Ok(false));
@@ -214,15 +188,16 @@ fn calls_with_an_equal_idempotency_key_count_once() {
     pair.serial[1].run.events = vec![call(None)];
     let oracle = Oracle::new(&pair.serial, &[], &[]).unwrap();
     let repeated = |key| {
-        oracle.repeated_call(&Run {
+        let run = Run {
             events: vec![call(key), call(key)],
             ..pair.run("t(n): 1", BOTH)
-        })
+        };
+        detail(&oracle, &run)
     };
     assert_eq!(repeated(Some("a")), None);
     assert_eq!(
-        repeated(None).unwrap(),
-        "`POST /charges` happens twice instead of once"
+        repeated(None),
+        race("`POST /charges` happens twice instead of once")
     );
 }
 
@@ -240,6 +215,8 @@ fn an_exit_is_unhandled_if_it_shows_a_stack_trace_or_a_database_error() {
         assert_eq!(kind(0, output), AnswerKind::Accepted, "{output}");
     }
     assert_eq!(kind(1, "sold out at 10:30"), AnswerKind::Refused);
+    assert_eq!(kind(75, "ERROR: no such row"), AnswerKind::Refused);
+    assert_eq!(kind(255, "ERROR: no such row"), AnswerKind::Unhandled);
     assert_eq!(kind(139, ""), AnswerKind::Unhandled);
 }
 
@@ -272,10 +249,15 @@ fn an_error_is_serial_only_if_a_serial_run_raises_the_same_exception() {
         let mut pair = Pair::new("t(n): 0").serial("t(n): 1", BOTH);
         pair.serial[1].run.processes[1].answers = exit(&serial);
         let oracle = Oracle::new(&pair.serial, &[], &[]).unwrap();
-        assert!(oracle.fails_serially("app", &exit(&serial)), "{serial}");
-        assert!(!oracle.fails_serially("app", &exit(&other)), "{other}");
+        let holds = |output: &str| {
+            let mut run = pair.run("t(n): 1", BOTH);
+            run.processes[1].answers = exit(output);
+            detail(&oracle, &run).is_none()
+        };
+        assert!(holds(&serial), "{serial}");
+        assert!(!holds(&other), "{other}");
         let chained = format!("{other}\n\n{serial}");
-        assert!(oracle.fails_serially("app", &exit(&chained)), "{chained}");
+        assert!(holds(&chained), "{chained}");
     }
 }
 
@@ -292,7 +274,7 @@ fn the_loss_of_a_short_interval_is_not_within_the_tolerance() {
         serial.run.initial = Arc::clone(&pair.initial);
         serial.run.end_micros += 300_000;
     }
-    assert_eq!(pair.judge(None, &state(2), BOTH), Judgment::Serial);
+    assert_eq!(pair.judge(None, &state(2), BOTH), None);
     assert_eq!(
         pair.judge(None, &state(1), BOTH),
         race("the change of plan.until is 1 s instead of 2 s")
@@ -301,30 +283,7 @@ fn the_loss_of_a_short_interval_is_not_within_the_tolerance() {
     for (seconds, serial) in (0..).zip(&mut pair.serial) {
         serial.run.end_micros += seconds * 1_000_000;
     }
-    assert_eq!(pair.judge(None, &state(1), BOTH), Judgment::Serial);
-}
-
-#[test]
-fn a_token_that_replaces_another_is_a_warning() {
-    let token = |n| format!("0000000{n}-0000-4000-8000-000000000000");
-    let judge = |[initial, serial, concurrent]: [String; 3]| {
-        let pair = Pair::new(&initial).serial(&serial, ONE);
-        pair.serial(&serial, &[(0, 1), (0, 0)])
-            .judge(None, &concurrent, BOTH)
-    };
-    let one = |owner: String| format!("job(id,owner): 1,{owner}");
-    let judgment = judge(["-".into(), token(1), token(2)].map(one));
-    assert!(
-        matches!(judgment, Judgment::AcceptedTwice(_)),
-        "{judgment:?}"
-    );
-    let two = |[a, b]: [String; 2]| format!("job(id,owner): 1,{a}|2,{b}");
-    let shared = [
-        ["-".into(), "-".into()],
-        [token(1), token(2)],
-        [token(3), token(4)],
-    ];
-    assert_eq!(judge(shared.map(two)), Judgment::Serial);
+    assert_eq!(pair.judge(None, &state(1), BOTH), None);
 }
 
 #[test]
@@ -359,26 +318,9 @@ fn times_a_second_apart_differ_unless_rounding_explains_it() {
         .serial("slot(at): now+1000000", ONE)
         .serial("slot(at): now+1000000|now+2000000", BOTH);
     let twice = "slot(at): now+1000000|now+1000000";
-    assert_ne!(pair.judge(None, twice, BOTH), Judgment::Serial);
+    assert_ne!(pair.judge(None, twice, BOTH), None);
     pair.serial[2].run.end_micros += 600_000;
-    assert_eq!(pair.judge(None, twice, BOTH), Judgment::Serial);
-}
-
-#[test]
-fn a_server_error_is_unhandled_unless_it_is_a_503() {
-    let kind = |status| {
-        let response = rowlock_model::http::Response {
-            request: "POST /".into(),
-            status: Ok(status),
-            location: None,
-            body: String::new(),
-            content: "".into(),
-        };
-        Answer::of_response(&response).kind
-    };
-    assert_eq!(kind(409), AnswerKind::Refused);
-    assert_eq!(kind(500), AnswerKind::Unhandled);
-    assert_eq!(kind(503), AnswerKind::Refused);
+    assert_eq!(pair.judge(None, twice, BOTH), None);
 }
 
 #[test]
@@ -387,10 +329,12 @@ fn a_logged_error_followed_by_the_usual_refusal_is_an_answer() {
         let pair = Pair::new("t(n): 0").serial("t(n): 1", &[(0, 1), (status, 0)]);
         let answer = Answer::of_exit(Ok(status), output, &["duplicate key".into()]);
         let oracle = Oracle::new(&pair.serial, &[], &[]).unwrap();
-        oracle.fails_serially("app", &[answer])
+        let mut run = pair.run("t(n): 1", BOTH);
+        run.processes[1].answers = vec![answer];
+        detail(&oracle, &run).is_none()
     };
     let trace = "error: duplicate key\n    at f (a.js:1:1)\n";
-    assert!(is_answer(3, trace));
+    assert!(is_answer(4, trace));
     assert!(is_answer(1, "duplicate key"));
     assert!(!is_answer(1, trace));
 }
@@ -402,17 +346,17 @@ fn repetitions_show_the_range_of_random_fractions() {
         let repetitions = repetitions.map(|text| pair.run(text, BOTH));
         let oracle = Oracle::new(&pair.serial, &repetitions, &[]).unwrap();
         assert!(oracle.instability().is_none() && oracle.has_varying_fractions());
-        oracle.judge(&pair.run(concurrent, BOTH))
+        detail(&oracle, &pair.run(concurrent, BOTH))
     };
     let few = judge(["t(r): 0.91", "t(r): 0.02"], ["t(r): 0.93", "t(r): 0.4"]);
-    assert_eq!(few, Judgment::Serial);
+    assert_eq!(few, None);
     let many = judge(
         ["t(r): 0.1|0.3|0.5|0.7|0.9", "t(r): 0.1|0.11|0.12|0.7|0.9"],
         ["t(r): 0.16|0.3|0.5|0.7|0.9", "t(r): 0.1|0.31|0.5|0.7|0.9"],
     );
-    assert_eq!(many, Judgment::Serial);
+    assert_eq!(many, None);
     let clock = judge(["t(r): 3.001", "t(r): 4.001"], ["t(r): 3.01", "t(r): 3.02"]);
-    assert_ne!(clock, Judgment::Serial);
+    assert_ne!(clock, None);
 }
 
 #[test]
@@ -420,7 +364,7 @@ fn a_generated_value_that_is_overwritten_is_a_blind_spot() {
     let blind_spot = |[initial, first, both, perturbed]: [&str; 4]| {
         let pair = Pair::new(initial).serial(first, ONE).serial(both, BOTH);
         let oracle = Oracle::new(&pair.serial, &[pair.run(perturbed, BOTH)], &[]).unwrap();
-        oracle.blind_spot()
+        oracle.blind_spots().pop()
     };
     let note = blind_spot(["t(s): x0a1", "t(s): x1b2", "t(s): x2c3", "t(s): x3d4"]);
     assert!(note.is_some_and(|note| note.contains("`t.s`")));
@@ -433,11 +377,11 @@ fn a_generated_value_that_is_overwritten_is_a_blind_spot() {
 }
 
 /// Judges a run, given the initial state, the complete serial run, and its repetitions with other draws.
-fn judge_with_draws(initial: &str, serial: &str, redrawn: &[&str], text: &str) -> Judgment {
+fn judge_with_draws(initial: &str, serial: &str, redrawn: &[&str], text: &str) -> Option<String> {
     let pair = Pair::new(initial).serial(serial, BOTH);
     let redrawn = Vec::from_iter(redrawn.iter().map(|text| pair.run(text, BOTH)));
     let oracle = Oracle::new(&pair.serial, &[], &[]).unwrap();
-    oracle.with_draws(&redrawn).judge(&pair.run(text, BOTH))
+    detail(&oracle.with_draws(&redrawn), &pair.run(text, BOTH))
 }
 
 #[test]
@@ -445,18 +389,18 @@ fn draws_are_erased_but_other_columns_and_rows_are_not() {
     let initial = "t(id,r,n): 1,0,0|2,0,0";
     let serial = "t(id,r,n): 1,7,2|2,50,0";
     let judge = |text| judge_with_draws(initial, serial, &["t(id,r,n): 1,4,2|2,50,0"], text);
-    assert_eq!(judge("t(id,r,n): 1,9,2|2,50,0"), Judgment::Serial);
-    assert_eq!(judge("t(id,r,n): 1,0,2|2,50,0"), Judgment::Serial);
-    assert_ne!(judge("t(id,r,n): 1,9,1|2,50,0"), Judgment::Serial);
-    assert_ne!(judge("t(id,r,n): 1,9,2|2,25,0"), Judgment::Serial);
+    assert_eq!(judge("t(id,r,n): 1,9,2|2,50,0"), None);
+    assert_eq!(judge("t(id,r,n): 1,0,2|2,50,0"), None);
+    assert_ne!(judge("t(id,r,n): 1,9,1|2,50,0"), None);
+    assert_ne!(judge("t(id,r,n): 1,9,2|2,25,0"), None);
 }
 
 #[test]
 fn draws_among_a_few_words_do_not_excuse_another_word() {
     let redrawn = ["t(s): done", "t(s): failed"].repeat(4);
     let judge = |text| judge_with_draws("t(s): new", "t(s): done", &redrawn, text);
-    assert_eq!(judge("t(s): failed"), Judgment::Serial);
-    assert_ne!(judge("t(s): running"), Judgment::Serial);
+    assert_eq!(judge("t(s): failed"), None);
+    assert_ne!(judge("t(s): running"), None);
 }
 
 #[test]
@@ -464,8 +408,8 @@ fn draws_that_pick_rows_do_not_excuse_picking_one_twice() {
     let state = |gifts| format!("voucher(code): a|b|c; gift(code): {gifts}");
     let judge =
         |gifts| judge_with_draws(&state(""), &state("a|b"), &[&state("a|c")], &state(gifts));
-    assert_eq!(judge("b|c"), Judgment::Serial);
-    assert_ne!(judge("b|b"), Judgment::Serial);
+    assert_eq!(judge("b|c"), None);
+    assert_ne!(judge("b|b"), None);
 }
 
 #[test]
@@ -474,7 +418,7 @@ fn draws_that_pick_rows_do_not_erase_their_values() {
     let serial = "t(id,n): 1,12|2,20";
     let lost = "t(id,n): 1,11|2,20";
     let judgment = judge_with_draws(initial, serial, &["t(id,n): 1,10|2,22"], lost);
-    assert_ne!(judgment, Judgment::Serial);
+    assert_ne!(judgment, None);
 }
 
 #[test]
@@ -510,5 +454,5 @@ fn a_recent_time_in_the_initial_rows_does_not_separate_those_of_the_runs() {
     };
     let oracle = Oracle::new(&pair.serial, &[later(3 * SECOND)], &[]).unwrap();
     assert_eq!(oracle.instability(), None);
-    assert_eq!(oracle.judge(&later(20 * SECOND)), Judgment::Serial);
+    assert_eq!(detail(&oracle, &later(20 * SECOND)), None);
 }

@@ -1,4 +1,4 @@
-//! The settings of a project for its scans.
+//! The settings of a project for its scans and its findings.
 
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -6,24 +6,29 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rowlock_reports::Diagnostic;
+use rowlock_reports::policy::FailOn;
 use rowlock_scenarios::Source;
 use rowlock_scenarios::files::Project;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::Baseline;
+use crate::baseline::Baseline;
 use crate::input::read_source;
 use crate::run::{Failure, ServiceAddress, Services, parse_duration};
 
-/// The table `[tool.rowlock.scan]` of `pyproject.toml`, or `[scan]` of `rowlock.toml`.
+/// The table `[tool.rowlock]` of `pyproject.toml`, or a `rowlock.toml`, with its table `scan`.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     /// The tables and columns that may differ from a serial run.
     pub ignore: Vec<String>,
     /// The patterns of the routes that are not raced.
     pub ignored_routes: Vec<String>,
-    /// The baseline that the table names, or else [`Baseline::FILE`] if it exists.
+    /// The baseline of all commands: the one that is named, or else [`Baseline::FILE`] if it exists.
     pub baseline: Option<PathBuf>,
+    /// The findings that fail any command.
+    pub fail_on: Option<FailOn>,
+    /// The findings that fail a scan, if that differs.
+    pub scan_fail_on: Option<FailOn>,
     /// The time budget.
     pub max_time: Option<Duration>,
     /// The services that the application may use.
@@ -37,6 +42,7 @@ struct Keys {
     ignore: Vec<String>,
     ignore_routes: Vec<String>,
     baseline: Option<Spanned<String>>,
+    fail_on: Option<Spanned<String>>,
     max_time: Option<Spanned<String>>,
     allow_services: Vec<Spanned<String>>,
     ignore_services: Vec<Spanned<String>>,
@@ -44,7 +50,10 @@ struct Keys {
 
 /// A `rowlock.toml`, which can also be a scenario.
 #[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
 struct Own {
+    baseline: Option<Spanned<String>>,
+    fail_on: Option<Spanned<String>>,
     scan: Option<Keys>,
 }
 
@@ -58,19 +67,34 @@ struct Tools {
     rowlock: Option<Tool>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table")]
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", expecting = "a table")]
 struct Tool {
+    baseline: Option<Spanned<String>>,
+    fail_on: Option<Spanned<String>>,
     scan: Option<Keys>,
 }
 
-type Parser = fn(&str) -> Result<Option<Keys>, toml::de::Error>;
+impl Tool {
+    fn is_empty(&self) -> bool {
+        self.baseline.is_none() && self.fail_on.is_none() && self.scan.is_none()
+    }
+}
+
+type Parser = fn(&str) -> Result<Tool, toml::de::Error>;
 
 const FILES: [(&str, Parser); 2] = [
-    ("rowlock.toml", |text| Ok(toml::from_str::<Own>(text)?.scan)),
+    ("rowlock.toml", |text| {
+        let own = toml::from_str::<Own>(text)?;
+        Ok(Tool {
+            baseline: own.baseline,
+            fail_on: own.fail_on,
+            scan: own.scan,
+        })
+    }),
     ("pyproject.toml", |text| {
         let tools = toml::from_str::<PyProject>(text)?.tool;
-        Ok(tools.and_then(|tools| tools.rowlock?.scan))
+        Ok(tools.and_then(|tools| tools.rowlock).unwrap_or_default())
     }),
 ];
 
@@ -97,14 +121,17 @@ impl Settings {
         for (name, parse) in FILES {
             let Some(path) = find(name)? else { continue };
             let source = read_source(&path).map_err(|problem| Failure::Files(vec![*problem]))?;
-            let keys = parse(&source.text).map_err(|e| problem(&source, e.span(), e.message()))?;
-            tables.extend(keys.map(|keys| (source, keys)));
+            let tool = parse(&source.text).map_err(|e| problem(&source, e.span(), e.message()))?;
+            if !tool.is_empty() {
+                tables.push((source, tool));
+            }
         }
-        let (source, keys) = tables
+        let (source, tool) = tables
             .pop()
-            .unwrap_or((Source::new("", ""), Keys::default()));
+            .unwrap_or((Source::new("", ""), Tool::default()));
+        let keys = tool.scan.unwrap_or_default();
         if !tables.is_empty() {
-            let message = "rowlock.toml also has settings for the scan; keep them in one file";
+            let message = "rowlock.toml also has settings; keep them in one file";
             return Err(problem(&source, None, message));
         }
         let addresses = |values: &[Spanned<String>]| -> Result<Vec<ServiceAddress>, Failure> {
@@ -118,8 +145,14 @@ impl Settings {
             .max_time
             .as_ref()
             .map(|text| value(&source, text, parse_duration));
+        let fail_on = |text: &Option<Spanned<String>>| {
+            let level = text.as_ref().map(|text| value(&source, text, str::parse));
+            level.transpose()
+        };
         Ok(Settings {
-            baseline: match &keys.baseline {
+            fail_on: fail_on(&tool.fail_on)?,
+            scan_fail_on: fail_on(&keys.fail_on)?,
+            baseline: match keys.baseline.as_ref().or(tool.baseline.as_ref()) {
                 Some(name) => Some(value(&source, name, baseline)?),
                 None => find(Baseline::FILE)?,
             },

@@ -1,0 +1,199 @@
+//! The file of the findings that a project has accepted, which `run`, `check` and `scan` share.
+
+use std::path::Path;
+
+use rowlock_reports::Diagnostic;
+use rowlock_reports::policy::Entry;
+
+use crate::input::read_source;
+use crate::output::file::{self, Access};
+use crate::run::{Failure, Source};
+
+/// The words with which the version line starts.
+const SIGNATURE: &str = "rowlock baseline";
+const VERSION: &str = "1";
+
+const INTRODUCTION: &str = "\
+# The findings that are accepted, each as KIND SUBJECTS ROUTES.
+# Add a reason after a `#`. Delete a line to have its finding reported again.
+";
+
+/// A version line, and then accepted findings, each on a line with its [`Entry`] and an optional comment.
+#[derive(Clone, Debug, Default)]
+pub struct Baseline {
+    /// The lines before the first entry, which include the version.
+    header: String,
+    /// Each entry with its text, which includes the comments before it.
+    entries: Vec<(Entry, String)>,
+    /// The comments after the last entry.
+    footer: String,
+}
+
+impl Baseline {
+    /// The name of the file in the working directory that is used unless another one is named.
+    pub const FILE: &str = "rowlock-baseline.txt";
+
+    /// Reads a file. One that does not exist is empty.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, is of another version, or has a line that is not an entry.
+    pub fn read(path: &Path) -> Result<Baseline, Failure> {
+        let source = if path.exists() {
+            read_source(path)
+        } else {
+            Ok(Source::new("", INTRODUCTION))
+        };
+        let baseline = source.and_then(|source| Baseline::parse(&source));
+        baseline.map_err(|problem| Failure::Files(vec![*problem]))
+    }
+
+    fn parse(source: &Source) -> Result<Baseline, Box<Diagnostic>> {
+        let mut baseline = Baseline::default();
+        let mut has_version = false;
+        let mut comments = String::new();
+        let text = source.text.trim_start_matches('\u{feff}');
+        let mut end = source.text.len() - text.len();
+        for line in text.split_inclusive('\n') {
+            let start = end;
+            end += line.len();
+            let line = line.trim_end();
+            let problem = |(title, help): (String, String)| Diagnostic {
+                source: source.text.to_string(),
+                span: Some(start..start + line.len()),
+                help: Some(help),
+                ..Diagnostic::file(&*source.path, title)
+            };
+            let content = line.split_once('#').map_or(line, |(entry, _)| entry).trim();
+            if !content.is_empty() && has_version {
+                let entry = parse_entry(content).map_err(problem)?;
+                let text = format!("{}{line}\n", std::mem::take(&mut comments));
+                baseline.entries.push((entry, text));
+                continue;
+            }
+            if !content.is_empty() {
+                check_version(content).map_err(problem)?;
+                has_version = true;
+            }
+            if baseline.entries.is_empty() {
+                baseline.header += &format!("{line}\n");
+            } else {
+                comments += &format!("{line}\n");
+            }
+        }
+        if !has_version {
+            baseline.header = format!("{SIGNATURE} {VERSION}\n{}", baseline.header);
+        }
+        baseline.footer = comments;
+        Ok(baseline)
+    }
+
+    /// Returns its entries.
+    pub fn entries(self) -> Vec<Entry> {
+        self.entries.into_iter().map(|(entry, _)| entry).collect()
+    }
+
+    /// Adds to a file those of `found` that it does not accept yet, and returns their number. Nothing is
+    /// removed, because no command is known to have covered all that the file is for.
+    ///
+    /// # Errors
+    /// Fails as [`read`](Self::read) does, without changing the file, and if it cannot be written.
+    pub fn update(path: &Path, found: impl Iterator<Item = Entry>) -> Result<usize, Failure> {
+        // The file may have changed while the command ran.
+        let mut baseline = Baseline::read(path)?;
+        let added = baseline.add(found);
+        file::replace(path, baseline.into_text().as_bytes(), Access::Default)
+            .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))?;
+        Ok(added)
+    }
+
+    fn add(&mut self, found: impl Iterator<Item = Entry>) -> usize {
+        let known = self.entries.len();
+        for entry in found {
+            if !self.entries.iter().any(|(own, _)| own.accepts(&entry)) {
+                let text = format!("{entry}\n");
+                self.entries.push((entry, text));
+            }
+        }
+        self.entries.len() - known
+    }
+
+    fn into_text(mut self) -> String {
+        self.entries.sort();
+        self.entries.dedup();
+        let entries = String::from_iter(self.entries.into_iter().map(|(_, text)| text));
+        self.header + &entries + &self.footer
+    }
+}
+
+/// Checks the first line that is not a comment. The error is a message and its advice.
+fn check_version(line: &str) -> Result<(), (String, String)> {
+    match line.strip_prefix(SIGNATURE).map(str::trim) {
+        Some(VERSION) => Ok(()),
+        Some(_) => Err((
+            format!("this Rowlock reads only version {VERSION} of the baseline"),
+            "upgrade Rowlock to the version that wrote this file".to_owned(),
+        )),
+        None => Err((
+            "this baseline has no version line".to_owned(),
+            format!(
+                "if an earlier Rowlock wrote it, move it away and create a new one with \
+                 --update-baseline; if you wrote it, start it with the line `{SIGNATURE} {VERSION}`"
+            ),
+        )),
+    }
+}
+
+/// The error is a message and its advice.
+fn parse_entry(line: &str) -> Result<Entry, (String, String)> {
+    line.parse().map_err(|error| {
+        (
+            format!("this is not an entry of a baseline: {error}"),
+            "an entry is KIND SUBJECTS ROUTES, such as `differs cart.total POST /cart`".to_owned(),
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> Result<Baseline, Box<Diagnostic>> {
+        Baseline::parse(&Source::new("baseline.txt", text))
+    }
+
+    #[test]
+    fn an_update_keeps_the_comments_and_adds_only_what_is_not_accepted() {
+        let mut baseline =
+            parse("# ours\nrowlock baseline 1\nlost a.n *  # a counter\n# why\ntwice b app\n# end")
+                .unwrap();
+        let found = ["lost a.n POST /a", "differs c.x app", "differs c.x app"];
+        let found = found.into_iter().map(|line| line.parse().unwrap());
+        assert_eq!(baseline.add(found), 1);
+        assert_eq!(
+            baseline.into_text(),
+            "# ours\nrowlock baseline 1\n# why\ntwice b app\nlost a.n *  # a counter\n\
+             differs c.x app\n# end\n"
+        );
+    }
+
+    #[test]
+    fn a_file_without_entries_gets_a_version() {
+        let text = parse("# ours\n").unwrap().into_text();
+        assert_eq!(text, "rowlock baseline 1\n# ours\n");
+    }
+
+    #[test]
+    fn an_error_points_at_its_line() {
+        for (before, line, message) in [
+            ("# old\n", "wrong-rows a a.py:f", "no version line"),
+            ("", "error a a.py:f", "no version line"),
+            ("", "rowlock baseline 2", "reads only version 1"),
+            ("rowlock baseline 1\n", "wrong-rows a *", "unknown kind"),
+            ("rowlock baseline 1\n", "lost a.n", "expected a route"),
+        ] {
+            let problem = parse(&format!("{before}{line}\n")).unwrap_err();
+            assert!(problem.title.contains(message), "{}", problem.title);
+            assert_eq!(problem.span, Some(before.len()..before.len() + line.len()));
+        }
+    }
+}

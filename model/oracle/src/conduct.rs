@@ -1,0 +1,272 @@
+//! What the statements of a process have done, as far as the judge needs to know.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_model::sql_text::{Statement, TableName, TransactionControl, fold};
+use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, Value};
+
+/// The functions that return false or 0 instead of waiting for a lock (PostgreSQL manual, "Advisory Lock
+/// Functions"; MySQL manual, "Locking Functions").
+const TRY_LOCKS: [&str; 5] = [
+    "pg_try_advisory_lock",
+    "pg_try_advisory_lock_shared",
+    "pg_try_advisory_xact_lock",
+    "pg_try_advisory_xact_lock_shared",
+    "get_lock",
+];
+
+/// A request to the database that has completed.
+#[derive(Clone, Copy, Debug)]
+pub struct Exchange<'a> {
+    /// A number that tells its connection from the others of the process.
+    pub connection: usize,
+    /// Its statements.
+    pub sql: &'a str,
+    /// The results of those that have succeeded.
+    pub replies: &'a [QueryResult],
+    /// The error of the one that has not.
+    pub error: Option<&'a DbError>,
+    /// Whether a write has matched a row although it counts none, as MySQL's `UPDATE` does if the values
+    /// are equal.
+    pub has_matched: bool,
+    /// Whether the connection has a transaction afterward, even a failed one.
+    pub is_in_transaction: bool,
+}
+
+/// The committed statements that write to one table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Writes {
+    pub(crate) matched: u32,
+    pub(crate) unmatched: u32,
+    /// Whether one of them can do more than add rows.
+    revises: bool,
+}
+
+/// A step of a transaction that is still open.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Pending {
+    Write(TableName, Writes),
+    Savepoint(String),
+}
+
+/// The conflicts that a process has met, and the writes that it has committed.
+///
+/// It does not depend on the order of independent statements, so it can be part of a state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Conduct {
+    /// The conflict errors other than deadlocks, and the writes that have matched no row.
+    conflicts: u32,
+    /// The try-locks that have failed, and the statements with `SKIP LOCKED` that have found no row.
+    skips: u32,
+    has_deadlocked: bool,
+    /// The tables of the statements that have failed with a conflict or a deadlock.
+    refused_tables: BTreeSet<Arc<str>>,
+    /// The columns that a write which matched no row has compared with `=`, each with its table.
+    failed_guards: BTreeSet<(TableName, String)>,
+    committed: BTreeMap<TableName, Writes>,
+    /// By connection.
+    open: BTreeMap<usize, Vec<Pending>>,
+}
+
+fn has_failed_to_lock(statement: &Statement<'_>, reply: &QueryResult) -> bool {
+    let is_try_lock = |name: &str| TRY_LOCKS.iter().any(|own| own.eq_ignore_ascii_case(name));
+    let is_false = |row: &[Value]| match row {
+        [Value::Bool(false) | Value::Int(0)] => true,
+        // Results in PostgreSQL's text format need not have been decoded.
+        [Value::Text(text)] => matches!(&**text, "f" | "0"),
+        _ => false,
+    };
+    statement.functions().any(|(name, _)| is_try_lock(name))
+        && (!has_rows(reply) || reply.rows.iter().any(|row| is_false(row)))
+}
+
+/// Returns the names that precede `=` in the `WHERE` clause of a statement.
+fn compared_columns(statement: &Statement<'_>) -> impl Iterator<Item = String> {
+    let end = statement.tokens().len();
+    let condition = statement.find(0, &["where"]).unwrap_or(end)..end;
+    let compared = condition.filter(|at| statement.is_symbol(at + 1, '='));
+    compared.filter_map(|at| statement.tokens()[at].name().map(fold))
+}
+
+fn has_rows(reply: &QueryResult) -> bool {
+    reply.affected > 0 || !reply.rows.is_empty()
+}
+
+impl Conduct {
+    /// Records a request of the process.
+    pub fn record(&mut self, exchange: &Exchange<'_>, dialect: Dialect) {
+        let statements = Vec::from_iter(Statement::batch(exchange.sql, dialect));
+        let replies = match (&statements[..], exchange.error) {
+            ([_], Some(_)) => &[][..],
+            // A stored procedure has several results.
+            ([_], None) => &exchange.replies[exchange.replies.len().saturating_sub(1)..],
+            _ => exchange.replies,
+        };
+        for (statement, reply) in statements.iter().zip(replies) {
+            self.record_reply(exchange, statement, reply);
+        }
+        if let Some(error) = exchange.error {
+            self.record_error(error, statements.get(replies.len()));
+        }
+        match (exchange.is_in_transaction, exchange.error) {
+            (true, _) => {}
+            (false, None) => self.commit(exchange.connection),
+            (false, Some(_)) => drop(self.open.remove(&exchange.connection)),
+        }
+    }
+
+    fn record_reply(
+        &mut self,
+        exchange: &Exchange<'_>,
+        statement: &Statement<'_>,
+        reply: &QueryResult,
+    ) {
+        let connection = exchange.connection;
+        if let Some(control) = statement.transaction_control() {
+            return self.control(connection, control, reply);
+        }
+        let is_matched = has_rows(reply) || exchange.has_matched;
+        let writes = statement.writes();
+        if (statement.skips_locked() && !is_matched) || has_failed_to_lock(statement, reply) {
+            self.skips += 1;
+        } else if !writes.is_empty() && !is_matched {
+            self.conflicts += 1;
+        }
+        for write in writes {
+            if !is_matched {
+                let guards = compared_columns(statement).map(|name| (write.table.clone(), name));
+                self.failed_guards.extend(guards);
+            }
+            let writes = Writes {
+                matched: is_matched.into(),
+                unmatched: (!is_matched).into(),
+                revises: !write.only_adds,
+            };
+            let pending = self.open.entry(connection).or_default();
+            pending.push(Pending::Write(write.table, writes));
+        }
+    }
+
+    fn control(&mut self, connection: usize, control: TransactionControl, reply: &QueryResult) {
+        match control {
+            // A failed transaction answers `COMMIT` with `ROLLBACK`.
+            TransactionControl::Commit { .. } if &*reply.tag != "ROLLBACK" => {
+                self.commit(connection);
+            }
+            TransactionControl::Commit { .. } | TransactionControl::Rollback { .. } => {
+                self.open.remove(&connection);
+            }
+            TransactionControl::Savepoint(name) => {
+                let pending = self.open.entry(connection).or_default();
+                pending.push(Pending::Savepoint(name));
+            }
+            TransactionControl::RollbackTo(name) => {
+                let savepoint = Pending::Savepoint(name);
+                if let Some(pending) = self.open.get_mut(&connection)
+                    && let Some(at) = pending.iter().rposition(|step| *step == savepoint)
+                {
+                    pending.truncate(at + 1);
+                }
+            }
+            TransactionControl::Begin | TransactionControl::Release(_) => {}
+        }
+    }
+
+    fn record_error(&mut self, error: &DbError, statement: Option<&Statement<'_>>) {
+        match error.class {
+            ErrorClass::Deadlock => self.has_deadlocked = true,
+            ErrorClass::Serialization
+            | ErrorClass::Contention
+            | ErrorClass::Unique
+            | ErrorClass::Constraint => self.conflicts += 1,
+            _ => return,
+        }
+        let table = statement.and_then(Statement::table);
+        self.refused_tables.extend(table.map(|t| t.name.into()));
+    }
+
+    fn commit(&mut self, connection: usize) {
+        for step in self.open.remove(&connection).unwrap_or_default() {
+            if let Pending::Write(table, writes) = step {
+                self.committed.entry(table).or_default().add(writes);
+            }
+        }
+    }
+
+    /// Forgets the transactions that are still open, because the process has ended.
+    pub fn close(&mut self) {
+        self.open.clear();
+    }
+
+    /// Reduces each count to at most 1, so that a process with a loop can return to an earlier state.
+    /// That can change the kind of a finding, but lets no other run pass.
+    pub fn saturate(&mut self) {
+        self.conflicts = self.conflicts.min(1);
+        self.skips = self.skips.min(1);
+        for writes in self.committed.values_mut() {
+            writes.matched = writes.matched.min(1);
+            writes.unmatched = writes.unmatched.min(1);
+        }
+        for pending in self.open.values_mut() {
+            let mut seen = Vec::new();
+            pending.retain(|step| {
+                let is_new = !seen.contains(step);
+                seen.extend(is_new.then(|| step.clone()));
+                is_new
+            });
+        }
+    }
+
+    /// Returns whether a statement was the victim of a deadlock.
+    pub fn has_deadlocked(&self) -> bool {
+        self.has_deadlocked
+    }
+
+    /// Returns how often the process was *turned away*: by a conflict error other than a deadlock, by a
+    /// write that matched no row, by a try-lock that failed, or by `SKIP LOCKED` finding no row.
+    pub(crate) fn turn_aways(&self) -> u32 {
+        self.conflicts + self.skips
+    }
+
+    /// Returns how often a try-lock has failed, or `SKIP LOCKED` has found no row.
+    pub(crate) fn skips(&self) -> u32 {
+        self.skips
+    }
+
+    pub(crate) fn refused_tables(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.refused_tables.iter()
+    }
+
+    /// Returns whether a write that required some value in this column has matched no row.
+    pub(crate) fn has_failed_guard(&self, table: &str, column: &str) -> bool {
+        let mut guards = self.failed_guards.iter();
+        guards.any(|(own, name)| own.matches(table) && *name == fold(column))
+    }
+
+    /// Returns the committed writes to the table with this name.
+    pub(crate) fn writes_to(&self, table: &str) -> Writes {
+        let mut sum = Writes::default();
+        for (_, writes) in self.committed.iter().filter(|(own, _)| own.matches(table)) {
+            sum.add(*writes);
+        }
+        sum
+    }
+
+    pub(crate) fn has_written(&self, table: &str) -> bool {
+        self.writes_to(table).matched > 0
+    }
+
+    /// Returns whether it has committed a statement that can change or remove rows of a table.
+    pub(crate) fn has_revised(&self, table: &str) -> bool {
+        self.writes_to(table).revises
+    }
+}
+
+impl Writes {
+    fn add(&mut self, other: Writes) {
+        self.matched += other.matched;
+        self.unmatched += other.unmatched;
+        self.revises |= other.revises;
+    }
+}

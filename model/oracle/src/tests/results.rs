@@ -1,0 +1,649 @@
+//! The rules of the judge, one row of a table for each situation.
+
+use std::sync::Arc;
+
+use rowlock_model::http::Response;
+use rowlock_model::{DbError, Dialect, QueryResult, Value};
+
+use super::{START, tables};
+use crate::{
+    Access, Answer, Conduct, Event, Exchange, Oracle, Participant, Run, SerialRun, Table, judge,
+};
+
+/// Records one statement, which is followed by `?` and an SQLSTATE if it fails, by `?none` if it finds no
+/// row, or by `?false` if it returns that.
+fn record(conduct: &mut Conduct, text: &str, is_in_transaction: &mut bool) {
+    let (sql, result) = text.split_once(" ?").unwrap_or((text, "row"));
+    let mut reply = QueryResult::tag(sql.split(' ').next().unwrap());
+    reply.affected = u64::from(result != "none");
+    if result == "false" {
+        reply.rows = [[Value::Bool(false)].into()].into();
+    }
+    let is_error = result.starts_with(|c: char| c.is_ascii_digit());
+    let error = is_error.then(|| DbError::postgres(result, "refused"));
+    *is_in_transaction =
+        sql == "BEGIN" || (*is_in_transaction && !["COMMIT", "ROLLBACK"].contains(&sql));
+    let exchange = Exchange {
+        connection: 0,
+        sql,
+        replies: &[reply][..usize::from(!is_error)],
+        error: error.as_ref(),
+        has_matched: false,
+        is_in_transaction: *is_in_transaction,
+    };
+    conduct.record(&exchange, Dialect::Postgres);
+}
+
+/// Parses `POST /a 200 BODY`, `exit 0 OUTPUT`, `trace 1`, `excused` or `script`.
+fn answer(text: &str) -> Answer {
+    let mut words = text.splitn(if text.contains(" /") { 4 } else { 3 }, ' ');
+    let mut next = || words.next().unwrap_or_default();
+    match next() {
+        "exit" => Answer::of_exit(Ok(next().parse().unwrap()), "", &[]).with_output(next()),
+        "script" => Answer::of_script(),
+        "excused" => Answer {
+            is_excused: true,
+            ..answer("trace 1")
+        },
+        "trace" => Answer::of_exit(Ok(1), "Traceback (most recent call last)", &[]),
+        method => Answer::of_response(&Response {
+            request: format!("{method} {}", next()).into(),
+            status: Ok(next().parse().unwrap()),
+            location: None,
+            body: String::new(),
+            content: next().into(),
+        }),
+    }
+}
+
+/// Parses the statements of a process, `=>`, and its answers, which `&` separates. `!NAME` is an effect.
+fn participant(text: &str, events: &mut Vec<Event>) -> Participant {
+    let (statements, answers) = text.split_once("=>").unwrap();
+    let mut conduct = Conduct::default();
+    let mut is_in_transaction = false;
+    let mut writes = 0;
+    for step in statements.split(';').map(str::trim) {
+        match step.strip_prefix('!') {
+            Some(name) => events.push(Event::new(name, &[])),
+            None if step.is_empty() => {}
+            None => {
+                writes += u32::from(!step.starts_with("SELECT"));
+                record(&mut conduct, step, &mut is_in_transaction);
+            }
+        }
+    }
+    let answers = answers.split('&').map(str::trim);
+    Participant {
+        group: "app".into(),
+        answers: answers.filter(|a| !a.is_empty()).map(answer).collect(),
+        writes,
+        conduct,
+    }
+}
+
+/// The serial runs of two identical actors.
+struct Program {
+    initial: Arc<[Table]>,
+    serial: Vec<SerialRun>,
+    perturbed: Vec<Run>,
+}
+
+impl Program {
+    /// Each turn is the tables after it, and what its actor does.
+    fn new(initial: &str, [first, second]: [(&str, &str); 2]) -> Program {
+        let mut program = Program {
+            initial: tables(initial).into(),
+            serial: Vec::new(),
+            perturbed: Vec::new(),
+        };
+        let prefixes = [
+            (initial, vec![]),
+            (first.0, vec![first.1]),
+            (second.0, vec![first.1, second.1]),
+        ];
+        for (rows, actors) in prefixes {
+            program.serial.push(SerialRun {
+                order: vec!["app".into(); actors.len()],
+                is_complete: actors.len() == 2,
+                run: program.run(rows, &actors),
+            });
+        }
+        program
+    }
+
+    fn perturbed(mut self, rows: &str, actors: [&str; 2]) -> Program {
+        self.perturbed.push(self.run(rows, &actors));
+        self
+    }
+
+    fn run(&self, rows: &str, processes: &[&str]) -> Run {
+        let mut events = Vec::new();
+        let processes = processes.iter().map(|text| participant(text, &mut events));
+        Run {
+            initial: Arc::clone(&self.initial),
+            tables: tables(rows),
+            processes: processes.collect(),
+            events,
+            start_micros: START,
+            end_micros: START + 10,
+        }
+    }
+
+    fn oracle(&self) -> Oracle {
+        Oracle::new(&self.serial, &self.perturbed, &[]).unwrap()
+    }
+
+    /// Each case is the final tables, what the processes do, and the expected [`result`].
+    #[track_caller]
+    fn assert(&self, cases: &[(&str, &[&str], &str)]) {
+        let oracle = self.oracle();
+        for (rows, processes, expected) in cases {
+            let found = result(&oracle, &self.run(rows, processes), &[]);
+            assert_eq!(found, *expected, "{rows} after {processes:?}");
+        }
+    }
+}
+
+/// Returns `holds`, or the kind and the subjects of the finding.
+fn result(oracle: &Oracle, run: &Run, accesses: &[Access]) -> String {
+    let Some(judgment) = judge(oracle, run, accesses, Dialect::Postgres) else {
+        return "holds".to_owned();
+    };
+    let subjects = Vec::from_iter(judgment.finding.subjects.iter().map(ToString::to_string));
+    format!("{} {}", judgment.finding.kind, subjects.join(","))
+}
+
+#[test]
+fn requests_that_add_to_a_counter() {
+    const ADD: &str = "UPDATE t SET n = 1 => POST /add 200";
+    let program = Program::new(
+        "t(id,n): 1,0",
+        [("t(id,n): 1,1", ADD), ("t(id,n): 1,2", ADD)],
+    );
+    let one = "t(id,n): 1,1";
+    let two = "t(id,n): 1,2";
+    let after =
+        |result: &str, answer: &str| format!("UPDATE t SET n = 1 ?{result} => POST /add {answer}");
+    program.assert(&[
+        (two, &[ADD, ADD], "holds"),
+        (one, &[ADD, ADD], "lost t.n"),
+        ("t(id,n): 1,3", &[ADD, ADD], "differs t.n"),
+        // A version guard.
+        (one, &[ADD, &after("none", "200")], "lost t.n"),
+        (one, &[ADD, &after("none", "409")], "holds"),
+        (one, &[ADD, &after("none", "400")], "holds"),
+        (one, &[ADD, &after("none", r#"200 {"error": 1}"#)], "holds"),
+        // Only some statuses need no conflict, and a deadlock is none.
+        (one, &[ADD, "=> POST /add 429"], "holds"),
+        (one, &[ADD, "=> POST /add 503"], "holds"),
+        (
+            one,
+            &[ADD, "=> POST /add 400"],
+            "differs t.n,response:status",
+        ),
+        (one, &[ADD, &after("40001", "400")], "holds"),
+        (
+            one,
+            &[ADD, &after("40P01", "400")],
+            "differs t.n,response:status",
+        ),
+        (
+            two,
+            &[ADD, &format!("UPDATE t SET n = 1 ?40P01; {ADD}")],
+            "holds",
+        ),
+        // It has skipped its write.
+        (one, &[ADD, "=> POST /add 200"], "differs t.n"),
+        // It has refused, but done the work.
+        (two, &[ADD, &after("row", "409")], "answer response:status"),
+        (
+            "t(id,n): 1,0",
+            &["=> POST /add 409", "=> POST /add 409"],
+            "holds",
+        ),
+        (
+            one,
+            &[ADD, &after("40001", "500")],
+            "failed t,t.n,response:status",
+        ),
+        (two, &[ADD, &after("row", "500")], "error response:status"),
+    ]);
+}
+
+#[test]
+fn a_server_has_no_more_losers_than_conflicts() {
+    const ADD: &str = "UPDATE t SET n = 1 => POST /add 200";
+    let program = Program::new("t(n): 0", [("t(n): 1", ADD), ("t(n): 2", ADD)]);
+    let refusals = |statements: &str| format!("{statements} => POST /add 400 & POST /add 400");
+    let conflict = "UPDATE t SET n = 1 ?40001";
+    program.assert(&[
+        (
+            "t(n): 0",
+            &[&refusals(&format!("{conflict}; {conflict}"))],
+            "holds",
+        ),
+        (
+            "t(n): 0",
+            &[&refusals(conflict)],
+            "differs t.n,response:status",
+        ),
+    ]);
+}
+
+#[test]
+fn processes_that_add_to_a_counter() {
+    const ADD: &str = "UPDATE t SET n = 1 => exit 0 added";
+    let program = Program::new("t(n): 0", [("t(n): 1", ADD), ("t(n): 2", ADD)]);
+    let guarded = |answer: &str| format!("UPDATE t SET n = 1 ?none => {answer}");
+    let one = "t(n): 1";
+    program.assert(&[
+        (one, &[ADD, ADD], "lost t.n"),
+        (one, &[ADD, &guarded("exit 1")], "holds"),
+        (one, &[ADD, &guarded("script")], "holds"),
+        (one, &[ADD, "=> script"], "differs t.n"),
+        (one, &[ADD, "=> excused"], "holds"),
+        ("t(n): 3", &[ADD, "=> excused"], "differs t.n"),
+        (one, &[ADD, &guarded("exit 0 try again")], "holds"),
+        (one, &[ADD, &guarded("exit 0 added")], "differs t.n"),
+        (
+            one,
+            &[ADD, &guarded("trace 1")],
+            "failed t.n,process:status",
+        ),
+        (one, &[ADD, "=> exit 1"], "differs t.n,process:status"),
+        (
+            one,
+            &[ADD, "SELECT pg_try_advisory_lock(1) ?false => exit 0"],
+            "holds",
+        ),
+        (
+            one,
+            &[ADD, "SELECT pg_try_advisory_lock(1) => exit 0"],
+            "differs t.n",
+        ),
+        (
+            one,
+            &[
+                ADD,
+                "SELECT n FROM t FOR UPDATE SKIP LOCKED ?none => exit 0",
+            ],
+            "holds",
+        ),
+        // A write that is rolled back is not one that is lost.
+        (
+            one,
+            &[ADD, "BEGIN; UPDATE t SET n = 1; ROLLBACK => exit 0"],
+            "differs t.n",
+        ),
+        (
+            one,
+            &[
+                ADD,
+                "BEGIN; SAVEPOINT a; UPDATE t SET n = 1; ROLLBACK TO a; COMMIT => exit 0",
+            ],
+            "differs t.n",
+        ),
+        // Neither is one that its process takes back.
+        (
+            one,
+            &[ADD, &format!("UPDATE t SET n = 0; {ADD}")],
+            "differs t.n",
+        ),
+        (
+            "t(n): 2",
+            &[ADD, "UPDATE t SET n = 1 => exit 0 retrying\nadded"],
+            "holds",
+        ),
+        (
+            "t(n): 2",
+            &[ADD, "UPDATE t SET n = 1 => exit 0 added\nadded"],
+            "answer process:output",
+        ),
+    ]);
+}
+
+#[test]
+fn the_whole_output_of_a_reader_counts() {
+    let program = Program::new("t(n): 0", [("t(n): 0", "=> exit 0 total 100"); 2]);
+    let read = "=> exit 0 total 100";
+    program.assert(&[
+        ("t(n): 0", &[read, read], "holds"),
+        (
+            "t(n): 0",
+            &[read, "=> exit 0 total 90"],
+            "answer process:output",
+        ),
+    ]);
+}
+
+#[test]
+fn requests_that_insert_once() {
+    const CREATE: &str = "INSERT INTO t VALUES (1); !mail => POST /new 201";
+    let once = "t(name): ann; log(text):";
+    let program = Program::new(
+        "t(name):; log(text):",
+        [(once, CREATE), (once, "=> POST /new 409")],
+    );
+    let logged = "t(name): ann; log(text): conflict";
+    program.assert(&[
+        (
+            "t(name): ann|ann; log(text):",
+            &[CREATE, CREATE],
+            "twice t,effect:mail,response:status",
+        ),
+        (
+            once,
+            &[CREATE, "!mail => POST /new 409"],
+            "twice effect:mail",
+        ),
+        (
+            once,
+            &[CREATE, "!mail; !apology => POST /new 409"],
+            "differs effect:apology,effect:mail",
+        ),
+        (
+            once,
+            &[CREATE, "=> POST /new 201"],
+            "answer response:status",
+        ),
+        (
+            once,
+            &[CREATE, "INSERT INTO t VALUES (1) ?23505 => POST /new 500"],
+            "error t,response:status",
+        ),
+        // The loser may record its refusal, and the winner may not.
+        (
+            logged,
+            &[CREATE, "INSERT INTO log VALUES (1) => POST /new 409"],
+            "holds",
+        ),
+        (
+            logged,
+            &[
+                &format!("INSERT INTO log VALUES (1); {CREATE}"),
+                "=> POST /new 409",
+            ],
+            "differs log",
+        ),
+        (
+            "t(name): ann|ann; log(text):",
+            &[CREATE, "INSERT INTO t VALUES (1) => POST /new 409"],
+            "twice t",
+        ),
+    ]);
+}
+
+#[test]
+fn a_loser_may_not_leave_unfinished_work() {
+    const PAY: &str = "INSERT INTO t VALUES (1); UPDATE t SET state = 1 => POST /pay 200";
+    let program = Program::new(
+        "t(state):",
+        [
+            ("t(state): paid", PAY),
+            ("t(state): paid", "=> POST /pay 409"),
+        ],
+    );
+    let loser = "INSERT INTO t VALUES (1) => POST /pay 409";
+    program.assert(&[("t(state): paid|pending", &[PAY, loser], "differs t")]);
+}
+
+#[test]
+fn more_successes_with_other_rows_are_done_twice() {
+    const TAKE: &str = "UPDATE t SET n = n - 1 => POST /take 200";
+    let program = Program::new(
+        "t(n): 1",
+        [("t(n): 0", TAKE), ("t(n): 0", "=> POST /take 400")],
+    );
+    program.assert(&[
+        ("t(n): -1", &[TAKE, TAKE], "twice t.n,response:status"),
+        ("t(n): 0", &[TAKE, TAKE], "answer response:status"),
+    ]);
+}
+
+#[test]
+fn only_a_deletion_may_succeed_twice() {
+    const DELETE: &str = "DELETE FROM t => DELETE /t/1 204";
+    let program = Program::new(
+        "t(n): 1",
+        [("t(n):", DELETE), ("t(n):", "=> DELETE /t/1 404")],
+    );
+    program.assert(&[
+        (
+            "t(n):",
+            &[DELETE, "DELETE FROM t ?none => DELETE /t/1 204"],
+            "holds",
+        ),
+        (
+            "t(n): 1",
+            &["=> DELETE /t/1 204"; 2],
+            "twice t,response:status",
+        ),
+    ]);
+}
+
+#[test]
+fn bodies_are_compared_with_their_keys_renamed() {
+    let new = |id: u32, number: u32, token: &str| {
+        let body = format!(r#"{{"id": {id}, "number": {number}, "token": "{token}"}}"#);
+        format!("INSERT INTO t VALUES (1) => POST /new 201 {body}")
+    };
+    let program = Program::new(
+        "t(id,number):",
+        [
+            ("t(id,number): 1,1", &new(1, 1, "a1b2")),
+            ("t(id,number): 1,1|2,2", &new(2, 2, "c3d4")),
+        ],
+    )
+    .perturbed(
+        "t(id,number): 1001,1|1002,2",
+        [&new(1001, 1, "e5f6"), &new(1002, 2, "g7h8")],
+    );
+    let rows = "t(id,number): 4,1|3,2";
+    program.assert(&[
+        (rows, &[&new(4, 1, "i9j0"), &new(3, 2, "k1l2")], "holds"),
+        (
+            rows,
+            &[&new(4, 2, "i9j0"), &new(3, 2, "k1l2")],
+            "answer response:body.number",
+        ),
+        (
+            rows,
+            &[&new(3, 1, "i9j0"), &new(3, 2, "k1l2")],
+            "answer response:body.id",
+        ),
+    ]);
+}
+
+#[test]
+fn only_the_part_of_a_body_that_varies_by_itself_is_masked() {
+    let get = |n: u32, tip: &str| format!(r#"=> GET /t 200 {{"n": {n}, "tip": "{tip}"}}"#);
+    let program = Program::new("t(n): 1", [("t(n): 1", &get(1, "hello")); 2])
+        .perturbed("t(n): 1", [&get(1, "good day"), &get(1, "hello")]);
+    assert_eq!(program.oracle().instability(), None);
+    assert!(program.oracle().blind_spots()[0].contains("`response:body.tip`"));
+    program.assert(&[
+        ("t(n): 1", &[&get(1, "a b c"), &get(1, "")], "holds"),
+        (
+            "t(n): 1",
+            &[&get(1, "hello"), &get(2, "hello")],
+            "answer response:body.n",
+        ),
+    ]);
+}
+
+#[test]
+fn a_crashed_process_has_run_fully_or_not_at_all() {
+    const WORK: &str = "UPDATE t SET n = 1; !mail; UPDATE t SET n = 1 => exit 0";
+    let program = Program::new(
+        "t(claims,done): 0,0",
+        [("t(claims,done): 1,1", WORK), ("t(claims,done): 2,2", WORK)],
+    );
+    program.assert(&[
+        ("t(claims,done): 1,1", &[WORK, "=>"], "holds"),
+        (
+            "t(claims,done): 2,2",
+            &[WORK, &WORK.replace("exit 0", "")],
+            "holds",
+        ),
+        (
+            "t(claims,done): 2,1",
+            &[WORK, "UPDATE t SET n = 1 =>"],
+            "differs t.claims",
+        ),
+        (
+            "t(claims,done): 2,2",
+            &[WORK, "!mail; !mail =>"],
+            "differs effect:mail",
+        ),
+        // The other's answer is still compared.
+        (
+            "t(claims,done): 1,1",
+            &[&WORK.replace("exit 0", "exit 4"), "=>"],
+            "answer process:status",
+        ),
+    ]);
+}
+
+#[test]
+fn after_a_jump_of_the_clock_times_are_erased_and_expiry_is_serial() {
+    const USE: &str = "UPDATE t SET n = 1 => exit 0";
+    let state = |n: u32, time: &str| format!("t(n,at): {n},{time}");
+    let initial = state(0, "never");
+    let program = Program::new(
+        &initial,
+        [(&state(1, "now+0"), USE), (&state(2, "now+0"), USE)],
+    );
+    let late = program.run(&state(2, "now+600000000"), &[USE, USE]);
+    let expired = program.run(&state(1, "now+0"), &[USE, "=> exit 0"]);
+    let oracle = program.oracle();
+    assert_eq!(result(&oracle, &late, &[]), "differs t.at");
+    let oracle = oracle.after_clock_jump();
+    assert_eq!(result(&oracle, &late, &[]), "holds");
+    assert_eq!(result(&oracle, &expired, &[]), "differs t.n");
+    let second_is_late = [
+        (&*state(1, "now+0"), USE),
+        (&state(1, "now+0"), "=> exit 0"),
+    ];
+    let oracle = oracle.with_serial_runs(&Program::new(&initial, second_is_late).serial);
+    assert_eq!(result(&oracle, &expired, &[]), "holds");
+}
+
+#[test]
+fn a_stale_write_is_for_review_if_the_values_cannot_show_a_loss() {
+    const WRITE: &str = "UPDATE t SET v = 1 => exit 0";
+    let found = |[initial, first, second, perturbed]: [&str; 4], is_stale: bool| {
+        let state = |value: &str| format!("t(v): {value}");
+        let program = Program::new(
+            &state(initial),
+            [(&state(first), WRITE), (&state(second), WRITE)],
+        )
+        .perturbed(&state(perturbed), [WRITE; 2]);
+        let read = |process| Access::Statement((process, 0), "SELECT v FROM t".into(), Vec::new());
+        let commit = |process, value| Access::Commit((process, 0), tables(&state(value)));
+        let mut accesses = [read(0), commit(0, first), read(1), commit(1, second)];
+        if is_stale {
+            accesses.swap(1, 2);
+        }
+        result(
+            &program.oracle(),
+            &program.run(&state(second), &[WRITE; 2]),
+            &accesses,
+        )
+    };
+    let tokens = ["x0a1", "x1b2", "x2c3", "x3d4"];
+    assert_eq!(found(tokens, true), "overwrite t.v");
+    assert_eq!(found(tokens, false), "holds");
+    let pushed = ["now+-9000000", "now+100000", "now+200000", "now+201000"];
+    assert_eq!(found(pushed, true), "overwrite t.v");
+    let stamped = ["now+-9000000", "now+2", "now+8", "now+1008"];
+    assert_eq!(found(stamped, true), "holds");
+}
+
+#[test]
+fn a_word_that_a_backend_has_masked_in_either_run_stands_for_any_value() {
+    let get = |n: u32, took: &str| format!(r#"=> GET /t 200 {{"n": {n}, "took": {took}}}"#);
+    let masked = format!("{:?}", crate::varying::VARIES);
+    for [serial, concurrent] in [["3", &masked], [&masked, "3"]] {
+        Program::new("t(n): 1", [("t(n): 1", &get(1, serial)); 2]).assert(&[
+            ("t(n): 1", &[&get(1, serial), &get(1, concurrent)], "holds"),
+            (
+                "t(n): 1",
+                &[&get(1, serial), &get(2, concurrent)],
+                "answer response:body.n",
+            ),
+        ]);
+    }
+}
+
+#[test]
+fn a_failure_that_leaves_a_change_which_serial_runs_undo_has_wrong_rows() {
+    const BORROW: &str = "UPDATE t SET n = 1; UPDATE t SET n = 0 => exit 0";
+    let program = Program::new("t(n): 0", [("t(n): 0", BORROW); 2]);
+    let failure = "UPDATE t SET n = 1 => trace 1";
+    program.assert(&[("t(n): 1", &[BORROW, failure], "failed t.n,process:status")]);
+}
+
+#[test]
+fn after_a_jump_of_the_clock_a_counter_may_be_higher_only_if_it_has_fenced_off_a_write() {
+    const CLAIM: &str = "UPDATE t SET token = token + 1 WHERE runs = 0";
+    const FINISH: &str = "UPDATE t SET runs = runs + 1 WHERE token = 1";
+    let work = format!("{CLAIM}; {FINISH}; {CLAIM} ?none => exit 0");
+    let fenced = format!("{CLAIM}; {FINISH} ?none; {CLAIM} ?none => exit 0");
+    let state = |token: u32, runs: u32| format!("t(token,runs): {token},{runs}");
+    let idle = format!("{CLAIM} ?none => exit 0");
+    let program = Program::new(&state(0, 0), [(&state(1, 1), &work), (&state(1, 1), &idle)]);
+    let usual = program.oracle();
+    let after_jump = usual.after_clock_jump();
+    for (oracle, rows, other, expected) in [
+        (&after_jump, state(2, 1), &fenced, "holds"),
+        (&usual, state(2, 1), &fenced, "differs t.token"),
+        (&after_jump, state(2, 1), &work, "differs t.token"),
+        (&after_jump, state(2, 2), &fenced, "differs t.runs"),
+    ] {
+        let run = program.run(&rows, &[&work, other]);
+        assert_eq!(result(oracle, &run, &[]), expected, "{rows} after {other}");
+    }
+}
+
+#[test]
+fn a_token_hides_neither_its_neighbors_nor_its_absence() {
+    let masked = [crate::varying::VARIES; 4];
+    let random = ["a1b2", "c3d4", "e5f6", "g7h8"];
+    for [first, second] in [
+        [r#"{"token": "TOKEN"}"#, r#"{"token": null}"#],
+        [r#"{"token": "TOKEN"}"#, r#"{"token": "expired"}"#],
+        [r#"{"r": ["TOKEN", 101]}"#, r#"{"r": ["TOKEN", 102]}"#],
+        [
+            "<input value='TOKEN'><b>101</b>",
+            "<input value='TOKEN'><b>102</b>",
+        ],
+    ] {
+        for [a, b, c, d] in [masked, random] {
+            let post =
+                |body: &str, token| format!("=> POST /t 200 {}", body.replace("TOKEN", token));
+            let rows = "t(n): 0";
+            let program = Program::new(rows, [(rows, &post(first, a)), (rows, &post(second, b))])
+                .perturbed(rows, [&post(first, c), &post(second, d)]);
+            let holds = |bodies: [&str; 2]| {
+                let run = program.run(rows, &[&post(bodies[0], d), &post(bodies[1], a)]);
+                result(&program.oracle(), &run, &[]) == "holds"
+            };
+            assert!(holds([first, second]), "{second} with {a}");
+            assert!(!holds([first, first]), "{second} with {a}");
+            let twice = program.run(rows, &[&post(first, d), &post(first, a)]);
+            let detail = super::detail(&program.oracle(), &twice).unwrap();
+            assert!(!detail.contains(d) && !detail.contains(a), "{detail}");
+        }
+    }
+}
+
+#[test]
+fn a_token_is_watched_even_if_each_instance_always_draws_the_same_one() {
+    const WRITE: &str = "UPDATE t SET v = 1 => exit 0";
+    let order = |first, second| Program::new("t(v): x0a1", [(first, WRITE), (second, WRITE)]);
+    let mut program = order("t(v): x1b2", "t(v): x2c3");
+    program
+        .serial
+        .extend(order("t(v): x2c3", "t(v): x1b2").serial);
+    assert_eq!(program.oracle().watches().count(), 1);
+}

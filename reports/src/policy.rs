@@ -1,0 +1,311 @@
+//! Decides which findings are accepted by a baseline, and which of the others fail a command.
+//!
+//! `run`, `check` and `scan` all ask one [`Policy`]. `docs/how-to/ci.md` states the rules for users.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::verdict::{Exploration, Violation};
+
+use crate::status::Status;
+
+/// The least severe findings that fail a command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FailOn {
+    /// Only violations.
+    Violated,
+    /// Also those for review, except an unhandled error that leaves the data right.
+    Review,
+    /// All findings.
+    #[default]
+    Error,
+}
+
+impl FailOn {
+    /// Returns whether a finding that no baseline accepts fails the command.
+    pub fn fails(self, finding: &Finding) -> bool {
+        match self {
+            FailOn::Violated => finding.kind.is_violation(),
+            FailOn::Review => finding.kind != FindingKind::Error,
+            FailOn::Error => true,
+        }
+    }
+
+    /// Returns the status that a finding gives the command. Without a finding, it is that of a property
+    /// that the user has stated, which always fails.
+    pub fn status(self, finding: Option<&Finding>) -> Status {
+        match finding {
+            Some(finding) if !self.fails(finding) => Status::Pass,
+            Some(finding) if !finding.kind.is_violation() => Status::Review,
+            _ => Status::Fail,
+        }
+    }
+
+    /// Returns the most severe status that the violations of a search give the command.
+    pub fn worst_status(self, exploration: &Exploration) -> Status {
+        exploration
+            .violations()
+            .map(|violation| self.status(violation.finding.as_ref()))
+            .fold(Status::Pass, Status::max)
+    }
+}
+
+impl FromStr for FailOn {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<FailOn, String> {
+        match text {
+            "violated" => Ok(FailOn::Violated),
+            "review" => Ok(FailOn::Review),
+            "error" => Ok(FailOn::Error),
+            _ => Err("expected violated, review or error".to_owned()),
+        }
+    }
+}
+
+/// A line of a baseline, such as `differs outbox.attempts app`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Entry {
+    kind: FindingKind,
+    /// As they are displayed.
+    subjects: BTreeSet<String>,
+    /// Each is a method with a route, the group of a process, or `*`. There is at least one.
+    routes: BTreeSet<String>,
+}
+
+impl Entry {
+    /// Returns the entry that accepts a finding among these routes or groups of processes.
+    pub fn new(finding: &Finding, routes: &[String]) -> Entry {
+        Entry {
+            kind: finding.kind,
+            subjects: finding.subjects.iter().map(ToString::to_string).collect(),
+            routes: routes.iter().map(|route| escape(route)).collect(),
+        }
+    }
+
+    /// Returns whether it accepts the finding for which `other` was created: the kinds are equal, it lists
+    /// all the subjects, and the routes are the same ones.
+    pub fn accepts(&self, other: &Entry) -> bool {
+        self.kind == other.kind
+            && self.subjects.is_superset(&other.subjects)
+            && self.has_routes(&other.routes)
+    }
+
+    /// A race between two routes is not the race of one of them with itself, so none may be left over
+    /// on either side.
+    fn has_routes(&self, routes: &BTreeSet<String>) -> bool {
+        let is_listed = |route: &String| self.routes.iter().any(|own| is_route(own, route));
+        let occurs = |own: &String| routes.iter().any(|route| is_route(own, route));
+        routes.iter().all(is_listed) && self.routes.iter().all(occurs)
+    }
+}
+
+/// Encodes the characters that end a route in a line.
+fn escape(route: &str) -> String {
+    let words = Vec::from_iter(route.split_whitespace());
+    words.join(" ").replace('#', "%23").replace(',', "%2C")
+}
+
+/// Returns whether the route of an entry stands for `route`. Only a scan is told where the parameters
+/// are, so either one may have a value where the other has a placeholder.
+fn is_route(listed: &str, route: &str) -> bool {
+    let ours = listed.split('/');
+    let theirs = route.split('/');
+    listed == "*"
+        || (ours.clone().count() == theirs.clone().count()
+            && ours.zip(theirs).all(|(a, b)| fits(a, b) || fits(b, a)))
+}
+
+/// Returns whether a segment of a path is an instance of `pattern`, such as `7.json` of `{id}.json`.
+fn fits(pattern: &str, segment: &str) -> bool {
+    let (Some((start, _)), Some((_, end))) = (pattern.split_once('{'), pattern.rsplit_once('}'))
+    else {
+        return pattern == segment;
+    };
+    let value = segment
+        .strip_prefix(start)
+        .and_then(|rest| rest.strip_suffix(end));
+    value.is_some_and(|value| !value.is_empty())
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let join = |words: &BTreeSet<String>, separator| {
+            Vec::from_iter(words.iter().map(String::as_str)).join(separator)
+        };
+        let subjects = if self.subjects.is_empty() {
+            "-".to_owned()
+        } else {
+            join(&self.subjects, ",")
+        };
+        write!(f, "{} {subjects} {}", self.kind, join(&self.routes, ", "))
+    }
+}
+
+impl FromStr for Entry {
+    type Err = String;
+
+    /// Parses a line without its comment.
+    fn from_str(line: &str) -> Result<Entry, String> {
+        let words = Vec::from_iter(line.split_whitespace());
+        let [kind, subjects, routes @ ..] = &words[..] else {
+            return Err("expected a kind, subjects and routes".to_owned());
+        };
+        let kind = kind.parse()?;
+        let subjects = match *subjects {
+            "-" => BTreeSet::new(),
+            list => list.split(',').map(str::to_owned).collect(),
+        };
+        if subjects.contains("") {
+            return Err("the subjects are separated by commas without spaces".to_owned());
+        }
+        let routes = BTreeSet::from_iter(routes.join(" ").split(',').map(escape));
+        if routes.contains("") {
+            return Err("expected a route, the name of a process, or `*`".to_owned());
+        }
+        Ok(Entry {
+            kind,
+            subjects,
+            routes,
+        })
+    }
+}
+
+/// What a project has decided about its findings. By default, none is accepted and all fail.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// The entries of the baseline.
+    pub entries: Vec<Entry>,
+    /// Whether every finding is accepted, because it will be added to the baseline.
+    pub accepts_all: bool,
+    /// Which of the other findings fail.
+    pub fail_on: FailOn,
+}
+
+impl Policy {
+    /// Returns whether a finding among these routes is accepted.
+    pub fn accepts(&self, finding: &Finding, routes: &[String]) -> bool {
+        let own = Entry::new(finding, routes);
+        self.accepts_all || self.entries.iter().any(|entry| entry.accepts(&own))
+    }
+
+    /// Returns whether a search among these routes must go on after a violation, which may be accepted.
+    pub fn may_accept_violation(&self, routes: &[String]) -> bool {
+        let routes = routes.iter().map(|route| escape(route)).collect();
+        let applies = |entry: &Entry| entry.kind.is_violation() && entry.has_routes(&routes);
+        self.accepts_all || self.entries.iter().any(applies)
+    }
+
+    /// Removes the accepted findings from the result of a search, and returns them. A property that the
+    /// user has stated is never accepted.
+    pub fn take_accepted(
+        &self,
+        exploration: &mut Exploration,
+        routes: &[String],
+    ) -> Vec<Violation> {
+        let is_accepted = |violation: &Violation| {
+            let finding = violation.finding.as_ref();
+            finding.is_some_and(|finding| self.accepts(finding, routes))
+        };
+        if !exploration.violations().any(is_accepted) {
+            return Vec::new();
+        }
+        let all = exploration.take_violations().into_iter();
+        let (accepted, remaining): (Vec<_>, Vec<_>) = all.partition(is_accepted);
+        exploration.add_violations(remaining);
+        accepted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::finding::Subject;
+
+    use super::*;
+
+    fn accepts(listed: &str, found: &str) -> bool {
+        let listed: Entry = listed.parse().unwrap();
+        listed.accepts(&found.parse().unwrap())
+    }
+
+    #[test]
+    fn an_entry_accepts_a_finding_of_its_kind_whose_subjects_it_all_lists() {
+        assert!(accepts("differs a.x,b app", "differs b app"));
+        assert!(accepts("differs a.x app", "differs - app"));
+        assert!(!accepts("differs a.x app", "differs a.x,b app"));
+        assert!(!accepts("differs a app", "differs a.x app"));
+        assert!(!accepts("differs a.x app", "lost a.x app"));
+        assert!(!accepts("differs a.x app", "differs a.x worker"));
+    }
+
+    #[test]
+    fn a_route_and_a_path_accept_each_other() {
+        let same = [
+            ("POST /orders/{id}", "POST /orders/7"),
+            ("POST /orders/{id}", "POST /orders/{pk}"),
+            ("POST /{shop}/orders/7.json", "POST /a/orders/{id}.json"),
+        ];
+        let different = [
+            ("POST /orders/{id}", "PUT /orders/7"),
+            ("POST /orders/{id}", "POST /orders/"),
+            ("POST /orders/{id}", "POST /orders/7/refund"),
+            ("POST /a", "POST /a, POST /b"),
+        ];
+        for (pairs, expected) in [(&same[..], true), (&different[..], false)] {
+            for (a, b) in pairs {
+                let a = format!("twice t {a}");
+                let b = format!("twice t {b}");
+                assert_eq!(accepts(&a, &b), expected, "{a} against {b}");
+                assert_eq!(accepts(&b, &a), expected, "{b} against {a}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_star_is_any_route() {
+        assert!(accepts("lost t.n *", "lost t.n POST /a, POST /b"));
+        assert!(accepts("lost t.n POST /a, *", "lost t.n POST /a, POST /b"));
+        assert!(!accepts("lost t.n POST /a, *", "lost t.n POST /b"));
+    }
+
+    #[test]
+    fn an_entry_is_read_as_it_is_written() {
+        let finding = Finding {
+            kind: FindingKind::Answer,
+            subjects: [Subject::Status, Subject::Table("order lines".into())].into(),
+        };
+        let entry = Entry::new(&finding, &["PUT /b,c#d".into(), "POST /a".into()]);
+        let line = "answer order%20lines,response:status POST /a, PUT /b%2Cc%23d";
+        assert_eq!(entry.to_string(), line);
+        assert_eq!(line.parse(), Ok(entry));
+        for invalid in ["lost", "lost t", "wrong-rows t app", "lost a, b app"] {
+            assert!(invalid.parse::<Entry>().is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn a_search_goes_on_only_if_one_of_its_violations_may_be_accepted() {
+        let entries = ["differs t app", "twice t worker"].map(|line| line.parse().unwrap());
+        let policy = Policy {
+            entries: entries.into(),
+            ..Policy::default()
+        };
+        assert!(!policy.may_accept_violation(&["app".into()]));
+        assert!(policy.may_accept_violation(&["worker".into()]));
+    }
+
+    #[test]
+    fn each_level_fails_on_more_kinds() {
+        let statuses = |fail_on: FailOn| {
+            let kinds = [FindingKind::Lost, FindingKind::Differs, FindingKind::Error];
+            kinds.map(|kind| fail_on.status(Some(&Finding::of(kind))))
+        };
+        use Status::{Fail, Pass, Review};
+        assert_eq!(statuses(FailOn::Violated), [Fail, Pass, Pass]);
+        assert_eq!(statuses(FailOn::Review), [Fail, Review, Pass]);
+        assert_eq!(statuses(FailOn::Error), [Fail, Review, Review]);
+        assert_eq!(FailOn::Violated.status(None), Fail);
+    }
+}

@@ -1,0 +1,117 @@
+//! Judges the runs in which the clock has jumped.
+//!
+//! Such a run may differ from the serial ones only because a lease or a code has expired, so it is also
+//! compared with the serial runs that have the same jump between two turns. Those start from the initial
+//! state, and for programs they are costly. So a run that needs them passes for now, and makes the search
+//! start again, as an observation of the server does. Its next start runs them.
+
+use rowlock_model::finding::FindingKind;
+use rowlock_oracle::{Judgment, Oracle};
+
+use super::serial::{Jump, SerialRuns};
+use crate::error::ExploreError;
+use crate::state::global::{GlobalState, PathAbort};
+use crate::state::outcome::baseline::{Baseline, JumpRuns};
+
+impl Baseline {
+    /// Judges a run with these jumps by calling `judge_with` for one oracle after another. Returns the
+    /// mildest judgment, or `None` if the run holds or serial runs are missing.
+    pub(super) fn judge(
+        &mut self,
+        jumps: &[i64],
+        judge_with: impl Fn(&Oracle) -> Option<Judgment>,
+    ) -> Option<Judgment> {
+        if jumps.is_empty() {
+            return judge_with(self.oracle.as_ref()?);
+        }
+        let first = judge_with(self.after_jump.as_ref()?)?;
+        // An overwritten value is found only in a run that has a serial outcome.
+        if first.finding.kind == FindingKind::Overwrite || self.omits_jumps {
+            return Some(first);
+        }
+        let mut judgments = Vec::new();
+        for micros in jumps {
+            let runs = self.jumps.entry(*micros).or_insert_with(|| {
+                self.jump_requests += 1;
+                JumpRuns::Wanted
+            });
+            match runs {
+                JumpRuns::Known(oracle) => judgments.push(judge_with(oracle)?),
+                JumpRuns::Wanted | JumpRuns::Refused => return None,
+            }
+        }
+        judgments.into_iter().max_by_key(|j| j.finding.kind)
+    }
+}
+
+impl GlobalState {
+    /// Returns the lengths of the jumps to consider for the current run, in microseconds: their sum, and
+    /// then each one. Sleeps and timeouts count as one if no serial run takes that long.
+    pub(super) fn jumps(&self) -> Vec<i64> {
+        let (Some(race), false) = (&self.race, self.state.processes.is_empty()) else {
+            return Vec::new();
+        };
+        let elapsed = self.tally(0).elapsed;
+        let mut each = elapsed.jumps;
+        let mut serial = race.baseline.complete_runs.iter();
+        if serial.all(|run| run.end_micros - run.start_micros < elapsed.waits) {
+            each.push(elapsed.waits);
+        }
+        if each.len() > 1 {
+            each.insert(0, each.iter().sum());
+        }
+        each
+    }
+
+    /// Returns the jump for which a run has lacked the serial runs, if there is one.
+    pub(crate) fn wanted_jump(&self) -> Option<i64> {
+        let mut jumps = self.race.as_ref()?.baseline.jumps.iter();
+        let (micros, _) = jumps.find(|(_, runs)| matches!(runs, JumpRuns::Wanted))?;
+        Some(*micros)
+    }
+
+    /// Runs the serial runs that earlier runs have lacked. The current state must be the initial one.
+    pub(crate) fn learn_wanted_jumps(&mut self) -> Result<(), ExploreError> {
+        while let Some(micros) = self.wanted_jump() {
+            let tracks_footprints = std::mem::take(&mut self.config.tracks_footprints);
+            let is_hashed = std::mem::replace(&mut self.config.is_hashed, true);
+            let runs = self.run_with_jump(micros);
+            self.config.tracks_footprints = tracks_footprints;
+            self.config.is_hashed = is_hashed;
+            self.race().baseline.jumps.insert(micros, runs?);
+        }
+        Ok(())
+    }
+
+    fn run_with_jump(&mut self, micros: i64) -> Result<JumpRuns, ExploreError> {
+        let refusals = |global: &mut GlobalState| -> u64 {
+            let specs = global.race().specs.iter();
+            let programs = specs.filter_map(|spec| spec.external.as_ref());
+            programs.map(|program| program.refusals()).sum()
+        };
+        let before = refusals(self);
+        let baseline = &self.race().baseline;
+        let mut oracle = baseline.after_jump.clone().expect("a run has had a jump");
+        for turn in 0..baseline.turns {
+            match SerialRuns::collect(self, Some(Jump { turn, micros })) {
+                Ok(found) => oracle = oracle.with_serial_runs(&found.into_runs()),
+                Err(PathAbort::Error(error)) => return Err(error),
+                // Fewer serial runs let no other run pass.
+                Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => {}
+            }
+        }
+        Ok(if refusals(self) > before {
+            JumpRuns::Refused
+        } else {
+            JumpRuns::Known(Box::new(oracle))
+        })
+    }
+
+    /// Lets a later search ask again for the serial runs that a limit on program runs has prevented.
+    pub(crate) fn forget_refused_jumps(&mut self) {
+        if let Some(race) = &mut self.race {
+            let jumps = &mut race.baseline.jumps;
+            jumps.retain(|_, runs| matches!(runs, JumpRuns::Known(_)));
+        }
+    }
+}
