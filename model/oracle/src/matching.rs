@@ -51,12 +51,12 @@ fn subsets<T: Copy>(items: Vec<T>) -> impl Iterator<Item = Vec<T>> {
     })
 }
 
-/// Returns the status and the route of the redirect of a response, and the keys of its JSON object.
-fn signature(outcome: &Outcome, actor: usize) -> (&str, BTreeSet<&Subject>) {
+/// Returns the keys of the JSON object with which an actor has responded.
+fn keys(outcome: &Outcome, actor: usize) -> BTreeSet<&Subject> {
     let cells = outcome.lines_from(Source::Answer(actor));
     let subjects = cells.flat_map(|line| &line.cells).map(|cell| &cell.subject);
     let keys = subjects.filter(|subject| matches!(subject, Subject::Body(Some(_))));
-    (&outcome.actors[actor].answer.text, keys.collect())
+    keys.collect()
 }
 
 impl Comparison<'_> {
@@ -86,11 +86,21 @@ impl Comparison<'_> {
             let says_so = actor.answer.is_mute
                 || !actor.succeeds()
                 || output.any(|line| !self.oracle.is_familiar(&self.forms, line));
-            let gives_way = conduct.skips() > 0 || (conduct.turn_aways() > 0 && says_so);
+            // A process that goes on to change those rows has ignored the lock.
+            let serial = self.oracle.samples.iter().flat_map(|s| s.stored());
+            let mut revised = serial.filter(|line| line.sign < 0);
+            let has_skipped =
+                conduct.skips() > 0 && !revised.any(|line| conduct.has_written(&line.table));
+            let gives_way = has_skipped || (conduct.turn_aways() > 0 && says_so);
             return gives_way.then_some(Excuse::GaveWay);
         }
+        // A missing key says nothing to the client, and is often only a value that was not found.
         let is_as_alone = |sample: &Sample| match &sample.actors[..] {
-            [only] => only.class == actor.class && signature(sample, 0) == signature(&self.run, at),
+            [only] => {
+                only.class == actor.class
+                    && only.answer.text == actor.answer.text
+                    && keys(sample, 0).is_superset(&keys(&self.run, at))
+            }
             _ => false,
         };
         if actor.answer.asks_for_retry() {

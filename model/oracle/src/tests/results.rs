@@ -647,3 +647,22 @@ fn a_token_is_watched_even_if_each_instance_always_draws_the_same_one() {
         .extend(order("t(v): x2c3", "t(v): x1b2").serial);
     assert_eq!(program.oracle().watches().count(), 1);
 }
+
+#[test]
+fn one_that_ignores_its_conflict_has_not_given_way() {
+    const ADD: &str = "UPDATE t SET n = 1 => exit 0";
+    let unlocked = format!("SELECT pg_try_advisory_lock(1) ?false; {ADD}");
+    Program::new("t(n): 0", [("t(n): 1", ADD), ("t(n): 2", ADD)]).assert(&[(
+        "t(n): 1",
+        &[ADD, &unlocked],
+        "lost t.n",
+    )]);
+
+    const POST: &str = r#"UPDATE t SET n = 1 => POST /add 200 {"ok": true, "item": 1}"#;
+    let dropped = r#"UPDATE t SET n = 1 ?none => POST /add 200 {"ok": true}"#;
+    Program::new("t(n): 0", [("t(n): 1", POST), ("t(n): 2", POST)]).assert(&[(
+        "t(n): 1",
+        &[POST, dropped],
+        "differs t.n,response:body.item",
+    )]);
+}
