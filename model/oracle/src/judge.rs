@@ -200,19 +200,25 @@ impl Comparison<'_> {
         }
         let changed = self.oracle.complete().flat_map(|s| s.stored());
         let columns = BTreeSet::from_iter(changed.flat_map(|l| &l.cells).map(|c| &c.subject));
-        self.run.actors.iter().enumerate().any(|(at, actor)| {
-            let mut answer = self.run.lines_from(Source::Answer(at));
-            actor.succeeds()
-                && answer.all(|line| self.oracle.is_familiar(&self.forms, line))
-                && columns.iter().any(|column| self.is_lost(actor, column))
+        let reports_success = |(at, actor): &(usize, &Actor)| {
+            let mut answer = self.run.lines_from(Source::Answer(*at));
+            actor.succeeds() && answer.all(|line| self.oracle.is_familiar(&self.forms, line))
+        };
+        let successful = Vec::from_iter(self.run.actors.iter().enumerate().filter(reports_success));
+        successful.iter().any(|(_, actor)| {
+            let is_lost = |column: &&Subject| self.is_lost(actor, column, successful.len());
+            columns.iter().any(is_lost)
         })
     }
 
-    fn is_lost(&self, actor: &Actor, column: &Subject) -> bool {
+    /// `reported` is the number of actors that have reported success. Unless the others have done so
+    /// too, the write that is missing may be one of theirs.
+    fn is_lost(&self, actor: &Actor, column: &Subject, reported: usize) -> bool {
         let own = self.column(&self.run, column);
         let mut others = self.oracle.samples.iter().filter(|s| {
             s.actors.len() + 1 == self.run.actors.len()
                 && s.count(&actor.class) + 1 == self.run.count(&actor.class)
+                && successes(s) < reported
         });
         let succeeds = |a: &Actor| a.class == actor.class && a.succeeds();
         let complete = self.oracle.complete();

@@ -666,3 +666,26 @@ fn one_that_ignores_its_conflict_has_not_given_way() {
         "differs t.n,response:body.item",
     )]);
 }
+
+#[test]
+fn the_write_of_a_loser_is_not_one_that_the_winner_has_lost() {
+    let post = |result: &str, answer: &str| {
+        format!("INSERT INTO log VALUES (1); UPDATE t SET n = 1 ?{result} => POST /add {answer}")
+    };
+    let winner = post("row", "200 saved");
+    let turns = [
+        ("t(n): 1; log(n): 1", &*winner),
+        ("t(n): 2; log(n): 1|1", &*winner),
+    ];
+    let program = Program::new("t(n): 0; log(n):", turns);
+    let rows = "t(n): 1; log(n): 1|1";
+    for (answer, expected) in [
+        ("409", "differs"),
+        ("200 busy", "differs"),
+        ("200 saved", "lost"),
+    ] {
+        let run = program.run(rows, &[&winner, &post("none", answer)]);
+        let found = result(&program.oracle(), &run, &[]);
+        assert!(found.starts_with(expected), "{answer}: {found}");
+    }
+}
