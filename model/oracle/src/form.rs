@@ -102,6 +102,11 @@ impl Canonicalizer<'_> {
         };
         let value = match (atom, self.volatility.treatment(placed)) {
             (_, Treatment::Erased) => 0,
+            // The tolerance includes the jump, so that cannot explain a time without an anchor.
+            (Atom::Time(micros), _) if self.erases_times => {
+                let anchor = nearest(&self.anchors.times, *micros as f64, self.time_tolerance);
+                anchor.map_or(hash(micros), |_| 0)
+            }
             _ if self.erases_times && self.volatility.depends_on_clock(placed) => 0,
             (Atom::Time(micros), _) => {
                 snap(&self.anchors.times, *micros as f64, self.time_tolerance)

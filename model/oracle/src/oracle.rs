@@ -203,7 +203,7 @@ impl Oracle {
     }
 
     /// Returns the oracle for the runs in which the clock has jumped. It erases the values that depend
-    /// on the clock: times, numbers that are computed from them, and the count of expired leases in a
+    /// on the clock: the times that the jump can explain, numbers that are computed from the time, and the count of expired leases in a
     /// fencing token.
     #[must_use]
     pub fn after_clock_jump(&self) -> Oracle {
@@ -223,6 +223,8 @@ impl Oracle {
         let samples = Vec::from_iter(serial.iter().map(sample));
         self.volatility.compare_samples(&samples);
         self.samples.extend(samples);
+        let lines = self.samples.iter().flat_map(|sample| &sample.lines);
+        self.anchors = Anchors::new(lines, &self.volatility, time_tolerance(self.period));
         self.refreshed()
     }
 

@@ -240,13 +240,9 @@ impl Volatility {
             && !(is_unique() && self.domain(placed).is_some())
     }
 
-    /// Returns whether an atom is a time, or a number that was computed from one.
+    /// Returns whether an atom is a number that was computed from the time.
     pub(crate) fn depends_on_clock(&self, (place, atom): &(Place, Atom)) -> bool {
-        match atom {
-            Atom::Time(_) => true,
-            Atom::Number(..) => self.tolerances.contains_key(place),
-            _ => false,
-        }
+        matches!(atom, Atom::Number(..)) && self.tolerances.contains_key(place)
     }
 
     pub(crate) fn has_tolerances(&self) -> bool {

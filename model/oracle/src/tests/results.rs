@@ -513,12 +513,17 @@ fn after_a_jump_of_the_clock_times_are_erased_and_expiry_is_serial() {
         &initial,
         [(&state(1, "now+0"), USE), (&state(2, "now+0"), USE)],
     );
-    let late = program.run(&state(2, "now+600000000"), &[USE, USE]);
+    let after_pause = |time: &str| Run {
+        end_micros: START + 600_000_000,
+        ..program.run(&state(2, time), &[USE, USE])
+    };
+    let late = after_pause("now+600000000");
     let expired = program.run(&state(1, "now+0"), &[USE, "=> exit 0"]);
     let oracle = program.oracle();
-    assert_eq!(result(&oracle, &late, &[]), "differs t.at");
     let oracle = oracle.after_clock_jump();
     assert_eq!(result(&oracle, &late, &[]), "holds");
+    let a_day_later = after_pause("now+86400000000");
+    assert_eq!(result(&oracle, &a_day_later, &[]), "differs t.at");
     assert_eq!(result(&oracle, &expired, &[]), "differs t.n");
     let second_is_late = [
         (&*state(1, "now+0"), USE),
