@@ -83,15 +83,16 @@ impl Comparison<'_> {
         let conduct = &self.run.processes[actor.process].conduct;
         if !actor.is_request() {
             let mut output = self.run.lines_from(Source::Output(at));
-            let says_so = actor.answer.is_mute
-                || !actor.succeeds()
-                || output.any(|line| !self.oracle.is_familiar(&self.forms, line));
-            // A process that goes on to change those rows has ignored the lock.
+            let says_so =
+                !actor.succeeds() || output.any(|line| !self.oracle.is_familiar(&self.forms, line));
+            let is_turned_away = conduct.turn_aways() > 0;
+            let may_be_silent = conduct.skips() > 0 || (is_turned_away && actor.answer.is_mute);
+            // A process that goes on to change those rows has ignored its conflict.
             let serial = self.oracle.samples.iter().flat_map(|s| s.stored());
             let mut revised = serial.filter(|line| line.sign < 0);
-            let has_skipped =
-                conduct.skips() > 0 && !revised.any(|line| conduct.has_written(&line.table));
-            let gives_way = has_skipped || (conduct.turn_aways() > 0 && says_so);
+            let has_stopped =
+                may_be_silent && !revised.any(|line| conduct.has_written(&line.table));
+            let gives_way = has_stopped || (is_turned_away && says_so);
             return gives_way.then_some(Excuse::GaveWay);
         }
         // A missing key says nothing to the client, and is often only a value that was not found.

@@ -673,6 +673,17 @@ fn one_that_ignores_its_conflict_has_not_given_way() {
 }
 
 #[test]
+fn a_script_that_goes_on_to_change_rows_has_not_given_way() {
+    const ADD: &str = "UPDATE t SET n = 1 => script";
+    let goes_on = format!("DELETE FROM u ?none; {ADD}");
+    let stops = "UPDATE t SET n = 1 ?none => script";
+    Program::new("t(n): 0", [("t(n): 1", ADD), ("t(n): 2", ADD)]).assert(&[
+        ("t(n): 1", &[ADD, &goes_on], "lost t.n"),
+        ("t(n): 1", &[ADD, stops], "holds"),
+    ]);
+}
+
+#[test]
 fn the_write_of_a_loser_is_not_one_that_the_winner_has_lost() {
     let post = |result: &str, answer: &str| {
         format!("INSERT INTO log VALUES (1); UPDATE t SET n = 1 ?{result} => POST /add {answer}")
