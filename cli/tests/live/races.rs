@@ -203,6 +203,17 @@ fn handle(mut stream: TcpStream, is_warm: bool) -> Option<()> {
 /// Scans some paths, and checks that there is a finding and that the output has the `expected` texts.
 /// It must lack those that follow a `!`.
 fn scan(options: &[&str], startup: &str, paths: &[&str], expected: &[&str]) -> Result<(), Failed> {
+    scan_with_status(1, options, startup, paths, expected)
+}
+
+/// Like [`scan`], but expects this exit `status`.
+fn scan_with_status(
+    status: i32,
+    options: &[&str],
+    startup: &str,
+    paths: &[&str],
+    expected: &[&str],
+) -> Result<(), Failed> {
     let directory = tempfile::tempdir()?;
     fs::write(directory.path().join("setup.sql"), SETUP)?;
     let binary = env::current_exe()?;
@@ -223,7 +234,7 @@ fn scan(options: &[&str], startup: &str, paths: &[&str], expected: &[&str]) -> R
         .output()?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
-    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert_eq!(output.status.code(), Some(status), "{text}");
     assert!(!words.contains("when it was repeated"), "{text}");
     for part in expected {
         let is_met = match part.strip_prefix('!') {
@@ -256,15 +267,17 @@ fn on_a_server() -> Result<(), Failed> {
     )
 }
 
+/// A refused request that leaves a row has not given way. No serial run has fewer rows, and the winner's
+/// write is not lost, so the author must decide.
 fn refusals() -> Result<(), Failed> {
     let expected = [
         "Raced: 4 requests sent twice",
         "in POST /pay",
         "in POST /bill",
-        "2 findings: 2 violated",
+        "2 findings: 2 for review",
     ];
     let paths = ["/audit", "/pay", "/bill", "/busy"];
-    scan(&[], "SELECT 1", &paths, &expected)
+    scan_with_status(6, &[], "SELECT 1", &paths, &expected)
 }
 
 /// Nobody can accept an invitation that is still being made.
