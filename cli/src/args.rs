@@ -89,7 +89,6 @@ pub(crate) enum TryFixes {
 /// The options of `check` and `run`.
 #[derive(Debug, clap::Args, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[command(group = clap::ArgGroup::new("sampling").args(["random", "swarm"]).multiple(true))]
 pub(crate) struct CheckOptions {
     #[command(flatten)]
     #[serde(flatten)]
@@ -157,10 +156,6 @@ pub(crate) struct CheckOptions {
     /// them in parallel
     #[arg(long, value_name = "N", requires = "random", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
     pub(crate) seeds: Option<u16>,
-    /// Run a swarm of N random searches with different seeds and strategies, and stop at the first
-    /// violation; --random sets the number of schedules of each [default: 1000]
-    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "strategy"], value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
-    pub(crate) swarm: Option<u16>,
     /// Scheduler for random schedules: uniform, pct (or pct:DEPTH), pos or urw
     #[arg(
         long,
@@ -171,7 +166,7 @@ pub(crate) struct CheckOptions {
     )]
     pub(crate) strategy: String,
     /// Skip the estimate of how much of the state space the random schedules covered (faster)
-    #[arg(long, requires = "sampling", help_heading = "Random search")]
+    #[arg(long, requires = "random", help_heading = "Random search")]
     pub(crate) no_coverage: bool,
     /// Where statements can be preempted: `row` (inside statements, the default) or `statement`
     /// (only when they block, which is faster but misses races)

@@ -17,9 +17,6 @@ use rowlock_commands::settings::Settings;
 
 use crate::args;
 
-/// The number of schedules of each member of a swarm, unless `--random` gives one.
-const SWARM_SCHEDULES: u64 = 1000;
-
 /// The configuration of `rowlock check` and `rowlock run`.
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
@@ -128,7 +125,6 @@ impl Check {
             fixes: args.fixes.into(),
             sandbox: args.sandbox.into(),
             seeds: args.seeds,
-            swarm: args.swarm,
             // Each case may use the whole memory limit.
             jobs: args
                 .jobs
@@ -181,7 +177,7 @@ impl From<args::TryFixes> for rowlock_commands::run::TryFixes {
 
 fn parse_search(args: &args::CheckOptions) -> Result<SearchMode, Failure> {
     let strategy = parse_strategy(&args.strategy)?;
-    Ok(match args.random.or(args.swarm.map(|_| SWARM_SCHEDULES)) {
+    Ok(match args.random {
         Some(executions) => SearchMode::Random(Random {
             seed: args.seed,
             executions,
@@ -237,7 +233,6 @@ fn parse_real(args: &args::CheckOptions) -> Result<Option<LiveTarget>, Failure> 
     let conflicts = [
         ("another --on", args.on.len() > 1),
         ("--random", args.random.is_some()),
-        ("--swarm", args.swarm.is_some()),
         ("--plans", args.plans.is_some()),
         ("--granularity", args.granularity.is_some()),
     ];

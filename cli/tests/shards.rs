@@ -1,4 +1,4 @@
-//! Tests `rowlock check --shard`, `rowlock merge` and `--swarm`. The reference is always the output
+//! Tests `rowlock check --shard` and `rowlock merge`. The reference is always the output
 //! of the undivided check.
 
 use std::fs;
@@ -292,61 +292,6 @@ fn a_shard_rejects_what_it_cannot_do() {
     ] {
         workspace.assert_refuses(&format!("check job.toml {options}"), message);
     }
-}
-
-#[test]
-fn a_swarm_reports_its_first_violation_however_it_is_divided() {
-    let workspace = Workspace::new();
-    let options = "job.toml --swarm 12 --random 1 --seed 8";
-    let whole = workspace.assert_merges(options, 3, &[JSON]);
-    assert_eq!(
-        workspace.rowlock(&format!("check {options} {JSON} --jobs 4")),
-        whole
-    );
-
-    let case = first_case(&whole);
-    assert_eq!(case["verdict"], "violated");
-    let runs = case["counts"]["executions"].as_u64().unwrap();
-    assert!((2..12).contains(&runs), "{case}");
-    let note = case["notes"][0].as_str().unwrap();
-    assert!(
-        note.starts_with(&format!("found by search {runs} ")),
-        "{note}"
-    );
-    let alone = note.split('`').nth(1).unwrap();
-    let alone = workspace.rowlock(&format!("check job.toml {alone} {JSON}"));
-    assert_eq!(first_case(&alone)["verdict"], "violated");
-}
-
-#[test]
-fn a_swarm_without_a_violation_is_incomplete_and_does_not_sum_distinct_states() {
-    let workspace = Workspace::new();
-    let fixed = "job.toml --variant fixed --random 30";
-    let case = first_case(&workspace.assert_merges(&format!("{fixed} --swarm 2"), 2, &[JSON]));
-    let [a, b] = ["--seed 1", "--seed 2 --strategy pct"].map(|member| {
-        let alone = first_case(&workspace.rowlock(&format!("check {fixed} {member} {JSON}")));
-        alone["counts"]["states"].as_u64().unwrap()
-    });
-    assert_eq!(case["counts"]["states"], a.max(b));
-    let expected = format!(
-        "incomplete: 60 random executions found nothing in a swarm of 2: at least {} distinct \
-         states (the most in one search); {} summed over the searches, which may overlap",
-        a.max(b),
-        a + b
-    );
-    assert_eq!(case["found"], expected);
-
-    let (code, stdout, _) = workspace.rowlock(&format!("check {fixed} --swarm 2 --max-depth 1"));
-    assert_eq!(code, 3);
-    assert!(stdout.contains("depth 1, in 2 of 2 searches"), "{stdout}");
-}
-
-#[test]
-fn a_swarm_that_was_ended_without_a_violation_does_not_merge() {
-    let workspace = Workspace::new();
-    let options = "job.toml --variant fixed --swarm 3 --random 5 --swarm-end 0 1";
-    workspace.shard(options, "1/1", "a");
-    workspace.assert_refuses("merge a", "the shards lack a search of job.toml");
 }
 
 #[test]

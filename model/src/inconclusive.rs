@@ -22,6 +22,16 @@ pub enum IncompleteReason {
     /// Some runs of an external program could not be followed to their end, or the program never
     /// did its work, as described.
     Program(String),
+    /// The program with this name does not exit, so its runs cannot be exhausted. The live mode
+    /// checks such programs.
+    KeepsPolling(String),
+    /// All episodes of the live mode ran, and none violated a property.
+    Episodes {
+        /// The number of episodes.
+        count: u64,
+        /// Their seed.
+        seed: u64,
+    },
     /// The guarantee `can finish` was neither proved nor refuted.
     Undecided,
     /// The search stopped at a violation, so there may be others.
@@ -32,8 +42,6 @@ pub enum IncompleteReason {
     Sampled {
         /// The number of executions.
         executions: u64,
-        /// The number of searches that they belong to, if they ran as a swarm.
-        swarm: Option<usize>,
         /// A description of the states that they visited, if those were counted.
         coverage: Option<String>,
     },
@@ -51,17 +59,6 @@ pub enum SearchStage {
     Plan(PlanChoice),
     /// After this many runs on a real server.
     AfterRuns(u64),
-    /// Some searches of a swarm.
-    Swarm {
-        /// The number of searches that ended early.
-        stopped: usize,
-        /// The number of searches.
-        searches: usize,
-        /// The number of executions of all searches.
-        executions: u64,
-        /// A description of the states that they visited, if those were counted.
-        coverage: Option<String>,
-    },
 }
 
 impl IncompleteReason {
@@ -81,10 +78,6 @@ impl IncompleteReason {
     }
 }
 
-fn write_coverage(f: &mut fmt::Formatter<'_>, coverage: Option<&str>) -> fmt::Result {
-    coverage.map_or(Ok(()), |coverage| write!(f, ": {coverage}"))
-}
-
 impl fmt::Display for IncompleteReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -92,6 +85,13 @@ impl fmt::Display for IncompleteReason {
             IncompleteReason::At { cause, stage } => {
                 write!(f, "{cause}")?;
                 stage.write_clause(f)
+            }
+            IncompleteReason::KeepsPolling(name) => {
+                write!(f, "`{name}` keeps waiting for work instead of exiting")
+            }
+            IncompleteReason::Episodes { count, seed } => {
+                let episodes = crate::scope::counted(*count, "episode", "episodes");
+                write!(f, "no violation in {episodes} (seed {seed})")
             }
             IncompleteReason::Undecided => f.write_str(
                 "`can finish` is undecided: in some runs, processes keep sleeping or waiting \
@@ -101,14 +101,12 @@ impl fmt::Display for IncompleteReason {
             IncompleteReason::OneSchedule => f.write_str("only one schedule was run"),
             IncompleteReason::Sampled {
                 executions,
-                swarm,
                 coverage,
             } => {
                 write!(f, "{executions} random executions found nothing")?;
-                if let Some(searches) = swarm {
-                    write!(f, " in a swarm of {searches}")?;
-                }
-                write_coverage(f, coverage.as_deref())
+                coverage
+                    .as_ref()
+                    .map_or(Ok(()), |coverage| write!(f, ": {coverage}"))
             }
         }
     }
@@ -139,16 +137,6 @@ impl SearchStage {
             SearchStage::Plan(_) => f.write_str(", with a delayed purge"),
             SearchStage::AfterRuns(1) => f.write_str(", after 1 run"),
             SearchStage::AfterRuns(count) => write!(f, ", after {count} runs"),
-            SearchStage::Swarm {
-                stopped,
-                searches,
-                executions,
-                coverage,
-            } => {
-                write!(f, ", in {stopped} of {searches} searches; ")?;
-                write!(f, "no violation in {executions} random executions")?;
-                write_coverage(f, coverage.as_deref())
-            }
         }
     }
 }

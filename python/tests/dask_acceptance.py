@@ -1,8 +1,8 @@
 """Compares a Dask cluster of two worker processes with a single machine. `.ci/deep` runs this.
 
-The reports of the given scenarios must be the same bytes, also if a worker is killed midway, and a
-swarm must find the bug in a lease queue of 8 workers and 8 jobs. ``ROWLOCK_BIN`` selects the
-executable.
+The reports of the given scenarios must be the same bytes, also if a worker is killed midway, and
+several seeds must find the bug in a lease queue of 8 workers and 8 jobs. ``ROWLOCK_BIN`` selects
+the executable.
 """
 
 import argparse
@@ -21,7 +21,7 @@ from rowlock.dask import _connect, check
 
 REPORT = ["--format", "json", "--steps"]
 QUEUE = Path(__file__).resolve().parents[2] / "docs/examples/large-queue.toml"
-STAGES = ["same", "killed", "swarm"]
+STAGES = ["same", "killed", "seeds"]
 
 
 def single_machine(arguments):
@@ -88,7 +88,7 @@ def main():
 
     if options.reference and options.reference.exists():
         expected = options.reference.read_bytes()
-    elif stages != ["swarm"]:
+    elif stages != ["seeds"]:
         expected = single_machine(arguments)
         if options.reference:
             options.reference.write_bytes(expected)
@@ -97,13 +97,13 @@ def main():
         for stage in stages:
             client.wait_for_workers(2)
             start = time.monotonic()
-            if stage == "swarm":
-                swarm = [os.path.relpath(QUEUE), "--variant=", "--swarm=1000", "--random=10"]
-                swarm += REPORT
-                result = check(swarm, scheduler=client, capture_output=True)
-                case = compare(result, single_machine(swarm))[1]
-                assert case["property"] == "a job is finished once", case
-                outcome = f"{case['found']}; {case['notes'][-1]}"
+            if stage == "seeds":
+                seeds = [os.path.relpath(QUEUE), "--variant=", "--seeds=8", "--random=100", *REPORT]
+                result = check(seeds, scheduler=client, capture_output=True)
+                objects = compare(result, single_machine(seeds))
+                found = [o for o in objects if o.get("property") == "a job is finished once"]
+                assert found, objects
+                outcome = f"{len(found)} of 8 found the bug"
             else:
                 if stage == "killed":
                     result = with_a_killed_worker(client, arguments)

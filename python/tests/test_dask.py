@@ -59,13 +59,6 @@ def test_the_report_is_that_of_one_machine(client, monkeypatch, capsys):
     assert printed.out == "" and "100% Completed" in printed.err
 
 
-def test_a_violation_ends_a_swarm_on_all_workers(client):
-    # Only the first member is needed, and all of them would take minutes.
-    arguments = ["races/counter.toml", "--swarm", "60000"]
-    result = assert_same_report(arguments, scheduler=client, shards=4)
-    assert "found by search 1 of the swarm" in result.stdout
-
-
 def test_the_local_cluster_listens_only_on_loopback(client):
     pids = [psutil.Process().pid, *client.run(lambda: psutil.Process().pid).values()]
     assert len(set(pids)) == 3

@@ -1,6 +1,5 @@
 """The task that a Dask worker runs: one ``rowlock check --shard``."""
 
-import json
 import os
 import subprocess
 import tempfile
@@ -8,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from distributed import Variable, get_worker
+from distributed import get_worker
 
 from rowlock._binary import find_binary
 from rowlock._result import RowlockError
@@ -40,21 +39,14 @@ class Work:
     """The input files by relative path, or ``None`` if workers are to use `directory` itself."""
 
 
-def run_shard(number: int, count: int, work: Work, swarm_ends: Variable | None) -> bytes:
-    """Runs a shard on one core, and returns the content of its file.
-
-    ``swarm_ends`` lists the case and the member at which each swarm has ended, so that later shards
-    can skip the members after it. Two workers can overwrite each other's entries, which only costs
-    time.
-    """
+def run_shard(number: int, count: int, work: Work) -> bytes:
+    """Runs a shard on one core, and returns the content of its file."""
     inherited = {name: value for name, value in os.environ.items() if name not in SEARCH_VARIABLES}
     # Dask removes this directory even if the worker is killed.
     with tempfile.TemporaryDirectory(dir=get_worker().local_directory) as temporary:
         file = Path(temporary, "shard").absolute()
         command = [str(find_binary()), "check", f"--shard={number}/{count}", f"--shard-file={file}"]
         command += ["--jobs=1", "--watch-stdin"]
-        for case, member in swarm_ends.get() if swarm_ends else ():
-            command += ["--swarm-end", str(case), str(member)]
         with subprocess.Popen(
             [*command, *work.arguments],
             cwd=_unpack(work, Path(temporary, "files")),
@@ -68,11 +60,7 @@ def run_shard(number: int, count: int, work: Work, swarm_ends: Variable | None) 
             output = process.stdout.read().decode(errors="replace").strip()
             if status := process.wait():
                 raise RowlockError(f"shard {number}/{count} ended with status {status}\n{output}")
-        content = file.read_bytes()
-    header = json.loads(content.split(b"\n", 2)[1])
-    if swarm_ends and header["swarm_ends"]:
-        swarm_ends.set([*swarm_ends.get(), *header["swarm_ends"]])
-    return content
+        return file.read_bytes()
 
 
 def _unpack(work: Work, root: Path) -> Path:

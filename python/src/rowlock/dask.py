@@ -183,11 +183,7 @@ def _run_shards(
         files=None if description["has_programs"] else {p: Path(p).read_bytes() for p in paths},
     )
     with contextlib.ExitStack() as cleanup:
-        identifier, swarm_ends = uuid.uuid4().hex, None
-        if any(argument.partition("=")[0] == "--swarm" for argument in arguments):
-            swarm_ends = distributed.Variable(f"rowlock-{identifier}", client=client)
-            swarm_ends.set([])
-            cleanup.callback(swarm_ends.delete)
+        identifier = uuid.uuid4().hex
         # As the result of a task, the files are sent to each worker once, and unlike scattered data
         # they survive the loss of a worker.
         shared = client.submit(Work, **vars(work), key=f"files-{identifier}")
@@ -197,7 +193,6 @@ def _run_shards(
                 number,
                 count,
                 shared,
-                swarm_ends,
                 key=(f"shard-{identifier}", number),
                 priority=-number,
                 retries=_RETRIES,

@@ -14,7 +14,6 @@ mod options;
 mod origin;
 pub(crate) mod real;
 pub(crate) mod suite;
-pub(crate) mod swarm;
 pub(crate) mod tasks;
 
 pub(crate) use rowlock::internals::run::{

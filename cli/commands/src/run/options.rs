@@ -31,9 +31,6 @@ pub struct CheckOptions {
     pub policy: Policy,
     /// Whether the SQL runs without the rights of a superuser on a temporary server.
     pub sandbox: Sandbox,
-    /// The number of random searches, with different seeds and strategies, that make up the swarm of
-    /// each case. Requires [`SearchMode::Random`].
-    pub swarm: Option<u16>,
     /// The number of searches that run at the same time. If `None`, it is the number of cores, or 1
     /// if there are external programs, which may share files or ports.
     pub jobs: Option<usize>,

@@ -1,7 +1,7 @@
 //! Checks the cases of several scenarios, as `rowlock check` does.
 //!
 //! This module selects the cases and runs their searches, and a [`Checker`] completes the report of
-//! each case. A swarm and a shard divide the searches into [`tasks`].
+//! each case. A shard divides the searches into [`tasks`](super::tasks).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use super::backend::{Backend, SearchOptions, Simulator, Subject};
 use super::check::Checker;
 use super::{
     Attempt, Case, CaseOutcome, CheckOptions, ExploreOptions, Failure, Observer, Scenario,
-    SearchMode, origin, tasks,
+    SearchMode, origin,
 };
 use crate::input::LoadedScenario;
 use crate::report::{Case as ReportCase, CaseReport, Diagnostic, FileReport, RunReport};
@@ -145,7 +145,7 @@ impl<'a> Suite<'a> {
             run.check_files(files, |_| {
                 searches.next().filter(|_| !supervise::is_interrupted())
             })?;
-        } else if config.swarm.is_none() && jobs(&cases, config).min(cases.len()) > 1 {
+        } else if jobs(&cases, config).min(cases.len()) > 1 {
             run.check_in_parallel(files, &cases, config)?;
         } else {
             run.check_files(files, |selected| {
@@ -232,8 +232,8 @@ pub(super) fn validate(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> Re
     let message = if config.write_schedules.is_some() && cases().any(Case::has_programs) {
         "--write-schedules does not apply to external programs; use --confirm to replay a \
          counterexample"
-    } else if config.random().is_none() && (config.swarm.is_some() || config.seeds.is_some()) {
-        "a swarm and several seeds require a random search"
+    } else if config.random().is_none() && config.seeds.is_some() {
+        "several seeds require a random search"
     } else {
         return Ok(());
     };
@@ -268,15 +268,12 @@ pub(super) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> Explor
 /// or is explored on a real server.
 pub(crate) type Search = Option<(Attempt, Duration)>;
 
-/// Runs the search or the swarm of one case, while no other case is being searched.
+/// Runs the search of one case, while no other case is being searched.
 pub(crate) fn search_alone(
     config: &CheckOptions,
     selected: &SelectedCase<'_>,
     bar: &dyn Observer,
 ) -> Search {
-    if config.swarm.is_some() && config.real.is_none() {
-        return tasks::run_swarm(config, selected, bar);
-    }
     let _core = config.explore.threads.occupy();
     search(config, selected, bar)
 }

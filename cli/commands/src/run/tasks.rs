@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 
 use rowlock_explorer::{PlanLog, PlanShare};
 
-use super::suite::{Search, SelectedCase, jobs, mode};
+use super::suite::{SelectedCase, jobs, mode};
 use super::{
-    Attempt, CaseOutcome, CheckOptions, ExploreOptions, Observer, Outlines, Rejected, SearchMode,
-    attempt, swarm,
+    Attempt, CaseOutcome, CheckOptions, ExploreOptions, Observer, Outlines, Rejected, attempt,
 };
 use crate::supervise;
 
@@ -20,8 +19,8 @@ use crate::supervise;
 pub(crate) struct Task {
     /// The position of the case among the selected ones.
     pub(crate) case: usize,
-    /// The position of the task among those of its case. Each is a member of a swarm if there is
-    /// one, and otherwise has a share of the alternative plans.
+    /// The position of the task among those of its case. Each has a share of the alternative
+    /// plans.
     pub(crate) part: usize,
     /// The number of tasks of the case.
     pub(crate) parts: usize,
@@ -54,154 +53,93 @@ pub(crate) fn divide(
     let count = explored.clone().count();
     let mut tasks = Vec::new();
     for (nth, (case, selected)) in explored.enumerate() {
-        let parts = match config.swarm {
-            Some(members) => usize::from(members),
-            // The searches of a program share its recording, and report the total number of runs.
-            None if config.random().is_some() || selected.case.has_programs() => 1,
-            None => (shards / count + usize::from(nth < shards % count)).max(1),
+        // The searches of a program share its recording, and report the total number of runs.
+        let parts = if config.random().is_some() || selected.case.has_programs() {
+            1
+        } else {
+            (shards / count + usize::from(nth < shards % count)).max(1)
         };
         tasks.extend((0..parts).map(|part| Task { case, part, parts }));
     }
     tasks
 }
 
-/// Runs tasks on the threads of this machine.
-pub(crate) struct Runner<'a> {
-    cases: &'a [&'a SelectedCase<'a>],
-    config: &'a CheckOptions,
-    bar: &'a dyn Observer,
-    /// For each case, the first member that is known to end its swarm.
-    last_members: Vec<AtomicUsize>,
-    is_shard: bool,
-}
-
-impl<'a> Runner<'a> {
-    pub(crate) fn new(
-        cases: &'a [&'a SelectedCase<'a>],
-        config: &'a CheckOptions,
-        bar: &'a dyn Observer,
-    ) -> Runner<'a> {
-        Runner {
-            cases,
-            config,
-            bar,
-            last_members: cases.iter().map(|_| AtomicUsize::new(usize::MAX)).collect(),
-            is_shard: false,
-        }
-    }
-
-    /// Keeps what a cross-check needs, because the options of the merge decide whether one follows.
-    pub(crate) fn for_shard(mut self) -> Runner<'a> {
-        self.is_shard = true;
-        self
-    }
-
-    /// Drops the members after `member` from the swarm of `case`. Earlier ones still run, so that
-    /// the reported violation does not depend on which search is faster.
-    pub(crate) fn end_swarm(&self, case: usize, member: usize) {
-        if let Some(last) = self.last_members.get(case) {
-            last.fetch_min(member, Ordering::Relaxed);
-        }
-    }
-
-    fn is_needed(&self, task: Task) -> bool {
-        task.part <= self.last_members[task.case].load(Ordering::Relaxed)
-    }
-
-    /// Runs `tasks`, and returns the results in their order. It omits the tasks that were not
-    /// started before an interrupt, and those that follow the end of a swarm.
-    pub(crate) fn run(&self, tasks: &[Task], on_done: impl Fn() + Sync) -> Vec<(Task, Finished)> {
-        let next = AtomicUsize::new(0);
-        let work = || {
-            let _core = self.config.explore.threads.occupy();
-            let mut results = Vec::new();
-            while !supervise::is_interrupted()
-                && let Some(&task) = tasks.get(next.fetch_add(1, Ordering::Relaxed))
-            {
-                if self.is_needed(task) {
-                    results.push((task, self.run_one(task)));
-                }
-                on_done();
-            }
-            results
-        };
-        let mut results: Vec<_> = thread::scope(|scope| {
-            let count = jobs(self.cases, self.config).min(tasks.len());
-            let threads: Vec<_> = (0..count).map(|_| scope.spawn(work)).collect();
-            let joined = threads.into_iter().map(|thread| thread.join());
-            joined
-                .flat_map(|result| result.unwrap_or_else(|p| std::panic::resume_unwind(p)))
-                .collect()
-        });
-        results.retain(|(task, _)| self.is_needed(*task));
-        results.sort_by_key(|(task, _)| (task.case, task.part));
-        results
-    }
-
-    fn run_one(&self, task: Task) -> Finished {
-        let selected = self.cases[task.case];
-        let is_swarm = self.config.swarm.is_some();
-        let mut options = ExploreOptions {
-            plan_share: (!is_swarm && task.parts > 1)
-                .then(|| PlanShare::new(task.part, task.parts)),
-            ..mode(self.config, selected)
-        };
-        options.may_cross_check |= self.is_shard;
-        if is_swarm && let SearchMode::Random(random) = &mut options.search {
-            (random.seed, random.strategy) = swarm::member(self.config, task.part);
-        }
-        let start = Instant::now();
-        let _ctrl_c = supervise::watch_ctrl_c();
-        let Attempt {
-            outcome,
-            rejected,
-            outlines,
-        } = attempt(
-            selected.scenario,
-            selected.case,
-            selected.is_imported,
-            &options,
-            &mut |progress| {
-                self.bar.update(&selected.named, progress, start.elapsed());
-                if self.is_needed(task) {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break("an earlier search ended the swarm".to_owned())
-                }
-            },
-        );
-        if is_swarm && swarm::is_decisive(&outcome) {
-            self.end_swarm(task.case, task.part);
-        }
-        Finished {
-            outcome,
-            rejected,
-            outlines,
-            plans: options
-                .plan_share
-                .as_ref()
-                .map(PlanShare::log)
-                .unwrap_or_default(),
-            elapsed: start.elapsed(),
-        }
-    }
-}
-
-/// Runs the whole swarm of one case on this machine.
-pub(crate) fn run_swarm(
+/// Runs `tasks` on the threads of this machine, and returns the results in their order. It omits the
+/// tasks that were not started before an interrupt.
+pub(crate) fn run(
+    tasks: &[Task],
+    cases: &[&SelectedCase<'_>],
     config: &CheckOptions,
-    selected: &SelectedCase<'_>,
     bar: &dyn Observer,
-) -> Search {
-    let cases = [selected];
-    let results = Runner::new(&cases, config, bar).run(&divide(&cases, config, 1), || {});
-    let results: Vec<_> = results.into_iter().map(|(_, result)| result).collect();
-    (!selected.case.processes.is_empty()).then(|| join(results, config))
+) -> Vec<(Task, Finished)> {
+    let next = AtomicUsize::new(0);
+    let work = || {
+        let _core = config.explore.threads.occupy();
+        let mut results = Vec::new();
+        while !supervise::is_interrupted()
+            && let Some(&task) = tasks.get(next.fetch_add(1, Ordering::Relaxed))
+        {
+            results.push((task, run_one(task, cases[task.case], config, bar)));
+            bar.advance();
+        }
+        results
+    };
+    let mut results: Vec<_> = thread::scope(|scope| {
+        let count = jobs(cases, config).min(tasks.len());
+        let threads: Vec<_> = (0..count).map(|_| scope.spawn(work)).collect();
+        let joined = threads.into_iter().map(|thread| thread.join());
+        joined
+            .flat_map(|result| result.unwrap_or_else(|p| std::panic::resume_unwind(p)))
+            .collect()
+    });
+    results.sort_by_key(|(task, _)| (task.case, task.part));
+    results
+}
+
+fn run_one(
+    task: Task,
+    selected: &SelectedCase<'_>,
+    config: &CheckOptions,
+    bar: &dyn Observer,
+) -> Finished {
+    let options = ExploreOptions {
+        plan_share: (task.parts > 1).then(|| PlanShare::new(task.part, task.parts)),
+        // The options of the merge decide whether a cross-check follows.
+        may_cross_check: true,
+        ..mode(config, selected)
+    };
+    let start = Instant::now();
+    let _ctrl_c = supervise::watch_ctrl_c();
+    let Attempt {
+        outcome,
+        rejected,
+        outlines,
+    } = attempt(
+        selected.scenario,
+        selected.case,
+        selected.is_imported,
+        &options,
+        &mut |progress| {
+            bar.update(&selected.named, progress, start.elapsed());
+            ControlFlow::Continue(())
+        },
+    );
+    Finished {
+        outcome,
+        rejected,
+        outlines,
+        plans: options
+            .plan_share
+            .as_ref()
+            .map(PlanShare::log)
+            .unwrap_or_default(),
+        elapsed: start.elapsed(),
+    }
 }
 
 /// Joins the results of the tasks of one case, which must be in order and have no gaps. Returns the
 /// outcome of the case and the sum of the durations.
-pub(crate) fn join(results: Vec<Finished>, config: &CheckOptions) -> (Attempt, Duration) {
+pub(crate) fn join(results: Vec<Finished>) -> (Attempt, Duration) {
     let elapsed = results.iter().map(|result| result.elapsed).sum();
     let failure = results
         .iter()
@@ -214,7 +152,7 @@ pub(crate) fn join(results: Vec<Finished>, config: &CheckOptions) -> (Attempt, D
             .or_default()
             .extend(own.iter().cloned());
     }
-    let attempt = rejected.with(join_outcomes(results, config));
+    let attempt = rejected.with(join_outcomes(results));
     (
         Attempt {
             outlines,
@@ -224,11 +162,7 @@ pub(crate) fn join(results: Vec<Finished>, config: &CheckOptions) -> (Attempt, D
     )
 }
 
-fn join_outcomes(mut results: Vec<Finished>, config: &CheckOptions) -> CaseOutcome {
-    if config.swarm.is_some() {
-        let outcomes = results.into_iter().map(|result| result.outcome);
-        return swarm::combine(outcomes, config);
-    }
+fn join_outcomes(mut results: Vec<Finished>) -> CaseOutcome {
     if results.len() == 1 {
         return results.remove(0).outcome;
     }

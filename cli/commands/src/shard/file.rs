@@ -34,8 +34,6 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) shard: Shard,
-    /// The case and the member of each swarm that ended in this shard, for `--swarm-end`.
-    pub(super) swarm_ends: Vec<(usize, usize)>,
     pub(super) identity: Identity,
 }
 

@@ -10,7 +10,7 @@ use super::file::{self, Header};
 use super::refuse_real_server;
 use crate::run::suite::{Search, SelectedCase};
 use crate::run::tasks::{self, Finished};
-use crate::run::{CheckOptions, Failure, Suite, swarm};
+use crate::run::{CheckOptions, Failure, Suite};
 
 /// The number of missing shards that an error names.
 const MISSING_SHOWN: usize = 20;
@@ -189,7 +189,7 @@ fn first_difference(a: &[(String, String)], b: &[(String, String)]) -> Option<St
 /// Returns the search of each case.
 ///
 /// # Errors
-/// Fails if a task has no result, unless an earlier member has ended its swarm.
+/// Fails if a task has no result.
 fn join(
     cases: &[&SelectedCase<'_>],
     mut results: Results,
@@ -209,13 +209,9 @@ fn join(
                     named.label()
                 )));
             };
-            let is_last = config.swarm.is_some() && swarm::is_decisive(&result.outcome);
             parts.push(result);
-            if is_last {
-                break;
-            }
         }
-        searches[case] = Some(tasks::join(parts, config));
+        searches[case] = Some(tasks::join(parts));
     }
     Ok(searches)
 }

@@ -12,8 +12,8 @@ use std::str::FromStr;
 
 use serde_json::{Map, Value};
 
-use crate::run::tasks::{self, Runner, Task};
-use crate::run::{CheckOptions, Failure, Observer, Suite, swarm};
+use crate::run::tasks::{self, Task};
+use crate::run::{CheckOptions, Failure, Observer, Suite};
 use crate::supervise;
 use file::{Header, Identity};
 
@@ -55,9 +55,6 @@ pub struct Job<'a> {
     /// The options that the searches depend on, by name. All shards of a check must agree in them,
     /// and [`Shards::options`] returns them.
     pub options: Map<String, Value>,
-    /// The positions of a case and of a member of its swarm that another shard found decisive. The
-    /// members after it are skipped.
-    pub swarm_ends: Vec<(usize, usize)>,
 }
 
 impl Shard {
@@ -100,24 +97,15 @@ impl Shard {
         refuse_real_server(config)?;
         suite.require_cases()?;
         file::reserve(job.file)?;
-        let runner = Runner::new(&cases, config, progress).for_shard();
-        for (case, member) in job.swarm_ends {
-            runner.end_swarm(case, member);
-        }
-        let results = runner.run(&self.tasks(suite).0, || progress.advance());
+        let results = tasks::run(&self.tasks(suite).0, &cases, config, progress);
         if supervise::is_interrupted() {
             return Err(Failure::Incomplete(
                 "interrupted; the shard has no results".to_owned(),
             ));
         }
 
-        let swarm_ends = results
-            .iter()
-            .filter(|(_, result)| config.swarm.is_some() && swarm::is_decisive(&result.outcome))
-            .map(|(task, _)| (task.case, task.part));
         let header = Header {
             shard: self,
-            swarm_ends: swarm_ends.collect(),
             identity: Identity::new(job.paths, job.options, &cases),
         };
         let count = results.len();

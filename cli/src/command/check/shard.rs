@@ -32,9 +32,6 @@ pub(crate) struct Args {
     /// Print the number of tasks and the input files as JSON, and run nothing
     #[arg(long, hide = true, conflicts_with = "shard")]
     describe_tasks: bool,
-    /// Skip the members of a case's swarm that follow one which another shard found decisive
-    #[arg(long, hide = true, num_args = 2, value_names = ["CASE", "MEMBER"], requires = "shard")]
-    swarm_end: Vec<usize>,
     /// Exit when standard input is closed, so as not to outlive a worker that is killed
     #[arg(long, hide = true, requires = "shard")]
     watch_stdin: bool,
@@ -72,12 +69,10 @@ pub(super) fn run(args: super::Args, output: &Output) -> Result<Exit, Failure> {
     if args.shard.watch_stdin {
         thread::spawn(exit_with_stdin);
     }
-    let swarm_ends = args.shard.swarm_end.chunks_exact(2);
     let job = Job {
         file,
         paths: &args.paths,
         options: described,
-        swarm_ends: swarm_ends.map(|end| (end[0], end[1])).collect(),
     };
     let (own, all) = shard.task_counts(&suite);
     let count = shard.run(&suite, job, &ProgressBar::new(output, own))?;

@@ -103,7 +103,6 @@ impl ActiveExploration {
                 Some(reason) => Verdict::Vacuous(reason),
                 None => Verdict::Incomplete(IncompleteReason::Sampled {
                     executions: sampled.executions,
-                    swarm: None,
                     coverage: sampled.coverage.map(|coverage| coverage.to_string()),
                 }),
             },
