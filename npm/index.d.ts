@@ -18,8 +18,6 @@ export interface Options {
   count?: number;
   /** Accepts an unsuccessful exit, or from a server a status of 500 or above. */
   mayFail?: boolean;
-  /** The simulated time after which a worker that only repeats itself counts as finished. The default is 60. */
-  idleAfter?: number;
   /** The services that the program may use, each as `HOST:PORT` or a URL. */
   allowServices?: Many<string>;
   /** Further services that it may use, and that do not affect the result. */
@@ -41,6 +39,15 @@ export interface Options {
   /** SQL that runs after `setup`. */
   rows?: Many<string>;
 
+  /** SQL that adds job `{n}` for workers that never exit. It selects the live mode. */
+  enqueue?: string;
+  /** A shell command that does so instead. It starts once for each job. */
+  enqueueCommand?: string;
+  /** The number of episodes of the live mode, which it selects. The default is 200. */
+  episodes?: number;
+  /** The seed of the live mode and of the program's random choices. The default is 1. */
+  seed?: number;
+
   /** Queries that must return no row in any committed state. */
   never?: Many<string>;
   /** Queries that must return no row once all instances have finished or crashed. */
@@ -49,7 +56,7 @@ export interface Options {
   neverReports?: Many<string>;
   /** Events of which none may be reported twice, such as `job * handled`. */
   atMostOnce?: Many<string>;
-  /** Events that must have been reported by the end. */
+  /** Events that must have been reported by the end. In the live mode, `job {n} handled` applies to each job. */
   atLeastOnce?: Many<string>;
   /** Built-in checks, such as `no race`, `no deadlock` and `no leak`. `no race` and `no leak` apply if nothing else is checked. */
   guarantees?: Many<string>;
@@ -92,13 +99,16 @@ export interface Options {
   signal?: AbortSignal;
 }
 
-/** `review` means that a run differs from the serial ones, which may be harmless. */
-export type Verdict = "holds" | "violated" | "review" | "vacuous" | "incomplete" | "unsupported";
+/**
+ * `review` means that a run differs from the serial ones, which may be harmless.
+ * `no-violation` means that the live mode found none in the episodes that it ran.
+ */
+export type Verdict = "holds" | "no-violation" | "violated" | "review" | "vacuous" | "incomplete" | "unsupported";
 
 /** The result of a check. */
 export interface Result {
   verdict: Verdict;
-  /** Whether it is `holds`, or a `review` that `failOn` lets pass. */
+  /** Whether it is `holds`, `no-violation`, or a `review` that `failOn` lets pass. */
   passes: boolean;
   /** The kind of the finding of a built-in check, such as `twice` or `differs`. */
   kind: string | undefined;
@@ -116,6 +126,8 @@ export interface Result {
   programRuns: number | undefined;
   /** The size of the search: `states`, `transitions`, `statements`, `waits` and others. */
   counts: Record<string, number>;
+  /** What the live mode exercised: `episodes`, `jobs`, `crashes`, `pauses` and others. */
+  live: Record<string, number> | undefined;
   /** Remarks about what the check did not cover. */
   notes: string[];
   /** The verdict with its scope and notes, or the counterexample with the programs' output. */
@@ -130,8 +142,11 @@ export class RowlockError extends Error {}
 /** Explores the interleavings and returns the result, whatever the verdict. */
 export function check(options: Options): Promise<Result>;
 
-/** Fails with the report unless the result `passes`. */
+/** Fails with the report unless the result `passes` after an exhaustive search. */
 export function assertHolds(options: Options): Promise<Result>;
+
+/** Like `assertHolds`, but also accepts the weaker verdict of the live mode. */
+export function assertNoViolation(options: Options): Promise<Result>;
 
 /**
  * Fails with the report unless the property `name`, or without a name any property, is violated.

@@ -10,9 +10,15 @@ const { findBinary } = require("./binary.js");
 
 // Passed, failed, inconclusive, and for review. The other exit codes mean that the check did not run.
 const VERDICT_EXIT_CODES = [0, 1, 3, 6];
-const REVIEW_ADVICE =
-  "A concurrent run ends differently from running one after another. If that is harmless, use " +
-  "assertReview(), or accept it by running once with `updateBaseline: true`.";
+const ADVICE = {
+  review:
+    "A concurrent run ends differently from running one after another. If that is harmless, use " +
+    "assertReview(), or accept it by running once with `updateBaseline: true`.",
+  "no-violation":
+    "A worker that never exits is checked with random schedules, which cannot show that a property " +
+    "holds. Use assertNoViolation().",
+};
+const EXERCISED = ["jobs", "events", "crashes", "pauses", "drops", "overlaps"];
 const CONTROL_CHARACTERS = /[\x00-\x08\x0b-\x1f\x7f-\x9f]/g;
 
 class RowlockError extends Error {
@@ -39,13 +45,16 @@ const ARGUMENTS = {
   rows: each("--rows"),
   count: each("--count"),
   mayFail: flag("--may-fail"),
-  idleAfter: each("--idle-after", duration),
   allowServices: each("--allow-service"),
   ignoreServices: each("--ignore-service"),
   allowNetwork: flag("--allow-network"),
   requests: each("--request", request),
   headers: (headers) => Object.entries(headers).map(([name, value]) => `--header=${name}: ${value}`),
   singleServer: flag("--single-server"),
+  enqueue: each("--enqueue"),
+  enqueueCommand: each("--enqueue-command"),
+  episodes: each("--episodes"),
+  seed: each("--seed"),
   never: each("--never"),
   atEnd: each("--at-end"),
   neverReports: each("--never-reports"),
@@ -106,13 +115,18 @@ function parseObjects(stdout) {
   return objects;
 }
 
+function describeSize({ live, counts, program_runs: runs }) {
+  if (live) return EXERCISED.map((name) => `${name}: ${live[name]}`).join(", ");
+  return counts && runs && `states: ${counts.states}, program runs: ${runs}`;
+}
+
 function describe({ case: found, counterexample }) {
   const notes = (found.notes ?? []).map((note) => `note: ${note}`);
   if (counterexample) return [counterexample.text, ...notes].join("\n").trim();
   const lines = [
     found.found,
     !found.found.includes(found.detail ?? "") && found.detail,
-    found.counts && found.program_runs && `states: ${found.counts.states}, program runs: ${found.program_runs}`,
+    describeSize(found),
     found.scope && `scope: ${found.scope}`,
     ...notes,
     ...(found.warnings ?? []).map(({ property }) => `warning: with another query plan, violated: ${property}`),
@@ -141,13 +155,14 @@ function makeResult(objects, diagnostics, htmlReport) {
     confirmation: confirmation?.verdict,
     programRuns: found.program_runs,
     counts: Object.fromEntries(counts.map(([name, count]) => [name, Number(count)])),
+    live: found.live,
     notes: found.notes ?? [],
     report: parts.filter(Boolean).join("\n\n").replace(CONTROL_CHARACTERS, "\ufffd"),
     htmlReport,
   };
 }
 
-const passes = ({ verdict, met }) => ["holds", "review"].includes(verdict) && met;
+const passes = ({ verdict, met }) => ["holds", "no-violation", "review"].includes(verdict) && met;
 
 function summary({ verdict, kind, property }) {
   const name = verdict === "review" ? kind : property;
@@ -182,10 +197,20 @@ function fail(problem, result) {
   throw new Error(`${problem}\n\n${result.report}`);
 }
 
+function failToPass(expected, result) {
+  const problem = `expected ${expected}, found ${summary(result)}`;
+  fail([problem, ADVICE[result.verdict]].filter(Boolean).join("\n"), result);
+}
+
 async function assertHolds(options) {
   const result = await check(options);
-  const advice = result.verdict === "review" ? `\n${REVIEW_ADVICE}` : "";
-  if (!result.passes) fail(`expected holds, found ${summary(result)}${advice}`, result);
+  if (!result.passes || result.verdict === "no-violation") failToPass("holds", result);
+  return result;
+}
+
+async function assertNoViolation(options) {
+  const result = await check(options);
+  if (!result.passes) failToPass("no violation", result);
   return result;
 }
 
@@ -211,4 +236,4 @@ async function assertReview(options, kind) {
   return result;
 }
 
-module.exports = { check, assertHolds, assertViolated, assertReview, RowlockError };
+module.exports = { check, assertHolds, assertNoViolation, assertViolated, assertReview, RowlockError };

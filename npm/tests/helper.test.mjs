@@ -3,9 +3,11 @@ import { existsSync, rmSync } from "node:fs";
 import { createRequire } from "node:module";
 import { dirname } from "node:path";
 import { test } from "node:test";
-import { RowlockError, assertHolds, assertViolated, check } from "../index.js";
+import { RowlockError, assertHolds, assertNoViolation, assertViolated, check } from "../index.js";
 
 const cwd = new URL("../../examples/", import.meta.url);
+const hasVirtualTime = process.platform === "linux" && process.arch === "x64";
+const isQuick = process.env.ROWLOCK_FULL_TESTS === "0";
 const claim = {
   cwd,
   command: ["node", "drivers/claim.js"],
@@ -43,6 +45,23 @@ test("an inconclusive verdict fails both assertions", async () => {
   await assert.rejects(assertViolated(limited), { message: /^expected a violation, found incomplete/ });
 });
 
+test("a worker that never exits passes, but does not hold", { skip: !hasVirtualTime || isQuick }, async () => {
+  const worker = {
+    cwd,
+    command: ["node", "polling/worker.js", "--fence"],
+    setup: "polling/schema.sql",
+    enqueue: "INSERT INTO job (id) VALUES ({n})",
+    atLeastOnce: "job {n} acknowledged",
+    episodes: 10,
+    seed: 2,
+  };
+  const result = await assertNoViolation(worker);
+  assert.equal(result.verdict, "no-violation");
+  assert.match(result.report, /^no violation in 10 episodes \(seed 2\)/);
+  assert.ok(result.live.jobs >= 10);
+  await assert.rejects(assertHolds(worker), { message: /found no-violation\n.*assertNoViolation/ });
+});
+
 test("requests race on a server", async () => {
   const options = {
     cwd,
@@ -63,12 +82,12 @@ test("requests race on a server", async () => {
 test("the command accepts every option, and an invalid setup is an error", async () => {
   const options = {
     ...claim,
-    ...{ setupCommand: "true", rows: ["NOT SQL"], count: 3, mayFail: true, idleAfter: 0.5, allowNetwork: true },
+    ...{ setupCommand: "true", rows: ["NOT SQL"], count: 3, mayFail: true, allowNetwork: true },
     ...{ allowServices: ["localhost:1"], ignoreServices: "localhost:2", atEnd: "SELECT 1", ignore: "job.runs" },
     ...{ neverReports: "a", atMostOnce: "b", atLeastOnce: "c", guarantees: ["no race", "no leak"] },
     ...{ requests: [{ method: "GET", path: "/" }], singleServer: true, crashes: 1, drops: 1, maxDelay: 2 },
     ...{ isolation: "repeatable read", on: "sim:postgres", confirm: true, html: undefined },
-    ...{ failOn: "review", updateBaseline: false },
+    ...{ failOn: "review", updateBaseline: false, seed: 2 },
   };
   await assert.rejects(check(options), (error) => error instanceof RowlockError && /NOT SQL/.test(error.message));
 });

@@ -1,9 +1,10 @@
 // npm/test compiles this file, and does not run it.
-import { type Result, RowlockError, assertHolds, assertViolated, check } from "../index.js";
+import { type Result, RowlockError, assertHolds, assertNoViolation, assertViolated, check } from "../index.js";
 
 const result: Result = await check({ command: ["node", "worker.js"], setup: new URL("file:///schema.sql") });
 await assertHolds({ command: "node app.js", requests: [{ method: "POST", path: "/", body: { id: 1 } }] });
 await assertViolated({ command: "./worker", never: ["SELECT 1"], signal: AbortSignal.timeout(1) }, result.property);
+(await assertNoViolation({ command: "./worker", enqueue: "SELECT {n}", episodes: 20 })).live?.jobs satisfies number | undefined;
 new RowlockError() satisfies Error;
 
 // @ts-expect-error The command is required.

@@ -24,6 +24,10 @@ _REVIEW_ADVICE = (
     "A concurrent run ends differently from running one after another. If that is harmless, use "
     "assert_review(), or accept it with `pytest --rowlock-update-baseline`."
 )
+_LIVE_ADVICE = (
+    "A worker that never exits is checked with random schedules, which cannot show that a property "
+    "holds. Use assert_no_violation()."
+)
 _SETUP_FUNCTION = "(setup)"
 # Passed, failed, inconclusive, and for review. Other exit codes mean that the check did not run.
 _VERDICT_EXIT_CODES = (0, 1, 3, 6)
@@ -74,7 +78,6 @@ class Explorer:
         name: str | None = None,
         may_fail: bool = False,
         virtual_time: str | None = None,
-        idle_after: float | None = None,
         allow_services: Iterable[str] = (),
         ignore_services: Iterable[str] = (),
         allow_network: bool = False,
@@ -88,8 +91,6 @@ class Explorer:
             name: Their name in reports. The default is the name of the function.
             may_fail: Whether to accept an uncaught exception or a nonzero exit status.
             virtual_time: Removed. Any value raises `TypeError`.
-            idle_after: The simulated seconds after which a worker that only repeats itself
-                counts as finished. The default is 60.
             allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain
                 HTTP calls to a loopback address are explored.
             ignore_services: Further services that it may use, and that do not affect the result.
@@ -104,8 +105,6 @@ class Explorer:
                 "server's; use delays(0) for a smaller search, or set ROWLOCK_SUPERVISOR=off "
                 "for real clocks"
             )
-        if idle_after is not None:
-            keys["idle_after"] = f"{round(idle_after * 1000)}ms"
         return self._add_process(program, name, keys)
 
     def server(
@@ -146,6 +145,26 @@ class Explorer:
         keys |= _network.keys(allow_services, ignore_services, allow_network)
         return self._add_process(program, name, {**keys, "request": tables})
 
+    def enqueue(self, sql: str) -> Explorer:
+        """Selects the live mode, in which this SQL adds job ``{n}`` for workers that never exit."""
+        self._keys["enqueue"] = sql
+        return self
+
+    def enqueue_command(self, command: Command) -> Explorer:
+        """Like `enqueue`, with a command that contains ``{n}``. It starts once for each job."""
+        self._keys["enqueue_command"] = _in_current_directory(command)
+        return self
+
+    def episodes(self, count: int) -> Explorer:
+        """Selects the live mode, and sets the number of its episodes. The default is 200."""
+        self._keys["episodes"] = count
+        return self
+
+    def seed(self, seed: int) -> Explorer:
+        """Sets the seed of the live mode and of the programs' random choices. The default is 1."""
+        self._options["--seed"] = str(seed)
+        return self
+
     def never(self, name: str, sql: str) -> Explorer:
         """Requires that the query returns no row in any committed state."""
         return self._add_property("never", name, sql)
@@ -183,7 +202,10 @@ class Explorer:
         return self
 
     def at_least_once(self, name: str, pattern: str) -> Explorer:
-        """Requires that a line that matches has been reported by the end."""
+        """Requires that a line that matches has been reported by the end.
+
+        In the live mode, a pattern such as ``"job {n} handled"`` requires that for each job.
+        """
         self._properties.append(("at_end", {"name": name, "report": pattern, "at_least": 1}))
         return self
 
@@ -333,13 +355,26 @@ class Explorer:
         """Checks, prints the scope of the verdict, and returns the result.
 
         Raises:
+            AssertionError: With the report, unless the result `passes <Result.passes>` after an
+                exhaustive search.
+        """
+        __tracebackhide__ = True
+        result = self.check()
+        if not result or result.verdict == "no-violation":
+            raise _unexpected("holds", result)
+        print(result)
+        return result
+
+    def assert_no_violation(self) -> Result:
+        """Like `assert_holds`, but also accepts the weaker verdict of the live mode.
+
+        Raises:
             AssertionError: With the report, unless the result `passes <Result.passes>`.
         """
         __tracebackhide__ = True
         result = self.check()
         if not result:
-            advice = f"\n{_REVIEW_ADVICE}" if result.verdict == "review" else ""
-            raise AssertionError(f"expected holds, found {_summary(result)}{advice}\n\n{result}")
+            raise _unexpected("no violation", result)
         print(result)
         return result
 
@@ -457,6 +492,13 @@ def _in_current_directory(command: Command) -> list[str]:
     """Wraps a command, which would otherwise run in the directory of the scenario file."""
     argv = ["sh", "-c", command] if isinstance(command, str) else [os.fspath(a) for a in command]
     return ["sh", "-c", 'cd "$1" && shift && exec "$@"', "sh", os.getcwd(), *argv]
+
+
+def _unexpected(expected: str, result: Result) -> AssertionError:
+    """Returns the failure of an assertion that expects a pass."""
+    advice = {"review": f"\n{_REVIEW_ADVICE}", "no-violation": f"\n{_LIVE_ADVICE}"}
+    problem = f"expected {expected}, found {_summary(result)}{advice.get(result.verdict, '')}"
+    return AssertionError(f"{problem}\n\n{result}")
 
 
 def _summary(result: Result) -> str:

@@ -7,8 +7,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
-Verdict = Literal["holds", "violated", "review", "vacuous", "incomplete", "unsupported"]
+Verdict = Literal[
+    "holds", "no-violation", "violated", "review", "vacuous", "incomplete", "unsupported"
+]
 
+_EXERCISED = ("jobs", "events", "crashes", "pauses", "drops", "overlaps")
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
@@ -21,9 +24,10 @@ class Result:
     """The result of `Explorer.check`. Its string form is the report."""
 
     verdict: Verdict
-    """``review`` means that a run differs from the serial ones, which may be harmless."""
+    """``review`` means that a run differs from the serial ones, which may be harmless.
+    ``no-violation`` means that the live mode found none in the episodes that it ran."""
     passes: bool = field(repr=False)
-    """Whether it is ``holds``, or a ``review`` that `Explorer.fail_on` lets pass."""
+    """Whether it is ``holds``, ``no-violation``, or a ``review`` that `Explorer.fail_on` lets pass."""
     kind: str | None
     """The kind of the finding of a built-in check, such as ``twice`` or ``differs``."""
     subjects: tuple[str, ...]
@@ -40,6 +44,8 @@ class Result:
     """How many times a function or command was started. Not counted on a real server."""
     counts: Mapping[str, int] = field(repr=False)
     """The size of the search: ``states``, ``transitions``, ``statements``, ``waits`` and others."""
+    live: Mapping[str, int] | None = field(repr=False)
+    """What the live mode exercised: ``episodes``, ``jobs``, ``crashes``, ``pauses`` and others."""
     notes: tuple[str, ...] = field(repr=False)
     """Remarks about what the check did not cover."""
     report: str = field(repr=False)
@@ -83,7 +89,7 @@ def make_result(objects: Mapping[str, Any], diagnostics: str, html_report: Path 
     )
     return Result(
         verdict=case["verdict"],
-        passes=case["verdict"] in ("holds", "review") and case["met"],
+        passes=case["verdict"] in ("holds", "no-violation", "review") and case["met"],
         kind=case.get("kind"),
         subjects=tuple(case.get("subjects", ())),
         accepted=tuple(finding["key"] for finding in case.get("accepted", ())),
@@ -92,6 +98,7 @@ def make_result(objects: Mapping[str, Any], diagnostics: str, html_report: Path 
         confirmation=confirmation.get("verdict"),
         program_runs=case.get("program_runs"),
         counts={name: int(count) for name, count in counts.items() if str(count).isdigit()},
+        live=case.get("live"),
         notes=tuple(case.get("notes", ())),
         report=_CONTROL_CHARACTER.sub("\ufffd", "\n\n".join(filter(None, parts))),
         html_report=html_report,
@@ -102,7 +109,9 @@ def _describe(case: Mapping[str, Any]) -> list[str]:
     lines = [case["found"]]
     if case.get("detail", "") not in case["found"]:
         lines.append(case["detail"])
-    if "counts" in case and "program_runs" in case:
+    if live := case.get("live"):
+        lines.append(", ".join(f"{name}: {live[name]}" for name in _EXERCISED))
+    elif "counts" in case and "program_runs" in case:
         lines.append(f"states: {case['counts']['states']}, program runs: {case['program_runs']}")
     if "scope" in case:
         lines.append(f"scope: {case['scope']}")

@@ -1,0 +1,46 @@
+"""The live mode, with a function that polls forever."""
+
+import functools
+import platform
+import time
+
+import psycopg
+import pytest
+
+from rowlock import report
+
+pytestmark = pytest.mark.skipif(
+    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
+)
+
+SCHEMA = "CREATE TABLE job (id int PRIMARY KEY)"
+TAKE = "DELETE FROM job WHERE id = (SELECT id FROM job LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id"
+
+
+def work(url, autocommit):
+    with psycopg.connect(url, autocommit=autocommit) as connection:
+        while True:
+            if job := connection.execute(TAKE).fetchone():
+                report(f"job {job[0]} handled")
+            connection.commit()
+            time.sleep(600)
+
+
+def queue(rowlock, autocommit):
+    rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=autocommit), count=2)
+    rowlock.enqueue("INSERT INTO job VALUES ({n})").crashes(1).delays(0).episodes(20)
+    return rowlock.at_least_once("no job is lost", "job {n} handled")
+
+
+def test_a_crash_loses_a_job_that_is_deleted_first(rowlock):
+    result = queue(rowlock, autocommit=True).assert_violated("no job is lost")
+    assert "crashes" in result.report
+
+
+def test_a_pass_is_not_called_holds(rowlock):
+    result = queue(rowlock, autocommit=False).seed(2).assert_no_violation()
+    assert result.verdict == "no-violation"
+    assert result.report.startswith("no violation in 20 episodes (seed 2)")
+    assert result.live["jobs"] >= 20
+    with pytest.raises(AssertionError, match=r"found no-violation\n.*assert_no_violation"):
+        rowlock.assert_holds()
