@@ -149,12 +149,14 @@ pub(crate) struct CheckOptions {
         help_heading = "Random search"
     )]
     pub(crate) seed: u64,
+    /// For workers that never exit, run only this series of 20 episodes, to repeat a finding
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Random search")]
+    pub(crate) series: Option<u32>,
     /// Run N random schedules instead of an exhaustive search
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Random search")]
     pub(crate) random: Option<u64>,
-    /// Repeat the random search with N consecutive seeds, starting at --seed; use --jobs to run
-    /// them in parallel
-    #[arg(long, value_name = "N", requires = "random", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
+    /// Repeat a random search, or the check of a program, with N consecutive seeds, starting at --seed
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
     pub(crate) seeds: Option<u16>,
     /// Scheduler for random schedules: uniform, pct (or pct:DEPTH), pos or urw
     #[arg(

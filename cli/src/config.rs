@@ -99,6 +99,7 @@ impl Check {
             limits,
             programs,
             program_seed: args.seed,
+            series: args.series,
             allow_programs,
             reductions: parse_reductions(&args.reduce)?,
             search: parse_search(&args)?,

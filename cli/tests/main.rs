@@ -24,7 +24,6 @@ mod output_safety;
 mod plans;
 mod programs;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
-mod repetition;
 mod scan_report;
 mod search_modes;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
@@ -35,6 +34,8 @@ mod versions;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod virtual_time;
 mod web;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+mod workers;
 
 /// Returns the `rowlock` command. It uses a real server only if its arguments ask for one.
 fn rowlock_command() -> std::process::Command {

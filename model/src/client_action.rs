@@ -32,6 +32,12 @@ pub enum ClientAction {
     Receive(Arc<str>),
     /// Sends the HTTP request with this description to a service, as an external program.
     Call(Arc<str>),
+    /// Begins to add the job with this number, in the live mode.
+    Enqueue(u32),
+    /// Has the network hold back the next reply to an external program, in the live mode.
+    HoldReply,
+    /// Delivers a reply that was held back.
+    DeliverReply,
 }
 
 impl ClientAction {
@@ -102,6 +108,9 @@ impl fmt::Display for ClientAction {
             ClientAction::Choose(option) => write!(f, "(choose {option})"),
             ClientAction::Receive(request) => write!(f, "(receive {request})"),
             ClientAction::Call(request) => write!(f, "(call {request})"),
+            ClientAction::Enqueue(job) => write!(f, "(add job {job})"),
+            ClientAction::HoldReply => f.write_str("(the next reply is delayed)"),
+            ClientAction::DeliverReply => f.write_str("(the delayed reply arrives)"),
         }
     }
 }

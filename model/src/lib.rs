@@ -16,6 +16,7 @@
 //!   describes the remarks beside a verdict.
 //! * [`finding`] tells the violations of one case apart.
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
+//! * [`live`] has the terms and the counts of the mode for workers that never exit.
 //! * [`client_action`] describes the steps that send no SQL, such as waiting for a notification.
 //! * [`plan`] describes the alternative query plans of a statement.
 //! * [`preemption`] names the points inside a statement at which other sessions can run.
@@ -48,6 +49,7 @@ pub mod http;
 pub mod inconclusive;
 pub mod inspection;
 pub mod invariants;
+pub mod live;
 pub mod mysql_script;
 pub mod note;
 pub mod observed;

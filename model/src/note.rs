@@ -34,8 +34,6 @@ pub enum NoteKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Setting {
-    /// Recommends changing the time after which a polling program counts as finished.
-    IdleAfter,
     /// Names the bound on the delays of programs.
     DelayBound,
     /// Names the longest pause of a program.
@@ -54,13 +52,14 @@ pub enum Setting {
     IgnoreService,
     /// Gives an example of a property for workers that never exit.
     WorkerProperty,
+    /// Recommends a statement that adds a job for workers that never exit.
+    Enqueue,
 }
 
 impl Setting {
     /// Returns the phrase for the author of a scenario file.
     pub fn file_phrase(self) -> &'static str {
         match self {
-            Setting::IdleAfter => "set `idle_after`",
             Setting::DelayBound => "`bounds.delays`",
             Setting::MaxDelay => "`bounds.max_delay`",
             Setting::OneClockAdvance => "set `bounds = { clock = 1 }`",
@@ -69,6 +68,7 @@ impl Setting {
             Setting::ClockBound => "`bounds.clock`",
             Setting::AllowService => "add its address to `allow_services`",
             Setting::IgnoreService => "add its address to `ignore_services`",
+            Setting::Enqueue => "set `enqueue = \"INSERT INTO job (id) VALUES ({n})\"`",
             Setting::WorkerProperty => {
                 "add a `[[never]]` table with `sql = \"SELECT id FROM job WHERE runs > 1\"`"
             }

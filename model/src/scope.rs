@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::live::LiveScope;
 use crate::verdict::Bounds;
 
 /// The bounds and assumptions of an exploration. A verdict says nothing about runs outside its scope.
@@ -51,10 +52,10 @@ pub struct Scope {
     /// The number of delays of programs that was explored, if there are programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delays: Option<DelayLevel>,
-    /// The shortest time after which a program that only repeated itself was taken to be finished,
-    /// in milliseconds, if one was.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub idle_after_ms: Option<u64>,
+    /// Whether a timeout that a script has set on the server was allowed to expire once per run, although
+    /// the bounds allow no clock advance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_timeouts: bool,
     /// The largest number of seeds that an instance of a program was run with, if the requests of
     /// some program depend on its seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -67,6 +68,9 @@ pub struct Scope {
     pub compares_outcomes: bool,
     /// The number of random schedules that were run, or `None` if the search was systematic.
     pub random_runs: Option<u64>,
+    /// The parameters of the live mode, if workers that never exit were run in episodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub live: Option<LiveScope>,
 }
 
 /// What executes the statements of a search.
@@ -98,6 +102,10 @@ pub struct DelayLevel {
     pub count: u32,
     /// Whether no run could have used more.
     pub is_exhaustive: bool,
+    /// Whether programs that read a clock were paused only up to deadlines and timeouts, because they
+    /// merely store or log the time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub omits_pauses: bool,
 }
 
 /// Formats a duration in the largest unit that keeps it exact, such as `90 s` or `1 h`.
@@ -110,7 +118,7 @@ pub fn duration_text(ms: u64) -> String {
 }
 
 /// Formats a count with the singular or the plural of a noun.
-fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> String {
+pub(crate) fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> String {
     match count.into() {
         0 => format!("no {plural}"),
         1 => format!("1 {singular}"),
@@ -147,9 +155,45 @@ impl Scope {
         }
     }
 
+    /// Returns the clauses of the live mode, in which the bounds only say which faults may occur.
+    fn live_clauses(&self) -> Vec<String> {
+        let bounds = &self.bounds;
+        let may_pause = bounds.delays != Some(0) && bounds.max_delay_ms > 0;
+        let longest = duration_text(bounds.max_delay_ms);
+        let crash = match &self.crash_only[..] {
+            [] => "crash".to_owned(),
+            names => format!("crash of {}", names.join(" or ")),
+        };
+        let kinds = [
+            (bounds.crashes > 0, crash),
+            (bounds.kills > 0, "terminated session".to_owned()),
+            (bounds.drops > 0, "lost connection".to_owned()),
+            (may_pause, format!("pause or slow reply of up to {longest}")),
+        ];
+        let allowed = kinds.into_iter().filter(|(is_allowed, _)| *is_allowed);
+        let allowed = Vec::from_iter(allowed.map(|(_, kind)| kind));
+        let mut clauses = vec!["random episodes only".to_owned()];
+        clauses.push(if allowed.is_empty() {
+            "no faults".to_owned()
+        } else {
+            format!("in each at most one {}", allowed.join(", "))
+        });
+        clauses.extend(may_pause.then(|| "late timers".to_owned()));
+        clauses.extend((bounds.preemptions == 0).then(|| "atomic statements".to_owned()));
+        if !self.ignored_services.is_empty() {
+            clauses.push(format!("{} not explored", self.ignored_services.join(", ")));
+        }
+        clauses.push("threads of programs not explored".to_owned());
+        clauses.push("default plans only".to_owned());
+        clauses
+    }
+
     /// Returns one clause for each limit of the search, such as `no faults`, and for each option
     /// that is in effect. Brief clauses do not say that a bound applies to each process.
     pub fn clauses(&self, is_brief: bool) -> Vec<String> {
+        if self.live.is_some() {
+            return self.live_clauses();
+        }
         let bounds = &self.bounds;
         let each = if is_brief { "" } else { " per process" };
         let mut clauses = Vec::from_iter(self.deployment.clone());
@@ -157,6 +201,9 @@ impl Scope {
         if bounds.clock > 0 {
             clauses.push(counted(bounds.clock, "clock advance", "clock advances"));
             clauses.push("clock stops around deadlines".to_owned());
+        }
+        if self.has_timeouts {
+            clauses.push("1 server timeout".to_owned());
         }
         if let Some(level) = self.delays {
             let longest = duration_text(bounds.max_delay_ms);
@@ -168,6 +215,9 @@ impl Scope {
                     format!("{} of up to {longest}", counted(count, "delay", "delays"))
                 }
             });
+            if level.omits_pauses {
+                clauses.push("pauses only for deadlines and timeouts".to_owned());
+            }
         }
         clauses.push(match bounds.sleeps {
             _ if self.has_virtual_time => "threads of programs not explored".to_owned(),
@@ -176,9 +226,6 @@ impl Scope {
             0 => "no sleeps".to_owned(),
             sleeps => counted(sleeps, "sleep", "sleeps") + each,
         });
-        if let Some(ms) = self.idle_after_ms {
-            clauses.push(format!("polling ends after {} s idle", ms as f64 / 1_000.0));
-        }
         if let Some(count) = self.seeds {
             clauses.push(counted(count, "seed", "seeds") + each);
         }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::finding::Finding;
 use crate::inconclusive::{IncompleteReason, VacuousReason};
+use crate::live::LiveCounts;
 use crate::note::Note;
 use crate::plan::PlanCoverage;
 use crate::property::Property;
@@ -173,6 +174,9 @@ pub struct Counts {
     pub orders: Option<u64>,
     /// The number of hits for each coverage mark.
     pub marks: BTreeMap<String, u64>,
+    /// What the episodes have exercised, in the live mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub live: Option<Box<LiveCounts>>,
 }
 
 impl Counts {
@@ -271,10 +275,16 @@ impl Verdict {
         Verdict::Incomplete(IncompleteReason::Stopped(description.into()))
     }
 
-    /// Returns whether all executions of a random search ran without a violation. Such a search
-    /// cannot be exhaustive, so this is the best that it can report.
+    /// Returns whether all executions of a random search, or all episodes of the live mode, ran
+    /// without a violation. Such a search cannot be exhaustive, so this is the best that it can
+    /// report.
     pub fn is_clean_sample(&self) -> bool {
-        matches!(self, Verdict::Incomplete(IncompleteReason::Sampled { .. }))
+        matches!(
+            self,
+            Verdict::Incomplete(
+                IncompleteReason::Sampled { .. } | IncompleteReason::Episodes { .. }
+            )
+        )
     }
 }
 
@@ -334,6 +344,7 @@ impl fmt::Display for Verdict {
                 None => f.write_str("review"),
             },
             Verdict::Vacuous(reason) => write!(f, "vacuous: {reason}"),
+            Verdict::Incomplete(reason @ IncompleteReason::Episodes { .. }) => reason.fmt(f),
             Verdict::Incomplete(reason) => write!(f, "incomplete: {reason}"),
             Verdict::Unsupported(unsupported) => write!(f, "unsupported: {unsupported}"),
         }

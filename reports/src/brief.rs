@@ -17,6 +17,7 @@ use rowlock_model::Outcome;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::cause::Fact;
 use rowlock_model::inspection::{RowVersion, Trace};
+use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Choice, Event, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
 
@@ -194,7 +195,8 @@ fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<us
     let relevant = violation.relevant_events.iter().copied();
     let mut shown: BTreeSet<usize> = relevant.filter(|at| *at < events.len()).collect();
     let cause = violation.trace.as_ref().map(|trace| &trace.cause);
-    if cause.is_none_or(|cause| cause.pattern.is_none() || cause.is_partial) {
+    let is_unexplained = cause.is_none_or(|cause| cause.pattern.is_none() || cause.is_partial);
+    if is_unexplained && (shown.is_empty() || !is_of_workers(events)) {
         shown.extend(notable);
         // A step with a name was written by the user, and is no greeting of a driver.
         let local = violation.trace.iter().flat_map(|trace| &trace.local_steps);
@@ -209,6 +211,16 @@ fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<us
     }
     shown.extend(settings(events, &shown));
     shown
+}
+
+/// Returns whether a run begins with the start of a program, as those of the live mode do. Nearly all of
+/// their steps are polls, and the relevant ones include the events and the writes.
+fn is_of_workers(events: &[Event]) -> bool {
+    let first = events
+        .iter()
+        .find(|e| !matches!(e.choice, Choice::Advance(_)));
+    first
+        .is_some_and(|event| event.statement.is_none() && event.step.as_deref() == Some(START_STEP))
 }
 
 /// Returns the steps that set the isolation level of one of `steps`, or that roll its transaction

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 
 use anstyle::Style;
 use rowlock_model::call_stack::{CallStack, StackFrame};
+use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::redact;
 use rowlock_model::schedule::{Choice, Event, Statement};
-use rowlock_model::verdict::{Bounds, Interleavings, Remainder, Verdict, Violation};
+use rowlock_model::verdict::{Bounds, Exploration, Interleavings, Remainder, Verdict, Violation};
 use rowlock_model::{Outcome, ServerVersion, Value};
 use serde::Serialize;
 
@@ -84,6 +85,8 @@ struct CaseObject<'a> {
     counts: Option<CountsObject>,
     #[serde(skip_serializing_if = "Option::is_none")]
     program_runs: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    live: Option<LiveObject>,
     /// What each external program printed in the counterexample.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     output: BTreeMap<&'a str, &'a str>,
@@ -198,6 +201,48 @@ struct CountsObject {
     interleavings: Option<String>,
 }
 
+/// What the episodes of the live mode have exercised.
+#[derive(Serialize)]
+struct LiveObject {
+    seed: u64,
+    /// The series with the violation, or the only one that ran.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    series: Option<u32>,
+    episodes: u64,
+    jobs: u64,
+    events: u64,
+    crashes: u64,
+    pauses: u64,
+    slow_replies: u64,
+    drops: u64,
+    longest_pause_ms: u64,
+    overlaps: u64,
+    places: usize,
+    places_hit: usize,
+}
+
+impl LiveObject {
+    fn new(exploration: &Exploration) -> Option<LiveObject> {
+        let scope = exploration.scope.live?;
+        let counts = exploration.counts.live.as_ref()?;
+        Some(LiveObject {
+            seed: scope.seed,
+            series: scope.series,
+            episodes: counts.episodes,
+            jobs: counts.jobs,
+            events: counts.events,
+            crashes: counts.crashes.all,
+            pauses: counts.pauses.all,
+            slow_replies: counts.slow_replies.all,
+            drops: counts.drops.all,
+            longest_pause_ms: counts.longest_pause_ms,
+            overlaps: counts.overlaps,
+            places: counts.places.len(),
+            places_hit: counts.places_hit.len(),
+        })
+    }
+}
+
 /// Formats the number of interleavings as a decimal number, `infinite` or `more than 2^128`.
 fn interleavings(count: Interleavings) -> String {
     match count {
@@ -218,6 +263,7 @@ pub fn case(result: &CaseResult) -> String {
         Some(Verdict::Violated(v)) => ("violated", Some(v.detail.clone())),
         Some(Verdict::Review(v)) => ("review", Some(v.detail.clone())),
         Some(Verdict::Vacuous(reason)) => ("vacuous", Some(reason.to_string())),
+        Some(Verdict::Incomplete(IncompleteReason::Episodes { .. })) => ("no-violation", None),
         Some(Verdict::Incomplete(reason)) => ("incomplete", Some(reason.to_string())),
         Some(Verdict::Unsupported(unsupported)) => ("unsupported", Some(unsupported.what.clone())),
     };
@@ -259,6 +305,7 @@ pub fn case(result: &CaseResult) -> String {
             .flat_map(|v| &v.output)
             .map(|(process, text)| (process.as_str(), text.as_str()))
             .collect(),
+        live: exploration.and_then(LiveObject::new),
         counts: exploration.map(|e| CountsObject {
             states: e.counts.states,
             transitions: e.counts.transitions,

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use rowlock_model::live::JOB_PLACEHOLDER;
 use rowlock_model::{Row, Value};
 
 use crate::scenario::{Case, EventTest, Test, When};
@@ -99,7 +100,7 @@ impl EventMonitor {
         rows: Option<&[Row]>,
     ) -> MonitorResult {
         debug_assert_eq!(event.property, self.property);
-        if rows.is_some_and(<[Row]>::is_empty) {
+        if rows.is_some_and(<[Row]>::is_empty) || self.names_no_job(event) {
             return MonitorResult::Ok;
         }
         if event.ends {
@@ -131,6 +132,33 @@ impl EventMonitor {
         })
     }
 
+    /// Returns whether the property has a bound for each enqueued job.
+    pub fn is_per_job(&self) -> bool {
+        self.test.job_word.is_some()
+    }
+
+    /// Records that the job with this number has been enqueued, so that it counts even without an event.
+    pub fn expect_job(&self, state: &mut EventState, job: &str) {
+        if let Some(word) = &self.test.job_word {
+            state.count(&Value::text(word.replace(JOB_PLACEHOLDER, job)));
+        }
+    }
+
+    /// Returns whether an event has a word where the pattern has `{n}`, but not with a number.
+    fn names_no_job(&self, event: &PropertyEvent) -> bool {
+        let word = self.test.job_word.as_ref();
+        let (Some((start, end)), Some(Value::Text(own))) = (
+            word.and_then(|word| word.split_once(JOB_PLACEHOLDER)),
+            &event.per,
+        ) else {
+            return false;
+        };
+        let number = own
+            .strip_prefix(start)
+            .and_then(|rest| rest.strip_suffix(end));
+        number.is_none_or(|number| number.parse::<u32>().is_err())
+    }
+
     /// Removes a process from the critical section, for example because it finished or crashed.
     pub fn leave(&self, state: &mut EventState, process: usize) -> MonitorResult {
         state.inside.retain(|inside| *inside != process);
@@ -144,7 +172,7 @@ impl EventMonitor {
         }
         let most = self.test.at_most.unwrap_or(u32::MAX);
         let least = self.test.at_least.unwrap_or(0);
-        if state.counts.is_empty() && least > 0 {
+        if state.counts.is_empty() && least > 0 && !self.is_per_job() {
             return MonitorResult::Violated(format!(
                 "never happened, expected at least {least} times"
             ));
@@ -152,6 +180,9 @@ impl EventMonitor {
         for (value, count) in &state.counts {
             if *count > most {
                 return MonitorResult::Violated(self.too_many(value, *count, most));
+            }
+            if *count == 0 && least > 0 {
+                return MonitorResult::Violated(format!("never happened for job `{value}`"));
             }
             if *count < least {
                 return MonitorResult::Violated(format!(

@@ -8,6 +8,7 @@ use rowlock_explorer::{
     CommittedState, Control, DeclaredStep, Explorer, Failure, Monitor, MonitorResult, Observation,
     ObservationKind, ProcessSpec, StepResult, Worker,
 };
+use rowlock_model::live::ENQUEUE;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Dialect, ErrorClass, Host as _, Row, Value, http};
 use rowlock_scenarios::actor::{EVENT_NOTE, Progress, step};
@@ -367,6 +368,11 @@ struct MonitorAdapter {
 }
 
 impl MonitorAdapter {
+    /// Returns whether a process is the one that adds jobs in the live mode, which no case declares.
+    fn is_producer(&self, process: usize) -> bool {
+        process >= self.processes.len()
+    }
+
     /// Returns this property's events for a report of a program.
     fn reported(&self, process: usize, report: &Report) -> Result<Vec<PropertyEvent>, String> {
         let Process { label, events, .. } = &self.processes[process];
@@ -491,6 +497,13 @@ impl Monitor for MonitorAdapter {
             return MonitorResult::Ok;
         };
         match observation.kind {
+            ObservationKind::Emitted {
+                values: [Value::Text(job)],
+                ..
+            } if self.is_producer(process) => {
+                self.monitor.expect_job(state, job);
+                MonitorResult::Ok
+            }
             ObservationKind::Emitted { name, values } if name == EVENT_NOTE => {
                 match PropertyEvent::from_values(values) {
                     Some(emitted) => self.observe_event(state, process, &emitted, db),
@@ -530,6 +543,13 @@ impl Monitor for MonitorAdapter {
         let Some(process) = observation.process.map(|process| usize::from(process.0)) else {
             return true;
         };
+        if self.is_producer(process) {
+            let is_job = matches!(
+                observation.kind,
+                ObservationKind::Emitted { name: ENQUEUE, .. }
+            );
+            return !(is_job && self.monitor.is_per_job());
+        }
         match observation.kind {
             ObservationKind::Emitted { name, values } if name == EVENT_NOTE => {
                 match PropertyEvent::from_values(values) {

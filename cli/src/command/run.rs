@@ -42,6 +42,21 @@ pub(crate) struct Args {
     /// Statement that inserts initial rows, after --setup (repeatable)
     #[arg(long, value_name = "SQL")]
     rows: Vec<String>,
+    /// For workers that never exit, SQL that adds a job, with {n} for its number. The workers then
+    /// start once and handle many jobs
+    #[arg(
+        long,
+        value_name = "SQL",
+        conflicts_with = "request",
+        help_heading = "Workers"
+    )]
+    enqueue: Option<String>,
+    /// Shell command that adds job {n}, instead of --enqueue
+    #[arg(long, value_name = "COMMAND", conflicts_with_all = ["enqueue", "request"], help_heading = "Workers")]
+    enqueue_command: Option<String>,
+    /// Number of random episodes, each with a few jobs and at most one fault [default: 200]
+    #[arg(long, value_name = "N", conflicts_with = "request", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Workers")]
+    episodes: Option<u32>,
     /// Query that must never return a row (repeatable)
     #[arg(long, value_name = "SQL", alias = "always")]
     never: Vec<String>,
@@ -54,7 +69,8 @@ pub(crate) struct Args {
     /// Events of which none may be reported twice, such as 'job * handled' (repeatable)
     #[arg(long, value_name = "PATTERN")]
     at_most_once: Vec<String>,
-    /// Event that must have been reported once all instances have ended (repeatable)
+    /// Event that must have been reported once all instances have ended, or with {n} for each
+    /// enqueued job, such as 'job {n} handled' (repeatable)
     #[arg(long, value_name = "PATTERN")]
     at_least_once: Vec<String>,
     /// Table or column that may differ from a run of the instances one after another (repeatable)
@@ -84,9 +100,6 @@ pub(crate) struct Args {
     sleeps: Option<String>,
     #[arg(long, hide = true)]
     virtual_time: Option<String>,
-    /// Simulated time after which a worker that only repeats itself counts as finished
-    #[arg(long, value_name = "DURATION", default_value = "60s")]
-    idle_after: String,
     /// Service that the program may use, as HOST:PORT or a URL (repeatable). Plain HTTP calls to a
     /// loopback address are explored
     #[arg(long, value_name = "ADDRESS")]
@@ -129,6 +142,8 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let databases = databases(&args);
     let mut config = config::Check::from_args(args.options, true)?;
     config.options.origin = Origin::CommandLine;
+    let arguments = std::env::args_os().skip(1);
+    config.options.arguments = Vec::from_iter(arguments.map(|a| a.to_string_lossy().into_owned()));
     let options = &config.options;
     program.isolation.clone_from(&options.filter.isolations);
     output.with_html(&options.html, config.is_human(), || {
@@ -205,13 +220,15 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
     };
     let supervision = Supervision {
         allow_network: args.allow_network,
-        idle_after: duration("--idle-after", &args.idle_after)?,
     };
     let shell = |command: &String| ["sh", "-c", command].map(str::to_owned);
     Ok(ProgramScenario {
         name: report_name(args),
         title: sanitize::mask(&args.command.join(" ")),
         setup_command: args.setup_command.iter().flat_map(shell).collect(),
+        enqueue: args.enqueue.clone(),
+        enqueue_command: args.enqueue_command.iter().flat_map(shell).collect(),
+        episodes: args.episodes,
         process: process_name(&args.command),
         command: args.command.clone(),
         count: args

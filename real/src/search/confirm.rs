@@ -12,7 +12,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::program::{START_STEP, WAKE_STEP};
-use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement};
+use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement, StatementKind};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Guarantee, Outcome, Property};
@@ -463,6 +463,7 @@ fn attempt<'a>(
         sessions: BTreeMap::new(),
         differences: &mut differences,
         ends_idle: false,
+        restarted: Vec::new(),
     };
     let mut is_violated = checks.after_step(&mut follower.run)?.is_some();
     for number in 0..events.len() {
@@ -561,6 +562,8 @@ struct Follower<'a, 'b> {
     differences: &'a mut Differences<'b>,
     /// Whether programs that are asleep at the end of the schedule count as finished.
     ends_idle: bool,
+    /// The programs that the schedule has started again, whose further events are skipped.
+    restarted: Vec<usize>,
 }
 
 /// The search for the request that an event stands for.
@@ -582,6 +585,9 @@ impl Follower<'_, '_> {
         let action = event.action().cloned();
         if let (Choice::Step(id, _), Some(ClientAction::Receive(title))) = (event.choice, action) {
             return self.follow_arrival(number, usize::from(id.0), title);
+        }
+        if self.follow_live(event)? {
+            return Ok(true);
         }
         let session = self.sessions.get(&event.actor).copied();
         match (event.choice.uninterrupted(), &event.statement, session) {
@@ -625,6 +631,33 @@ impl Follower<'_, '_> {
             (_, _, None) => {}
         }
         Ok(true)
+    }
+
+    /// Performs an event that only the live mode has. Returns whether it is one.
+    fn follow_live(&mut self, event: &Event) -> Result<bool, Halt> {
+        let Choice::Step(id, _) = event.choice.uninterrupted() else {
+            return Ok(false);
+        };
+        let process = usize::from(id.0);
+        if process < self.run.members.len() {
+            // The proxy passes on every reply at once, and starts no program twice.
+            let is_network = matches!(
+                event.action(),
+                Some(ClientAction::HoldReply | ClientAction::DeliverReply)
+            );
+            let has_ended = self.run.members[process].phase == Phase::Ended;
+            if has_ended && late_start(event).is_some() {
+                self.restarted.push(process);
+            }
+            return Ok(is_network || self.restarted.contains(&process));
+        }
+        // This process adds the jobs, and no case declares it.
+        let statements = event.statement.iter();
+        for statement in statements.filter(|statement| statement.kind == StatementKind::Sql) {
+            let result = self.run.observer.query(&statement.sql, &statement.args);
+            result.map_err(|error| Halt::Limit(format!("a job could not be added: {error}")))?;
+        }
+        self.run.settle().map(|()| true)
     }
 
     /// Makes the idle connections cache the statements from this event on that need a cached plan,

@@ -842,7 +842,8 @@ impl<'a> Explorer<'a> {
                 since = Instant::now();
             }
             if trace.steps.len() > max_choices || since.elapsed() > timeout {
-                let reason = "a run did not end; a program may be polling forever";
+                let reason = "a run did not end; a program may be polling forever, and such \
+                              workers can be checked only on the simulator";
                 return Err(Halt::Limit(reason.to_owned()));
             }
             let Some(default) = default_choice(&current, &trace.steps, is_lockstep) else {

@@ -238,6 +238,16 @@ fn statistics(report: &CaseReport, verbose: bool) -> String {
 fn counts(exploration: &Exploration) -> Vec<String> {
     let counts = &exploration.counts;
     let mut parts = Vec::new();
+    if let Some(live) = &counts.live {
+        // The verdict of a check that has finished has their number.
+        let is_told = exploration.verdict.is_clean_sample();
+        parts.extend((!is_told).then(|| pluralize(live.episodes, "episode")));
+        parts.push(format!(
+            "{live}; {}",
+            pluralize(counts.program_runs, "program run")
+        ));
+        return parts;
+    }
     if counts.executions > 0 {
         parts.push(pluralize(counts.executions, "run"));
     }

@@ -36,10 +36,14 @@ pub(crate) mod attempt;
 pub(crate) mod coverage;
 mod failure;
 mod hints;
+#[cfg(feature = "_programs")]
+mod live;
 pub(crate) mod permission;
 #[cfg(feature = "_programs")]
 pub(crate) mod programs;
 mod schedule;
+#[cfg(feature = "_programs")]
+mod series;
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -122,9 +126,23 @@ pub struct ExploreOptions {
     pub allow_programs: bool,
     /// Selects the seeds of external programs.
     pub program_seed: u64,
+    /// The only series of episodes to run for workers that never exit, counted from 1.
+    pub series: Option<u32>,
     /// When to stop following an external program.
     #[cfg(feature = "_programs")]
     pub programs: ProgramLimits,
+}
+
+impl ExploreOptions {
+    /// Returns the seed of a case in the live mode. That of its file applies unless
+    /// [`program_seed`](Self::program_seed) is another than the command's default.
+    pub fn seed(&self, case: &Case) -> u64 {
+        const DEFAULT_SEED: u64 = 1;
+        match (self.program_seed, case.live.seed) {
+            (DEFAULT_SEED, Some(own)) => own,
+            (seed, _) => seed,
+        }
+    }
 }
 
 /// The outcome of exploring a case.

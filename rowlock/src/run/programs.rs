@@ -18,7 +18,7 @@ use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 
 use super::attempt::{Attempt, Rejected, cross_check_obstacle, internal_error, simulator};
-use super::{CaseOutcome, ExploreOptions, check_on};
+use super::{CaseOutcome, ExploreOptions, check_on, live};
 
 /// Checks a case that has external programs or an imported setup on `db`, which is empty. The search
 /// is repeated if it shows that the programs need other seeds.
@@ -41,6 +41,9 @@ pub(super) fn check_case(
     if let limit_ms @ 1.. = options.limits.time_ms {
         options.programs.deadline = Some(Instant::now() + Duration::from_millis(limit_ms));
     }
+    if case.live.is_requested() {
+        return live::check(scenario, case, is_imported, &options, on_progress);
+    }
     loop {
         let mut attempt = search(
             scenario,
@@ -57,6 +60,17 @@ pub(super) fn check_case(
         let CaseOutcome::Done(exploration, _) = &mut attempt.outcome else {
             return attempt;
         };
+        if let Verdict::Incomplete(reason) = &exploration.verdict
+            && let IncompleteReason::KeepsPolling(name) = reason.cause()
+            && case.processes.iter().all(|p| p.http_requests().is_empty())
+        {
+            let name = name.clone();
+            let runs = seeds.runs();
+            // This ends the runs that the search has left waiting.
+            drop(seeds);
+            let attempt = live::check(scenario, case, is_imported, &options, on_progress);
+            return live::after_search(attempt, &name, runs);
+        }
         let worst = exploration.verdict.violation();
         let is_repeated = match exploration.verdict_without_violations() {
             // Another search would stop at once, and could not say what takes so long.
@@ -181,7 +195,7 @@ pub fn load(
 }
 
 /// Returns one client for each group of identical programs.
-fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client> {
+pub(super) fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client> {
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
     groups
         .enumerate()

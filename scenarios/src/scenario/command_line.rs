@@ -12,8 +12,8 @@ use super::process::{check_isolation, check_label};
 use super::property::{self, Groups};
 use super::reader::Reader;
 use super::{
-    Body, Case, CommandLine, External, Launch, Process, Property, Scenario, Services, Test, When,
-    default_isolation, external, http,
+    Body, Case, CommandLine, Enqueue, EventTest, External, Launch, Live, Process, Property,
+    Scenario, Services, Test, When, default_isolation, external, http,
 };
 use crate::setup::Setup;
 use crate::source::{FileError, Source, Text};
@@ -31,6 +31,12 @@ pub struct ProgramScenario {
     pub isolation: Vec<Isolation>,
     /// A program that runs once before the setup, with its arguments, or nothing.
     pub setup_command: Vec<String>,
+    /// The script that adds a job, in the live mode.
+    pub enqueue: Option<String>,
+    /// The program that does so instead, with its arguments, or nothing.
+    pub enqueue_command: Vec<String>,
+    /// The number of episodes, which asks for the live mode.
+    pub episodes: Option<u32>,
     /// The name of the process: a letter, followed by letters, digits, `_` and `-`.
     pub process: String,
     /// The program, followed by its arguments.
@@ -110,6 +116,7 @@ struct Texts {
     properties: Vec<Text>,
     /// The method and the path of each request.
     requests: Vec<(Text, Text)>,
+    enqueue: Option<Text>,
     /// The place of the errors that concern no single value.
     title: Range<usize>,
 }
@@ -134,6 +141,10 @@ impl ProgramScenario {
                     (method, listing.add("--request", &request.path))
                 })
                 .collect(),
+            enqueue: self
+                .enqueue
+                .as_ref()
+                .map(|sql| listing.add("--enqueue", sql)),
             title: listing.add("the command", &self.title).span,
         };
         let mut reader = Reader::new(Source {
@@ -198,8 +209,17 @@ impl ProgramScenario {
         guarantees.sort_unstable();
         guarantees.dedup();
         let has_setup_command = !self.setup_command.is_empty();
+        let command = (!self.enqueue_command.is_empty())
+            .then(|| Enqueue::Command(command_line(&self.enqueue_command, texts)));
+        let live = Live {
+            enqueue: texts.enqueue.clone().map(Enqueue::Sql).or(command),
+            episodes: self.episodes,
+            seed: None,
+        };
+        live.check(&processes, &properties, texts.title.clone(), reader);
         Case {
             setup,
+            live,
             setup_command: has_setup_command
                 .then(|| Launch::Command(command_line(&self.setup_command, texts))),
             bounds: self.bounds.clone(),
@@ -319,9 +339,10 @@ impl ProgramProperty {
                 text: per.into(),
                 ..event.clone()
             });
+            let (job_word, job) = external::job_word(text).unzip();
             let counts = (at_least, at_most);
-            property::count_events(event, per, counts, index, database, groups, reader)
-                .map(Test::Event)
+            property::count_events(event, job.or(per), counts, index, database, groups, reader)
+                .map(|test| Test::Event(EventTest { job_word, ..test }))
         };
         let test = match self {
             ProgramProperty::NeverReports(_) => reports(None, Some(0), None),

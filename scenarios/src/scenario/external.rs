@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rowlock_model::Dialect;
 use rowlock_model::http::Request;
+use rowlock_model::live::JOB_PLACEHOLDER;
 use rowlock_model::program::{REPORT_STEP, REPORT_WORDS_MAX, Supervision};
 use rowlock_model::redact;
 
@@ -118,12 +119,7 @@ pub(super) fn external(
     if may_fail.is_some() && launch.is_none() {
         reader.problem(may_fail_span, "`may_fail` requires a `command`");
     }
-    for key in [
-        "allow_network",
-        "allow_services",
-        "ignore_services",
-        "idle_after",
-    ] {
+    for key in ["allow_network", "allow_services", "ignore_services"] {
         if table.has(key) && launch.is_none() {
             reader.problem(table.key_span(key), format!("`{key}` requires a `command`"));
         }
@@ -134,12 +130,8 @@ pub(super) fn external(
         reader.problem(table.key_span("virtual_time"), message);
         table.ignore(&["virtual_time"]);
     }
-    let default = Supervision::default();
     let supervision = Supervision {
         allow_network: table.boolean(reader, "allow_network").unwrap_or(false),
-        idle_after: table
-            .duration(reader, "idle_after")
-            .unwrap_or(default.idle_after),
     };
     Some(External {
         services: Services::read(table, reader),
@@ -183,15 +175,30 @@ fn fork(
 }
 
 /// Parses the key `report` of a property, a pattern in which `*` stands for any word, and returns
-/// the equivalent `event`.
-pub(super) fn report_pattern(table: &mut Table<'_>, reader: &mut Reader) -> Option<Text> {
+/// the equivalent `event` and its [`job_word`].
+pub(super) fn report_pattern(
+    table: &mut Table<'_>,
+    reader: &mut Reader,
+) -> Option<(Text, Option<(Arc<str>, Text)>)> {
     let pattern = table.text(reader, "report")?;
     if table.has("event") {
         let message = "a property cannot have both `report` and `event`";
         reader.problem(pattern.span, message);
         return None;
     }
-    Some(report_event(&pattern, reader))
+    Some((report_event(&pattern, reader), job_word(&pattern)))
+}
+
+/// Returns the word of a pattern that contains `{n}`, and the expression for that word of a report.
+pub(super) fn job_word(pattern: &Text) -> Option<(Arc<str>, Text)> {
+    let mut words = (1..).zip(pattern.text.split_whitespace());
+    let (number, word) = words.find(|(_, word)| word.contains(JOB_PLACEHOLDER))?;
+    let expression = Text {
+        text: format!("{REPORT_STEP}.word{number}").into(),
+        span: pattern.span.clone(),
+        verbatim: None,
+    };
+    Some((word.into(), expression))
 }
 
 /// Returns the `event` that is equivalent to the pattern of a `report`.
@@ -202,7 +209,11 @@ pub(super) fn report_event(pattern: &Text, reader: &mut Reader) -> Text {
         reader.problem(pattern.span.clone(), message);
     }
     let mut text = format!("{REPORT_STEP}.words == {}", words.len());
-    for (number, word) in (1..).zip(words).filter(|(_, word)| *word != "*") {
+    if pattern.text.matches(JOB_PLACEHOLDER).count() > 1 {
+        reader.problem(pattern.span.clone(), "a `report` can have only one `{n}`");
+    }
+    let is_fixed = |(_, word): &(usize, &str)| *word != "*" && !word.contains(JOB_PLACEHOLDER);
+    for (number, word) in (1..).zip(words).filter(is_fixed) {
         let word = word.replace('\'', "''");
         text += &format!(" and {REPORT_STEP}.word{number} == '{word}'");
     }
@@ -214,7 +225,7 @@ pub(super) fn report_event(pattern: &Text, reader: &mut Reader) -> Text {
 }
 
 /// Parses a key whose value is a program with its arguments.
-fn command_line(
+pub(super) fn command_line(
     table: &mut Table<'_>,
     key: &'static str,
     database: Dialect,

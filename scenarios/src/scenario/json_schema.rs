@@ -89,6 +89,15 @@ struct CaseKeys {
     setup: Option<Sql>,
     /// A program, with its arguments, that runs once before `setup_file` and `setup`.
     setup_command: Option<SetupCommand>,
+    /// For workers that never exit, a script that adds a job. `{n}` stands for its number.
+    enqueue: Option<Sql>,
+    /// A program, with its arguments, that adds a job instead. `{n}` stands for its number.
+    enqueue_command: Option<Vec<String>>,
+    /// The number of random episodes for workers that never exit. Defaults to 200.
+    #[schemars(range(min = 1, max = 100_000_000))]
+    episodes: Option<u32>,
+    /// The seed of those episodes, unless `--seed` names another than 1.
+    seed: Option<u64>,
     /// The fault budget, and other limits of the search.
     bounds: Option<Bounds>,
     /// Whether statements can be preempted between rows (the default), or are atomic.
@@ -145,7 +154,7 @@ struct Bounds {
     preemptions: Option<Bound>,
     /// The number of delays of programs per run. By default 1, and more while that is cheap.
     delays: Option<Bound>,
-    /// The longest pause of a program, such as `"20s"`. The default is one hour.
+    /// The longest pause of a program or server timeout of a script, such as `"20s"`. The default is one hour.
     max_delay: Option<String>,
 }
 
@@ -183,9 +192,6 @@ struct Process {
     allow_services: Option<Vec<String>>,
     /// With `command`: further services that it may use, and that do not affect the result.
     ignore_services: Option<Vec<String>>,
-    /// With `command`: how long a worker repeats itself until it counts as finished. The default is
-    /// `"60s"`.
-    idle_after: Option<String>,
     /// Makes the program an HTTP server, and lists the concurrent requests to send to it. It must
     /// listen on the port in the variable `PORT`, which also replaces `{port}` in `command`.
     request: Option<Vec<HttpRequest>>,

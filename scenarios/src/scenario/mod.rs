@@ -9,6 +9,7 @@ mod http;
 mod json_schema;
 mod keys;
 mod levels;
+mod live;
 mod parse;
 mod pinned;
 mod process;
@@ -43,6 +44,7 @@ pub use command_line::{HttpRequest, ProgramProperty, ProgramScenario};
 pub use external::{CommandLine, External, Function, Launch};
 #[cfg(feature = "json-schema")]
 pub use json_schema::json_schema;
+pub use live::{Enqueue, Live};
 pub(crate) use process::{LABEL_HELP, is_label, unknown_name};
 pub use reader::parse_duration;
 pub use service::{ServiceAddress, Services};
@@ -124,6 +126,8 @@ pub struct Case {
     pub setup: Option<Setup>,
     /// A program that runs once before `setup`, such as an application's migrations.
     pub setup_command: Option<Launch>,
+    /// The settings for workers that never exit.
+    pub live: Live,
     /// The faults that an exploration may inject.
     pub bounds: Bounds,
     /// The names or labels of the only processes that may crash, or none if all may.
@@ -166,6 +170,7 @@ impl Case {
             isolation,
             setup: None,
             setup_command: None,
+            live: Live::default(),
             bounds: Bounds::default(),
             crash_only: Vec::new(),
             granularity: Granularity::default(),
@@ -438,6 +443,9 @@ pub struct EventTest {
     /// Whether the property has an `until` event. If so, it counts the processes that are in the
     /// critical section between the two events.
     pub has_end: bool,
+    /// The word of a reported event that names its job, in which `{n}` stands for the number. The events
+    /// are then counted by that word, and the bounds apply to each enqueued job.
+    pub job_word: Option<Arc<str>>,
     /// The minimum number of occurrences per run.
     pub at_least: Option<u32>,
     /// The maximum number of occurrences per run.

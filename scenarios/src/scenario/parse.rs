@@ -18,17 +18,21 @@ use super::levels::{databases, overlap};
 use super::process::{Context, check_results, processes};
 use super::property::{Groups, add_property, property};
 use super::reader::{Reader, Table, nearest};
-use super::{Body, Case, Expectation, Process, Program, Property, Scenario, When, pinned};
+use super::{Body, Case, Expectation, Live, Process, Program, Property, Scenario, When, pinned};
 use crate::SESSIONS_MAX;
 use crate::source::{FileError, Problem, Source, Text};
 
 /// The keys that a variant may override.
-const VARIANT_KEYS: [&str; 22] = [
+const VARIANT_KEYS: [&str; 26] = [
     "databases",
     "isolation",
     "setup",
     "setup_file",
     "setup_command",
+    "enqueue",
+    "enqueue_command",
+    "episodes",
+    "seed",
     "bounds",
     "granularity",
     "pooler",
@@ -204,6 +208,7 @@ fn case(
     table.ignore(&["databases", "isolation"]);
     let setup = super::setup::setup(&mut table, database, reader);
     let setup_command = setup_command(&mut table, database, reader);
+    let live = Live::read(&mut table, database, reader);
     let (bounds, crash_only) = bounds(&mut table, reader);
     let granularity = granularity(&mut table, reader).unwrap_or_default();
     let pooler = table.integer(reader, "pooler", 0..=8).unwrap_or(0) as u8;
@@ -245,6 +250,7 @@ fn case(
     };
     check_external(&table, &processes, setup_command.is_some(), reader);
     check_time_bounds(&table, &bounds, &processes, reader);
+    live.check(&processes, &properties, table.span.clone(), reader);
     let pinned = if processes_are_valid {
         pinned_schedules(&mut table, context, declared, &processes, reader)
     } else {
@@ -264,6 +270,7 @@ fn case(
         isolation,
         setup,
         setup_command,
+        live,
         bounds,
         crash_only,
         granularity,
@@ -393,9 +400,8 @@ fn check_time_bounds(
     let is_program = |process: &Process| matches!(process.body, Body::External(_));
     let default = Bounds::default();
     let message = if !processes.iter().any(is_program) {
-        (bounds.delays.is_some() || bounds.max_delay_ms != default.max_delay_ms).then_some(
-            "`delays` and `max_delay` require a process with a `command`; for steps, use `clock` \
-             and `sleeps`",
+        bounds.delays.is_some().then_some(
+            "`delays` requires a process with a `command`; for steps, use `clock` and `sleeps`",
         )
     } else {
         let has_step_bounds = bounds.clock != default.clock || bounds.sleeps != default.sleeps;

@@ -108,7 +108,7 @@ pub(super) fn property(
     let span = table.span.clone();
     let name = table.required_text(reader, "name");
     let sql = table.text_for_database(reader, "sql", database);
-    let report = report_pattern(&mut table, reader);
+    let (report, job) = report_pattern(&mut table, reader).unzip();
     let event = table.text(reader, "event").or(report);
     let test = match (sql, event) {
         (Some(sql), None) => Some(query_test(sql, database, reader)),
@@ -117,7 +117,14 @@ pub(super) fn property(
                 check_statement(query, database, reader);
             }
             let test = event_test(
-                &mut table, event, query, when, index, database, groups, reader,
+                &mut table,
+                (event, job.flatten()),
+                query,
+                when,
+                index,
+                database,
+                groups,
+                reader,
             );
             test.map(Test::Event)
         }
@@ -180,6 +187,7 @@ pub(super) fn count_events(
     Some(EventTest {
         query: compile(&texts, index, database, groups, &mut reader.problems)?,
         has_end: false,
+        job_word: None,
         at_least,
         at_most,
     })
@@ -191,7 +199,7 @@ pub(super) fn count_events(
 )]
 fn event_test(
     table: &mut Table<'_>,
-    event: Text,
+    (event, job): (Text, Option<(Arc<str>, Text)>),
     query: Option<Text>,
     when: When,
     index: usize,
@@ -205,10 +213,15 @@ fn event_test(
     let mut at_least = None;
     let mut until = None;
     let mut per = None;
+    let (job_word, job) = job.unzip();
     if when != When::Sometimes {
         at_most = table.integer(reader, "at_most", counts.clone());
         per = table.text(reader, "per");
+        if let Some(per) = per.as_ref().filter(|_| job.is_some()) {
+            reader.problem(per.span.clone(), "a `report` with `{n}` is counted per job");
+        }
     }
+    let per = job.or(per);
     match when {
         When::Never => {
             until = table.text(reader, "until");
@@ -238,6 +251,7 @@ fn event_test(
     Some(EventTest {
         query,
         has_end: texts.until.is_some(),
+        job_word,
         at_least: count(at_least),
         at_most: count(at_most),
     })

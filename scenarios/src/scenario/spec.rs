@@ -135,6 +135,7 @@ fn case(
         database: Dialect::Postgres,
         version,
         names_version: false,
+        live: super::Live::default(),
         isolation,
         setup: join_setups(&spec.setups, &reader.source)
             .map(|text| Setup::inline(&reader.source, text)),
@@ -269,6 +270,7 @@ fn error_properties(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
             name: name.into(),
             when: When::Never,
             test: Test::Event(EventTest {
+                job_word: None,
                 query: None,
                 has_end: false,
                 at_least: None,

@@ -11,7 +11,6 @@ use rowlock_engine::database::{Abstraction, BoxedEngine, Engine, MemoMode, State
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::finding::Finding;
-use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::scope::{BackendKind, Scope};
@@ -32,7 +31,6 @@ use crate::reduction::reduce::{InjectedBug, Reducer, Reductions};
 use crate::reduction::symmetry::Symmetry;
 use crate::search::dfs::{Search, SearchResult, StopCondition};
 use crate::search::levels::MINIMIZE_RUNS;
-use crate::search::modes::MINIMIZE_STATES_MAX;
 use crate::search::parallel::{Parallelism, Spawner};
 use crate::search::plan_share::PlanShare;
 use crate::search::random::Random;
@@ -682,11 +680,12 @@ impl Explorer {
             has_programs: self.specs.iter().any(|spec| spec.external.is_some()),
             has_virtual_time: programs.peek().is_some() && programs.all(|p| p.has_virtual_time()),
             delays: None,
-            idle_after_ms: None,
+            has_timeouts: false,
             seeds: None,
             ignored_services: Vec::new(),
             compares_outcomes: self.guarantees.contains(&Guarantee::NoRace),
             random_runs: None,
+            live: None,
         }
     }
 }
@@ -756,7 +755,7 @@ impl ActiveExploration {
         let cutoff = self.programs().find_map(ExternalProgram::cutoff);
         let notes = match cutoff {
             Some(cutoff) if !is_conclusive => {
-                verdict = Verdict::Incomplete(IncompleteReason::Program(cutoff.reason));
+                verdict = Verdict::Incomplete(cutoff.reason);
                 cutoff.notes
             }
             _ => [self.race_notes(&verdict), self.notes(&verdict)].concat(),
@@ -769,11 +768,7 @@ impl ActiveExploration {
             bounds: self.bounds.clone(),
             counts,
             scope: Scope {
-                idle_after_ms: self
-                    .programs()
-                    .filter(|p| p.has_idled())
-                    .map(|p| p.idle_after().as_millis() as u64)
-                    .min(),
+                has_timeouts: self.global.findings.has_timeouts,
                 seeds: self.programs().filter_map(ExternalProgram::seeds).max(),
                 ..self.scope.clone()
             },
@@ -871,13 +866,8 @@ impl ActiveExploration {
     ) -> Result<DetailedExploration, ExploreError> {
         self.global.counters = Counters::default();
         self.global.db.set_row_order(Abstraction::Exact);
-        let mut limits = limits.clone();
-        // Polling multiplies the states that only the reductions merge.
-        if self.programs().any(ExternalProgram::has_idled) {
-            limits.states = limits.states.min(MINIMIZE_STATES_MAX);
-        }
         let until = StopCondition::SmallViolation;
-        let search = Search::new(&mut self.global, &mut self.checks, &limits, until, None);
+        let search = Search::new(&mut self.global, &mut self.checks, limits, until, None);
         let found = search.run(progress)?;
         if !found.violations.is_empty() {
             return self.conclude_search(found, false);

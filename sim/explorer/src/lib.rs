@@ -12,7 +12,7 @@
 //! * `property` checks invariants, races, serializability and liveness on what the state records.
 //! * `reduction` prunes the state space with sleep sets and symmetry.
 //! * [`memo`] memoizes the steps of a simulated server.
-//! * `search` contains the exhaustive and random searches, and replays and shrinks
+//! * `search` contains the exhaustive and random searches and the live mode, and replays and shrinks
 //!   counterexamples. The exhaustive search can run on several threads.
 //! * `recorder` records the rows and locks at each step of a run, for reports.
 //! * `coverage` finds the parts of a program that a search never exercised.
@@ -56,14 +56,15 @@ pub use coverage::abbreviate;
 pub use error::ExploreError;
 pub use explorer::{DetailedExploration, Explorer};
 pub use program::{
-    Control, Cutoff, DeclaredStep, ExternalProgram, Failure, ProcessResult, ProcessSpec,
-    StepResult, Worker,
+    Control, Cutoff, DeclaredStep, ExternalProgram, Failure, LiveProgram, ProcessResult,
+    ProcessSpec, StepResult, TimeUse, Worker,
 };
 pub use progress::{OnProgress, Progress};
 pub use property::monitors::{FnMonitor, NoDeadlock};
 pub use recorder::{Recorder, explain_observed};
 pub use reduction::reduce::Reductions;
 pub use rowlock_oracle::{SerialOutcomes, output_tail};
+pub use search::live::Series;
 pub use search::parallel::Spawner;
 pub use search::pauses::LongestPause;
 pub use search::plan_share::{PlanLog, PlanShare};

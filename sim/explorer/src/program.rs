@@ -1,7 +1,7 @@
 //! Describes the code under test to the explorer: process specifications and their return types.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::future::Future;
 use std::hash::Hash;
@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::note::Note;
 use rowlock_model::{Host, Isolation};
 
@@ -108,7 +109,7 @@ impl<L, E: Debug> StepResult<L> for Result<Control<L>, E> {
 #[derive(Clone, Debug)]
 pub struct Cutoff {
     /// The line for the verdict.
-    pub(crate) reason: String,
+    pub(crate) reason: IncompleteReason,
     pub(crate) notes: Vec<Note>,
 }
 
@@ -118,10 +119,18 @@ impl Cutoff {
     pub fn new(reason: &str) -> Cutoff {
         let (first, rest) = reason.split_once('\n').unwrap_or((reason, ""));
         let cutoff = Cutoff {
-            reason: first.to_owned(),
+            reason: IncompleteReason::Program(first.to_owned()),
             notes: Vec::new(),
         };
         cutoff.hint(rest)
+    }
+
+    /// Creates the cutoff for a program that does not exit, and needs the live mode instead.
+    pub fn keeps_polling(program: &str) -> Cutoff {
+        Cutoff {
+            reason: IncompleteReason::KeepsPolling(program.to_owned()),
+            notes: Vec::new(),
+        }
     }
 
     /// Adds a note for each line of `text`.
@@ -136,6 +145,21 @@ impl Cutoff {
         self.notes.extend(notes);
         self
     }
+}
+
+/// What a program is known to do with the time, which decides where and for how long it is paused.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TimeUse {
+    /// Whether it reads a clock or has a timer at all.
+    pub reads_clock: bool,
+    /// Whether it sends timestamps that may come from its clock.
+    pub sends_times: bool,
+    /// Whether it does something else, or sends other values than timestamps, if it is slow.
+    pub measures_time: bool,
+    /// Whether a timer makes it do something while it waits for a reply.
+    pub has_timeouts: bool,
+    /// The lengths of a pause beyond which it may act differently, in microseconds.
+    pub limits: BTreeSet<i64>,
 }
 
 /// The explorer's interface to an unmodified program that a process stands for.
@@ -154,34 +178,12 @@ pub trait ExternalProgram {
     /// Returns whether its timers are explored.
     fn has_virtual_time(&self) -> bool;
 
-    /// Returns the time after which it is taken to be finished if it only repeats itself.
-    fn idle_after(&self) -> std::time::Duration;
+    /// Returns what is known about its use of the time.
+    fn time_use(&self) -> TimeUse;
 
-    /// Returns whether that has happened in some run.
-    fn has_idled(&self) -> bool;
-
-    /// Returns whether it has sent a time of its clock, or has read its clock on receiving one.
-    fn uses_times(&self) -> bool;
-
-    /// Returns whether it acts differently if its inputs come this much later. The first call may
-    /// start the program again, which is not counted.
-    fn measures_time(&self, delay_micros: i64) -> bool;
-
-    /// Looks for its [`time_limits`](Self::time_limits) in the runs in which it has been paused, which
-    /// may start it again. Returns whether the search must be repeated.
-    fn find_time_limits(&self, max_delay_micros: i64) -> bool;
-
-    /// Returns the known lengths of a pause beyond which it acts differently, in microseconds.
-    fn time_limits(&self) -> Vec<i64>;
-
-    /// Returns why the state in which it was taken to be idle may not be final, if that is known.
-    fn premature_end(&self) -> Option<Cutoff>;
-
-    /// Returns the distances between its clock and the times that it has sent, in microseconds.
-    fn durations_sent(&self) -> Vec<i64>;
-
-    /// Returns the number of steps in all of its recorded histories.
-    fn steps(&self) -> usize;
+    /// Adds to that knowledge by repeating new kinds of histories with pauses of up to this length,
+    /// which starts the program again. Returns whether a search must be repeated.
+    fn examine_time_use(&self, max_delay_micros: i64) -> bool;
 
     /// Lets it be started only until [`runs`](Self::runs) reaches this number, and returns the
     /// previous limit. A history that needs another run is cut off, but not remembered as such.
@@ -198,6 +200,24 @@ pub trait ExternalProgram {
 
     /// Returns the place from which it sent each of these requests, which is empty if it is unknown.
     /// This may start the program again, which has no effect on the other methods.
+    fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack>;
+}
+
+/// The explorer's interface to an unmodified program in the [live mode](crate::Explorer::live).
+pub trait LiveProgram {
+    /// Returns the number of times that the program has been started.
+    fn runs(&self) -> u64;
+
+    /// Returns the reason why a run could not go on, or says nothing about the program, if any.
+    fn cutoff(&self) -> Option<Cutoff>;
+
+    /// Returns the remarks on what its runs did outside the database.
+    fn notes(&self) -> Vec<Note>;
+
+    /// Ends its runs. No process will repeat what they have done.
+    fn forget(&self);
+
+    /// See [`ExternalProgram::stacks`].
     fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack>;
 }
 
@@ -256,6 +276,7 @@ pub struct ProcessSpec {
     pub(crate) stores_deadlines: bool,
     pub(crate) steps: Vec<DeclaredStep>,
     pub(crate) external: Option<Rc<dyn ExternalProgram>>,
+    pub(crate) live: Option<Rc<dyn LiveProgram>>,
     pub(crate) program: Program,
 }
 
@@ -287,6 +308,7 @@ impl ProcessSpec {
             stores_deadlines: false,
             steps: Vec::new(),
             external: None,
+            live: None,
             program: Program {
                 start,
                 repeats,
@@ -453,6 +475,19 @@ impl ProcessSpec {
     pub fn external(mut self, program: Rc<dyn ExternalProgram>) -> ProcessSpec {
         self.external = Some(program);
         self
+    }
+
+    /// Like [`external`](Self::external), for a program in the [live mode](crate::Explorer::live).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn live(mut self, program: Rc<dyn LiveProgram>) -> ProcessSpec {
+        self.live = Some(program);
+        self
+    }
+
+    /// Returns whether the process stands for an unmodified program, in any mode.
+    pub(crate) fn is_program(&self) -> bool {
+        self.external.is_some() || self.live.is_some()
     }
 
     /// Declares that these instances, numbered from 1, never crash.

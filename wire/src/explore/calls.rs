@@ -76,6 +76,14 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
+    /// Sends a call to its service, whatever other calls have been made.
+    pub(super) fn fetch(call: &RecordedCall, timeout: Duration) -> Result<Exchange, Stop> {
+        Ok(Exchange {
+            sent: call.line.tokens(),
+            response: call.request.send(timeout).map_err(Stop::Service)?,
+        })
+    }
+
     /// Returns the response to a run's own `call`. Where it repeats a generated value of the
     /// request, it has that of the run.
     pub(super) fn response_to(&self, call: &RecordedCall) -> CallResponse {
@@ -84,10 +92,6 @@ impl Exchange {
             let mut replace = |token| own.get(&token).copied().unwrap_or(token);
             Arc::<str>::from(body).map_tokens(&mut replace).to_string()
         })
-    }
-
-    pub(super) fn status(&self) -> u16 {
-        self.response.content().0
     }
 }
 

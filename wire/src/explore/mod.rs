@@ -6,20 +6,20 @@
 //! * `run` advances one run of the program from reply to reply.
 //! * `recording` stores the histories in a trie, which all instances of the program share.
 //! * `tokens` and `symbols` abstract from the UUIDs and timestamps that the program generates.
-//! * `durations` abstracts from the numbers in replies that are computed from times.
 //! * `process` presents the recording to the explorer as an ordinary process.
 //! * `http` adds the requests and responses of a program that is an HTTP server.
 //! * `calls` adds its calls to HTTP services.
 //! * `waiting`, `virtual_clock` and `supervision` add the timers, notifications and clocks of a
 //!   supervised program, and state the assumptions about them.
 //! * `seeds` selects the seeds of a program that makes random choices.
+//! * [`live`] runs workers that never exit, once each and without a recording.
 //! * `outline` summarizes the statements of each history.
 //! * `clock` aligns the simulated clock with the programs' clock.
 
 mod calls;
 mod clock;
-mod durations;
 mod http;
+pub mod live;
 mod outline;
 mod process;
 mod recording;
@@ -38,7 +38,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::protocol::{ClientRequest, Protocol};
 use rowlock_explorer::runtime::RequestOrigin;
-use rowlock_explorer::{Cutoff, ExternalProgram, ProcessSpec};
+use rowlock_explorer::{Cutoff, ExternalProgram, ProcessSpec, TimeUse};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::note::Note;
 use rowlock_model::program::Supervision;
@@ -107,6 +107,8 @@ enum Stop {
     ServerHangs(ServerState),
     /// It has repeated a cycle of requests and replies this many times.
     Polls(usize),
+    /// It keeps sleeping and waking up, as a worker that polls does.
+    NeverExits,
     /// It has sent this many requests.
     TooLong(usize),
     /// It was denied something, after which its behavior says nothing about its real one.
@@ -134,8 +136,8 @@ enum Stop {
 impl Stop {
     /// Explains why the search is incomplete.
     fn describe(&self, name: &str, limits: &ProgramLimits) -> Cutoff {
-        const MUST_EXIT: &str = "a program must exit when its work is done, or else run under virtual \
-            time and sleep for at least 10 ms between polls";
+        const MUST_EXIT: &str =
+            "in an exhaustive search, a program must exit when its work is done";
         match self {
             Stop::Hangs => Cutoff::new(&format!(
                 "`{name}` hangs or keeps sleeping (program timeout of {:?})",
@@ -151,6 +153,7 @@ impl Stop {
                 "`{name}` keeps polling: it repeated the same requests {count} times"
             ))
             .hint(MUST_EXIT),
+            Stop::NeverExits => Cutoff::keeps_polling(name),
             Stop::TooLong(count) => Cutoff::new(&format!("`{name}` sent {count} requests"))
                 .hint(MUST_EXIT)
                 .hint("if workers can take a job from each other forever, limit its attempts"),
@@ -246,7 +249,7 @@ struct SharedRecording {
 
 impl ExternalProgram for SharedRecording {
     fn runs(&self) -> u64 {
-        self.recording.borrow().runs
+        self.recording.borrow().starts()
     }
 
     fn cutoff(&self) -> Option<Cutoff> {
@@ -267,44 +270,13 @@ impl ExternalProgram for SharedRecording {
         self.recording.borrow().has_virtual_time()
     }
 
-    fn idle_after(&self) -> Duration {
-        self.recording.borrow().supervision.idle_after
+    fn time_use(&self) -> TimeUse {
+        self.recording.borrow().time_use()
     }
 
-    fn has_idled(&self) -> bool {
-        self.recording.borrow().has_idled
-    }
-
-    fn uses_times(&self) -> bool {
-        self.recording.borrow().uses_times()
-    }
-
-    fn measures_time(&self, delay_micros: i64) -> bool {
-        self.recording.borrow_mut().measures_time(delay_micros)
-    }
-
-    fn find_time_limits(&self, max_delay_micros: i64) -> bool {
-        self.recording
-            .borrow_mut()
-            .find_time_limits(max_delay_micros)
-    }
-
-    fn time_limits(&self) -> Vec<i64> {
-        let recording = self.recording.borrow();
-        let seconds = recording.time_limits.seconds.iter();
-        seconds.map(|limit| limit * tokens::SECOND).collect()
-    }
-
-    fn premature_end(&self) -> Option<Cutoff> {
-        supervision::premature_end(&self.name, &self.recording.borrow())
-    }
-
-    fn durations_sent(&self) -> Vec<i64> {
-        self.recording.borrow().durations_sent()
-    }
-
-    fn steps(&self) -> usize {
-        self.recording.borrow().steps().count()
+    fn examine_time_use(&self, max_delay_micros: i64) -> bool {
+        let mut recording = self.recording.borrow_mut();
+        recording.examine_time_use(max_delay_micros)
     }
 
     fn limit_runs(&self, limit: u64) -> u64 {
@@ -346,12 +318,6 @@ impl ExternalProgram for SharedRecording {
                 || (self.may_fail && kind == Some(AnswerKind::Refused))
         };
         let has_real_time = !recording.has_virtual_time();
-        let measurements = recording.measurements.describe();
-        let measured = format!(
-            "sends numbers that differ between equal runs, such as its memory use; the first value \
-             was kept for {}",
-            measurements.join(", ")
-        );
         let assumptions = [
             (
                 has_real_time && reads_clock && has_slept,
@@ -369,11 +335,6 @@ impl ExternalProgram for SharedRecording {
             (
                 !has_reported_failure && responses.any(|response| response.failure().is_some()),
                 "gave a server error or no response in some runs, which was accepted",
-            ),
-            (!measurements.is_empty(), measured.as_str()),
-            (
-                recording.has_rounded_durations,
-                "got durations from the database rounded to 10 ms",
             ),
             (
                 !rowlock_program::has_exact_idle_detection(),

@@ -12,9 +12,7 @@ use futures_util::future::select_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
-use rowlock_explorer::runtime::{
-    Novelty, RequestOrigin, Rewriter, SimHost, SimSession, TransactionState,
-};
+use rowlock_explorer::runtime::{RequestOrigin, Rewriter, SimHost, SimSession, TransactionState};
 use rowlock_explorer::{ProcessResult, Worker};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::REPORT_STEP;
@@ -32,7 +30,7 @@ use super::{http, listens, waiting};
 const SHORTEST_TIMEOUT: i64 = SECOND;
 
 /// The reason why a program failed, if it did.
-pub(super) struct Ended(Option<String>);
+pub(super) struct Ended(pub(super) Option<String>);
 
 impl ProcessResult for Ended {
     fn failure(self) -> Option<String> {
@@ -47,8 +45,7 @@ enum Arrival {
     /// The waiting call at this position is made.
     Call(usize),
     Notification((usize, Arc<ClientReply>)),
-    /// A sleep that began at this time is over.
-    Timer(i64),
+    Timer(waiting::Awakening),
 }
 
 /// Runs one instance of the recorded program.
@@ -67,9 +64,6 @@ pub(super) async fn act(
     // Its output and the errors that it has got tell whether an exit is deliberate.
     let mut printed = String::new();
     let mut errors = Vec::new();
-    // The sessions whose outstanding request belongs to a step that was new.
-    let mut new = BTreeSet::new();
-    let is_server = recording.borrow().is_server();
     let mut has_timed_out = false;
     let has_virtual_time = recording.borrow().has_virtual_time();
     let (mut next, start) = waiting::start(recording, host).await;
@@ -80,16 +74,7 @@ pub(super) async fn act(
             return waiting::cut_off(host).await;
         };
         time += step.behavior.waking.micros();
-        let is_new = is_server || step.repetition.is_new;
-        let sessions = step.behavior.requests.iter().map(|(at, _)| *at);
-        new.extend(sessions.filter(|_| is_new));
-        host.set_novelty(if is_new || !new.is_empty() {
-            Novelty::New
-        } else if step.repetition.is_polling() {
-            Novelty::Repeating
-        } else {
-            Novelty::Familiar
-        });
+        host.set_repeating(step.is_repeated);
         bind_symbols(&step, &mut bindings, host).await;
         // Giving up after a timeout is like a crash, which is explored only on request.
         if step.behavior.has_failed() && has_timed_out && !may_fail {
@@ -168,7 +153,6 @@ pub(super) async fn act(
         let input = match arrival {
             Arrival::Reply((at, session, reply)) => {
                 idle.insert(at, session);
-                new.remove(&at);
                 let error = reply.response.error();
                 // Exiting because of an injected fault is like a crash.
                 may_fail |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
@@ -177,18 +161,18 @@ pub(super) async fn act(
                     has_timed_out =
                         matches!(error.class, ErrorClass::Contention | ErrorClass::Cancelled) && {
                             host.observe_coarse_time();
-                            now - start >= SHORTEST_TIMEOUT
+                            now > since || now - start >= SHORTEST_TIMEOUT
                         };
                     errors.push(Arc::clone(&error.message));
                 }
-                let reply = recording.borrow_mut().round_durations(node, at, reply);
                 Input::Reply(at, symbolic(&reply))
             }
             Arrival::Call(at) => calls.complete(at, host),
             Arrival::Request(title) => Input::Request(title),
             Arrival::Notification((at, reply)) => Input::Notification(at, symbolic(&reply)),
-            Arrival::Timer(since) => {
-                time = since;
+            Arrival::Timer(awakening) => {
+                time = awakening.since;
+                has_timed_out |= awakening.is_timeout;
                 Input::Timer
             }
         };
@@ -198,14 +182,14 @@ pub(super) async fn act(
 
 /// Passes an event to the monitors. It is a step of its own, because the program can be delayed or
 /// crash between a reply and the effect that it reports.
-async fn report(host: &SimHost, line: Arc<str>) {
+pub(super) async fn report(host: &SimHost, line: Arc<str>) {
     host.perform_one(REPORT_STEP, &[ClientAction::Report(Arc::clone(&line))])
         .await;
     host.emit(REPORT_STEP, &[Value::Text(line)]);
 }
 
 /// Sends a request on the session of `origin`, which is opened first if necessary.
-async fn send(
+pub(super) async fn send(
     host: &SimHost,
     origin: RequestOrigin,
     session: Option<SimSession>,

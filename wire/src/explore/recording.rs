@@ -9,13 +9,11 @@
 //! the program reads a clock or has a timer, it branches by the time.
 
 mod branches;
-mod measurements;
+mod effects;
 mod pair;
-mod rehearsal;
-mod repetition;
 mod seed_sweep;
 mod stacks;
-mod time_limits;
+mod time_use;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
@@ -31,12 +29,8 @@ use rowlock_model::Value;
 use rowlock_model::program::Supervision;
 use rowlock_program::{Exit, Program};
 
-use self::measurements::Measurements;
-pub(super) use self::rehearsal::Evidence;
-use self::rehearsal::Rehearsals;
-use self::repetition::{Action, Repetition};
 pub(super) use self::seed_sweep::SeedSweep;
-use self::time_limits::TimeLimits;
+use self::time_use::TimeFindings;
 use super::calls::{Exchange, Exchanges, RecordedCall};
 use super::outline::{self, Outline};
 use super::run::{Behavior, Run, Waking};
@@ -54,8 +48,12 @@ const SUSPENDED_MAX: usize = 8;
 /// The number of requests after which a history is cut off.
 const REQUESTS_MAX: usize = 1_000;
 
-/// The number of steps after which a history is cut off, if most of them are polls.
-const STEPS_MAX: usize = 20_000;
+/// The number of times that a program wakes up in one history before it is taken never to exit.
+pub(super) const WAKEUPS_MAX: u32 = 100;
+
+/// The number of timers without an effect from which a history counts as long, if the program has not
+/// exited in any. Each costs as much as a request, and some workers have dozens between two polls.
+const SILENT_TIMERS_MAX: u32 = 200;
 
 /// The node before the start of the program. Its step is empty.
 pub(super) const ROOT: NodeId = 0;
@@ -89,12 +87,19 @@ pub(super) struct Step {
     pub(super) symbols: Vec<Symbol>,
     /// The clock readings that the requests introduce, in the order of time.
     pub(super) readings: Vec<Reading>,
-    pub(super) repetition: Repetition,
-    /// What the step consists of, for the comparison with earlier ones.
-    actions: Vec<Action>,
+    /// How often the program has woken up from a sleep, up to and including this step.
+    pub(super) wakeups: u32,
+    /// Whether an earlier step of the history has the same [content](Recording::content).
+    pub(super) is_repeated: bool,
+    content: u64,
 }
 
 impl Step {
+    /// Returns whether the program at most closes connections.
+    pub(super) fn is_silent(&self) -> bool {
+        effects::effects(&self.behavior, false).is_empty()
+    }
+
     /// Returns whether the step, or the length of the sleep after it, may depend on the time.
     fn uses_time(&self) -> bool {
         let behavior = &self.behavior;
@@ -148,8 +153,6 @@ struct Node {
     sharing: Sharing,
     /// See [`signature`].
     signature: u64,
-    /// For how many microseconds the program's repetition is part of a job, if that outlasts `idle_after`.
-    busy_for: i64,
 }
 
 /// All known histories of one program.
@@ -164,8 +167,10 @@ pub(super) struct Recording {
     nodes: Vec<Node>,
     /// The pairs that wait for a reply, oldest first.
     suspended: VecDeque<(NodeId, [Run; 2])>,
-    /// The number of times that the program was started.
+    /// The number of times that the program was started for the search.
     pub(super) runs: u64,
+    /// The number of its further starts, which add no history.
+    pub(super) runs_apart: Cell<u64>,
     /// The number of runs from which no new pair is started, and how often that has been refused.
     pub(super) runs_max: u64,
     pub(super) refusals: u64,
@@ -177,15 +182,7 @@ pub(super) struct Recording {
     pub(super) command_error: Option<String>,
     pub(super) denials: Denials,
     pub(super) supervision: Supervision,
-    /// Whether some history has ended because the program was idle for `idle_after`.
-    pub(super) has_idled: bool,
-    /// Whether it was still [busy](Repetition::is_busy) in such a history.
-    pub(super) has_idled_busy: bool,
-    /// Whether a reply has been given to it with rounded durations.
-    pub(super) has_rounded_durations: bool,
-    pub(super) measurements: Measurements,
-    pub(super) rehearsals: Rehearsals,
-    pub(super) time_limits: TimeLimits,
+    pub(super) time: TimeFindings,
     pub(super) seeds: ProgramSeeds,
     /// The number of the seed of the second run of the latest shared pair.
     companion: u64,
@@ -215,6 +212,7 @@ impl Recording {
             nodes: vec![root],
             suspended: VecDeque::new(),
             runs: 0,
+            runs_apart: Cell::new(0),
             runs_max: u64::MAX,
             refusals: 0,
             has_timed_out: false,
@@ -222,16 +220,16 @@ impl Recording {
             command_error: None,
             denials: Denials::default(),
             supervision,
-            has_idled: false,
-            has_idled_busy: false,
-            has_rounded_durations: false,
-            measurements: Measurements::default(),
-            rehearsals: Rehearsals::default(),
-            time_limits: TimeLimits::default(),
+            time: TimeFindings::default(),
             seeds: ProgramSeeds::default(),
             companion: 0,
             is_sharing_refuted: Cell::new(false),
         }
+    }
+
+    /// Returns the number of times that the program was started for any purpose.
+    pub(super) fn starts(&self) -> u64 {
+        self.runs + self.runs_apart.get()
     }
 
     /// Returns the step of a node, or `None` if its history was cut off.
@@ -294,7 +292,7 @@ impl Recording {
         let time_before = parent.time + self.recorded(node).behavior.waking.micros();
         let mut sharing = owner.map_or(parent.sharing, Sharing::Seeded);
         let recorded = loop {
-            if self.runs >= self.runs_max && self.suspended_at(node, time, sharing).is_none() {
+            if self.starts() >= self.runs_max && self.suspended_at(node, time, sharing).is_none() {
                 self.refusals += 1;
                 return None;
             }
@@ -339,7 +337,6 @@ impl Recording {
             companion: self.companion,
             ..Node::default()
         });
-        self.nodes[id].busy_for = self.length_of_job(id);
         Some(id)
     }
 
@@ -361,7 +358,11 @@ impl Recording {
         recorded: Result<(Step, [Run; 2]), Stop>,
     ) -> Option<Rc<Step>> {
         let (mut step, pair) = recorded.inspect_err(|stop| self.cut_off(stop)).ok()?;
-        self.classify(parent, input, &mut step);
+        let has_slept = *input == Input::Timer && !step.is_silent();
+        step.wakeups = self.recorded(parent).wakeups + u32::from(has_slept);
+        step.content = self.content(parent, input, &step.behavior);
+        let is_same = |id: &NodeId| self.recorded(*id).content == step.content;
+        step.is_repeated = step.wakeups > 0 && self.path_to(parent).iter().any(is_same);
         let is_dormant = matches!(step.behavior.waking, Waking::Never | Waking::NotSoon);
         if step.behavior.exit.is_none() && !is_dormant {
             self.suspended.push_back((self.nodes.len(), pair));
@@ -389,6 +390,7 @@ impl Recording {
                 | Stop::Denied(_)
                 | Stop::Unsupported(..) => self.limits.timeout,
                 Stop::Limit(_)
+                | Stop::NeverExits
                 | Stop::InvalidCommand(_)
                 | Stop::Failed(_)
                 | Stop::FileLock
@@ -424,6 +426,23 @@ impl Recording {
         )
     }
 
+    /// Starts a run for the history `path` that adds nothing to the recording, `delay` microseconds late.
+    fn start_apart(&self, program: &Program, path: &[NodeId], delay: i64) -> Option<Run> {
+        let first = &self.nodes[*path.first()?];
+        let last = &self.nodes[*path.last()?];
+        let virtuality = self.virtuality(0, first.time + delay, last.sharing);
+        self.runs_apart.set(self.runs_apart.get() + 1);
+        let denials = Denials::default();
+        Run::start(
+            program,
+            &self.greeting,
+            virtuality,
+            self.supervision,
+            denials,
+        )
+        .ok()
+    }
+
     /// Runs a pair for the step that follows `node`.
     fn record(
         &mut self,
@@ -437,7 +456,7 @@ impl Recording {
         if node == ROOT {
             self.runs += 2;
             let (mut pair, behaviors) = self.start_pair(time, sharing)?;
-            return Ok((self.merge(&mut pair, behaviors, sharing)?, pair));
+            return Ok((compare(&mut pair, behaviors)?, pair));
         }
         let path = &self.path_to(node)[1..];
         self.check_progress(path)?;
@@ -456,7 +475,7 @@ impl Recording {
             None => self.repeat(path, sharing)?,
         };
         let behaviors = self.advance(&mut pair, input, time)?;
-        Ok((self.merge(&mut pair, behaviors, sharing)?, pair))
+        Ok((compare(&mut pair, behaviors)?, pair))
     }
 
     /// Returns the nodes from the root to `node`.
@@ -475,11 +494,21 @@ impl Recording {
     /// Fails if the history appears to be endless.
     fn check_progress(&self, path: &[NodeId]) -> Result<(), Stop> {
         let steps = || path.iter().map(|node| self.recorded(*node));
-        if steps().filter(|step| !step.repetition.is_polling()).count() >= REQUESTS_MAX {
-            return Err(Stop::TooLong(REQUESTS_MAX));
+        let wakeups = steps().next_back().map_or(0, |step| step.wakeups);
+        let is_long = path.len() >= REQUESTS_MAX;
+        let silent_timers: u32 = steps().map(|step| step.behavior.silent_timers).sum();
+        let is_slow = silent_timers >= SILENT_TIMERS_MAX
+            && !self.is_server()
+            && self.steps().all(|step| step.behavior.exit.is_none());
+        if wakeups >= WAKEUPS_MAX || ((is_long || is_slow) && wakeups >= self.limits.repeats) {
+            return Err(if self.is_server() {
+                Stop::Polls(wakeups as usize)
+            } else {
+                Stop::NeverExits
+            });
         }
-        if path.len() >= STEPS_MAX {
-            return Err(Stop::TooLong(STEPS_MAX));
+        if is_long {
+            return Err(Stop::TooLong(REQUESTS_MAX));
         }
         if steps().map(|step| step.behavior.slept).sum::<Duration>() > self.limits.timeout {
             return Err(Stop::Hangs);
@@ -504,7 +533,7 @@ fn signature(node: NodeId, input: &Input, step: &Step) -> u64 {
         Input::Reply(_, reply) | Input::Notification(_, reply) => reply.masked().hash(&mut hasher),
         // A new HTTP request is progress.
         Input::Request(_) => node.hash(&mut hasher),
-        // So is the passing of time, which `idle_after` bounds.
+        // So is the passing of time, which `WAKEUPS_MAX` bounds.
         Input::Timer if step.behavior.waking.micros() > 0 => node.hash(&mut hasher),
         Input::Response(_, exchange) => exchange.hash(&mut hasher),
         Input::Start | Input::Timer => {}

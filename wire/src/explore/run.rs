@@ -4,6 +4,7 @@
 //! then does not depend on how fast Rowlock or the program runs.
 
 mod deferred;
+mod live;
 mod timers;
 
 use std::collections::BTreeMap;
@@ -76,6 +77,8 @@ pub(super) struct Behavior {
     /// The lines that the program reported.
     pub(super) events: Vec<Arc<str>>,
     pub(super) waking: Waking,
+    /// The number of timers without an effect that expired during the sleep.
+    pub(super) silent_timers: u32,
     /// Whether it read its virtual wall clock.
     pub(super) has_read_clock: bool,
     /// Whether it read its virtual monotonic clock.
@@ -139,9 +142,9 @@ pub(super) struct Run {
     /// `None` if the program has the real clocks.
     clock: Option<VirtualClock>,
     has_read_clock: bool,
-    /// How long its timers may have no effect before it counts as idle.
-    idle_after: Duration,
     deferred: Deferred,
+    /// Whether a `CancelRequest` has no effect, as if it came too late. Otherwise it stops the run.
+    pub(super) ignores_cancels: bool,
     active_since: i64,
     /// The periods in which the program could run, in microseconds since 1970.
     pub(super) active: Vec<RangeInclusive<i64>>,
@@ -167,16 +170,28 @@ impl Run {
         supervision: Supervision,
         denials: Denials,
     ) -> Result<Run, Stop> {
+        // A run stands for its program in many schedules, so it can share its files with no other.
+        let files = Files::default();
+        Run::start_in(&files, program, greeting, virtuality, supervision, denials)
+    }
+
+    /// Like [`start`](Self::start), in this view of the files.
+    pub(super) fn start_in(
+        files: &Files,
+        program: &Program,
+        greeting: &Greeting,
+        virtuality: Option<(VirtualClock, u64)>,
+        supervision: Supervision,
+        denials: Denials,
+    ) -> Result<Run, Stop> {
         let environment = virtuality.as_ref().map(|(clock, seed)| Environment {
             seed: *seed,
             has_virtual_time: true,
             wall_micros: Some(clock.shown()),
         });
         let active_since = real_time_micros();
-        // A run stands for its program in many schedules, so it can share its files with no other.
-        let files = Files::default();
         Ok(Run {
-            instance: program.start_supervised(environment, supervision.allow_network, &files)?,
+            instance: program.start_supervised(environment, supervision.allow_network, files)?,
             greeting: greeting.clone(),
             denials,
             known_denials: 0,
@@ -195,8 +210,8 @@ impl Run {
             listens: false,
             clock: virtuality.map(|(clock, _)| clock),
             has_read_clock: false,
-            idle_after: supervision.idle_after,
             deferred: Deferred::default(),
+            ignores_cancels: false,
             active_since,
             active: Vec::new(),
             bindings: Bindings::default(),
@@ -413,6 +428,7 @@ impl Run {
                     link.new_request = Some(request);
                     link.awaits_reply = true;
                 }
+                Some(Demand::Cancel { .. }) if self.ignores_cancels => ends = true,
                 Some(Demand::Cancel { .. }) => return Err(Stop::Cancels),
                 Some(Demand::Unsupported(sql, error)) => return Err(Stop::Unsupported(sql, error)),
                 Some(Demand::Close) => ends = true,
@@ -491,6 +507,7 @@ impl Run {
             stdout: stdout.unwrap_or_default(),
             events: std::mem::take(&mut self.events),
             waking: Waking::None,
+            silent_timers: 0,
             has_read_clock: std::mem::take(&mut self.has_read_clock),
             has_read_monotonic_clock: self.take_monotonic_reading(),
             next_timer: self.next_timer().filter(|_| self.exit.is_none()),

@@ -17,7 +17,7 @@ use super::backend::{Backend, SearchOptions, Simulator, Subject};
 use super::suite::{self, Search, SelectedCase};
 use super::{
     Attempt, Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
-    ScheduleFile, locations, origin, real, schedule_file, schedule_file_name,
+    ScheduleFile, live, locations, origin, real, schedule_file, schedule_file_name,
 };
 use crate::output::{file, write_schedule};
 use crate::replay::scripts::{ReplayFailure, ReplayItem, pinned_items};
@@ -126,7 +126,11 @@ impl<'a> Checker<'a> {
         elapsed: Duration,
         report: &mut CaseReport,
     ) {
-        self.add_confirmation(backend, elapsed, report);
+        if report.exploration().is_some_and(|e| e.scope.live.is_some()) {
+            self.add_live_confirmation(backend, selected, elapsed, report);
+        } else {
+            self.add_confirmation(backend, elapsed, report);
+        }
         report.replay_hint = self.replay_hint(selected, report);
         let start = Instant::now();
         let others = report.result().into_iter().flat_map(|result| {
@@ -179,7 +183,7 @@ impl<'a> Checker<'a> {
         if selected
             .named
             .seed
-            .is_some_and(|seed| seed != self.config.seed())
+            .is_some_and(|seed| seed != self.config.seed(selected.case))
         {
             return Ok(());
         }
@@ -315,6 +319,9 @@ impl<'a> Checker<'a> {
         let needs_replay = !report.exploration()?.scope.backend.is_real();
         if !is_shown || !needs_replay || self.config.replay_hints == ReplayHints::Never {
             return None;
+        }
+        if let Some(scope) = report.exploration()?.scope.live {
+            return Some(live::repeating_command(self.config, selected, scope));
         }
         if !selected.has_schedules() {
             let hint = if selected.case.has_programs() {

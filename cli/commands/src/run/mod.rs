@@ -9,6 +9,7 @@ pub(crate) mod check;
 mod cross_check;
 mod fallback;
 pub(crate) mod fixes;
+mod live;
 mod locations;
 mod options;
 mod origin;

@@ -42,12 +42,14 @@ pub struct CheckOptions {
     pub replay_hints: ReplayHints,
     /// Where the scenarios come from, which determines the wording of hints.
     pub origin: Origin,
+    /// The arguments of `rowlock run`, from which the command that repeats a finding is derived.
+    pub arguments: Vec<String>,
     /// Whether reports include wall-clock times, which differ between runs.
     pub timings: bool,
     /// The cases that a suite selects.
     pub filter: CaseFilter,
     /// The number of consecutive seeds that a suite runs each case with. If set, each result is
-    /// labeled with its seed. Requires [`SearchMode::Random`].
+    /// labeled with its seed. Requires [`SearchMode::Random`] or external programs.
     pub seeds: Option<u16>,
 }
 
@@ -85,9 +87,12 @@ impl CheckOptions {
         rest.verdict == crate::Verdict::Holds
     }
 
-    /// Returns the first seed of the random search.
-    pub(crate) fn seed(&self) -> u64 {
-        self.random().map_or(0, |random| random.seed)
+    /// Returns the first seed of a case.
+    pub(crate) fn seed(&self, case: &ScenarioCase) -> u64 {
+        match self.random() {
+            Some(random) => random.seed,
+            None => self.explore.seed(case),
+        }
     }
 }
 

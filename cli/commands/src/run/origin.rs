@@ -17,7 +17,6 @@ pub enum Origin {
 /// Returns the phrase for a user of `rowlock run`, who has no scenario file.
 fn flag_phrase(setting: Setting) -> &'static str {
     match setting {
-        Setting::IdleAfter => "use `--idle-after`",
         Setting::DelayBound => "`--delays`",
         Setting::MaxDelay => "`--max-delay`",
         Setting::NoContention => "make sure that `--setup` creates the rows that they compete for",
@@ -27,6 +26,7 @@ fn flag_phrase(setting: Setting) -> &'static str {
         }
         Setting::AllowService => "add `--allow-service ADDRESS`",
         Setting::IgnoreService => "add `--ignore-service ADDRESS`",
+        Setting::Enqueue => "add `--enqueue 'INSERT INTO job (id) VALUES ({n})'`",
         Setting::WorkerProperty => {
             "add `--never 'SELECT id FROM job WHERE runs > 1'` or `--at-most-once 'job * handled'`"
         }

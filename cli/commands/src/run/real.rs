@@ -78,6 +78,11 @@ impl Checker<'_> {
         searched: ServerCase,
         work: impl FnOnce(&mut Self, &mut dyn Backend) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
+        if selected.case.live.is_requested() {
+            let message = "episodes need the simulator, because the clock of a real server cannot \
+                           be moved; --confirm repeats a finding on a real server";
+            return Err(Failure::Usage(message.to_owned()));
+        }
         let subject = self.subject(selected);
         // The backend borrows one of them while the checker works.
         let mut proxies = std::mem::take(&mut self.servers.proxies);

@@ -238,6 +238,17 @@ fn describe_rows(rows: &[Row]) -> String {
 impl GlobalState {
     /// Classifies a state in which no work is enabled.
     pub(crate) fn terminal_kind(&mut self) -> TerminalKind {
+        // Workers are never finished, so the caller decides when an episode is over.
+        if self.config.is_live {
+            return if self.has_lost_worker() {
+                TerminalKind::Truncated
+            } else {
+                TerminalKind::Finished
+            };
+        }
+        if self.has_given_up() {
+            return TerminalKind::Truncated;
+        }
         if self.is_complete() {
             return TerminalKind::Finished;
         }

@@ -4,6 +4,7 @@ use rowlock_model::call_stack::StackFrame;
 use rowlock_model::verdict::Violation;
 
 use crate::explorer::{ActiveExploration, Explorer};
+use crate::program::ProcessSpec;
 
 /// Returns the frame for a file and a line of Rust code, if they are the user's own.
 pub(crate) type Locator = fn(&str, u32) -> Option<StackFrame>;
@@ -21,7 +22,7 @@ impl Explorer {
 impl ActiveExploration {
     /// Fills [`Violation::stacks`], unless a replay does not repeat the counterexample exactly.
     pub(super) fn add_stacks(&mut self, violation: &mut Violation) {
-        if !self.global.config.has_programs && self.locator.is_none() {
+        if !self.specs.iter().any(ProcessSpec::is_program) && self.locator.is_none() {
             return;
         }
         let schedule = &violation.schedule;
@@ -45,16 +46,18 @@ impl ActiveExploration {
         let mut processes = 0..0;
         for spec in &self.specs {
             processes = processes.end..processes.end + spec.count;
-            let Some(program) = &spec.external else {
-                continue;
-            };
             let (events, origins): (Vec<usize>, Vec<_>) = replayed
                 .origins
                 .iter()
                 .filter(|(_, process, _)| processes.contains(process))
                 .map(|(event, _, origin)| (*event, *origin))
                 .unzip();
-            let stacks = events.into_iter().zip(program.stacks(&origins));
+            let stacks = match (&spec.external, &spec.live) {
+                (Some(program), _) => program.stacks(&origins),
+                (None, Some(program)) => program.stacks(&origins),
+                (None, None) => continue,
+            };
+            let stacks = events.into_iter().zip(stacks);
             violation
                 .stacks
                 .extend(stacks.filter(|(_, stack)| !stack.is_empty()));

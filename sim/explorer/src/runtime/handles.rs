@@ -11,14 +11,14 @@ use std::time::Duration;
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_engine::splitmix;
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::live::ENQUEUE;
 use rowlock_model::program::coarse_time;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, Session, Task, Value,
 };
 
 use super::mailbox::{
-    self, Activity, Caller, EmittedEvent, HostRequest, HostResponse, Novelty, RequestOrigin, Sleep,
-    Wake,
+    self, Caller, EmittedEvent, HostRequest, HostResponse, RequestOrigin, Sleep, Wake,
 };
 use super::rewriting::Link;
 
@@ -276,20 +276,38 @@ impl SimHost {
         mailbox::with_current(|mailbox| mailbox.observed.coarse_clock = true);
     }
 
-    /// Waits until the time on the grid is at least `due` and all statements of the program are
-    /// blocked. Meanwhile the program counts as finished if its [`Activity`] is an idle one.
-    pub async fn wake_at(&self, due: i64, activity: Activity) {
-        RequestFuture::new(HostRequest::Wake(Wake { due, activity })).await;
+    /// Waits until a timer is due, and all statements of the program are blocked or it is paused.
+    /// Returns whether the timer has overtaken a slow reply.
+    pub async fn wake(&self, wake: Wake) -> bool {
+        let response = RequestFuture::new(HostRequest::Wake(wake)).await;
+        matches!(response, HostResponse::Performed)
     }
 
-    /// Declares whether the program does something new, from now on.
-    pub fn set_novelty(&self, novelty: Novelty) {
-        mailbox::with_current(|mailbox| mailbox.novelty = novelty);
+    /// Declares whether the program's current step repeats an earlier one.
+    pub fn set_repeating(&self, is_repeating: bool) {
+        mailbox::with_current(|mailbox| mailbox.is_repeating = is_repeating);
     }
 
     /// Never returns. While this is pending, the program counts as finished.
     pub async fn idle(&self) {
         RequestFuture::new(HostRequest::Local(ClientAction::WaitForSignal("".into()))).await;
+    }
+
+    /// Waits until the live mode starts this instance of a worker.
+    pub async fn await_start(&self) {
+        RequestFuture::new(HostRequest::Local(ClientAction::WaitForSignal("".into()))).await;
+    }
+
+    /// Asks the live mode to start this instance again once it has ended.
+    pub fn request_restart(&self) {
+        self.emit(super::RESTART_EVENT, &[]);
+    }
+
+    /// Waits until the live mode wants the job with this number to be added, and tells the monitors.
+    pub async fn await_job(&self, job: u32) {
+        self.perform_one(ENQUEUE, &[ClientAction::Enqueue(job)])
+            .await;
+        self.emit(ENQUEUE, &[Value::text(job.to_string())]);
     }
 
     /// Records an HTTP response of an external program, or how it exits.

@@ -18,8 +18,11 @@ mod rewriting;
 
 pub(crate) use executor::{Completion, PollResult, ProcessInput, Program, RunningProcess, Start};
 pub use handles::{SimHost, SimSession, SimTask};
-pub use mailbox::{Activity, Novelty, RequestOrigin};
 pub(crate) use mailbox::{
-    EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep, Wake, response_outcome,
+    EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep, response_outcome,
 };
+pub use mailbox::{RequestOrigin, Wake};
 pub use rowlock_model::rewrite::{Rewrite, Rewriter, TransactionState};
+
+/// The event by which a worker in the live mode asks to be started again.
+pub(crate) const RESTART_EVENT: &str = "restart";

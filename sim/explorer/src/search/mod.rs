@@ -4,6 +4,7 @@ pub(crate) mod dfs;
 mod findings;
 pub(crate) mod levels;
 mod limited;
+pub(crate) mod live;
 mod lockstep;
 pub(crate) mod modes;
 pub(crate) mod outcomes;

@@ -3,7 +3,7 @@
 use rowlock_model::finding::Finding;
 use rowlock_model::inspection::Trace;
 use rowlock_model::preemption::PausePoint;
-use rowlock_model::program::START_STEP;
+use rowlock_model::program::{START_STEP, TIMER_STEP};
 use rowlock_model::schedule::{Choice, Event, RequestId, Schedule};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Property};
@@ -41,8 +41,6 @@ pub struct ReplayResult {
     pub callers: Vec<(usize, &'static std::panic::Location<'static>)>,
     /// Whether all processes had finished at the end.
     pub finished: bool,
-    /// The label of a program that would have gone on polling, if the violation is one of the final state.
-    pub idle_program: Option<String>,
     /// The longest pause of a process, if there are programs and one was paused.
     pub longest_pause: Option<LongestPause>,
     /// The server's state at each step, if the explorer was asked to record it.
@@ -161,8 +159,12 @@ impl GlobalState {
             let has_programs = self.config.has_programs;
             let has_clock_budget =
                 has_programs || (self.state.budget.clock > 0 && !self.is_complete());
-            let is_valid = is_enabled(*choice, &enabled, has_clock_budget)
-                || (has_programs && self.is_possible(*choice));
+            let is_valid = if self.config.is_live {
+                self.is_live_choice(*choice, &enabled)
+            } else {
+                is_enabled(*choice, &enabled, has_clock_budget)
+                    || (has_programs && self.is_possible(*choice))
+            };
             if !is_valid {
                 return Err(PathAbort::Error(ExploreError::Schedule {
                     number: at + 1,
@@ -210,13 +212,10 @@ impl GlobalState {
         if abort.is_none() {
             enabled.clear();
             let work = self.choices(&mut enabled);
-            if !work && !GlobalState::may_advance(&enabled) {
+            if self.config.is_live || (!work && !GlobalState::may_advance(&enabled)) {
                 match checks.check_terminal(self) {
                     Ok(end) => replayed.finished = end == TerminalKind::Finished,
-                    Err(found) => {
-                        replayed.idle_program = self.polling_program().map(str::to_owned);
-                        abort = Some(found);
-                    }
+                    Err(found) => abort = Some(found),
                 }
             }
         }
@@ -306,6 +305,7 @@ impl GlobalState {
             actor,
             step: match choice {
                 Choice::Step(_, RequestId(START_REQUEST)) => Some(START_STEP.into()),
+                _ if self.config.is_live && self.was_silent_timer() => Some(TIMER_STEP.into()),
                 _ => self.step_label(happened),
             },
             statement,

@@ -60,13 +60,17 @@ impl GlobalState {
             || !self.findings.has_contention
             || self.is_tracing()
             || !self.monitors.is_empty();
+        let committed = self
+            .config
+            .has_programs
+            .then(|| self.db.committed_version());
         if is_tracked {
             self.apply_tracked(choice)?;
         } else {
             self.dispatch(choice)?;
         }
-        if self.config.has_programs {
-            self.note_progress();
+        if let Some(committed) = committed {
+            self.note_progress(committed);
         }
         if self.effects.waits {
             self.check_blockers()
@@ -213,7 +217,6 @@ impl GlobalState {
         self.db.set_pause(Some(PauseAt::Nth(point)));
         let result = self.dispatch(run.into());
         self.db.set_pause(None);
-        self.end_routine();
         result
     }
 
@@ -223,14 +226,14 @@ impl GlobalState {
         fault: Option<Fault>,
         counter: impl FnOnce(&mut Budget) -> &mut u32,
     ) {
+        if self.config.is_live {
+            return;
+        }
         // The clock needs no footprint object, because an advance conflicts with everything.
         if let Some(fault) = fault {
             self.touch(ExplorerObject::Budget(fault));
         }
         let mut budget = self.state.budget;
-        if !matches!(fault, Some(Fault::Preemption | Fault::Delay)) {
-            budget.awaits_recovery = self.config.has_programs;
-        }
         *counter(&mut budget) -= 1;
         self.set_budget(budget);
     }
@@ -259,6 +262,9 @@ impl GlobalState {
 
     #[inline(never)]
     fn step(&mut self, process: usize, request: u32) -> Result<(), PathAbort> {
+        if self.config.is_live && request == START_REQUEST {
+            return self.start_worker(process);
+        }
         if self.config.has_programs {
             self.begin_step(process, request);
             if request == START_REQUEST {
@@ -311,6 +317,10 @@ impl GlobalState {
             Action::Local(action) => self.perform_local(process, request, &action.clone()),
             &Action::Notified(local) => self.notify_program(process, request, local),
             Action::Connect => self.connect(process, request),
+            Action::Wake(_) if self.outstanding(process).next().is_some() => self.deliver(
+                process,
+                ProcessInput::Response(request, HostResponse::Performed),
+            ),
             Action::Sleep(_) | Action::Wake(_) => self.deliver(
                 process,
                 ProcessInput::Response(request, HostResponse::Slept),

@@ -3,10 +3,8 @@
 use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::{Choice, Loss, ProcessId, RequestId, SessionId};
 
-use super::delays::Allowed;
 use super::global::{ClientState, GlobalState, Phase};
 use super::trie::{Action, NodeId};
-use crate::runtime::Novelty;
 
 /// Returns whether a choice makes progress. The other choices (faults, clock advances and
 /// preemptions) are optional.
@@ -51,10 +49,13 @@ impl GlobalState {
     pub(crate) fn choices(&mut self, out: &mut Vec<Choice>) -> bool {
         let start = out.len();
         self.work_choices(out);
-        let Allowed { advance, has_turns } = if self.config.has_programs {
+        if self.config.is_live {
+            return out[start..].iter().any(|choice| is_work(*choice));
+        }
+        let advance = if self.config.has_programs {
             self.bound_delays(out, start)
         } else {
-            Allowed::default()
+            None
         };
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.state.budget.clock > 0 {
@@ -66,16 +67,12 @@ impl GlobalState {
         } else if !self.state.timers.is_empty() {
             self.sleep_choices(work, out);
         }
+        let advance = advance.or_else(|| self.timeout_choice());
         if let Some(advance) = advance.filter(|advance| !out[start..].contains(advance)) {
             out.push(advance);
         }
-        let uneventful = if self.state.budget.is_routine {
-            Novelty::Familiar
-        } else {
-            Novelty::Repeating
-        };
-        if self.state.budget.preemptions > 0 && !self.stays_within(uneventful, &out[start..]) {
-            self.preemption_choices(out, start, has_turns);
+        if self.state.budget.preemptions > 0 {
+            self.preemption_choices(out, start);
         }
         if self.config.has_programs {
             self.postpone_event(&mut out[start..]);
@@ -111,7 +108,7 @@ impl GlobalState {
         if self.config.has_notifications {
             self.notification_choices(out);
         }
-        if self.config.has_programs {
+        if self.config.has_programs || self.config.is_live {
             self.program_choices(out);
         }
         self.connection_choices(out);

@@ -39,7 +39,8 @@ impl GlobalState {
     /// Returns whether a process can perform an action that uses no session.
     pub(super) fn is_local_enabled(&self, process: usize, action: &ClientAction) -> bool {
         let ClientAction::WaitForSignal(name) = action else {
-            return true;
+            // See `state::live`.
+            return !matches!(action, ClientAction::Enqueue(_) | ClientAction::HoldReply);
         };
         let shift = self.config.actors[process].signal_shift(name);
         shift

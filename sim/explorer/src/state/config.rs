@@ -12,7 +12,7 @@ use super::client_actions::SIGNALS_MAX;
 use super::global::PathAbort;
 use super::stops::Ticks;
 use super::trie::NodeId;
-use crate::program::ProcessSpec;
+use crate::program::{ProcessSpec, TimeUse};
 
 /// The processes, the options that affect which choices are enabled, and the work that a step does
 /// for the current search.
@@ -40,28 +40,22 @@ pub(crate) struct Config {
     pub(crate) rounds: u32,
     /// The number of sleeps that each process may finish without using the clock budget.
     pub(crate) sleeps: u32,
+    /// The number of server timeouts that a run may reach without the clock budget.
+    pub(crate) timeouts: u32,
     /// Whether a statement is preempted only if its prefix conflicts with another enabled choice.
     pub(crate) prunes_preemptions: bool,
     /// Whether some process takes notifications.
     pub(crate) has_notifications: bool,
     /// Whether some process is an external program.
     pub(crate) has_programs: bool,
+    /// Whether this is the live mode, whose programs do not count for `has_programs`.
+    pub(crate) is_live: bool,
     /// The time on the grid at which the processes start.
     pub(crate) start_time: i64,
     /// The greatest length of a pause, in steps of the time grid.
     pub(crate) max_delay_steps: u32,
-    /// For how many such steps programs poll after a process has done something new.
-    pub(crate) polling_steps: u32,
-    /// Whether some program exchanges times with the database. Each level of delays sets this.
-    pub(crate) programs_use_times: bool,
-    /// Whether some program acts on the time that it has taken. The level without delays sets this.
-    pub(crate) programs_measure_time: bool,
-    /// Whether they are paused only for deadlines that lie ahead in the database, although they do either.
-    pub(crate) omits_speculative_pauses: bool,
-    /// The likely lengths of their leases, in microseconds. Each level sets this too.
-    pub(crate) program_durations: Vec<i64>,
-    /// The lengths of a pause beyond which one of them acts differently, likewise.
-    pub(crate) program_time_limits: Vec<i64>,
+    /// How the program of each trie uses the time, as far as that is known. Each level of delays sets this.
+    pub(crate) time_use: Vec<TimeUse>,
     /// Whether the bounds allow any clock advance other than the end of a sleep.
     pub(crate) has_clock_budget: bool,
     /// Whether the clock may advance only so that sorted timestamps differ.
@@ -133,7 +127,7 @@ impl Actor {
             cancellable: spec.cancellable,
             connect: spec.connect.clone(),
             reconnects: spec.reconnects,
-            is_external: spec.external.is_some(),
+            is_external: spec.is_program(),
             stores_deadlines: spec.stores_deadlines,
             may_crash: !spec.crash_exempt.contains(&copy),
             takes_notifications: actions().any(ClientAction::uses_session),

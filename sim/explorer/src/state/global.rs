@@ -30,7 +30,7 @@ use super::outcome::OutcomeTracker;
 use super::transaction_log::TransactionLogs;
 use super::trie::{NodeId, PollContext, Trie};
 use crate::error::ExploreError;
-use crate::program::ProcessSpec;
+use crate::program::{ProcessSpec, TimeUse};
 
 /// The lifecycle phase of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ pub(crate) struct Timer {
     pub(crate) due: i64,
 }
 
-/// The remaining budgets for faults, clock advances, preemptions, delays and polling.
+/// The remaining budgets for faults, clock advances, preemptions and delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Budget {
     pub(crate) crashes: u32,
@@ -113,17 +113,10 @@ pub(crate) struct Budget {
     pub(crate) cancels: u32,
     pub(crate) preemptions: u32,
     pub(crate) delays: u32,
-    /// For how many steps of the time grid the programs that only repeat themselves still poll.
-    pub(crate) polling: u32,
-    /// Whether they are yet to poll long after a fault, when the leases of its victim have expired.
-    pub(crate) awaits_recovery: bool,
-    /// For how many more periods they have polled to reach deadlines in the database.
-    pub(crate) waits: u8,
-    /// The key in [`GlobalState::deadline_sets`] of the deadlines early in the current period. It is not
-    /// part of the fingerprint, because those that matter are still in the database.
-    pub(crate) earlier_deadlines: u32,
-    /// Whether no process has done anything new since the clock last advanced.
-    pub(crate) is_routine: bool,
+    /// The number of server timeouts that the run has reached so far without the clock budget.
+    pub(crate) timeouts: u32,
+    /// Whether a process has failed after such a timeout.
+    pub(crate) has_given_up: bool,
 }
 
 /// The previous state of a process or connection, with its index and hash. Nearly every step
@@ -269,8 +262,6 @@ pub(crate) struct GlobalState {
     // Tables and caches. Each thread has its own, so no fingerprint may contain their ids.
     pub(crate) tries: Vec<Trie>,
     pub(crate) monitors: Vec<Box<dyn DynMonitor>>,
-    /// The sets of deadlines that the database had while programs were polling, by digest.
-    pub(crate) deadline_sets: FxHashMap<u32, Vec<i64>>,
     /// The delayed requests, by digest.
     pub(crate) late_requests: FxHashMap<u64, Request>,
     /// The number of renamings that symmetry reduction has created, over all searches.
@@ -378,8 +369,7 @@ impl GlobalState {
         ];
         let one_session_each = actors.iter().all(|actor| actor.sessions == 1);
         let has_notifications = actors.iter().any(|actor| actor.takes_notifications);
-        let programs = specs.iter().filter_map(|spec| spec.external.as_ref());
-        let polling = programs.map(|p| grid_steps(p.idle_after().as_micros() as u64));
+        let has_programs = specs.iter().any(|spec| spec.external.is_some());
         let config = Config {
             actors,
             initial_nodes: Vec::new(),
@@ -392,17 +382,14 @@ impl GlobalState {
             detect_crashes_immediately,
             rounds: bounds.rounds,
             sleeps: bounds.sleeps,
+            timeouts: u32::from(bounds.clock == 0 && !has_programs),
             prunes_preemptions: false,
             has_notifications,
-            has_programs: specs.iter().any(|spec| spec.external.is_some()),
+            has_programs,
+            is_live: specs.iter().any(|spec| spec.live.is_some()),
             start_time: coarse_time(db.now_micros()),
             max_delay_steps: grid_steps(bounds.max_delay_ms.saturating_mul(1_000)),
-            polling_steps: polling.max().unwrap_or(0),
-            programs_use_times: false,
-            programs_measure_time: false,
-            omits_speculative_pauses: false,
-            program_durations: Vec::new(),
-            program_time_limits: Vec::new(),
+            time_use: vec![TimeUse::default(); specs.len()],
             has_clock_budget: bounds.clock > 0,
             separates_sorted_times: true,
             ticks: None,
@@ -422,7 +409,6 @@ impl GlobalState {
                 drops: bounds.drops,
                 clock: bounds.clock,
                 cancels: bounds.cancels,
-                polling: config.polling_steps,
                 // Each pass of the search sets the preemptions and the delays.
                 ..Budget::default()
             },
@@ -443,7 +429,6 @@ impl GlobalState {
             race: None,
             tries,
             monitors,
-            deadline_sets: FxHashMap::default(),
             late_requests: FxHashMap::default(),
             renamings: Cell::new(0),
             clock_experiments: ClockExperimentCache::default(),
@@ -945,10 +930,7 @@ impl Budget {
             self.cancels,
             self.preemptions,
             self.delays,
-            self.polling << 5
-                | u32::from(self.waits) << 2
-                | u32::from(self.is_routine) << 1
-                | u32::from(self.awaits_recovery),
+            self.timeouts << 1 | u32::from(self.has_given_up),
         ];
         let part = |kind: usize| mix(BUDGET, kind as u64, 0).wrapping_mul(counts[kind].into());
         part(0)

@@ -8,7 +8,7 @@
 //! runs the prefix later, right before a conflicting step or together with the rest (Lipton, "A
 //! method of proving properties of parallel programs", 1975).
 
-use rowlock_engine::database::{BoxedEngine, Footprint, Progress, Request, ServerEvent};
+use rowlock_engine::database::{BoxedEngine, Footprint, Progress, Request, Response, ServerEvent};
 use rowlock_engine::interrupt;
 use rowlock_model::preemption::{PauseAt, PausePoint};
 use rowlock_model::schedule::{Choice, Run, SessionId};
@@ -55,12 +55,7 @@ impl GlobalState {
     /// Appends a preemption for each point of the choices in `out[start..]`. `has_others` says that
     /// a preemption enables further steps, with which any prefix may conflict.
     #[inline(never)]
-    pub(super) fn preemption_choices(
-        &mut self,
-        out: &mut Vec<Choice>,
-        start: usize,
-        has_others: bool,
-    ) {
+    pub(super) fn preemption_choices(&mut self, out: &mut Vec<Choice>, start: usize) {
         let mut candidates = Vec::new();
         let mut others = Vec::new();
         for choice in &out[start..] {
@@ -71,8 +66,7 @@ impl GlobalState {
         }
         for candidate in &candidates {
             let process = self.process_of(candidate.run.into());
-            let keeps_all = has_others
-                || !self.config.prunes_preemptions
+            let keeps_all = !self.config.prunes_preemptions
                 || others
                     .iter()
                     .any(|other| self.may_interfere(*other, process));
@@ -198,6 +192,24 @@ impl GlobalState {
         };
         db.undo_to(mark);
         dry_run
+    }
+
+    /// Returns whether `run` has the preemption point with this number.
+    pub(crate) fn has_preemption_point(&mut self, run: Run, point: u16) -> bool {
+        let step = self.server_step(run);
+        step.is_some_and(|step| self.dry_run(&step, Some(PauseAt::Nth(point))).is_preempted)
+    }
+
+    /// Returns the response that a choice would get from the server at once, without making it.
+    pub(crate) fn preview(&mut self, choice: Choice) -> Option<Response> {
+        let step = self.server_step(choice.as_run()?)?;
+        let mark = self.db.mark();
+        let (_, progress) = step.run(&mut self.db, None);
+        self.db.undo_to(mark);
+        match progress {
+            Progress::Done(response) => Some(response),
+            Progress::Blocked | Progress::Paused => None,
+        }
     }
 
     /// Returns the preemption of `run` at the point that a schedule names, if it has that point.

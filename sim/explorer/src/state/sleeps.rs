@@ -12,11 +12,16 @@
 //! A timeout expires only if an operation is slow, which the clock budget models. The exception is
 //! a state in which nothing else can happen. There a timeout counts as a sleep. A background
 //! sleep is treated as a timeout. The timers of external programs follow the rules in `delays`.
+//!
+//! Whoever sets a timeout on the server expects it to expire at times. So without a clock budget, one
+//! advance per run may reach such a timeout. A process that then fails or stops has given up. Any process
+//! can be made to do that, so the end of such a run is not checked.
 
 use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::Choice;
 
 use super::global::{Budget, GlobalState, ProcessState, Timer};
+use super::learned::Fact;
 use super::object::ExplorerObject;
 use super::outcome::tally::Lapse;
 use super::stops::MARGIN_MICROS;
@@ -54,6 +59,44 @@ impl GlobalState {
         out.extend(times.into_iter().map(|at| Choice::Advance(at - now)));
     }
 
+    /// Returns the advance to the next timeout that a script has set on the server, if the run may
+    /// still reach one without the clock budget.
+    pub(super) fn timeout_choice(&mut self) -> Option<Choice> {
+        if self.state.budget.timeouts >= self.config.timeouts || self.config.is_live {
+            return None;
+        }
+        let at = self.db.next_timeout()?;
+        let now = self.db.now_micros();
+        if self.is_complete() || self.has_overdue_statement(now) {
+            return None;
+        }
+        if at - now > self.max_delay_micros() {
+            self.findings.has_longer_timeouts = true;
+            return None;
+        }
+        self.learned.learn(Fact::Slept);
+        self.findings.has_timeouts = true;
+        Some(Choice::Advance(at - now))
+    }
+
+    /// Returns whether the run has reached a timeout through [`timeout_choice`](Self::timeout_choice).
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.state.budget.timeouts > 0
+    }
+
+    /// Records that a process has failed or stopped after that.
+    pub(super) fn give_up(&mut self) {
+        self.set_budget(Budget {
+            has_given_up: true,
+            ..self.state.budget
+        });
+    }
+
+    /// Returns whether a process has done so.
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.state.budget.has_given_up
+    }
+
     /// Returns whether a statement in flight has reached a server timeout by the given time.
     pub(super) fn has_overdue_statement(&mut self, at_micros: i64) -> bool {
         if self
@@ -86,6 +129,10 @@ impl GlobalState {
     /// Advances the clock, and charges one sleep to each process whose sleep ends as a result. The
     /// clock budget is used only if necessary, because it permits every advance that a sleep does.
     pub(super) fn advance_clock(&mut self, by: i64) {
+        if self.config.is_live {
+            let now = self.db.now_micros();
+            return self.db.set_now_micros(now + by);
+        }
         self.touch(ExplorerObject::Advances);
         let mut charges_timeouts = false;
         let had_pause = self.has_pause();
@@ -100,6 +147,13 @@ impl GlobalState {
                 Some(clock) => {
                     self.set_budget(Budget {
                         clock,
+                        ..self.state.budget
+                    });
+                    lapse = Lapse::Jump;
+                }
+                None if self.timeout_choice() == Some(Choice::Advance(by)) => {
+                    self.set_budget(Budget {
+                        timeouts: self.state.budget.timeouts + 1,
                         ..self.state.budget
                     });
                     lapse = Lapse::Jump;
@@ -139,9 +193,7 @@ impl GlobalState {
         let now = self.db.now_micros();
         let is_own = |t: &&Timer| usize::from(t.process) == process && t.due - now < FOREVER_MICROS;
         let sleeps = self.state.timers.iter().filter(is_own).map(|t| t.due);
-        let wake = self
-            .wake_of(process)
-            .filter(|(_, wake)| !wake.is_optional());
+        let wake = self.wake_of(process);
         let wake = wake.map(|(_, wake)| now + wake.due - self.program_time(process));
         let timer = sleeps.chain(wake.filter(|due| *due > now)).min();
         let mut deadlines = Vec::new();

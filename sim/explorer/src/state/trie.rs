@@ -30,8 +30,8 @@ use super::hash::Digests;
 use crate::error::ExploreError;
 use crate::program::ProcessSpec;
 use crate::runtime::{
-    Completion, EmittedEvent, HostRequest, HostResponse, Label, Novelty, Observed, PollResult,
-    ProcessInput, Program, RequestOrigin, RunningProcess, Wake, response_outcome,
+    Completion, EmittedEvent, HostRequest, HostResponse, Label, Observed, PollResult, ProcessInput,
+    Program, RequestOrigin, RunningProcess, Wake, response_outcome,
 };
 
 /// The id of a trie node, which identifies one history.
@@ -223,6 +223,8 @@ pub(crate) struct Trie {
     /// Whether the process is an external program. Its edges may then differ in which parts of the
     /// poll context they observe, because its recording checks its determinism.
     is_external: bool,
+    /// Whether its histories are too long to be rebuilt only to check its determinism.
+    is_live: bool,
     nodes: Vec<Node>,
     /// The digest of the history of each node.
     pub(crate) digests: Digests,
@@ -239,7 +241,8 @@ impl Trie {
             program: spec.program.clone(),
             dialect,
             sessions: spec.sessions,
-            is_external: spec.external.is_some(),
+            is_external: spec.is_program(),
+            is_live: spec.live.is_some(),
             nodes: Vec::new(),
             digests: Digests::default(),
             roots: Edges::default(),
@@ -485,7 +488,7 @@ impl Trie {
             poll_result,
             origin,
         });
-        if should_check_determinism(self.nodes.len()) {
+        if !self.is_live && should_check_determinism(self.nodes.len()) {
             let context = self.nodes[id.0 as usize].origin.context.clone();
             self.rebuild(id, &context)?;
         }
@@ -696,9 +699,9 @@ impl Node {
         }
     }
 
-    /// Returns whether an external program does something new.
-    pub(crate) fn novelty(&self) -> Novelty {
-        self.poll_result.novelty
+    /// Returns whether an external program repeats an earlier step.
+    pub(crate) fn is_repeating(&self) -> bool {
+        self.poll_result.is_repeating
     }
 
     /// Returns whether the code read its name or drew a random number on the way to this node.

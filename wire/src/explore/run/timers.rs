@@ -13,6 +13,9 @@ use crate::explore::{ProgramLimits, Stop};
 /// number after which it is taken to hang.
 const SILENT_TIMERS: (u32, u32) = (200, 20_000);
 
+/// The time for which its timers must also have had no effect before it is taken to be idle.
+const SILENCE: Duration = Duration::from_secs(60);
+
 /// The step by which the clock moves while a timer without an effect ticks at least twice as often,
 /// as the monitors of event loops do. Timers can then fire that much too late.
 const COARSE_STEP: Duration = Duration::from_millis(100);
@@ -120,9 +123,22 @@ impl Run {
         self.look_ahead(behavior, limits)
     }
 
+    /// Expires the timers that are overdue, and returns the program's reaction if there were any.
+    pub(in crate::explore) fn expire_overdue(
+        &mut self,
+        limits: &ProgramLimits,
+    ) -> Result<Option<Behavior>, Stop> {
+        let mut expired = 0;
+        while expired < SILENT_TIMERS.0 && self.exit.is_none() && self.next_timer() == Some(0) {
+            self.instance.expire_timer();
+            self.wait_until_idle(limits)?;
+            expired += 1;
+        }
+        Ok((expired > 0).then(|| self.take_behavior(Duration::ZERO)))
+    }
+
     /// Expires timers until the program does something.
     pub(super) fn expire_timers(&mut self, limits: &ProgramLimits) -> Result<Behavior, Stop> {
-        let idle_after = self.idle_after;
         let (Some(clock), Some(supervisor)) = (&self.clock, self.instance.supervisor()) else {
             unreachable!("only a supervised program sleeps");
         };
@@ -155,7 +171,7 @@ impl Run {
             }
             let waking = match delay {
                 None => Waking::Never,
-                Some(delay) if delay > idle_after && expired >= SILENT_TIMERS.0 => Waking::NotSoon,
+                Some(delay) if delay > SILENCE && expired >= SILENT_TIMERS.0 => Waking::NotSoon,
                 Some(delay) => Waking::After(coarse_duration(delay)),
             };
             if let Waking::After(delay) = waking {
@@ -176,12 +192,16 @@ impl Run {
                 return Err(Stop::ServerHangs(state.clone()));
             }
             let behavior = self.take_behavior(Duration::ZERO);
-            return Ok(Behavior { waking, ..behavior });
+            return Ok(Behavior {
+                waking,
+                silent_timers: expired,
+                ..behavior
+            });
         }
         Err(Stop::Hangs)
     }
 
-    fn has_acted(&self) -> bool {
+    pub(super) fn has_acted(&self) -> bool {
         self.exit.is_some()
             || !self.closed.is_empty()
             || !self.events.is_empty()

@@ -64,8 +64,10 @@ impl Checker<'_> {
             TryFixes::Always => true,
         };
         let explore = &self.config.explore;
+        // Each change would take all episodes of the live mode.
+        let is_live = report.exploration().is_some_and(|e| e.scope.live.is_some());
         // A merge has the results of programs that it may not be allowed to run.
-        if !is_wanted || (selected.case.has_programs() && !explore.allow_programs) {
+        if !is_wanted || is_live || (selected.case.has_programs() && !explore.allow_programs) {
             return Ok(());
         }
         report.fixes = Some(Fixes::default());

@@ -1,0 +1,466 @@
+//! Checks workers that never exit, in the live mode.
+//!
+//! The episodes of a seed are divided into series. Each starts from the setup and depends only on the
+//! seed and on its number, so they can run anywhere and in any order. [`combine`] gives the verdict.
+
+use std::sync::Arc;
+
+use rowlock_engine::database::BoxedEngine;
+use rowlock_explorer::{OnProgress, ProcessResult, ProcessSpec, Reductions, Series, Worker};
+use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
+use rowlock_model::live::{
+    DEFAULT_EPISODES, ENQUEUE, JOB_PLACEHOLDER, LiveCounts, SERIES_EPISODES,
+};
+use rowlock_model::note::{Note, Setting};
+use rowlock_model::plan::PlanMode;
+use rowlock_model::program::Supervision;
+use rowlock_model::scope::Scope;
+use rowlock_model::verdict::{Counts, Exploration, SqlOwner, Verdict};
+use rowlock_model::{ErrorClass, Guarantee, Session};
+use rowlock_program::Program;
+use rowlock_reports::Diagnostic;
+use rowlock_scenarios::scenario::{
+    Body, CommandLine, Enqueue, Launch, Process, Property, Test, When,
+};
+use rowlock_scenarios::{Case, Scenario};
+use rowlock_wire::explore::live::{SeriesSeed, run_setup, start_micros};
+use rowlock_wire::explore::{Client, Seeds};
+
+use super::attempt::{Attempt, Rejected, simulator};
+use super::{CaseOutcome, ExploreOptions, programs};
+
+/// The number of episodes for workers without a property, which can only show an unhandled error.
+const EPISODES_WITHOUT_PROPERTY: u32 = 3;
+
+fn guarantees<'a>(case: &'a Case, options: &'a ExploreOptions) -> impl Iterator<Item = Guarantee> {
+    case.guarantees.iter().chain(&options.guarantees).copied()
+}
+
+/// Returns whether a built-in check can be decided without the end of a run.
+fn is_checkable(guarantee: &Guarantee) -> bool {
+    *guarantee == Guarantee::NoDeadlock || Guarantee::ANOMALIES.contains(guarantee)
+}
+
+fn has_property(case: &Case, options: &ExploreOptions) -> bool {
+    case.properties.iter().any(|p| p.when != When::Sometimes)
+        || guarantees(case, options).any(|guarantee| is_checkable(&guarantee))
+}
+
+fn episodes(case: &Case, options: &ExploreOptions) -> u32 {
+    case.live
+        .episodes
+        .unwrap_or(if has_property(case, options) {
+            DEFAULT_EPISODES
+        } else {
+            EPISODES_WITHOUT_PROPERTY
+        })
+}
+
+/// Returns the numbers of the series of a case, in the order in which they count.
+pub(super) fn series_numbers(
+    case: &Case,
+    options: &ExploreOptions,
+) -> std::ops::RangeInclusive<u32> {
+    match options.series {
+        Some(only) => only..=only,
+        None => 1..=episodes(case, options).div_ceil(SERIES_EPISODES),
+    }
+}
+
+/// Returns whether the result of a series is that of its check, so that later series do not count.
+pub(super) fn is_decisive(attempt: &Attempt) -> bool {
+    !matches!(&attempt.outcome, CaseOutcome::Done(found, _) if found.verdict.is_clean_sample())
+}
+
+/// Checks a case in the live mode.
+pub(super) fn check(
+    scenario: &Scenario,
+    case: &Case,
+    is_imported: bool,
+    options: &ExploreOptions,
+    on_progress: &mut OnProgress<'_>,
+) -> Attempt {
+    let attempts = super::series::run(scenario, case, is_imported, options, on_progress);
+    combine(case, options, attempts)
+}
+
+/// Adds to a result that it follows an exhaustive search, which has started programs `runs` times and
+/// found that the one with this `name` does not exit.
+pub(super) fn after_search(mut attempt: Attempt, name: &str, runs: u64) -> Attempt {
+    if let CaseOutcome::Done(found, notes) = &mut attempt.outcome {
+        let text = format!("`{name}` does not exit, so it was run in random episodes");
+        notes.insert(0, Note::hint(text));
+        found.notes.clone_from(notes);
+        found.counts.program_runs += runs;
+    }
+    attempt
+}
+
+/// A case whose setup command has run, and of which series can be run on the current thread.
+pub(super) struct Runner<'a> {
+    scenario: &'a Scenario,
+    /// The case, without the built-in checks that need the end of a run.
+    case: Case,
+    options: &'a ExploreOptions,
+    db: BoxedEngine,
+    /// Whether the initial state is the same in every check.
+    is_repeatable: bool,
+}
+
+impl<'a> Runner<'a> {
+    /// Runs the setup command. The time limit is [`ProgramLimits::deadline`](super::ProgramLimits).
+    ///
+    /// # Errors
+    /// Returns the result of the check if no series can run.
+    pub(super) fn load(
+        scenario: &'a Scenario,
+        case: &Case,
+        is_imported: bool,
+        options: &'a ExploreOptions,
+    ) -> Result<Runner<'a>, Box<Attempt>> {
+        if let Some(reason) = obstacle(case, options) {
+            let verdict = Verdict::Incomplete(IncompleteReason::Program(reason));
+            let found = Exploration::new(verdict, Scope::default());
+            return Err(Box::new(CaseOutcome::Done(found, Vec::new()).into()));
+        }
+        let repeatable = (!is_imported).then(|| load_repeatably(case, options));
+        let repeatable = repeatable.flatten();
+        let is_repeatable = repeatable.is_some();
+        let db = match repeatable {
+            Some(db) => db,
+            None => {
+                let mut db = simulator(case).expect("the case has had a simulator before");
+                let path = &scenario.source.path;
+                let seeds = &mut Seeds::default();
+                programs::load(path, case, is_imported, options, &mut db, seeds)?;
+                db
+            }
+        };
+        let mut case = case.clone();
+        case.guarantees = guarantees(&case, options).filter(is_checkable).collect();
+        Ok(Runner {
+            scenario,
+            case,
+            options,
+            db,
+            is_repeatable,
+        })
+    }
+
+    /// Runs the series with this number, counted from 1.
+    pub(super) fn series(&self, number: u32, on_progress: &mut OnProgress<'_>) -> Attempt {
+        let Runner {
+            scenario,
+            case,
+            options,
+            ..
+        } = self;
+        let earlier = (number - 1).saturating_mul(SERIES_EPISODES);
+        let series = Series {
+            seed: options.seed(case),
+            number,
+            episodes: match episodes(case, options).saturating_sub(earlier) {
+                0 => SERIES_EPISODES,
+                left => left.min(SERIES_EPISODES),
+            },
+        };
+        let mut db = self.db.clone();
+        let seed = SeriesSeed {
+            seed: series.seed,
+            series: number,
+            start_micros: db.now_micros(),
+        };
+        let server = db.protocol().expect("its clock has been started");
+        let workers = programs::clients(case, options).map(|c| c.into_worker(server, seed));
+        let workers = Vec::from_iter(workers);
+        let producer = case.live.enqueue.as_ref().map(|enqueue| match enqueue {
+            Enqueue::Sql(sql) => sql_producer(Arc::clone(&sql.text)),
+            Enqueue::Command(line) => {
+                let (client, program_for) = command_producer(case, options, line);
+                client.into_producer(server, seed, program_for)
+            }
+        });
+        let actors = |process: &Process| {
+            let spec = workers.iter().find(|spec| *spec.name == *process.group);
+            spec.cloned().map(Ok)
+        };
+        let mut explorer = match rowlock_sim::scenario::explorer(case, db, &actors) {
+            Ok(explorer) => explorer,
+            Err(error) => {
+                let diagnostic = Diagnostic::file(&*scenario.source.path, error.to_string());
+                return CaseOutcome::Invalid(diagnostic).into();
+            }
+        };
+        if let Some(producer) = producer {
+            explorer = explorer.add(producer);
+        }
+        if let Some(granularity) = options.granularity {
+            explorer = explorer.granularity(granularity);
+        }
+        if options.record_traces {
+            explorer = explorer.record_traces();
+        }
+        let explorer = explorer
+            .limits(options.limits.clone())
+            .reductions(Reductions::NONE)
+            .plans(PlanMode::Default);
+        let mut found = match explorer.live(series, on_progress) {
+            Ok(found) => found,
+            Err(error) => {
+                let attempt = super::diagnose_error(scenario, case, &error);
+                return match attempt.rejected {
+                    Rejected::Setup => attempt,
+                    _ => Rejected::Nothing.with(attempt.outcome),
+                };
+            }
+        };
+        if let Verdict::Unsupported(unsupported) = &found.verdict {
+            let mut diagnostic = super::diagnose_unsupported(scenario, case, unsupported);
+            let help = "workers that never exit can be checked only on the simulator; a version \
+                        that exits when it finds no job can be checked on a real server";
+            diagnostic.help = Some(help.to_owned());
+            // A server can import the setup, but a search there would never end.
+            let rejected = match unsupported.owner {
+                Some(SqlOwner::Setup) => Rejected::Setup,
+                _ => Rejected::Nothing,
+            };
+            return rejected.with(CaseOutcome::Unsupported(diagnostic));
+        }
+        super::complete_scope(&mut found, case);
+        found.scope.ignored_services = case.ignored_services();
+        if !self.is_repeatable {
+            found.notes.push(Note::assumption(
+                "the setup ran on the real clock, so another check with this seed may differ",
+            ));
+        }
+        let notes = found.notes.clone();
+        CaseOutcome::Done(found, notes).into()
+    }
+}
+
+/// Returns why the live mode cannot check a case, if there is a reason.
+fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
+    let mut clients = programs::clients(case, options);
+    if let Some(client) = clients.find(|client| !client.program.supports_virtual_time()) {
+        return Some(format!(
+            "`{}` cannot run under virtual time here, which workers that never exit need",
+            client.name
+        ));
+    }
+    let is_left_out = |g: &Guarantee| !is_checkable(g) && !Guarantee::DEFAULT.contains(g);
+    let guarantee = guarantees(case, options).find(is_left_out)?;
+    Some(format!(
+        "`{guarantee}` cannot be checked for workers that never exit"
+    ))
+}
+
+/// Returns a server whose clock and setup command have run under virtual time, if that is possible.
+fn load_repeatably(case: &Case, options: &ExploreOptions) -> Option<BoxedEngine> {
+    let mut db = simulator(case)?;
+    db.protocol()?.start_clock(start_micros());
+    if let Some(command) = &case.setup_command {
+        let program = Program::from(command).using(&case.setup_services());
+        let supervision = Supervision {
+            allow_network: case.setup_allows_network(),
+            ..Supervision::default()
+        };
+        db.set_loading(true);
+        run_setup(&mut db, program, supervision, &options.programs)?;
+        db.set_loading(false);
+    }
+    Some(db)
+}
+
+/// The error of the statement that adds a job.
+struct Refused(String);
+
+impl ProcessResult for Refused {
+    fn failure(self) -> Option<String> {
+        Some(self.0)
+    }
+}
+
+/// Returns the process that adds each job with a script.
+fn sql_producer(sql: Arc<str>) -> ProcessSpec {
+    ProcessSpec::new(ENQUEUE, move |mut worker: Worker| {
+        let sql = Arc::clone(&sql);
+        async move {
+            let mut session = worker.session();
+            let mut job = 0;
+            loop {
+                job += 1;
+                worker.host.await_job(job).await;
+                let sql = sql.replace(JOB_PLACEHOLDER, &job.to_string());
+                loop {
+                    let result = session.batch_execute(&sql).await;
+                    let Some(error) = result.map_or_else(Some, |batch| batch.error) else {
+                        break;
+                    };
+                    if !matches!(
+                        error.class,
+                        ErrorClass::Deadlock | ErrorClass::Serialization
+                    ) {
+                        return Refused(error.to_string());
+                    }
+                    // The script may have begun a transaction.
+                    let _ = session.batch_execute("ROLLBACK").await;
+                }
+            }
+        }
+    })
+}
+
+/// Returns the client that adds each job with a command, and the program for each job.
+fn command_producer(
+    case: &Case,
+    options: &ExploreOptions,
+    line: &CommandLine,
+) -> (Client, impl Fn(u32) -> Program + use<>) {
+    let services = case.setup_services();
+    let line = line.clone();
+    let program_for = move |job: u32| {
+        let mut line = line.clone();
+        for word in &mut line.argv {
+            *word = word.replace(JOB_PLACEHOLDER, &job.to_string());
+        }
+        Program::from(&Launch::Command(line)).using(&services)
+    };
+    let client = Client {
+        name: ENQUEUE.to_owned(),
+        position: case.processes.len(),
+        count: 1,
+        program: program_for(1),
+        may_fail: false,
+        limits: options.programs.clone(),
+        supervision: Supervision {
+            allow_network: case.setup_allows_network(),
+            ..Supervision::default()
+        },
+    };
+    (client, program_for)
+}
+
+/// Returns the result of a check from those of its series, in order. Those after the first
+/// [decisive](is_decisive) one do not count.
+///
+/// # Panics
+/// Panics if there is no series.
+pub(super) fn combine(
+    case: &Case,
+    options: &ExploreOptions,
+    attempts: impl IntoIterator<Item = Attempt>,
+) -> Attempt {
+    let mut counts = Counts::default();
+    let mut live = LiveCounts::default();
+    let mut last = None;
+    let mut notes = Vec::new();
+    for attempt in attempts {
+        let is_last = is_decisive(&attempt);
+        let CaseOutcome::Done(found, _) = attempt.outcome else {
+            return attempt;
+        };
+        counts.transitions += found.counts.transitions;
+        counts.statements += found.counts.statements;
+        counts.waits += found.counts.waits;
+        counts.program_runs += found.counts.program_runs;
+        found.counts.live.iter().for_each(|own| live.add(own));
+        notes.retain(|note| !is_last && !found.notes.contains(note));
+        notes.extend(found.notes.iter().cloned());
+        last = Some(found);
+        if is_last {
+            break;
+        }
+    }
+    let mut found = last.expect("a check has a series");
+    if found.verdict.is_clean_sample() {
+        let (verdict, advice) = judge(case, options, &live);
+        found.verdict = verdict;
+        notes.extend(advice);
+    }
+    if found.verdict.violation().is_none() {
+        if let Some(scope) = &mut found.scope.live {
+            scope.series = options.series;
+        }
+        if case.live.enqueue.is_none() && has_property(case, options) {
+            let text = "each episode started the programs again from the setup; to start them \
+                        only once and check many times faster, ";
+            notes.push(Note::hint(text).setting(Setting::Enqueue, ""));
+        }
+        notes.extend(
+            case.live
+                .enqueue
+                .as_ref()
+                .and_then(|_| shared_minimum(case)),
+        );
+    }
+    counts.live = Some(Box::new(live));
+    found.counts = counts;
+    found.notes.clone_from(&notes);
+    CaseOutcome::Done(found, notes).into()
+}
+
+/// Returns a note if a property demands some events of all jobs together, as the first jobs satisfy it.
+fn shared_minimum(case: &Case) -> Option<Note> {
+    let is_shared = |property: &&Property| matches!(&property.test, Test::Event(test) if test.at_least.is_some() && test.job_word.is_none());
+    let name = &case.properties.iter().find(is_shared)?.name;
+    Some(Note::coverage(format!(
+        "`{name}` does not notice a job without any event; write {JOB_PLACEHOLDER} for its number"
+    )))
+}
+
+/// Returns whether a property allows or demands some events, so that it says nothing if none comes.
+fn counts_events(property: &Property) -> bool {
+    matches!(&property.test, Test::Event(test)
+        if property.when != When::Sometimes && test.at_most.max(test.at_least) > Some(0))
+}
+
+/// Returns the verdict of episodes without a violation, and advice if they have shown too little.
+fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, Option<Note>) {
+    let unexercised = |text: &str| Verdict::Vacuous(VacuousReason::NotExercised(text.to_owned()));
+    if !has_property(case, options) {
+        let is_program = |process: &&Process| matches!(process.body, Body::External(_));
+        let name = case.processes.iter().find(is_program);
+        let name = name.map(|process| process.group.to_string());
+        let advice = Note::hint("state what must never happen instead; for example, ");
+        return (
+            Verdict::Vacuous(VacuousReason::NoSerialEnd(name.unwrap_or_default())),
+            Some(advice.setting(Setting::WorkerProperty, "")),
+        );
+    }
+    let mut properties = case.properties.iter();
+    if let Some(missed) =
+        properties.find(|p| p.when == When::Sometimes && !live.occurred.contains(&*p.name))
+    {
+        let reason = VacuousReason::NeverHappened(missed.name.to_string());
+        return (Verdict::Vacuous(reason), None);
+    }
+    let how_to_report = "a program reports an event by writing a line to the file descriptor in \
+                         ROWLOCK_EVENT_FD";
+    if case.properties.iter().any(counts_events) && live.counted_events == 0 {
+        let verdict = unexercised("no worker reported an event that a property counts");
+        return (verdict, Some(Note::hint(how_to_report)));
+    }
+    if live.events == 0 && live.completions == 0 && live.occurred.is_empty() {
+        let advice = format!(
+            "report an event in the handler, or add a query for the end that returns the \
+             unfinished jobs; {how_to_report}"
+        );
+        let verdict = unexercised("nothing shows that a job was handled");
+        return (verdict, Some(Note::hint(advice)));
+    }
+    let bounds = &case.bounds;
+    let reason = if case.needs_contention && case.processes.len() > 1 && live.overlaps == 0 {
+        "no worker changed rows while another had a statement under way"
+    } else if bounds.crashes > 0 && live.crashes.during_work == 0 {
+        "no worker crashed during a job"
+    } else if bounds.drops + bounds.kills > 0 && live.drops.during_work == 0 {
+        "no connection was lost during a job"
+    } else {
+        let reason = IncompleteReason::Episodes {
+            count: live.episodes,
+            seed: options.seed(case),
+        };
+        return (Verdict::Incomplete(reason), None);
+    };
+    (unexercised(reason), None)
+}

@@ -1,0 +1,606 @@
+//! Runs one episode: picks each step at random, adds the jobs, and injects the fault.
+//!
+//! Whatever happens while no step is enabled is in `waiting`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::live::{FaultCount, LiveCounts};
+use rowlock_model::schedule::{Choice, ProcessId, SessionId};
+use rowlock_model::verdict::Bounds;
+use rowlock_model::{DbError, Property};
+
+use super::places::{self, Place};
+use super::plan::{Arrival, Dice, Fault, FaultKind, MILLISECOND, Plan, SECOND, SETTLING, Wakener};
+use super::waiting::{Quiet, Waiting};
+use crate::error::ExploreError;
+use crate::property::check::PropertyChecker;
+use crate::runtime::RESTART_EVENT;
+use crate::state::choices::is_work;
+use crate::state::global::{GlobalState, PathAbort, Phase};
+use crate::state::trie::Action;
+
+/// The time after which a worker that has ended starts again, as under a process manager.
+const RESTART_DELAY: i64 = SECOND;
+
+/// The number of steps after which time passes although the workers have not slept, at first and
+/// from then on. Some poll without ever sleeping.
+const BUSY_STEPS: (usize, usize) = (500, 20);
+
+/// How often the same event counts as progress. A heartbeat may be reported forever.
+const REPETITIONS_MAX: u32 = 8;
+
+/// The greatest number of the point at which a statement is preempted.
+const PREEMPTION_POINT_MAX: usize = 8;
+
+/// How an episode ends, unless a step violates a property.
+pub(super) enum Outcome {
+    Done,
+    /// This condition for the end is never met, and nothing more happens from this point on.
+    Lost(Quiet, Property),
+    /// The process that adds the jobs does not finish.
+    Blocked,
+    /// A program cannot be run any further.
+    CutOff,
+    /// It has reached the limit on its steps.
+    TooLong,
+}
+
+/// A pause or a slow reply that has not ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delay {
+    pub(super) process: usize,
+    since: i64,
+    pub(super) until: i64,
+}
+
+/// A fault that has fallen.
+#[derive(Clone, Debug)]
+pub(super) struct Injury {
+    pub(super) fault: Fault,
+    pub(super) process: usize,
+    /// The index in the path of the first step that it affects.
+    pub(super) step: usize,
+    /// The index of the step at its place, if that came before.
+    pub(super) after: Option<usize>,
+    /// The time at which it fell, and that at which a delay ended.
+    pub(super) period: (i64, Option<i64>),
+    /// The time of the last event of another worker during a delay.
+    last_event: Option<i64>,
+}
+
+impl Injury {
+    /// Returns a much shorter length that may do for a delay in a run that ends at `end_micros`: one
+    /// that just outlasts what the others did meanwhile.
+    pub(super) fn shorter_length(&self, end_micros: i64) -> Option<i64> {
+        let (since, until) = self.period;
+        let needed = self
+            .last_event
+            .map_or(SETTLING, |at| at - since + 10 * SECOND);
+        (self.fault.kind.is_delay() && 2 * needed < until.unwrap_or(end_micros) - since)
+            .then_some(needed)
+    }
+}
+
+/// What has happened since the workers first started.
+#[derive(Debug, Default)]
+pub(super) struct Deployment {
+    /// When each worker that is not running is to start.
+    pub(super) starts: BTreeMap<usize, i64>,
+    /// The process that adds the jobs.
+    pub(super) producer: Option<usize>,
+    /// Whether the workers have finished starting, so that jobs may arrive.
+    pub(super) is_ready: bool,
+    /// Whether the workers have been found not to sleep.
+    is_busy: bool,
+    /// How often each event has been reported.
+    events: BTreeMap<Arc<str>, u32>,
+    /// The site of the last statement of each connection.
+    last_sites: BTreeMap<usize, u64>,
+    pub(super) injuries: Vec<Injury>,
+    /// The index in the path of each step in which a worker has committed changes.
+    pub(super) commits: BTreeSet<usize>,
+    /// The most by which a timer has been late, in microseconds.
+    pub(super) lateness: i64,
+    /// Whether timers have been later than the bounds allow, in order to reach a distant time.
+    pub(super) exceeds_bounds: bool,
+}
+
+/// What the episodes of a series learn and count.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) counts: LiveCounts,
+    pub(super) places: BTreeSet<Place>,
+    pub(super) steps: u64,
+    /// A property whose violation was not reported, because the run had exceeded the bounds.
+    pub(super) discarded: Option<Property>,
+    /// The first error of invalid SQL, with the label of the worker that got it.
+    pub(super) invalid_sql: Option<(Arc<str>, DbError)>,
+}
+
+/// An episode in progress.
+pub(super) struct Episode<'a> {
+    pub(super) global: &'a mut GlobalState,
+    pub(super) checks: &'a mut PropertyChecker,
+    pub(super) deployment: &'a mut Deployment,
+    pub(super) tally: &'a mut Tally,
+    pub(super) bounds: &'a Bounds,
+    pub(super) plan: &'a Plan,
+    pub(super) waiting: Waiting,
+    /// The jobs that have not arrived yet.
+    pub(super) arrivals: VecDeque<Arrival>,
+    /// When the last job arrived, or the episode began.
+    pub(super) last_arrival: i64,
+    pub(super) delay: Option<Delay>,
+    /// The fault, until it falls.
+    fault: Option<Fault>,
+    dice: Dice,
+}
+
+impl Deployment {
+    /// Returns the deployment of processes that are all about to start.
+    pub(super) fn new(global: &GlobalState) -> Deployment {
+        let processes = 0..global.state.processes.len();
+        let workers = processes
+            .clone()
+            .filter(|p| global.worker_start(*p).is_some());
+        Deployment {
+            starts: workers.map(|process| (process, 0)).collect(),
+            producer: processes
+                .into_iter()
+                .find(|p| job_step(global, *p).is_some()),
+            ..Deployment::default()
+        }
+    }
+}
+
+/// Returns the step in which a process begins to add the next job, if it is ready to.
+fn job_step(global: &GlobalState, process: usize) -> Option<Choice> {
+    global.local_step(process, |action| matches!(action, ClientAction::Enqueue(_)))
+}
+
+impl<'a> Episode<'a> {
+    pub(super) fn new(
+        (global, checks): (&'a mut GlobalState, &'a mut PropertyChecker),
+        (deployment, tally): (&'a mut Deployment, &'a mut Tally),
+        bounds: &'a Bounds,
+        plan: &'a Plan,
+    ) -> Episode<'a> {
+        let now = global.db.now_micros();
+        Episode {
+            waiting: Waiting::new(now),
+            global,
+            checks,
+            deployment,
+            tally,
+            bounds,
+            plan,
+            arrivals: plan.arrivals.iter().copied().collect(),
+            last_arrival: now,
+            delay: None,
+            fault: plan.fault,
+            dice: Dice::new(plan.seed, 0),
+        }
+    }
+
+    /// Runs the episode, for at most `steps_max` steps.
+    pub(super) fn run(mut self, steps_max: usize) -> Result<Outcome, PathAbort> {
+        let first = self.global.state.path.len();
+        let mut busy_steps = 0;
+        self.check_end()?;
+        while self.global.state.path.len() - first < steps_max {
+            if self.global.has_lost_worker() {
+                return Ok(Outcome::CutOff);
+            }
+            if self.delay.is_some_and(|delay| delay.until <= self.now()) {
+                self.end_delay();
+            }
+            let enabled = self.enabled();
+            let patience = if self.deployment.is_busy {
+                BUSY_STEPS.1
+            } else {
+                BUSY_STEPS.0
+            };
+            match self.dice.pick(&enabled) {
+                Some(choice) if busy_steps < patience => {
+                    busy_steps += 1;
+                    self.take(choice)?;
+                }
+                next => {
+                    busy_steps = 0;
+                    self.deployment.is_busy = next.is_some();
+                    if let Some(outcome) = self.wait(next.is_some())? {
+                        return Ok(outcome);
+                    }
+                }
+            }
+        }
+        Ok(Outcome::TooLong)
+    }
+
+    pub(super) fn now(&self) -> i64 {
+        self.global.db.now_micros()
+    }
+
+    fn is_worker(&self, process: usize) -> bool {
+        self.global.config.actors[process].is_external && self.deployment.producer != Some(process)
+    }
+
+    /// Returns whether a process takes no step, not even for a timer.
+    pub(super) fn is_paused(&self, process: usize) -> bool {
+        let is_pause = self.plan.fault.is_some_and(|f| f.kind == FaultKind::Pause);
+        is_pause && self.delay.is_some_and(|delay| delay.process == process)
+    }
+
+    fn enabled(&mut self) -> Vec<Choice> {
+        let mut enabled = Vec::new();
+        self.global.work_choices(&mut enabled);
+        enabled.retain(|choice| match (*choice, self.delay) {
+            (Choice::Step(ProcessId(own), _), Some(delay)) if usize::from(own) == delay.process => {
+                let action = self.global.action_of(*choice);
+                !self.is_paused(delay.process)
+                    && !matches!(action, Some(Action::Local(ClientAction::DeliverReply)))
+            }
+            (choice, _) => is_work(choice),
+        });
+        for (&process, &due) in &self.deployment.starts {
+            if due <= self.now() {
+                enabled.extend(self.global.worker_start(process));
+            }
+        }
+        enabled
+    }
+
+    /// Takes an enabled step, with the fault or the job that is aimed at it.
+    fn take(&mut self, choice: Choice) -> Result<(), PathAbort> {
+        let process = self.global.process_of(choice);
+        let Some(process) = process.filter(|process| self.is_worker(*process)) else {
+            self.apply(choice)?;
+            // The job that has just been added may be done before anyone waits.
+            return self.check_end();
+        };
+        let Some(site) = places::site(self.global, choice) else {
+            return self.apply_preemptibly(process, choice);
+        };
+        let connection = match self.global.action_of(choice) {
+            Some(Action::Run(local, _)) => Some(self.global.find_connection(process, *local)),
+            _ => None,
+        };
+        if let Some(fault) = self.fault_at(process, choice, (site, connection)) {
+            return self.inject(fault, process, choice, connection);
+        }
+        if connection.is_none() {
+            return self.apply(choice);
+        }
+        let brings_job = self.count_statement();
+        let is_disorderly = self.plan.is_disorderly && self.has_other_input(process, choice);
+        if is_disorderly && (brings_job || self.dice.chance(1, 4)) {
+            self.hold_reply(process)?;
+        }
+        self.apply_preemptibly(process, choice)?;
+        if brings_job {
+            self.add_job()?;
+        }
+        Ok(())
+    }
+
+    /// Counts a statement toward the arrival of the next job, and returns whether that is now.
+    fn count_statement(&mut self) -> bool {
+        let is_possible = self.deployment.is_ready && self.can_add_job();
+        match self.arrivals.front_mut().filter(|_| is_possible) {
+            Some(Arrival::AtStatement(0)) => true,
+            Some(Arrival::AtStatement(left)) => {
+                *left -= 1;
+                false
+            }
+            Some(Arrival::After(_)) | None => false,
+        }
+    }
+
+    /// Returns whether another reply or a notification could reach a worker before the reply to `choice`.
+    fn has_other_input(&self, process: usize, choice: Choice) -> bool {
+        self.global.node(process).pending.iter().any(|pending| {
+            matches!(pending.action, Action::Run(..) | Action::Notified(_))
+                && !matches!(choice, Choice::Step(_, own) if own.0 == pending.id)
+        })
+    }
+
+    fn hold_reply(&mut self, process: usize) -> Result<(), PathAbort> {
+        match self.hold_step(process) {
+            Some(hold) => self.apply(hold),
+            None => Ok(()),
+        }
+    }
+
+    fn hold_step(&self, process: usize) -> Option<Choice> {
+        let is_hold = |action: &ClientAction| *action == ClientAction::HoldReply;
+        self.global.local_step(process, is_hold)
+    }
+
+    fn is_another_active(&self, process: usize) -> bool {
+        let mut others = (0..self.global.state.processes.len()).filter(|other| *other != process);
+        others.any(|other| self.global.is_active(other))
+    }
+
+    /// Applies a step of a worker. Three times in ten, it stops in the middle of a statement if another
+    /// process could run there.
+    fn apply_preemptibly(&mut self, process: usize, choice: Choice) -> Result<(), PathAbort> {
+        let may_preempt = self.plan.is_disorderly
+            && self.bounds.preemptions > 0
+            && self.is_another_active(process)
+            && self.dice.chance(3, 10);
+        let mut limit = PREEMPTION_POINT_MAX;
+        while let Some(run) = choice.as_run().filter(|_| may_preempt && limit > 0) {
+            let point = 1 + self.dice.below(limit);
+            if self.global.has_preemption_point(run, point as u16) {
+                return self.apply(Choice::Preempt(run, point as u16));
+            }
+            limit = point - 1;
+        }
+        self.apply(choice)
+    }
+
+    pub(super) fn can_add_job(&self) -> bool {
+        let producer = self.deployment.producer;
+        producer.is_some_and(|producer| job_step(self.global, producer).is_some())
+    }
+
+    /// Adds the next job, as far as that is possible without waiting.
+    pub(super) fn add_job(&mut self) -> Result<(), PathAbort> {
+        let Some(producer) = self.deployment.producer else {
+            return Ok(());
+        };
+        let mut next = job_step(self.global, producer);
+        self.arrivals.pop_front();
+        self.tally.counts.jobs += 1;
+        while let Some(choice) = next {
+            self.apply(choice)?;
+            self.check_end()?;
+            // The statements of a command are interleaved with those of the workers.
+            if self.global.config.actors[producer].is_external {
+                break;
+            }
+            let mut enabled = self.enabled().into_iter();
+            next = enabled.find(|choice| self.global.process_of(*choice) == Some(producer));
+        }
+        self.last_arrival = self.now();
+        self.waiting.note_disturbance(self.now());
+        Ok(())
+    }
+
+    /// Returns the fault if it falls at a step. In an episode without one, learns the step's place.
+    fn fault_at(
+        &mut self,
+        process: usize,
+        choice: Choice,
+        (site, connection): (u64, Option<usize>),
+    ) -> Option<Fault> {
+        let previous = connection.and_then(|at| {
+            let previous = self.deployment.last_sites.insert(at, site);
+            previous.filter(|_| self.global.db.has_transaction(self.global.server_id(at)))
+        });
+        let has_work =
+            self.arrivals.len() < self.plan.arrivals.len() || self.plan.arrivals.is_empty();
+        let is_aimed = self.fault.is_some_and(|fault| fault.place.site == site);
+        if !has_work || !(is_aimed || self.plan.fault.is_none()) {
+            return None;
+        }
+        let place = Place {
+            site,
+            previous,
+            kind: places::kind(self.global, choice),
+        };
+        if self.plan.fault.is_none() {
+            self.tally.places.insert(place);
+        }
+        let is_possible = match self.fault?.kind {
+            FaultKind::Crash => self.global.config.actors[process].may_crash,
+            FaultKind::Pause => true,
+            FaultKind::SlowReply => self.hold_step(process).is_some(),
+            FaultKind::Drop(_) | FaultKind::Kill => {
+                connection.is_some_and(|at| self.global.is_connected(at))
+            }
+        };
+        let fault = self
+            .fault
+            .as_mut()
+            .filter(|f| f.place == place && is_possible)?;
+        if fault.passes > 0 {
+            fault.passes -= 1;
+            return None;
+        }
+        self.fault.take()
+    }
+
+    fn inject(
+        &mut self,
+        fault: Fault,
+        process: usize,
+        choice: Choice,
+        connection: Option<usize>,
+    ) -> Result<(), PathAbort> {
+        let mut after = None;
+        if fault.kind == FaultKind::SlowReply {
+            self.hold_reply(process)?;
+        }
+        let is_after = fault.is_after && matches!(fault.kind, FaultKind::Crash | FaultKind::Pause);
+        if is_after || fault.kind == FaultKind::SlowReply {
+            after = Some(self.global.state.path.len());
+            self.apply(choice)?;
+            if self.global.state.processes[process].phase != Phase::Running {
+                return Ok(());
+            }
+        }
+        let now = self.now();
+        self.deployment.injuries.push(Injury {
+            fault,
+            process,
+            step: self.global.state.path.len(),
+            after,
+            period: (now, None),
+            last_event: None,
+        });
+        self.waiting.note_disturbance(now);
+        let counts = &mut self.tally.counts;
+        counts.places_hit.insert(fault.place.digest());
+        let count: &mut FaultCount = match fault.kind {
+            FaultKind::Crash => &mut counts.crashes,
+            FaultKind::Pause => &mut counts.pauses,
+            FaultKind::SlowReply => &mut counts.slow_replies,
+            FaultKind::Drop(_) | FaultKind::Kill => &mut counts.drops,
+        };
+        count.all += 1;
+        count.during_work += u64::from(fault.place.is_work());
+        let id = ProcessId(process as u8);
+        match (fault.kind, choice, connection) {
+            (FaultKind::Crash, ..) => self.apply(Choice::Crash(id)),
+            (FaultKind::Drop(loss), Choice::Step(_, request), _) => {
+                self.apply(Choice::LoseConnection(id, request, loss))
+            }
+            (FaultKind::Kill, _, Some(at)) => self.apply(Choice::Kill(SessionId(at as u8))),
+            _ => {
+                self.delay = Some(Delay {
+                    process,
+                    since: now,
+                    until: now + fault.length,
+                });
+                Ok(())
+            }
+        }
+    }
+
+    fn end_delay(&mut self) {
+        let now = self.now();
+        let Some(delay) = self.delay.take() else {
+            return;
+        };
+        let longest = &mut self.tally.counts.longest_pause_ms;
+        *longest = (*longest).max((now.min(delay.until) - delay.since).unsigned_abs() / 1_000);
+        if let Some(injury) = self.deployment.injuries.last_mut() {
+            injury.period.1 = Some(now);
+        }
+        self.waiting.note_disturbance(now);
+    }
+
+    /// Ends the delay of another process in `cases` out of four, if `cause` is what may end it.
+    fn may_end_delay(&mut self, process: usize, cause: Wakener, cases: usize) {
+        let is_wakener = self.plan.fault.is_some_and(|fault| fault.wakener == cause);
+        let has_lasted = |delay: Delay| self.now() - delay.since > 100 * MILLISECOND;
+        let is_waiting = self
+            .delay
+            .is_some_and(|d| d.process != process && has_lasted(d));
+        if is_wakener && is_waiting && self.dice.chance(cases, 4) {
+            self.end_delay();
+        }
+    }
+
+    /// Applies a choice, checks the invariants, and accounts for its effects.
+    pub(super) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
+        let process = self.global.process_of(choice);
+        let event = match self.global.action_of(choice) {
+            Some(Action::Local(ClientAction::Report(line) | ClientAction::Call(line))) => {
+                Some(Arc::clone(line))
+            }
+            _ => None,
+        };
+        let has_rival = process.is_some_and(|process| self.has_rival(process));
+        let monitor_states = self.global.state.monitor_states.clone();
+        let commits = self.global.write_count();
+        let committed = self.global.db.committed_version();
+        self.tally.steps += 1;
+        match self.global.apply(choice) {
+            Err(PathAbort::Violation {
+                property: Property::Failed,
+                detail,
+                ..
+            }) if process == self.deployment.producer => {
+                return Err(
+                    ExploreError::Setup(format!("a job could not be added: {detail}")).into(),
+                );
+            }
+            result => result?,
+        }
+        let has_written = self.global.write_count() > commits;
+        self.checks.check_after_step(self.global, Some(committed))?;
+        let Some(process) = process.filter(|process| self.is_worker(*process)) else {
+            return Ok(());
+        };
+        self.track_instance(process, choice);
+        if has_written {
+            self.deployment
+                .commits
+                .insert(self.global.state.path.len() - 1);
+            self.tally.counts.overlaps += u64::from(has_rival);
+            self.waiting.has_worked = true;
+            self.may_end_delay(process, Wakener::Write, 1);
+        }
+        if let Some(line) = event {
+            let is_counted = monitor_states != self.global.state.monitor_states;
+            self.tally.counts.counted_events += u64::from(is_counted);
+            self.note_event(process, line);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a worker other than `process` has a statement under way or a transaction open.
+    fn has_rival(&self, process: usize) -> bool {
+        let connections = self.global.state.connections.iter().enumerate();
+        let owners = connections.map(|(at, conn)| (at, usize::from(conn.process)));
+        let mut rivals =
+            owners.filter(|(_, own)| *own != process && self.deployment.producer != Some(*own));
+        rivals.any(|(at, owner)| {
+            self.global.is_active(owner)
+                || self.global.db.has_transaction(self.global.server_id(at))
+        })
+    }
+
+    fn note_event(&mut self, process: usize, line: Arc<str>) {
+        self.tally.counts.events += 1;
+        let count = self.deployment.events.entry(line).or_default();
+        *count += 1;
+        let count = *count;
+        if count <= REPETITIONS_MAX {
+            let now = self.now();
+            self.waiting.note_event(now, count);
+            let injury = self.deployment.injuries.last_mut();
+            if let Some(injury) = injury.filter(|_| self.delay.is_some()) {
+                injury.last_event = Some(now);
+            }
+        }
+        // An event that is repeated shows that the job of the delayed worker has been taken over.
+        self.may_end_delay(process, Wakener::Event, if count > 1 { 3 } else { 1 });
+    }
+
+    /// Notes what the last choice means for a worker: an idle timer, an error, a start or an end.
+    fn track_instance(&mut self, process: usize, choice: Choice) {
+        let global = &*self.global;
+        let error = global.effects.response.as_ref().and_then(|r| r.error());
+        if let Some(error) = error.filter(|error| error.is_invalid_sql()) {
+            let label = &global.config.actors[process].name;
+            let first = &mut self.tally.invalid_sql;
+            first.get_or_insert_with(|| (Arc::clone(label), error.clone()));
+        }
+        let trie = &global.tries[global.config.actors[process].trie];
+        let entered = global.effects.entered.iter();
+        let mut emitted = entered.flat_map(|(_, node)| &trie.node(*node).emitted);
+        // A program that exits when it finds nothing to do is started again for later jobs.
+        let restarts = matches!(choice, Choice::Crash(_))
+            || emitted.any(|event| &*event.name == RESTART_EVENT)
+            || (global.effects.finished && self.deployment.producer.is_some());
+        let now = self.now();
+        if global.was_silent_timer() {
+            *self.waiting.silent_timers.entry(process).or_default() += 1;
+        }
+        if matches!(choice, Choice::Step(..)) {
+            self.deployment.starts.remove(&process);
+        }
+        if restarts {
+            self.deployment.starts.insert(process, now + RESTART_DELAY);
+            self.waiting.note_restart();
+            if self.delay.is_some_and(|delay| delay.process == process) {
+                self.end_delay();
+            }
+        }
+    }
+}

@@ -1,0 +1,427 @@
+//! The live mode, which runs workers that never exit through a series of random episodes.
+//!
+//! It is simulation testing in the manner of FoundationDB (Zhou et al., SIGMOD 2021, section 4). No
+//! state is remembered and nothing is undone, so the programs start once and handle many jobs.
+//!
+//! * `plan` draws the jobs and the fault of an episode, aimed at one of the `places`.
+//! * `episode` schedules its steps, and `waiting` lets time pass and ends it.
+//! * `story` says what happened in a counterexample.
+
+mod episode;
+mod places;
+mod plan;
+mod story;
+mod waiting;
+
+use rowlock_engine::interrupt;
+use rowlock_model::Property;
+use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
+use rowlock_model::live::LiveScope;
+use rowlock_model::note::{Note, Setting};
+use rowlock_model::schedule::Choice;
+use rowlock_model::verdict::{Exploration, Limits, Verdict};
+
+use self::episode::{Deployment, Episode, Outcome, Tally};
+use self::plan::{Arrival, Dice, LONG_SETTLING, MILLISECOND, Plan};
+use crate::error::ExploreError;
+use crate::explorer::{ActiveExploration, Explorer};
+use crate::program::LiveProgram;
+use crate::progress::{OnProgress, Progress};
+use crate::property::check::PropertyKind;
+use crate::state::global::{GlobalMark, PathAbort};
+
+/// The numbers of earlier episodes with which a failing one is tried again, if it passes alone.
+const EARLIER_EPISODES: [usize; 3] = [1, 2, 4];
+
+/// By how much each start from the setup is later than the one before, in microseconds. Another time
+/// gives the programs other seeds, and their runs histories of their own.
+const START_OFFSET: i64 = 100 * MILLISECOND;
+
+/// A sequence of episodes that is independent of all others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Series {
+    /// The seed of the check.
+    pub seed: u64,
+    /// The number of the series in its check.
+    pub number: u32,
+    /// The number of its episodes.
+    pub episodes: u32,
+}
+
+impl Explorer {
+    /// Runs a series of episodes of the processes, some of which must be
+    /// [live](crate::ProcessSpec::live). A process that calls
+    /// [`await_job`](crate::runtime::SimHost::await_job) adds their jobs. Without one, each
+    /// episode starts from the setup.
+    ///
+    /// Without a violation, the verdict is [`IncompleteReason::Episodes`] whatever was exercised. The
+    /// caller judges that from the [counts](rowlock_model::verdict::Counts::live) of all series.
+    ///
+    /// # Errors
+    /// See [`run`](Self::run).
+    #[doc(hidden)]
+    pub fn live(
+        self,
+        series: Series,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
+        let mut key_steps = Vec::new();
+        let mut found = self.run_limited(|run, limits| {
+            let (found, steps) = SeriesRun::new(run, limits).run(series, progress)?;
+            key_steps = steps;
+            Ok(found)
+        })?;
+        if let Some(violation) = found.verdict.violation_mut() {
+            story::highlight(violation, &key_steps);
+        }
+        found.scope.has_programs = true;
+        found.scope.has_virtual_time = true;
+        found.scope.live = Some(LiveScope {
+            seed: series.seed,
+            series: Some(series.number),
+        });
+        Ok(found)
+    }
+}
+
+/// A run that violates a property.
+struct Failure {
+    property: Property,
+    path: Vec<Choice>,
+    deployment: Deployment,
+    /// The server's time at its end.
+    end_micros: i64,
+    /// For how long the workers then went on in vain, if a job was lost.
+    wait_micros: Option<i64>,
+}
+
+/// Why an episode does not pass.
+enum Halt {
+    Failed(Box<Failure>),
+    /// The property is violated, but timers that were later than the bounds allow may be the cause.
+    Discarded(Property),
+    Inconclusive(Verdict),
+    Error(ExploreError),
+}
+
+/// A series in progress.
+struct SeriesRun<'a> {
+    run: &'a mut ActiveExploration,
+    limits: &'a Limits,
+    /// The state before any program has started, and the size of each trie there.
+    initial: (GlobalMark, Vec<usize>),
+    /// The number of times that the workers have started from that state.
+    deployments: i64,
+    deployment: Deployment,
+    tally: Tally,
+}
+
+impl<'a> SeriesRun<'a> {
+    fn new(run: &'a mut ActiveExploration, limits: &'a Limits) -> SeriesRun<'a> {
+        let sizes = run.global.tries.iter().map(|trie| trie.len()).collect();
+        SeriesRun {
+            initial: (run.global.mark(), sizes),
+            deployments: 0,
+            deployment: Deployment::new(&run.global),
+            tally: Tally::default(),
+            run,
+            limits,
+        }
+    }
+
+    fn programs(&self) -> impl Iterator<Item = &dyn LiveProgram> {
+        let specs = self.run.specs.iter();
+        specs.filter_map(|spec| spec.live.as_deref())
+    }
+
+    /// Returns the result, and the steps of its counterexample that a reader must see.
+    fn run(
+        mut self,
+        series: Series,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<(Exploration, Vec<usize>), ExploreError> {
+        self.run.global.config.recording = true;
+        let mut plans = Vec::new();
+        let halt = self.run_episodes(series, &mut plans, progress).err();
+        let tally = std::mem::take(&mut self.tally);
+        let mut notes = Vec::from_iter(self.programs().flat_map(LiveProgram::notes));
+        notes.extend(tally.discarded.as_ref().map(|property| {
+            let text = format!(
+                "some episodes are not counted: they violated `{property}`, but only after the \
+                 clock had skipped ahead by more than "
+            );
+            Note::assumption(text).setting(Setting::MaxDelay, " to reach their end")
+        }));
+        let mut key_steps = Vec::new();
+        let invalid_sql = tally.invalid_sql.as_ref().map(|(label, error)| {
+            format!(
+                "`{label}` went on after an error in its SQL: {}",
+                error.message
+            )
+        });
+        let cutoff = self.programs().find_map(LiveProgram::cutoff);
+        let mut counts = self.run.counts();
+        let verdict = match (halt, cutoff) {
+            (Some(Halt::Error(error)), _) => return Err(error),
+            (Some(Halt::Failed(failure)), _) => {
+                let failure = self.shrink(*failure, plans)?;
+                self.run.global.undo_to(self.initial.0);
+                let violation = self.run.counterexample(&failure.path)?;
+                let episode = tally.counts.episodes;
+                let story = story::tell(&self.run.global, &failure, &violation, series, episode);
+                key_steps = story.steps;
+                notes.splice(0..0, story.notes);
+                notes.extend(invalid_sql.map(Note::coverage));
+                violation.into()
+            }
+            (Some(Halt::Inconclusive(verdict @ Verdict::Unsupported(_))), _) => verdict,
+            (_, Some(cutoff)) if !interrupt::is_pending() => {
+                notes = cutoff.notes;
+                Verdict::Incomplete(cutoff.reason)
+            }
+            (Some(Halt::Inconclusive(verdict)), _) => verdict,
+            (None | Some(Halt::Discarded(_)), _) => match invalid_sql {
+                Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
+                None => Verdict::Incomplete(IncompleteReason::Episodes {
+                    count: tally.counts.episodes,
+                    seed: series.seed,
+                }),
+            },
+        };
+        self.run.global.undo_to(self.initial.0);
+        let mut live = tally.counts;
+        live.places = tally.places.iter().map(|place| place.digest()).collect();
+        live.occurred = self.occurred().collect();
+        counts.transitions = tally.steps;
+        counts.program_runs = self.programs().map(LiveProgram::runs).sum();
+        counts.live = Some(Box::new(live));
+        let mut found = Exploration::new(verdict, self.run.scope.clone());
+        found.counts = counts;
+        found.notes = notes;
+        Ok((found, key_steps))
+    }
+
+    /// Returns the names of the `sometimes` properties that have occurred.
+    fn occurred(&self) -> impl Iterator<Item = String> {
+        let ActiveExploration { checks, global, .. } = &*self.run;
+        let queries = checks.properties.iter().zip(&checks.occurred);
+        let queries =
+            queries.filter(|(p, occurred)| p.kind == PropertyKind::Sometimes && **occurred);
+        let monitors = global.monitors.iter().zip(&global.findings.occurred);
+        let monitors = monitors.filter(|(_, occurred)| **occurred);
+        let names = queries.map(|(property, _)| property.name.clone());
+        names.chain(monitors.map(|(monitor, _)| monitor.name().to_owned()))
+    }
+
+    /// Runs the episodes. `plans` receives those since the workers last started from the setup.
+    fn run_episodes(
+        &mut self,
+        series: Series,
+        plans: &mut Vec<Plan>,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<(), Halt> {
+        let mut dice = Dice::new(series.seed, series.number.into());
+        let has_producer = self.deployment.producer.is_some();
+        for number in 1..=series.episodes {
+            if number == 1 || !has_producer || self.deployment.exceeds_bounds {
+                self.forget();
+                self.deploy()?;
+                plans.clear();
+            }
+            let bounds = &self.run.bounds;
+            let mut plan = Plan::draw(&mut dice, bounds, &self.tally.places, has_producer);
+            // These see a job to its end, which shows its places and the last effects of faults.
+            let thorough = if has_producer { series.episodes } else { 1 };
+            if number == thorough {
+                plan.settling = LONG_SETTLING;
+            }
+            let result = self.episode(&plan);
+            plans.push(plan);
+            let has_ended = matches!(result, Ok(()) | Err(Halt::Failed(_)));
+            self.tally.counts.episodes += u64::from(has_ended);
+            match result {
+                // The next episode starts from the setup.
+                Err(Halt::Discarded(property)) => self.tally.discarded = Some(property),
+                result => result?,
+            }
+            let report = Progress {
+                transitions: self.tally.steps,
+                executions: number.into(),
+                ..Progress::default()
+            };
+            if let Some(reason) = report.report(self.limits.memory_bytes, progress) {
+                return Err(Halt::Inconclusive(Verdict::stopped(reason)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns to the setup, and drops all that the programs have done.
+    fn forget(&mut self) {
+        self.run.global.undo_to(self.initial.0);
+        for (trie, size) in self.run.global.tries.iter_mut().zip(&self.initial.1) {
+            trie.truncate(*size);
+        }
+        self.programs().for_each(LiveProgram::forget);
+    }
+
+    /// Returns to the setup, from which the workers start anew.
+    fn deploy(&mut self) -> Result<(), Halt> {
+        let global = &mut self.run.global;
+        global.undo_to(self.initial.0);
+        self.deployment = Deployment::new(global);
+        let mut started = self.run.checks.check_state(global);
+        if self.deployments > 0 {
+            started = started
+                .and_then(|()| global.apply(Choice::Advance(self.deployments * START_OFFSET)));
+        }
+        self.deployments += 1;
+        started.map_err(|abort| self.halt(abort))
+    }
+
+    fn episode(&mut self, plan: &Plan) -> Result<(), Halt> {
+        let ActiveExploration {
+            global,
+            checks,
+            bounds,
+            ..
+        } = &mut *self.run;
+        let known = (&mut self.deployment, &mut self.tally);
+        let episode = Episode::new((global, checks), known, bounds, plan);
+        let stopped = |reason: String| Err(Halt::Inconclusive(Verdict::stopped(reason)));
+        match episode.run(self.limits.depth as usize) {
+            Ok(Outcome::Done) => Ok(()),
+            Ok(Outcome::Lost(quiet, property)) => {
+                let mut failure = self.failure(property);
+                failure.path.truncate(quiet.steps);
+                failure.wait_micros = Some(failure.end_micros - quiet.micros);
+                failure.end_micros = quiet.micros;
+                failure.deployment.lateness = quiet.lateness;
+                Err(Halt::Failed(failure))
+            }
+            // The reason of the program takes the place of this one, unless a limit has stopped it.
+            Ok(Outcome::CutOff) => stopped(interrupt::description().unwrap_or_default()),
+            Ok(Outcome::Blocked) => stopped("adding a job does not finish".to_owned()),
+            Ok(Outcome::TooLong) => stopped(format!(
+                "an episode did not end in {} steps",
+                self.limits.depth
+            )),
+            Err(PathAbort::Violation { property, .. }) if self.deployment.exceeds_bounds => {
+                Err(Halt::Discarded(property))
+            }
+            Err(abort) => Err(self.halt(abort)),
+        }
+    }
+
+    fn failure(&mut self, property: Property) -> Box<Failure> {
+        Box::new(Failure {
+            property,
+            path: self.run.global.state.path.clone(),
+            deployment: std::mem::take(&mut self.deployment),
+            end_micros: self.run.global.db.now_micros(),
+            wait_micros: None,
+        })
+    }
+
+    fn halt(&mut self, abort: PathAbort) -> Halt {
+        match abort {
+            PathAbort::Violation { property, .. } => Halt::Failed(self.failure(property)),
+            PathAbort::Unsupported(what) => {
+                Halt::Inconclusive(Verdict::Unsupported(Box::new(what)))
+            }
+            PathAbort::Error(ExploreError::Interrupted(limit)) => {
+                Halt::Inconclusive(Verdict::stopped(limit))
+            }
+            PathAbort::Error(error) => Halt::Error(error),
+        }
+    }
+
+    /// Returns the first simpler run that violates the same property, or else `found`, with a pause
+    /// that is no longer than necessary. `plans` are those of the episodes of `found`.
+    fn shrink(
+        &mut self,
+        mut found: Failure,
+        mut plans: Vec<Plan>,
+    ) -> Result<Failure, ExploreError> {
+        let injury = found.deployment.injuries.last();
+        // The effect of a fault can show in a later episode.
+        let settling = injury.map_or(0, |injury| 2 * (found.end_micros - injury.period.0));
+        let fault = injury.map(|injury| injury.fault);
+        for tried in simpler_runs(&plans, fault, settling.min(LONG_SETTLING)) {
+            let other = self.failure_of(&tried, &found.property)?;
+            if let Some(other) =
+                other.filter(|o| plans.len() == 1 || o.path.len() < found.path.len())
+            {
+                (found, plans) = (other, tried);
+                break;
+            }
+        }
+        let injury = found.deployment.injuries.last();
+        if let Some(length) = injury.and_then(|injury| injury.shorter_length(found.end_micros))
+            && let Some(fault) = plans.iter_mut().rev().find_map(|plan| plan.fault.as_mut())
+        {
+            fault.length = length;
+            found = self.failure_of(&plans, &found.property)?.unwrap_or(found);
+        }
+        Ok(found)
+    }
+
+    /// Runs some episodes from the setup, and returns the run if it violates `property`.
+    fn failure_of(
+        &mut self,
+        plans: &[Plan],
+        property: &Property,
+    ) -> Result<Option<Failure>, ExploreError> {
+        if interrupt::is_pending() {
+            return Ok(None);
+        }
+        let deployed = self.deploy();
+        match deployed.and_then(|()| plans.iter().try_for_each(|plan| self.episode(plan))) {
+            Err(Halt::Failed(found)) if found.property == *property => Ok(Some(*found)),
+            Err(Halt::Error(error @ ExploreError::Internal(_))) => Err(error),
+            _ => Ok(None),
+        }
+    }
+}
+
+/// Returns the runs to try in place of one with these `plans`, the simplest first. `fault` is the last
+/// one that fell in it, and each run settles for at least `settling`.
+fn simpler_runs(plans: &[Plan], fault: Option<plan::Fault>, settling: i64) -> Vec<Vec<Plan>> {
+    let Some((last, earlier)) = plans.split_last() else {
+        return Vec::new();
+    };
+    let alone = Plan {
+        fault,
+        settling: last.settling.max(settling),
+        ..last.clone()
+    };
+    let mut runs = Vec::new();
+    if fault.is_some() {
+        runs.push(vec![Plan {
+            fault: None,
+            ..alone.clone()
+        }]);
+    }
+    let orderly = Plan {
+        is_disorderly: false,
+        arrivals: Vec::from_iter(last.arrivals.first().map(|_| Arrival::After(0))),
+        fault: fault.map(|fault| plan::Fault { passes: 0, ..fault }),
+        ..alone.clone()
+    };
+    let reseeded = |plan: &Plan, nth: u64| {
+        let seed = plan.seed.wrapping_add(nth);
+        vec![Plan {
+            seed,
+            ..plan.clone()
+        }]
+    };
+    if last.is_disorderly || last.arrivals.len() > 1 || !earlier.is_empty() {
+        runs.extend([0, 1].map(|nth| reseeded(&orderly, nth)));
+    }
+    if !earlier.is_empty() {
+        runs.extend([0, 1].map(|nth| reseeded(&alone, nth)));
+    }
+    let counts = EARLIER_EPISODES.into_iter().filter(|n| *n < earlier.len());
+    runs.extend(counts.map(|count| plans[earlier.len() - count..].to_vec()));
+    runs
+}

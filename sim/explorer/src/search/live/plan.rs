@@ -1,0 +1,270 @@
+//! Draws what happens in an episode: when its jobs arrive, which fault falls where, and for how long
+//! it goes on afterward.
+
+use std::collections::BTreeSet;
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
+use rowlock_model::schedule::Loss;
+use rowlock_model::verdict::Bounds;
+
+use super::places::{Place, PlaceKind};
+use crate::search::random::random_below;
+
+pub(super) const MILLISECOND: i64 = 1_000;
+pub(super) const SECOND: i64 = 1_000 * MILLISECOND;
+
+/// For how long the workers go on after the last job, if nothing says when it is done.
+pub(super) const SETTLING: i64 = 90 * SECOND;
+
+/// For how long they go on in the episodes that wait for leases to expire and long jobs to end.
+pub(super) const LONG_SETTLING: i64 = 2 * 3_600 * SECOND;
+
+/// The source of all random decisions.
+pub(super) struct Dice(ChaCha8Rng);
+
+impl Dice {
+    pub(super) fn new(seed: u64, stream: u64) -> Dice {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        rng.set_stream(stream);
+        Dice(rng)
+    }
+
+    pub(super) fn below(&mut self, n: usize) -> usize {
+        random_below(&mut self.0, n)
+    }
+
+    /// Returns true in `cases` out of `all` calls.
+    pub(super) fn chance(&mut self, cases: usize, all: usize) -> bool {
+        self.below(all) < cases
+    }
+
+    pub(super) fn pick<T: Copy>(&mut self, items: &[T]) -> Option<T> {
+        items.get(self.below(items.len())).copied()
+    }
+
+    /// Returns a duration of about `least` to `most`, of which each power of two is equally likely.
+    fn log_uniform(&mut self, least: i64, most: i64) -> i64 {
+        let halvings = (most / least).max(1).ilog2() as usize;
+        let upper = most >> self.below(halvings.max(1));
+        upper - self.below(upper as usize / 2) as i64
+    }
+}
+
+/// When a job arrives, counted from the previous one or from the start of the episode.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Arrival {
+    /// After this many microseconds.
+    After(i64),
+    /// Between the execution of a worker's statement and its reply, after this many others.
+    AtStatement(usize),
+}
+
+/// What can end a pause early. The paused worker then meets another that is in the middle of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wakener {
+    Nothing,
+    Event,
+    Write,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FaultKind {
+    Crash,
+    /// The worker takes no step.
+    Pause,
+    /// The worker gets no reply, but its timers fire.
+    SlowReply,
+    Drop(Loss),
+    Kill,
+}
+
+impl FaultKind {
+    /// Returns whether the fault only makes a worker slow.
+    pub(super) fn is_delay(self) -> bool {
+        matches!(self, FaultKind::Pause | FaultKind::SlowReply)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fault {
+    pub(super) kind: FaultKind,
+    pub(super) place: Place,
+    /// How often a worker passes the place before the fault falls there.
+    pub(super) passes: usize,
+    /// Whether a crash or a pause follows the step at the place, instead of preceding it.
+    pub(super) is_after: bool,
+    /// The greatest length of a pause or a slow reply, in microseconds.
+    pub(super) length: i64,
+    pub(super) wakener: Wakener,
+}
+
+/// The decisions that are made before an episode starts.
+#[derive(Clone, Debug)]
+pub(super) struct Plan {
+    /// The seed of the remaining ones.
+    pub(super) seed: u64,
+    pub(super) arrivals: Vec<Arrival>,
+    pub(super) fault: Option<Fault>,
+    /// Whether statements are preempted, and replies overtaken by other inputs.
+    pub(super) is_disorderly: bool,
+    /// How long a timer may wait for that of another worker, so that both fire together.
+    pub(super) gathering: i64,
+    /// For how long the workers go on after the last job, event or fault.
+    pub(super) settling: i64,
+}
+
+/// Returns the greatest length of a pause in microseconds, which is 0 if there may be none.
+pub(super) fn max_delay(bounds: &Bounds) -> i64 {
+    /// Longer pauses show nothing more, and would overflow the servers' timestamps.
+    const YEAR_MS: u64 = 365 * 86_400_000;
+    match bounds.delays {
+        Some(0) => 0,
+        _ => bounds.max_delay_ms.min(YEAR_MS) as i64 * MILLISECOND,
+    }
+}
+
+impl Plan {
+    /// Draws a plan. It has no fault until some `places` are known.
+    pub(super) fn draw(
+        dice: &mut Dice,
+        bounds: &Bounds,
+        places: &BTreeSet<Place>,
+        has_producer: bool,
+    ) -> Plan {
+        let jobs = if has_producer { 1 + dice.below(3) } else { 0 };
+        let arrivals = Vec::from_iter((0..jobs).map(|_| match dice.below(3) {
+            0 => Arrival::After(0),
+            1 => Arrival::After(dice.log_uniform(10 * MILLISECOND, 5 * SECOND)),
+            _ => Arrival::AtStatement(dice.below(8)),
+        }));
+        // The other episodes find the places, and the races that a fault would disturb.
+        let has_fault = dice.chance(5, 6);
+        let fault = Fault::draw(dice, bounds, places, jobs).filter(|_| has_fault);
+        let abandons_work = fault.is_some_and(|fault| !fault.kind.is_delay());
+        // Waiting costs the most, and pays off where a lease may be left to expire.
+        let settling = if dice.chance(1, if abandons_work { 4 } else { 32 }) {
+            LONG_SETTLING
+        } else if has_producer && dice.chance(1, 2) {
+            // The next episode lets the workers go on anyway.
+            0
+        } else {
+            dice.log_uniform(SECOND, SETTLING)
+        };
+        Plan {
+            seed: dice.0.next_u64(),
+            arrivals,
+            fault,
+            is_disorderly: dice.chance(2, 3),
+            // Workers whose polls have drifted apart would otherwise never claim together again.
+            gathering: if dice.chance(1, 3) {
+                2 * SECOND
+            } else {
+                50 * MILLISECOND
+            },
+            settling,
+        }
+    }
+}
+
+impl Fault {
+    fn draw(
+        dice: &mut Dice,
+        bounds: &Bounds,
+        places: &BTreeSet<Place>,
+        jobs: usize,
+    ) -> Option<Fault> {
+        let longest = max_delay(bounds);
+        let loss = dice.pick(&[Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning])?;
+        let weights = [
+            (FaultKind::Pause, longest > 0, 3),
+            (FaultKind::SlowReply, longest > 0, 1),
+            (FaultKind::Crash, bounds.crashes > 0, 3),
+            (FaultKind::Drop(loss), bounds.drops > 0, 3),
+            (FaultKind::Kill, bounds.kills > 0, 3),
+        ];
+        let allowed = weights.into_iter().filter(|(_, is_allowed, _)| *is_allowed);
+        let kinds = allowed.flat_map(|(kind, _, weight)| std::iter::repeat_n(kind, weight));
+        let kind = dice.pick(&Vec::from_iter(kinds))?;
+
+        let needs_statement = !matches!(kind, FaultKind::Crash | FaultKind::Pause);
+        let of_kind = |wanted| Vec::from_iter(places.iter().copied().filter(|p| p.kind == wanted));
+        let weights = [
+            (PlaceKind::Event, if needs_statement { 0 } else { 8 }),
+            (PlaceKind::Write, 5),
+            (PlaceKind::Read, 2),
+            (PlaceKind::Other, 1),
+        ];
+        let known = weights.into_iter().filter(|(k, _)| !of_kind(*k).is_empty());
+        let kinds = known.flat_map(|(kind, weight)| std::iter::repeat_n(kind, weight));
+        let place_kind = dice.pick(&Vec::from_iter(kinds))?;
+        Some(Fault {
+            kind,
+            place: dice.pick(&of_kind(place_kind))?,
+            // Without a producer, the setup has an unknown number of jobs.
+            passes: match jobs {
+                0 => usize::from(dice.chance(1, 8)),
+                _ => dice.below(jobs) * dice.below(2),
+            },
+            is_after: dice.chance(1, 2),
+            // The longest delay outlasts any lease, and the others end between two timeouts.
+            length: if dice.chance(2, 5) {
+                longest
+            } else {
+                dice.log_uniform(SECOND, longest.max(1))
+            },
+            wakener: dice.pick(&[
+                Wakener::Event,
+                Wakener::Event,
+                Wakener::Write,
+                Wakener::Nothing,
+            ])?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn faults(bounds: &Bounds) -> Vec<Fault> {
+        let place = |kind| Place {
+            site: 1,
+            previous: None,
+            kind,
+        };
+        let places = BTreeSet::from([PlaceKind::Event, PlaceKind::Write].map(place));
+        let mut dice = Dice::new(1, 1);
+        let plans = (0..200).map(|_| Plan::draw(&mut dice, bounds, &places, true));
+        plans.filter_map(|plan| plan.fault).collect()
+    }
+
+    #[test]
+    fn only_the_faults_that_the_bounds_allow_are_drawn() {
+        let no_delays = Bounds {
+            delays: Some(0),
+            ..Bounds::default()
+        };
+        assert!(faults(&no_delays).is_empty());
+        let crashes = faults(&Bounds {
+            crashes: 1,
+            ..no_delays
+        });
+        assert!(!crashes.is_empty());
+        assert!(crashes.iter().all(|fault| fault.kind == FaultKind::Crash));
+    }
+
+    #[test]
+    fn pauses_stay_within_the_longest_delay_and_slow_replies_follow_statements() {
+        for max_delay_ms in [1, 2_000, 3_600_000] {
+            let bounds = Bounds {
+                max_delay_ms,
+                ..Bounds::default()
+            };
+            for fault in faults(&bounds) {
+                assert!((1..=max_delay(&bounds)).contains(&fault.length));
+                assert!(fault.kind == FaultKind::Pause || fault.place.kind == PlaceKind::Write);
+            }
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Says what happened in a counterexample of the live mode, most of whose steps are polls.
+
+use std::collections::BTreeSet;
+
+use rowlock_model::Outcome;
+use rowlock_model::cause::Fact;
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::live::rough_duration_text;
+use rowlock_model::note::{Note, Setting};
+use rowlock_model::program::TIME_GRID;
+use rowlock_model::schedule::{Choice, Event};
+use rowlock_model::sql_text::Verb;
+use rowlock_model::verdict::Violation;
+
+use super::episode::Injury;
+use super::plan::{FaultKind, SECOND};
+use super::{Failure, Series};
+use crate::state::global::GlobalState;
+
+/// The least lateness of a timer that is worth a note, in microseconds.
+const NOTABLE_LATENESS: i64 = 5 * SECOND;
+
+/// The number of events and writes that are shown from the end of a run, and from the victim of a fault
+/// before that.
+const LAST_STEPS: usize = 3;
+const STEPS_BEFORE_FAULT: usize = 2;
+
+/// The notes on a counterexample, and the steps that they are about.
+pub(super) struct Story {
+    pub(super) notes: Vec<Note>,
+    pub(super) steps: Vec<usize>,
+}
+
+fn duration(micros: i64) -> String {
+    rough_duration_text(micros.unsigned_abs() / 1_000)
+}
+
+/// Describes a fault, such as "`worker-1` pauses for 16 min after step 31".
+fn describe(global: &GlobalState, injury: &Injury, end_micros: i64) -> String {
+    let label = &global.config.actors[injury.process].name;
+    let (since, until) = injury.period;
+    let micros = until.unwrap_or(end_micros) - since;
+    let is_brief = micros < TIME_GRID;
+    let length = duration(micros);
+    // Reports count steps from 1.
+    let step = injury.step + 1;
+    match (injury.fault.kind, injury.after.map(|at| at + 1)) {
+        (FaultKind::Pause | FaultKind::SlowReply, _) if is_brief => {
+            format!("`{label}` is held up for a moment")
+        }
+        (FaultKind::Crash, _) => format!("`{label}` crashes in step {step}"),
+        (FaultKind::Pause, Some(after)) => {
+            format!("`{label}` pauses for {length} after step {after}")
+        }
+        (FaultKind::Pause, None) => format!("`{label}` pauses for {length}"),
+        (FaultKind::SlowReply, after) => {
+            let sent = after.unwrap_or(step);
+            format!("`{label}` waits {length} for the reply to step {sent}")
+        }
+        (FaultKind::Drop(_) | FaultKind::Kill, _) => {
+            format!("`{label}` loses a connection in step {step}")
+        }
+    }
+}
+
+/// Returns whether an event is a step of this process that sends or reports something.
+fn is_action_of(event: &Event, process: usize) -> bool {
+    matches!(event.choice, Choice::Step(own, _) if usize::from(own.0) == process)
+        && event.statement.is_some()
+        && !matches!(
+            event.action(),
+            Some(ClientAction::HoldReply | ClientAction::DeliverReply)
+        )
+}
+
+/// Returns whether a step is an event, or a statement that changes rows. If it `commits` changes, it
+/// may have made them in a function or a subquery.
+fn is_work(event: &Event, commits: bool) -> bool {
+    match (event.action(), &event.outcome) {
+        (Some(action), _) => matches!(action, ClientAction::Report(_) | ClientAction::Call(_)),
+        (None, Some(Outcome::Done(result))) if event.statement.is_some() => {
+            let is_write = Verb::of_tag(&result.tag).is_write() && result.affected > 0;
+            is_write || (commits && !result.rows.is_empty())
+        }
+        (None, _) => false,
+    }
+}
+
+/// Tells the story of `violation`, which is the counterexample of `failure`. The original run of that
+/// failed in this `episode` of `series`.
+pub(super) fn tell(
+    global: &GlobalState,
+    failure: &Failure,
+    violation: &Violation,
+    series: Series,
+    episode: u64,
+) -> Story {
+    let events = &violation.schedule.events;
+    let mut notes = Vec::new();
+    let is_work = |at: &usize| is_work(&events[*at], failure.deployment.commits.contains(at));
+    let mut steps = Vec::from_iter((0..events.len()).rev().filter(is_work).take(LAST_STEPS));
+    let is_event = |at: &usize| matches!(events[*at].action(), Some(ClientAction::Report(_)));
+    steps.extend((0..events.len()).rev().filter(is_event).take(LAST_STEPS));
+    let mut injuries = failure.deployment.injuries.clone();
+    injuries.retain(|injury| injury.step < events.len() || injury.after.is_some());
+    let mut text = format!("found in episode {episode} of series {}; ", series.number);
+    if let Some((last, earlier)) = injuries.split_last() {
+        let mut injury = last.clone();
+        let (before, later) = events.split_at(injury.step.min(events.len()));
+        let is_own = |at: &usize| is_action_of(&events[*at], injury.process);
+        let work = (0..before.len()).rev().filter(is_own).filter(is_work);
+        steps.extend(work.take(STEPS_BEFORE_FAULT));
+        let next = later.iter().position(|e| is_action_of(e, injury.process));
+        let is_pause = injury.fault.kind == FaultKind::Pause;
+        steps.extend(next.filter(|_| is_pause).map(|at| before.len() + at));
+        let previous = before.iter().rposition(|e| is_action_of(e, injury.process));
+        injury.after = injury.after.or(previous);
+        steps.extend(injury.after);
+        steps.extend((!injury.fault.kind.is_delay()).then_some(injury.step));
+        text += &format!(
+            "in this run {}",
+            describe(global, &injury, failure.end_micros)
+        );
+        if !earlier.is_empty() {
+            text += &format!(", the last of {} faults", injuries.len());
+        }
+    } else {
+        text += "this run has no fault";
+    }
+    let lateness = failure.deployment.lateness;
+    if lateness >= NOTABLE_LATENESS {
+        text += &format!(", and timers fire up to {} late", duration(lateness));
+    }
+    let has_delay = injuries
+        .last()
+        .is_some_and(|last| last.fault.kind.is_delay());
+    notes.push(if has_delay || lateness >= NOTABLE_LATENESS {
+        Note::hint(text + "; ").setting(Setting::MaxDelay, " limits such delays")
+    } else {
+        Note::hint(text)
+    });
+    notes.extend(failure.wait_micros.map(|micros| {
+        Note::hint(match micros {
+            ..SECOND => "after the last step, every worker has ended or waits forever".to_owned(),
+            _ => format!(
+                "after the last step, the workers went on for {} without meeting it",
+                duration(micros)
+            ),
+        })
+    }));
+    Story { notes, steps }
+}
+
+/// Adds `steps` and the last job to the relevant events of a counterexample. The advances of the clock
+/// between polls are dropped from them, and from its cause.
+pub(super) fn highlight(violation: &mut Violation, steps: &[usize]) {
+    let events = &violation.schedule.events;
+    let is_advance = |at: &usize| matches!(events[*at].choice, Choice::Advance(_));
+    let mut relevant = BTreeSet::from_iter(violation.relevant_events.iter().chain(steps).copied());
+    relevant.retain(|at| *at < events.len() && !is_advance(at));
+    if let Some(trace) = &mut violation.trace {
+        let facts = &mut trace.cause.facts;
+        facts.retain(|fact| !matches!(fact, Fact::Fault(at) if is_advance(at)));
+        relevant.extend(facts.iter().flat_map(Fact::steps));
+    }
+    let is_job = |event: &Event| matches!(event.action(), Some(ClientAction::Enqueue(_)));
+    relevant.extend(events.iter().rposition(is_job));
+    violation.relevant_events = relevant.into_iter().collect();
+}

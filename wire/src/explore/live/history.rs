@@ -1,0 +1,269 @@
+//! The runs of one program in the live mode, and what each has done.
+//!
+//! A history is one line of inputs. The explorer can follow it again, to replay and explain a
+//! counterexample, but it cannot leave it: the run has moved on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rowlock_engine::protocol::ClientReply;
+use rowlock_engine::splitmix;
+use rowlock_explorer::Cutoff;
+use rowlock_explorer::runtime::RequestOrigin;
+use rowlock_model::call_stack::CallStack;
+use rowlock_program::{Files, Program, seed};
+
+use super::SeriesSeed;
+use crate::explore::calls::{Exchange, RecordedCall};
+use crate::explore::run::{Behavior, Run};
+use crate::explore::supervision::Denials;
+use crate::explore::tokens::Tokens;
+use crate::explore::virtual_clock::VirtualClock;
+use crate::explore::{Client, ProgramLimits, Stop, sql_of};
+use crate::{Greeting, protocol_of};
+
+/// The index of a step among those of all runs of a program.
+pub(super) type StepId = usize;
+
+/// Something that a program reacts to.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Input {
+    Start,
+    /// The expiry of the timers that are due.
+    Timer,
+    /// The notifications in the report of this reply, on an idle session.
+    Notification(usize, Arc<ClientReply>),
+    /// A reply to the outstanding request of a session.
+    Reply(usize, Arc<ClientReply>),
+    /// The response of a service to the call with this number.
+    Response(usize),
+}
+
+/// An input and the program's reaction to it.
+pub(super) struct Step {
+    input: Input,
+    /// When the input arrived, in microseconds since 1970.
+    time: i64,
+    /// The response, if the input is one.
+    exchange: Option<Exchange>,
+    pub(super) behavior: Behavior,
+    /// When the program's first timer is due afterward.
+    pub(super) timer_due: Option<i64>,
+}
+
+/// One run, from its start.
+struct History {
+    program: Program,
+    /// The number of its instance, and the time of its start.
+    key: (u64, i64),
+    steps: Vec<StepId>,
+    /// `None` once it has ended, or its instance has started again.
+    run: Option<Run>,
+}
+
+/// All runs of one program in a series.
+pub(super) struct Histories {
+    pub(super) client: Client,
+    greeting: Greeting,
+    seed: SeriesSeed,
+    histories: Vec<History>,
+    /// Each step, with the index of its history and its position in that.
+    steps: Vec<(Rc<Step>, usize, usize)>,
+    /// The number of times that the program was started.
+    pub(super) runs: u64,
+    /// The first reason why a run could not go on.
+    pub(super) cutoff: Option<Cutoff>,
+    pub(super) denials: Denials,
+}
+
+/// Gives a run an input at `time`, and returns its reaction.
+fn deliver(
+    run: &mut Run,
+    (input, exchange): (&Input, Option<&Exchange>),
+    time: i64,
+    limits: &ProgramLimits,
+) -> Result<Behavior, Stop> {
+    if *input != Input::Start {
+        run.set_time(time);
+    }
+    match input {
+        Input::Start => {}
+        Input::Timer => return run.expire_due_timers(time, limits),
+        Input::Notification(session, reply) => run.notify(*session, reply),
+        Input::Reply(session, reply) => run.reply(*session, reply),
+        Input::Response(number) => run.respond(*number, exchange.expect("it has been fetched")),
+    }
+    run.settle(limits)
+}
+
+/// Returns whether two reactions are the same statements on the same sessions, and the same calls.
+fn are_alike(a: &Behavior, b: &Behavior) -> bool {
+    let form = |behavior: &Behavior| {
+        let requests = behavior.requests.iter();
+        let requests = requests.map(|(at, request)| (*at, sql_of(&request.masked()).to_owned()));
+        (Vec::from_iter(requests), behavior.calls.len())
+    };
+    form(a) == form(b)
+}
+
+impl Histories {
+    pub(super) fn new(client: Client, greeting: Greeting, seed: SeriesSeed) -> Histories {
+        Histories {
+            client,
+            greeting,
+            seed,
+            histories: Vec::new(),
+            steps: Vec::new(),
+            runs: 0,
+            cutoff: None,
+            denials: Denials::default(),
+        }
+    }
+
+    /// Ends all runs, and drops their histories.
+    pub(super) fn forget(&mut self) {
+        self.histories.clear();
+        self.steps.clear();
+    }
+
+    pub(super) fn step(&self, id: StepId) -> Rc<Step> {
+        Rc::clone(&self.steps[id].0)
+    }
+
+    /// Starts a run with a seed of its own. Two runs that shared one would generate the same UUIDs.
+    fn launch(&self, program: &Program, key: (u64, i64), denials: Denials) -> Result<Run, Stop> {
+        let (instance, time) = key;
+        let own = seed::nth(self.seed.seed, self.client.position, instance);
+        let in_series = splitmix::nth(own.wrapping_add(u64::from(self.seed.series) << 40));
+        let seed = splitmix::nth(in_series ^ time.abs_diff(self.seed.start_micros));
+        let mut run = Run::start_in(
+            &Files::default(),
+            &program.clone().speaking(protocol_of(self.greeting.dialect)),
+            &self.greeting,
+            Some((VirtualClock::new(time, 0), seed)),
+            self.client.supervision,
+            denials,
+        )?;
+        run.ignores_cancels = true;
+        Ok(run)
+    }
+
+    /// Returns the first step of the run of `program` that an instance starts at `time`, or `None`
+    /// if it cannot be run.
+    pub(super) fn start(&mut self, program: Program, instance: u64, time: i64) -> Option<StepId> {
+        let key = (instance, time);
+        if let Some(known) = self.histories.iter().find(|history| history.key == key) {
+            return known.steps.first().copied();
+        }
+        for earlier in self.histories.iter_mut().filter(|h| h.key.0 == instance) {
+            earlier.run = None;
+        }
+        self.runs += 1;
+        let run = self.launch(&program, key, self.denials.clone());
+        let run = run.inspect_err(|stop| self.cut_off(stop)).ok()?;
+        self.histories.push(History {
+            program,
+            key,
+            steps: Vec::new(),
+            run: Some(run),
+        });
+        self.extend(self.histories.len() - 1, Input::Start, None, time)
+    }
+
+    /// Returns the step that follows `previous` after an input at `time`. Returns `None` if the run
+    /// cannot go on, or has had another input. `call` is the one that a response belongs to.
+    pub(super) fn follow(
+        &mut self,
+        previous: StepId,
+        (input, call): (Input, Option<&RecordedCall>),
+        time: i64,
+    ) -> Option<StepId> {
+        let (_, history, position) = self.steps[previous];
+        if let Some(&next) = self.histories[history].steps.get(position + 1) {
+            let known = &self.steps[next].0;
+            return (known.input == input && known.time == time).then_some(next);
+        }
+        self.histories[history].run.as_ref()?;
+        let exchange = call.map(|call| Exchange::fetch(call, self.client.limits.timeout));
+        let exchange = exchange.transpose().inspect_err(|stop| self.cut_off(stop));
+        self.extend(history, input, exchange.ok()?, time)
+    }
+
+    fn extend(
+        &mut self,
+        history: usize,
+        input: Input,
+        exchange: Option<Exchange>,
+        time: i64,
+    ) -> Option<StepId> {
+        let mut run = self.histories[history].run.take()?;
+        let limits = &self.client.limits;
+        let behavior = deliver(&mut run, (&input, exchange.as_ref()), time, limits);
+        let behavior = behavior.inspect_err(|stop| self.cut_off(stop)).ok()?;
+        let step = Step {
+            input,
+            time,
+            exchange,
+            timer_due: run.timer_due(),
+            behavior,
+        };
+        let id = self.steps.len();
+        let own = &mut self.histories[history];
+        own.run = step.behavior.exit.is_none().then_some(run);
+        self.steps.push((Rc::new(step), history, own.steps.len()));
+        own.steps.push(id);
+        Some(id)
+    }
+
+    fn cut_off(&mut self, stop: &Stop) {
+        let cutoff = stop.describe(&self.client.name, &self.client.limits);
+        self.cutoff.get_or_insert(cutoff);
+    }
+
+    /// Returns the call stack of each of these requests, which is empty if it is unknown.
+    pub(super) fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
+        let wanted = BTreeSet::from_iter(origins.iter().map(|origin| origin.step));
+        let mut logged = BTreeMap::new();
+        for history in &self.histories {
+            if let Some(last) = history.steps.iter().rposition(|id| wanted.contains(id)) {
+                self.log_stacks(history, &history.steps[..=last], &mut logged);
+            }
+        }
+        let stack = |origin: &RequestOrigin| {
+            let found = logged.get(&(origin.step, origin.session)).cloned();
+            found.or_else(|| {
+                let mut requests = self.steps[origin.step].0.behavior.requests.iter();
+                let (_, request) = requests.find(|(at, _)| *at == origin.session)?;
+                Some(self.client.program.stack_in_comment(sql_of(request)))
+            })
+        };
+        Vec::from_iter(origins.iter().map(|o| stack(o).unwrap_or_default()))
+    }
+
+    /// Repeats the first `steps` of a history with a stack logger, for as long as the program follows.
+    fn log_stacks(
+        &self,
+        history: &History,
+        steps: &[StepId],
+        logged: &mut BTreeMap<(StepId, usize), CallStack>,
+    ) -> Option<()> {
+        // The search may have used up the time.
+        let limits = ProgramLimits {
+            deadline: None,
+            ..self.client.limits.clone()
+        };
+        let program = history.program.clone().with_stack_logger();
+        let run = self.launch(&program, history.key, Denials::default());
+        let mut run = run.ok()?;
+        for &id in steps {
+            let step = &self.steps[id].0;
+            let input = (&step.input, step.exchange.as_ref());
+            let behavior = deliver(&mut run, input, step.time, &limits).ok()?;
+            are_alike(&behavior, &step.behavior).then_some(())?;
+            let stacks = behavior.stacks.into_iter();
+            logged.extend(stacks.map(|(session, stack)| ((id, session), stack)));
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,104 @@
+//! Runs programs in the live mode: one run for each instance, with the values that it really sends.
+//!
+//! * `history` drives the runs, and keeps the one line of inputs that each has had.
+//! * `process` presents a worker, and the command that adds jobs, to the explorer.
+//! * `setup` runs the setup command under virtual time, so that a seed means the same every time.
+
+mod history;
+mod process;
+mod setup;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use rowlock_engine::protocol::Protocol;
+use rowlock_explorer::runtime::RequestOrigin;
+use rowlock_explorer::{Cutoff, LiveProgram, ProcessSpec};
+use rowlock_model::call_stack::CallStack;
+use rowlock_model::note::Note;
+use rowlock_program::Program;
+
+use self::history::Histories;
+pub use self::setup::{run_setup, start_micros};
+use super::Client;
+use crate::Greeting;
+
+/// What the seeds of the runs in one series depend on.
+#[derive(Clone, Copy, Debug)]
+pub struct SeriesSeed {
+    /// The seed of the check.
+    pub seed: u64,
+    /// The number of the series.
+    pub series: u32,
+    /// The server's time at the start of the series, in microseconds since 1970.
+    pub start_micros: i64,
+}
+
+impl Client {
+    /// Returns a process whose instances the live mode starts, and starts again after a crash.
+    pub fn into_worker(self, server: &dyn Protocol, seed: SeriesSeed) -> ProcessSpec {
+        let may_fail = self.may_fail;
+        let (name, shared) = self.into_histories(server, seed);
+        let program = Rc::clone(&shared);
+        let main = move |worker| {
+            let shared = Rc::clone(&shared);
+            async move { process::work(&shared.0, worker, may_fail).await }
+        };
+        ProcessSpec::new(name, main).live(program)
+    }
+
+    /// Returns a process that adds each job by running the program that `program_for` returns for
+    /// its number.
+    pub fn into_producer(
+        self,
+        server: &dyn Protocol,
+        seed: SeriesSeed,
+        program_for: impl Fn(u32) -> Program + 'static,
+    ) -> ProcessSpec {
+        let (name, shared) = self.into_histories(server, seed);
+        let program = Rc::clone(&shared);
+        let program_for = Rc::new(program_for);
+        let main = move |worker| {
+            let shared = Rc::clone(&shared);
+            let program_for = Rc::clone(&program_for);
+            async move { process::produce(&shared.0, worker, &*program_for).await }
+        };
+        ProcessSpec::new(name, main).live(program)
+    }
+
+    fn into_histories(self, server: &dyn Protocol, seed: SeriesSeed) -> (String, Rc<Shared>) {
+        let name = self.name.clone();
+        let histories = Histories::new(self, Greeting::anonymous(server), seed);
+        (name, Rc::new(Shared(RefCell::new(histories))))
+    }
+}
+
+struct Shared(RefCell<Histories>);
+
+impl LiveProgram for Shared {
+    fn runs(&self) -> u64 {
+        self.0.borrow().runs
+    }
+
+    fn cutoff(&self) -> Option<Cutoff> {
+        let histories = self.0.borrow();
+        let cutoff = histories.cutoff.clone();
+        histories.denials.explain(&histories.client.name, cutoff)
+    }
+
+    fn notes(&self) -> Vec<Note> {
+        let histories = self.0.borrow();
+        let name = &histories.client.name;
+        let denials = &histories.denials;
+        let notes = [denials.note(name), denials.note_on_files(name)];
+        notes.into_iter().flatten().collect()
+    }
+
+    fn forget(&self) {
+        self.0.borrow_mut().forget();
+    }
+
+    fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
+        self.0.borrow().stacks(origins)
+    }
+}

@@ -1,0 +1,232 @@
+//! The simulated processes that stand for the runs of the live mode.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use rowlock_engine::protocol::ClientReply;
+use rowlock_explorer::runtime::{RequestOrigin, SimHost, SimSession};
+use rowlock_explorer::{Worker, output_tail};
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::program::{CALL_STEP, WAKE_STEP};
+use rowlock_model::{ErrorClass, Host, Session, Value};
+use rowlock_program::{Exit, Program};
+
+use super::history::{Histories, Input, StepId};
+use crate::explore::calls::RecordedCall;
+use crate::explore::listens;
+use crate::explore::process::{Ended, report, send};
+use crate::explore::seeds::instance_number;
+use crate::explore::tokens::SECOND;
+use crate::explore::waiting::{cut_off, notification};
+
+/// The shortest wait for a reply after which a program may give up, in microseconds.
+const SHORTEST_TIMEOUT: i64 = SECOND;
+
+/// The time that passes in a step that reads the wall clock, in microseconds. The readings of a step
+/// ascend by less, so no clock is ever behind a time that it could have seen.
+const READING_MICROS: u32 = 1_000;
+
+type Reply = (usize, SimSession, Arc<ClientReply>);
+
+/// The event that ends a wait of a program.
+enum Arrival {
+    Reply(Reply),
+    Hold,
+    HeldReply,
+    /// The waiting call at this position is made.
+    Call(usize),
+    Notification((usize, Arc<ClientReply>)),
+    Timer,
+}
+
+/// How a run has ended.
+struct Ending {
+    exit: Exit,
+    /// Whether it has lost a connection or waited long for a reply. Exiting then is like a crash.
+    is_excused: bool,
+    /// What it printed last.
+    output: String,
+}
+
+/// Runs one instance of a worker, from the moment at which the scheduler starts it.
+pub(super) async fn work(
+    histories: &RefCell<Histories>,
+    mut worker: Worker,
+    may_fail: bool,
+) -> Ended {
+    let session = worker.session();
+    let host = &worker.host;
+    host.await_start().await;
+    let client = histories.borrow().client.clone();
+    let instance = instance_number(host, &client.name);
+    let first = histories
+        .borrow_mut()
+        .start(client.program, instance, host.tick(0));
+    let ending = follow(histories, host, first, BTreeMap::from([(0, session)])).await;
+    if ending.is_excused || ending.exit != Exit::Success {
+        host.request_restart();
+    }
+    let is_accepted = may_fail || ending.is_excused;
+    Ended(ending.exit.failure().filter(|_| !is_accepted))
+}
+
+/// Runs the program for the next job whenever the scheduler asks for one.
+pub(super) async fn produce(
+    histories: &RefCell<Histories>,
+    worker: Worker,
+    program_for: &dyn Fn(u32) -> Program,
+) -> Ended {
+    let host = &worker.host;
+    let mut job = 0;
+    loop {
+        job += 1;
+        host.await_job(job).await;
+        let first = histories
+            .borrow_mut()
+            .start(program_for(job), job.into(), host.tick(0));
+        let ending = follow(histories, host, first, BTreeMap::new()).await;
+        if let Some(failure) = ending.exit.failure() {
+            return Ended(Some(failure + &output_tail(&ending.output)));
+        }
+    }
+}
+
+/// Waits for one of `actions`, or forever if there is none. Returns its position.
+async fn perform(host: &SimHost, step: &str, actions: Vec<ClientAction>) -> usize {
+    if actions.is_empty() {
+        return pending().await;
+    }
+    let chosen = host.perform_one(step, &actions).await;
+    chosen.expect("the simulator performs one of the actions")
+}
+
+async fn timer(host: &SimHost, wait_micros: Option<i64>) {
+    let Some(micros) = wait_micros else {
+        return pending().await;
+    };
+    host.name_step(WAKE_STEP);
+    host.sleep(Duration::from_micros(micros.max(0).unsigned_abs()))
+        .await;
+}
+
+/// Carries out the steps of a run from `next` on, until it exits. `idle` are its open sessions.
+async fn follow(
+    histories: &RefCell<Histories>,
+    host: &SimHost,
+    mut next: Option<StepId>,
+    mut idle: BTreeMap<usize, SimSession>,
+) -> Ending {
+    let mut in_flight = FuturesUnordered::new();
+    // The time at which each outstanding request was sent, by session.
+    let mut sent_at = BTreeMap::new();
+    let mut held = VecDeque::<Reply>::new();
+    let mut holds_next = false;
+    let mut calls = Vec::<RecordedCall>::new();
+    let mut listening = BTreeSet::new();
+    let mut is_excused = false;
+    let mut output = String::new();
+    loop {
+        let Some(id) = next else {
+            return cut_off(host).await;
+        };
+        let step = histories.borrow().step(id);
+        let behavior = &step.behavior;
+        let since = host.tick(u32::from(behavior.has_read_clock) * READING_MICROS);
+        host.print(&behavior.output);
+        if !behavior.output.is_empty() {
+            output.clone_from(&behavior.output);
+        }
+        for line in &behavior.events {
+            report(host, Arc::clone(line)).await;
+        }
+        for session in behavior.closed.iter().filter_map(|at| idle.remove(at)) {
+            // Closing a simulated session cannot fail.
+            let _ = session.close().await;
+        }
+        if let Some(exit) = behavior.exit.clone() {
+            return Ending {
+                exit,
+                is_excused,
+                output,
+            };
+        }
+        calls.extend(behavior.calls.iter().cloned());
+        for (at, request) in &behavior.requests {
+            listening.extend(listens(request).then_some(*at));
+            sent_at.insert(*at, since);
+            let origin = RequestOrigin {
+                step: id,
+                session: *at,
+            };
+            in_flight.push(send(host, origin, idle.remove(at), request.clone(), None));
+        }
+
+        let (input, call) = loop {
+            let may_hold = !holds_next && !in_flight.is_empty();
+            let hold = Vec::from_iter(may_hold.then_some(ClientAction::HoldReply));
+            let release = Vec::from_iter(held.front().map(|_| ClientAction::DeliverReply));
+            let made = calls.iter().map(|c| ClientAction::Call(c.description()));
+            let listeners = listening.iter().filter_map(|at| Some((*at, idle.get(at)?)));
+            let wait = step.timer_due.map(|due| due - host.tick(0));
+            let reply = async {
+                match in_flight.next().await {
+                    Some(reply) => Arrival::Reply(reply),
+                    None => pending().await,
+                }
+            };
+            let hold = perform(host, "network", hold).map(|_| Arrival::Hold);
+            let release = perform(host, "network", release).map(|_| Arrival::HeldReply);
+            let call = perform(host, CALL_STEP, made.collect()).map(Arrival::Call);
+            let waits = [
+                reply.boxed_local(),
+                hold.boxed_local(),
+                release.boxed_local(),
+                call.boxed_local(),
+                notification(listeners)
+                    .map(Arrival::Notification)
+                    .boxed_local(),
+                timer(host, wait).map(|()| Arrival::Timer).boxed_local(),
+            ];
+            let arrival = select_all(waits).await.0;
+
+            let now = host.tick(0);
+            is_excused |= sent_at.values().any(|at| now - at >= SHORTEST_TIMEOUT);
+            let (at, session, reply) = match arrival {
+                Arrival::Hold => {
+                    holds_next = true;
+                    continue;
+                }
+                Arrival::Reply(reply) if std::mem::take(&mut holds_next) => {
+                    held.push_back(reply);
+                    continue;
+                }
+                Arrival::Reply(reply) => reply,
+                Arrival::HeldReply => held.pop_front().expect("a reply has been held back"),
+                Arrival::Call(at) => {
+                    let call = calls.remove(at);
+                    if call.request.is_event() {
+                        let key = call.key.clone().map_or(Value::Null, Value::Text);
+                        host.emit(CALL_STEP, &[Value::Text(Arc::clone(&call.line)), key]);
+                    }
+                    break (Input::Response(call.number), Some(call));
+                }
+                Arrival::Notification((at, reply)) => break (Input::Notification(at, reply), None),
+                Arrival::Timer => break (Input::Timer, None),
+            };
+            idle.insert(at, session);
+            sent_at.remove(&at);
+            let error = reply.response.error();
+            is_excused |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
+            break (Input::Reply(at, reply), None);
+        };
+        next = histories
+            .borrow_mut()
+            .follow(id, (input, call.as_ref()), host.tick(0));
+    }
+}

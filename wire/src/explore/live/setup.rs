@@ -1,0 +1,106 @@
+//! Gives the live mode the same initial state in every check.
+//!
+//! What a worker does can depend on the age of a row and on the time of day, as a periodic task
+//! does. So the clock starts at a fixed time of day, and the setup command runs on that clock.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use rowlock_engine::database::{BoxedEngine, Progress};
+use rowlock_engine::protocol::{ClientReply, Protocol};
+use rowlock_model::ErrorClass;
+use rowlock_model::program::{START_FRACTION, Supervision};
+use rowlock_model::value::civil::DAY_MICROS;
+use rowlock_program::{Exit, Files, Program};
+
+use crate::explore::ProgramLimits;
+use crate::explore::clock::real_time_micros;
+use crate::explore::run::Run;
+use crate::explore::supervision::Denials;
+use crate::explore::virtual_clock::VirtualClock;
+use crate::{Greeting, protocol_of};
+
+/// The number of timers after which a setup command is taken to wait for something outside.
+const TIMERS_MAX: usize = 1_000;
+
+/// Returns noon of the current day in UTC, in microseconds since 1970.
+pub fn start_micros() -> i64 {
+    real_time_micros() / DAY_MICROS * DAY_MICROS + DAY_MICROS / 2 + START_FRACTION
+}
+
+fn server(db: &mut BoxedEngine) -> &mut dyn Protocol {
+    db.protocol().expect("the caller has started its clock")
+}
+
+/// Runs a setup command under virtual time, on a server whose clock has been started.
+///
+/// Returns `None` unless it succeeds without a statement that waits or that the simulator does not
+/// support. The server is then in an unknown state, and [`serve_command`](crate::serve_command)
+/// can run the command on another, or say what is wrong.
+pub fn run_setup(
+    db: &mut BoxedEngine,
+    program: Program,
+    supervision: Supervision,
+    limits: &ProgramLimits,
+) -> Option<()> {
+    let greeting = Greeting::anonymous(server(db));
+    let program = program.speaking(protocol_of(greeting.dialect));
+    program.supports_virtual_time().then_some(())?;
+    let virtuality = Some((VirtualClock::new(db.now_micros(), 0), 0));
+    let denials = Denials::default();
+    let files = Files::real();
+    let run = Run::start_in(
+        &files,
+        &program,
+        &greeting,
+        virtuality,
+        supervision,
+        denials,
+    );
+    let mut run = run.ok()?;
+    let mut behavior = run.settle(limits).ok()?;
+    let mut sessions = BTreeMap::new();
+    let mut closed = Vec::new();
+    let mut requests = VecDeque::new();
+    let mut timers = 0;
+    while behavior.exit.is_none() {
+        for session in behavior.closed.iter().filter_map(|at| sessions.remove(at)) {
+            db.terminate(session);
+            closed.push(session);
+        }
+        requests.extend(behavior.requests);
+        // The readings of one step ascend for up to a millisecond.
+        let now = db.now_micros() + i64::from(behavior.has_read_clock) * 1_000;
+        db.set_now_micros(now);
+        let Some((at, request)) = requests.pop_front() else {
+            timers += 1;
+            let due = run.timer_due().filter(|_| timers <= TIMERS_MAX)?.max(now);
+            db.set_now_micros(due);
+            run.set_time(due);
+            behavior = run.expire_due_timers(due, limits).ok()?;
+            continue;
+        };
+        let session = match sessions.get(&at) {
+            Some(session) => *session,
+            None => server(db).accept(closed.pop()).ok()?,
+        };
+        sessions.insert(at, session);
+        server(db).attach(session);
+        let request = request.prepare(server(db));
+        let Progress::Done(response) = db.submit(session, &request) else {
+            return None;
+        };
+        let error = response.error();
+        if error.is_some_and(|e| e.class == ErrorClass::Unsupported || e.is_parser_failure()) {
+            return None;
+        }
+        let report = server(db).take_report(session);
+        server(db).discard_history();
+        run.set_time(db.now_micros());
+        run.reply(at, &ClientReply { response, report });
+        behavior = run.settle(limits).ok()?;
+    }
+    for session in sessions.into_values() {
+        db.terminate(session);
+    }
+    (behavior.exit == Some(Exit::Success)).then_some(())
+}

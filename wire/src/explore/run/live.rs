@@ -1,0 +1,35 @@
+//! The timers of a run in the live mode, where the scheduler decides when each of them fires.
+
+use super::{Behavior, Run};
+use crate::explore::{ProgramLimits, Stop};
+
+/// The number of overdue timers that one wake-up expires at most. A program that catches up on a
+/// periodic timer has many.
+const EXPIRIES_MAX: usize = 100;
+
+impl Run {
+    /// Returns the time at which the first timer of the idle program is due, in microseconds since
+    /// 1970.
+    pub(in crate::explore) fn timer_due(&self) -> Option<i64> {
+        let start = self.clock.as_ref()?.start;
+        let deadline = self.instance.supervisor()?.next_deadline()?;
+        let micros = i64::try_from(deadline.as_nanos().div_ceil(1_000)).ok()?;
+        start.checked_add(micros).filter(|_| self.exit.is_none())
+    }
+
+    /// Expires the timers that are due at `time`, until the program does something.
+    pub(in crate::explore) fn expire_due_timers(
+        &mut self,
+        time: i64,
+        limits: &ProgramLimits,
+    ) -> Result<Behavior, Stop> {
+        for _ in 0..EXPIRIES_MAX {
+            if self.has_acted() || self.timer_due().is_none_or(|due| due > time) {
+                break;
+            }
+            self.instance.expire_timer();
+            self.wait_until_idle(limits)?;
+        }
+        Ok(self.take_behavior(std::time::Duration::ZERO))
+    }
+}
