@@ -132,6 +132,45 @@ impl Threads {
             })),
         }
     }
+
+    /// Calls `work` on as many new threads as there are cores for, and `supervise` periodically on this
+    /// one until they have returned.
+    pub(crate) fn run(&self, work: &(dyn Fn() + Sync), supervise: &mut dyn FnMut()) {
+        let (sender, returned) = mpsc::channel();
+        thread::scope(|scope| {
+            // The first thread uses the core of the caller, which only waits.
+            let mut own_core = Some(Core(None));
+            let mut running = 0;
+            let mut may_start = true;
+            loop {
+                while may_start
+                    && running < self.count
+                    && let Some(core) = own_core.take().or_else(|| self.free_core())
+                {
+                    let sender = sender.clone();
+                    let builder = thread::Builder::new().stack_size(STACK_BYTES);
+                    let spawned = builder.spawn_scoped(scope, move || {
+                        work();
+                        drop(core);
+                        let _ = sender.send(());
+                    });
+                    may_start = spawned.is_ok();
+                    running += usize::from(may_start);
+                }
+                if running == 0 {
+                    return;
+                }
+                match returned.recv_timeout(SUPERVISE_EVERY) {
+                    // A thread returns only when there is no work left for a new one.
+                    Ok(()) => {
+                        running -= 1;
+                        may_start = false;
+                    }
+                    Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => supervise(),
+                }
+            }
+        });
+    }
 }
 
 /// A core that is in use until this is dropped.
@@ -160,39 +199,6 @@ impl<F: Fn() -> Explorer + Sync> Spawner for ScopedSpawner<F> {
     }
 
     fn run(&self, work: &(dyn Fn() + Sync), supervise: &mut dyn FnMut()) {
-        let (sender, returned) = mpsc::channel();
-        thread::scope(|scope| {
-            // The first thread uses the core of the caller, which only waits.
-            let mut own_core = Some(Core(None));
-            let mut running = 0;
-            let mut may_start = true;
-            loop {
-                while may_start
-                    && running < self.threads.count
-                    && let Some(core) = own_core.take().or_else(|| self.threads.free_core())
-                {
-                    let sender = sender.clone();
-                    let builder = thread::Builder::new().stack_size(STACK_BYTES);
-                    let spawned = builder.spawn_scoped(scope, move || {
-                        work();
-                        drop(core);
-                        let _ = sender.send(());
-                    });
-                    may_start = spawned.is_ok();
-                    running += usize::from(may_start);
-                }
-                if running == 0 {
-                    return;
-                }
-                match returned.recv_timeout(SUPERVISE_EVERY) {
-                    // A thread returns only when there is no work left for a new one.
-                    Ok(()) => {
-                        running -= 1;
-                        may_start = false;
-                    }
-                    Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => supervise(),
-                }
-            }
-        });
+        self.threads.run(work, supervise);
     }
 }

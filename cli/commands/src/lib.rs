@@ -22,8 +22,8 @@ use rowlock::internals::output;
 use rowlock::{
     BoxedEngine, Counts, DatabaseName, DbError, DefaultVersions, Dialect, ErrorClass, Event,
     Exploration, Granularity, Host, IncompleteReason, Isolation, Limits, Note, PlanMode, Progress,
-    QueryResult, Random, Scope, SearchStage, ServerVersion, Session, SessionId, Setting, Strategy,
-    Threads, VacuousReason, Value, Verdict, Violation, claims, live, sanitize, supervise,
+    QueryResult, Random, Scope, ServerVersion, Session, SessionId, Setting, Threads, VacuousReason,
+    Value, Verdict, Violation, claims, live, sanitize, supervise,
 };
 
 /// The results of checks and replays, and their rendering as text, JSON, JUnit XML or HTML.

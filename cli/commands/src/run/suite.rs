@@ -219,7 +219,7 @@ fn with_seeds<'a>(cases: Vec<SelectedCase<'a>>, config: &CheckOptions) -> Vec<Se
             continue;
         }
         for nth in 0..seeds {
-            selected.named.seed = Some(config.seed().wrapping_add(nth.into()));
+            selected.named.seed = Some(config.seed(selected.case).wrapping_add(nth.into()));
             all.push(selected.clone());
         }
     }
@@ -229,11 +229,15 @@ fn with_seeds<'a>(cases: Vec<SelectedCase<'a>>, config: &CheckOptions) -> Vec<Se
 /// Rejects the options that do not apply to the selected cases.
 pub(super) fn validate(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> Result<(), Failure> {
     let cases = || cases.iter().map(|selected| selected.case);
+    let has_no_seed = |case: &Case| !case.processes.is_empty() && !case.has_programs();
     let message = if config.write_schedules.is_some() && cases().any(Case::has_programs) {
         "--write-schedules does not apply to external programs; use --confirm to replay a \
          counterexample"
-    } else if config.random().is_none() && config.seeds.is_some() {
-        "several seeds require a random search"
+    } else if config.random().is_some() && cases().any(Case::has_programs) {
+        "--random does not apply to external programs; use --episodes to run them under a random \
+         scheduler"
+    } else if config.seeds.is_some() && config.random().is_none() && cases().any(has_no_seed) {
+        "--seeds requires --random or external programs"
     } else {
         return Ok(());
     };
@@ -258,8 +262,11 @@ pub(super) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> Explor
     options.record_traces = true;
     options.goes_on = config.goes_on(selected.case);
     options.may_cross_check |= config.real_server != super::RealServer::Never;
-    if let (SearchMode::Random(random), Some(seed)) = (&mut options.search, selected.named.seed) {
-        random.seed = seed;
+    if let Some(seed) = selected.named.seed {
+        options.program_seed = seed;
+        if let SearchMode::Random(random) = &mut options.search {
+            random.seed = seed;
+        }
     }
     options
 }
