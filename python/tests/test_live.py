@@ -37,6 +37,21 @@ def test_a_crash_loses_a_job_that_is_deleted_first(rowlock):
     assert "crashes" in result.report
 
 
+def test_a_double_claim_is_explained_by_the_claims_and_not_by_earlier_polls(rowlock):
+    def claim(url):
+        with psycopg.connect(url, autocommit=True) as connection:
+            while True:
+                connection.execute("SELECT count(*) FROM job")
+                if job := connection.execute("SELECT id FROM job WHERE NOT done").fetchone():
+                    connection.execute("UPDATE job SET done = true WHERE id = %s", job)
+                    report(f"job {job[0]} handled")
+                time.sleep(60)
+
+    rowlock.setup("CREATE TABLE job (id int, done bool)").process(claim, count=2).delays(0)
+    rowlock.enqueue("INSERT INTO job VALUES ({n}, false)").at_most_once("once", "job * handled")
+    assert "Check then act: claim-" in rowlock.assert_violated("once").report
+
+
 def test_a_pass_is_not_called_holds(rowlock):
     result = queue(rowlock, autocommit=False).seed(2).assert_no_violation()
     assert result.verdict == "no-violation"

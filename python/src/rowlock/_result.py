@@ -27,7 +27,7 @@ class Result:
     """``review`` means that a run differs from the serial ones, which may be harmless.
     ``no-violation`` means that the live mode found none in the episodes that it ran."""
     passes: bool = field(repr=False)
-    """Whether it is ``holds``, ``no-violation``, or a ``review`` that `Explorer.fail_on` lets pass."""
+    """Whether it is ``holds``, ``no-violation``, or a ``review`` that `Explorer.fail_on` allows."""
     kind: str | None
     """The kind of the finding of a built-in check, such as ``twice`` or ``differs``."""
     subjects: tuple[str, ...]

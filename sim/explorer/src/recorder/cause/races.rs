@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use rowlock_engine::trace::{TraceEvent, is_same_version};
 use rowlock_model::cause::{Fact, Pattern};
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::live::ENQUEUE;
 use rowlock_model::schedule::Event;
 use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
 
@@ -116,6 +118,10 @@ pub(super) fn explain<'a>(
     {
         return Derivation::default();
     }
+    let adds_job = |event: &Event| matches!(event.action(), Some(ClientAction::Enqueue(_)));
+    if effects.writes.is_empty() && effects.failure.is_none() && log.events.iter().any(adds_job) {
+        return double_claim(effects, log).unwrap_or_default();
+    }
     // The requests that one server handles at the same time differ only in their sessions.
     let parties: [fn(&Event) -> &str; 2] = [process, |event| &*event.actor];
     let mut searches = parties.into_iter().map(|party| {
@@ -169,6 +175,38 @@ pub(super) fn explain<'a>(
         };
     }
     found
+}
+
+/// Explains the events of two workers by the last job that one of them wrote after a read which had
+/// missed the other's write.
+///
+/// Workers that poll miss every later job and claim, so no other stale read is evidence of a race.
+fn double_claim<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Derivation> {
+    let party = |step: usize| process(&log.events[step]);
+    let precedes_effect = |step: usize| {
+        let mut later = effects.steps.range(step..);
+        later.any(|effect| party(*effect) == party(step))
+    };
+    let links = |own: &'a Write<'a>| {
+        let mut versions = log.writes.iter().filter(|write| write.chain == own.chain);
+        let is_job = party(versions.next()?.step) == ENQUEUE;
+        let missed = versions.rfind(|write| write.step < own.step)?;
+        let read = log.reads.iter().rfind(|read| {
+            read.step <= own.step
+                && party(read.step) == party(own.step)
+                && matches!(read.target, Target::Version { .. })
+                && log.sees(read, missed) == Some(false)
+                && (read.transaction == own.transaction || log.is_query(read.step))
+        })?;
+        let is_race = party(missed.step) != party(own.step)
+            && precedes_effect(missed.step)
+            && precedes_effect(own.step);
+        (is_job && is_race).then_some([
+            Link::Missed((read.step, read.transaction), missed),
+            Link::Overwrote(missed, own),
+        ])
+    };
+    Some(describe(&log.writes.iter().rev().find_map(links)?, log))
 }
 
 /// Adds the other queries on which the reader and the author of a missed write may have acted.
