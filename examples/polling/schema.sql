@@ -4,4 +4,4 @@ CREATE TABLE job (
     token int NOT NULL DEFAULT 0,
     lease_until timestamptz
 );
-INSERT INTO job (id) VALUES (1);
+INSERT INTO job (id) VALUES (0);
