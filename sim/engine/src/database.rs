@@ -301,6 +301,12 @@ pub trait Database {
     /// equals the current time means that a strict comparison is about to change.
     fn deadlines(&self, out: &mut Vec<i64>);
 
+    /// Returns the earliest future time at which a timeout that a client has set ends a statement, a
+    /// transaction or a session. The server's defaults and sleeps in SQL do not count.
+    fn next_timeout(&self) -> Option<i64> {
+        None
+    }
+
     /// Returns whether a server timer may eventually end this session's statement, its transaction
     /// or the session itself. Returns `true` if unknown.
     fn has_timeouts(&self, session: SessionId) -> bool;

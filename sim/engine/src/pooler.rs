@@ -533,6 +533,10 @@ impl<D: Poolable> Database for Pooler<D> {
         self.db.deadlines(out);
     }
 
+    fn next_timeout(&self) -> Option<i64> {
+        self.db.next_timeout()
+    }
+
     fn has_timeouts(&self, _session: SessionId) -> bool {
         true
     }
@@ -755,8 +759,10 @@ impl<D: Poolable> Reduce for Pooler<D> {
     }
 
     fn usage_summary(&self) -> UsageSummary {
+        let summary = self.db.usage_summary();
         UsageSummary {
-            has_unknown_deadlines: self.db.usage_summary().has_unknown_deadlines,
+            has_unknown_deadlines: summary.has_unknown_deadlines,
+            time_uses: summary.time_uses,
             ..UsageSummary::default()
         }
     }

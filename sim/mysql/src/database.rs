@@ -807,6 +807,12 @@ impl Database for MySql {
         }
     }
 
+    fn next_timeout(&self) -> Option<i64> {
+        let now = self.store.now_unrecorded();
+        let timeouts = self.store.sessions().filter_map(|s| self.own_timeout(s));
+        timeouts.filter(|at| (now + 1..i64::MAX).contains(at)).min()
+    }
+
     fn has_timeouts(&self, session: SessionId) -> bool {
         // The other timeouts only end waits.
         self.store.session(session).settings.idle.may_expire()

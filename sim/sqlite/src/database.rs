@@ -395,6 +395,12 @@ impl Database for Sqlite {
         self.collect_row_timestamps(now, out);
     }
 
+    fn next_timeout(&self) -> Option<i64> {
+        // The default is not to wait at all.
+        let deadlines = self.sessions().filter_map(|session| self.deadline(session));
+        deadlines.filter(|at| *at > self.now()).min()
+    }
+
     fn has_timeouts(&self, _session: SessionId) -> bool {
         true
     }

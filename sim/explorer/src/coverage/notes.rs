@@ -105,6 +105,11 @@ impl ActiveExploration {
                  stops only at the first few of these times",
             ));
         }
+        if self.global.findings.has_longer_timeouts {
+            let note =
+                Note::assumption("a timeout on the server never expires, because it exceeds ");
+            notes.push(note.setting(Setting::MaxDelay, ""));
+        }
         notes.extend(self.difference_notes());
         if self.checks.left_to_server_timer && bounds.clock > 0 {
             let note = Note::assumption(

@@ -195,6 +195,15 @@ impl Database for Memoized {
         out.extend(server.current_state().deadlines.iter().flatten());
     }
 
+    fn next_timeout(&self) -> Option<i64> {
+        let server = &mut *self.0.borrow_mut();
+        if server.is_memoizing() {
+            server.current_state().next_timeout
+        } else {
+            server.db.next_timeout()
+        }
+    }
+
     fn has_timeouts(&self, session: SessionId) -> bool {
         let server = &mut *self.0.borrow_mut();
         if server.is_memoizing() {

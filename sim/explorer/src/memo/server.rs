@@ -64,6 +64,7 @@ pub(super) struct ServerState {
     pub(super) sessions: Box<[[bool; 3]]>,
     pub(super) pending: Box<[ServerEvent]>,
     pub(super) deadlines: Option<Box<[i64]>>,
+    pub(super) next_timeout: Option<i64>,
     pub(super) waiter_without_blocker: Option<SessionId>,
 }
 
@@ -267,6 +268,7 @@ impl LazyServer {
                     sessions: sessions.map(flags).collect(),
                     pending: pending.into(),
                     deadlines: None,
+                    next_timeout: self.db.next_timeout(),
                     waiter_without_blocker: self.db.waiter_without_blocker(),
                 });
                 *new.insert(number)

@@ -120,7 +120,10 @@ impl<'a> LivenessChecker<'a> {
         if guarantees.contains(&Guarantee::NoStarvation) {
             self.global.config.trace_level = TraceLevel::Rows;
         }
+        // A process that gives up after a timeout says nothing about whether it could finish.
+        let timeouts = std::mem::take(&mut self.global.config.timeouts);
         let built = self.build(progress);
+        self.global.config.timeouts = timeouts;
         self.global.config.trace_level = previous_level;
         self.global.undo_to(mark);
         let mut prospects = Vec::new();

@@ -432,13 +432,11 @@ impl GlobalState {
             .iter()
             .any(|p| p.phase == Phase::Running)
         {
-            Budget {
-                earlier_deadlines: 0,
-                ..self.state.budget
-            }
+            self.state.budget
         } else {
             Budget {
                 preemptions: self.state.budget.preemptions,
+                has_given_up: self.has_given_up(),
                 ..Budget::default()
             }
         }

@@ -11,15 +11,27 @@ use super::learned::Fact;
 use super::object::ExplorerObject;
 use super::trie::{Action, NodeId, Pending, PollContext};
 use crate::error::ExploreError;
-use crate::runtime::{Completion, ProcessInput};
+use crate::runtime::{Completion, HostResponse, ProcessInput};
 
 /// The number of consecutive rounds without a request after which a step function is considered to
 /// be spinning.
 const EMPTY_ROUNDS_MAX: u32 = 1_000;
 
+/// Returns whether an input is the error of a statement.
+fn is_error(input: &ProcessInput) -> bool {
+    match input {
+        ProcessInput::Response(_, HostResponse::Exec(result)) => result.is_err(),
+        ProcessInput::Response(_, HostResponse::Batch(result)) => {
+            !result.as_ref().is_ok_and(|batch| batch.error.is_none())
+        }
+        _ => false,
+    }
+}
+
 impl GlobalState {
     /// Delivers an event to a process and advances it to its next trie node.
     pub(crate) fn deliver(&mut self, process: usize, event: ProcessInput) -> Result<(), PathAbort> {
+        let may_give_up = self.has_timed_out() && is_error(&event);
         let GlobalState {
             db,
             tries,
@@ -38,7 +50,12 @@ impl GlobalState {
         let trie = actor.trie;
         let next = tries[trie].advance(node, event, viewer, &mut **db)?;
         self.record_observations(trie, next);
-        self.enter(process, next)
+        self.enter(process, next)?;
+        // A script stops at an error that it does not handle, and reports no failure.
+        if may_give_up && self.state.processes[process].phase == Phase::Done {
+            self.give_up();
+        }
+        Ok(())
     }
 
     /// Records whether the process read its clock or its name on the way to `node`, and applies
@@ -195,6 +212,12 @@ impl GlobalState {
                 format!("{}: {detail}", self.config.actors[process].name),
             )
         };
+        if self.has_timed_out() && self.tries[trie].node(id).failure().is_some() {
+            self.give_up();
+            self.end_process(process, Phase::Crashed);
+            self.close_connections(process);
+            return Ok(None);
+        }
         if let Some(error) = self.tries[trie].node(id).failure()
             && !self.step_checks.is_answer(self, process)
         {

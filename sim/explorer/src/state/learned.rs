@@ -46,15 +46,6 @@ impl Learned {
     }
 }
 
-/// A deadline in the database before which a run has ended, because its programs were idle.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct UnreachedDeadline {
-    /// The time that was left, in microseconds.
-    pub(crate) wait: i64,
-    /// Whether that was longer than the clock may skip. Otherwise they had waited too often.
-    pub(crate) is_distant: bool,
-}
-
 /// Whether something has happened in any execution. No reduction depends on these.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
@@ -69,8 +60,10 @@ pub(crate) struct Findings {
     pub(crate) has_more_delays: bool,
     /// Whether a run has had a deadlock, and has passed `no race` all the same.
     pub(crate) has_harmless_deadlock: bool,
-    /// The nearest deadline that idle programs have not reached.
-    pub(crate) unreached_deadline: Option<UnreachedDeadline>,
+    /// Whether a script could reach a server timeout without the clock budget.
+    pub(crate) has_timeouts: bool,
+    /// Whether such a timeout was further away than the longest delay.
+    pub(crate) has_longer_timeouts: bool,
     /// For each monitor, whether it has reported its required event.
     pub(crate) occurred: Vec<bool>,
 }
@@ -85,8 +78,8 @@ impl Findings {
             has_skipped_deadlines,
             has_more_delays,
             has_harmless_deadlock,
-            // Programs are searched on one thread.
-            unreached_deadline: _,
+            has_timeouts,
+            has_longer_timeouts,
             occurred,
         } = self;
         [
@@ -95,6 +88,8 @@ impl Findings {
             has_skipped_deadlines,
             has_more_delays,
             has_harmless_deadlock,
+            has_timeouts,
+            has_longer_timeouts,
         ]
         .into_iter()
         .chain(occurred)

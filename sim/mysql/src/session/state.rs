@@ -13,7 +13,7 @@ use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus, Value};
 use rowlock_sql_mysql_sqlite::types::Collation;
 
 use super::sql_mode::SqlMode;
-use super::timeouts::IdleTimeouts;
+use super::timeouts::{DEFAULT_ROW_TIMEOUT_S, IdleTimeouts};
 use crate::flavor::Flavor;
 use crate::protocol::Attachment;
 use crate::storage::journal::StatementJournal;
@@ -118,7 +118,7 @@ impl Settings {
             autocommit: true,
             isolation,
             read_only: false,
-            row_timeout_s: 50,
+            row_timeout_s: DEFAULT_ROW_TIMEOUT_S,
             metadata_timeout_s: flavor.metadata_timeout_s(),
             statement_timeout_micros: 0,
             snapshot_isolation: flavor.snapshot_isolation,

@@ -14,6 +14,9 @@ use crate::storage::journal::StatementJournal;
 /// only shorter timeouts start a timer.
 const DEFAULT_WAIT_TIMEOUT_S: i64 = 28_800;
 
+/// The default `innodb_lock_wait_timeout`, in seconds.
+pub(crate) const DEFAULT_ROW_TIMEOUT_S: i64 = 50;
+
 /// The timeouts after which the server terminates an idle session, in seconds. Those for
 /// transactions exist only on MariaDB, and 0 disables them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -73,6 +76,29 @@ impl MySql {
         };
         let now = self.store.now_unrecorded();
         Some(now.saturating_add(seconds.saturating_mul(1_000_000)))
+    }
+
+    /// Returns the time at which a timeout that differs from the server's default ends the session or
+    /// its wait.
+    pub(crate) fn own_timeout(&self, session: SessionId) -> Option<i64> {
+        let state = self.store.session(session);
+        let Some(pending) = &state.pending else {
+            return state.idle_deadline_micros;
+        };
+        let settings = &state.settings;
+        let is_own = match pending.waiting {
+            WaitReason::Row => settings.row_timeout_s != DEFAULT_ROW_TIMEOUT_S,
+            WaitReason::Metadata | WaitReason::Flush => {
+                settings.metadata_timeout_s != self.store.flavor.metadata_timeout_s()
+            }
+            WaitReason::UserLock => true,
+            WaitReason::Sleep => false,
+            WaitReason::Pause(_) | WaitReason::Aborted(_) => return None,
+        };
+        let limit = pending.journal.time_limit.map(|limit| limit.at_micros);
+        pending
+            .deadline_micros
+            .filter(|at| is_own || limit == Some(*at))
     }
 
     /// Records the time limit of a top-level statement that starts to wait. MySQL limits only

@@ -208,6 +208,14 @@ impl Postgres {
         }
     }
 
+    /// Returns the earliest future time at which a timeout of a session expires. All are off by default.
+    pub(crate) fn next_timer(&self) -> Option<i64> {
+        let now = self.store.now_unrecorded();
+        let has_timeouts = |session: &SessionId| self.store.session(*session).has_timeouts();
+        let timers = self.sessions().filter(has_timeouts).flat_map(|s| self.timers(s));
+        timers.map(|(at, ..)| at).filter(|at| *at > now).min()
+    }
+
     /// Parses an SQL text, caching the result.
     pub(crate) fn script(&mut self, text: &str) -> Script {
         if let Some(script) = self.scripts.get(text) {
@@ -601,6 +609,10 @@ impl Database for Postgres {
             }
         }
         out.extend(times.into_iter().filter(|at| *at >= now));
+    }
+
+    fn next_timeout(&self) -> Option<i64> {
+        self.next_timer()
     }
 
     fn has_timeouts(&self, session: SessionId) -> bool {
