@@ -189,3 +189,51 @@ fn a_note_says_that_a_periodic_comparison_has_more_deadlines() {
     assert_eq!(notes("date_part('second', now() - a) > 30"), 1);
     assert_eq!(notes("date_part('epoch', now() - a) > 30"), 0);
 }
+
+#[test]
+fn the_clock_stops_where_a_stored_number_matters_to_later_statements() {
+    let check = |tokens: &str, clients: u32| {
+        let take = sql(&format!(
+            "UPDATE job SET n = {tokens} - 1, a = now(), unit = unit + 1 WHERE {tokens} >= 1"
+        ));
+        let never = format!(
+            "[[never]]\nname = 'burst'\nsql = 'SELECT id FROM job WHERE unit > {clients}'\n"
+        );
+        let toml = format!("{}count = {clients}\n{never}", process("p", &[take]));
+        explorer(&SERVERS[0], "", 1, &toml).run().unwrap()
+    };
+    let uncapped = "n + floor(extract(epoch FROM now() - a) / 3)";
+    assert_advance(&check(uncapped, 2), 6_000..8_001, "two requests");
+    assert!(advances_ms(&check(uncapped, 4)).is_some());
+    assert_eq!(
+        advances_ms(&check(&format!("least(1, {uncapped})"), 2)),
+        None
+    );
+}
+
+#[test]
+fn a_timeout_that_a_script_sets_expires_without_a_clock_budget() {
+    let check = |server: &Server, setting: &str, on_error: &str| {
+        let update = "UPDATE job SET unit = 2 WHERE id = 1";
+        let waiter = [
+            sql(setting),
+            format!("{{ name = 'wait', sql = '{update}'{on_error} }}"),
+            "{ when = 'not wait.ok', sql = 'UPDATE job SET n = 1' }".to_owned(),
+        ];
+        let holder = ["BEGIN", update, "COMMIT"].map(sql);
+        explore(server, "", 0, &[&waiter, &holder])
+    };
+    let handled = ", on_error = 'continue'";
+    let settings = [
+        "SET lock_timeout = 5000",
+        "SET innodb_lock_wait_timeout = 5",
+        "PRAGMA busy_timeout = 5000",
+    ];
+    for (server, setting) in SERVERS.iter().zip(settings) {
+        assert_advance(&check(server, setting, handled), 4_990..5_010, server.name);
+        let gives_up = check(server, setting, "");
+        assert!(matches!(gives_up.verdict, Verdict::Holds) && gives_up.scope.has_timeouts);
+    }
+    let by_default = check(&SERVERS[1], "SELECT 1", handled);
+    assert!(matches!(by_default.verdict, Verdict::Holds) && !by_default.scope.has_timeouts);
+}

@@ -60,6 +60,22 @@ pub struct UsageSummary {
     /// Whether no argument or result has looked like a time, so that no process can have related a
     /// stored time to its own clock.
     pub exchanges_no_times: bool,
+    /// What statements do with times besides storing them.
+    pub time_uses: TimeUses,
+}
+
+/// The uses of times through which the length of a pause can matter, although no deadline shows it.
+/// Storing, returning and sorting a timestamp are not among them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TimeUses {
+    /// Whether a statement computes with a stored timestamp or compares it with a value, such as a time
+    /// that a client has sent.
+    pub inspects_timestamps: bool,
+    /// Whether a statement does so with a reading of the server's clock, or returns one.
+    pub inspects_clock: bool,
+    /// Whether a statement that does so also stores a computed value that is no timestamp, such as
+    /// the tokens that a bucket has gained.
+    pub stores_measurement: bool,
 }
 
 /// The known uses of one column. Every field only grows.
@@ -113,6 +129,8 @@ struct Facts {
     observes_absolute_time: bool,
     /// Whether a statement observes a timestamp column, which may hold a reading of the clock.
     observes_timestamps: bool,
+    /// The uses so far, without the stored timestamps that may be readings of the clock.
+    time_uses: TimeUses,
     exchanges_times: bool,
     has_unknown_deadlines: bool,
     observes_identifiers: bool,
@@ -172,6 +190,7 @@ impl ColumnUsage {
                 && rows.flatten().any(|value| usage.spells_name(value)));
         usage.record(schema, &[], ResultUse::Ignored);
         usage.facts.observes_timestamps = false;
+        usage.facts.time_uses = TimeUses::default();
         usage.resolve();
         usage
     }
@@ -339,6 +358,7 @@ impl ColumnUsage {
         self.facts.observes_everything |= flow.observes_everything;
         self.facts.reads_session_sequences |= flow.reads_session_sequences;
         self.facts.guards.add_flow(flow);
+        self.facts.time_uses.add_flow(flow, result);
         for each in &flow.uses {
             let facts = &mut self.facts;
             let (first, second) = match each {
@@ -462,7 +482,10 @@ impl ColumnUsage {
             std::mem::replace(&mut summary.exchanges_no_times, new.3),
             std::mem::replace(&mut summary.sorts_stored_times, new.4),
         );
-        self.deadline_version += u64::from(old != new);
+        let mut time_uses = facts.time_uses;
+        time_uses.inspects_clock |= facts.reads_clock && time_uses.inspects_timestamps;
+        let old_uses = std::mem::replace(&mut summary.time_uses, time_uses);
+        self.deadline_version += u64::from(old != new || old_uses != time_uses);
     }
 
     fn role(&self, id: ColumnId, column: &ColumnFacts, renames_identifiers: bool) -> Role {
@@ -488,6 +511,38 @@ impl ColumnUsage {
             () if renames_identifiers && column.meets_identifiers => Role::Identifier,
             () => Role::Unmarked,
         }
+    }
+}
+
+impl TimeUses {
+    fn add_flow(&mut self, flow: &StatementFlow, result: ResultUse) {
+        use Origin::{Clock, Column, Computed, Timestamp};
+        let mut inspected = Vec::new();
+        let mut stores_number = false;
+        for each in &flow.uses {
+            match each {
+                Use::Observe(origin) => inspected.push(origin),
+                Use::Return(_, origin @ Clock { .. }) if result != ResultUse::Ignored => {
+                    inspected.push(origin);
+                }
+                // The first comparison sorts rows, and the others have derived deadlines.
+                Use::Equate(a, b) | Use::Order(a, b) => match (a, b) {
+                    _ if a == b => {}
+                    (Timestamp { .. }, Clock { .. }) | (Clock { .. }, Timestamp { .. }) => {}
+                    _ => inspected.extend([a, b]),
+                },
+                Use::Assign(Column(_), origin @ (Computed | Clock { .. } | Timestamp { .. })) => {
+                    stores_number = true;
+                    inspected.push(origin);
+                }
+                Use::Assign(..) | Use::Return(..) | Use::TestNull(_) => {}
+            }
+        }
+        let inspects_clock = inspected.iter().any(|o| matches!(o, Clock { .. }));
+        self.inspects_clock |= inspects_clock;
+        self.stores_measurement |= inspects_clock && stores_number;
+        self.inspects_timestamps |=
+            flow.observes_everything || inspected.iter().any(|o| matches!(o, Timestamp { .. }));
     }
 }
 

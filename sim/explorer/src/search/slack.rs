@@ -29,6 +29,7 @@ impl GlobalState {
         }
         let original = path.clone();
         let counters = self.counters;
+        let longest = self.max_delay_micros();
         let mut fails = |path: &Vec<Choice>| {
             self.replay(checks, path).is_ok_and(|replayed| {
                 replayed.schedule.events.len() == path.len()
@@ -38,6 +39,15 @@ impl GlobalState {
             })
         };
         for at in (0..path.len()).rev() {
+            // The search takes the longest delay when it does not know how much time is needed.
+            if path[at] == Choice::Advance(longest) {
+                let lengths = (0..32).map(|power| 1_000_000_i64 << power);
+                let shorter = lengths.take_while(|micros| *micros < longest);
+                let mut paths = shorter.map(|micros| with_advance(path, at, micros, false));
+                if let Some(better) = paths.find(|path| fails(path)) {
+                    *path = better;
+                }
+            }
             let Choice::Advance(by) = path[at] else {
                 continue;
             };

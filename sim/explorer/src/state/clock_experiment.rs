@@ -30,8 +30,11 @@ const REPEATS_AFTER: usize = 4;
 /// The maximum number of deadlines of one subject.
 const CHANGES_MAX: usize = 16;
 
+/// The number of cached results that are tried before a new experiment.
+const TRIES_MAX: usize = 8;
+
 /// The number of entries at which a cache is emptied.
-const ENTRIES_MAX: usize = 1 << 16;
+const ENTRIES_MAX: usize = 1 << 18;
 
 /// The first millisecond with a new outcome.
 #[derive(Debug)]
@@ -51,6 +54,38 @@ struct Changes {
     is_constant: bool,
 }
 
+/// Identifies an experiment whatever its time. Like the comparisons, it does not determine the changes.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Anchor {
+    /// The comparisons at one time that is fixed for the whole search.
+    fixed: Comparisons,
+    /// The outcomes now and at the horizon.
+    outcomes: [u64; 2],
+    /// The part of the time that is finer than the milliseconds in which changes are found.
+    micros: i64,
+}
+
+impl Changes {
+    /// Returns the changes that are still ahead after `ms` milliseconds.
+    fn after(&self, ms: i64) -> Changes {
+        let ahead = self.list.iter().filter(|change| change.after_ms > ms);
+        let nearer = ahead.map(|change| Change {
+            after_ms: change.after_ms - ms,
+            sides: change.sides,
+        });
+        Changes {
+            list: nearer.collect(),
+            ..Changes::default()
+        }
+    }
+
+    /// Returns whether `run` has the same comparisons on both sides of each change.
+    fn occur_in(&self, run: &mut dyn FnMut(i64) -> Comparisons) -> bool {
+        let mut list = self.list.iter();
+        list.all(|change| change.sides == [run(change.after_ms - 1), run(change.after_ms)])
+    }
+}
+
 /// The results of earlier clock experiments.
 #[derive(Debug, Default)]
 pub(crate) struct ClockExperimentCache {
@@ -59,15 +94,27 @@ pub(crate) struct ClockExperimentCache {
     /// By the comparisons now and at the horizon, which many states share. These do not determine
     /// the changes, so an entry is verified before it is used.
     by_comparisons: FxHashMap<[Comparisons; 2], Vec<Rc<Changes>>>,
+    /// Those that are complete, by what stays the same while only the clock moves. Each comes with the time
+    /// from which it was found, in milliseconds since the start of the search.
+    by_anchor: FxHashMap<Anchor, Vec<(i64, Rc<Changes>)>>,
     /// Whether a statement of a program ignores the clock in every state. The catalog queries of
     /// drivers do, and can cost more than the rest of a search.
     is_timeless: FxHashMap<Request, bool>,
 }
 
 impl ClockExperimentCache {
-    /// Returns the changes of the comparisons that `run` returns for a number of milliseconds.
-    fn changes(&mut self, run: &mut dyn FnMut(i64) -> Comparisons) -> Rc<Changes> {
-        let ends = [run(0), run(HORIZON_MS)];
+    /// Returns the changes of the comparisons that `run` returns for a number of milliseconds from now,
+    /// which is `elapsed_micros` after the start of the search.
+    fn changes(
+        &mut self,
+        elapsed_micros: i64,
+        run: &mut dyn FnMut(i64) -> Comparisons,
+    ) -> Rc<Changes> {
+        let mut ends = [run(0), run(HORIZON_MS)];
+        if !self.by_comparisons.contains_key(&ends) && ends[0] != ends[1] {
+            // The first runs may have planned a statement.
+            ends = [run(0), run(HORIZON_MS)];
+        }
         if ends[0] == ends[1] {
             return Rc::new(Changes {
                 is_constant: true,
@@ -75,13 +122,30 @@ impl ClockExperimentCache {
             });
         }
         let known = self.by_comparisons.entry(ends).or_default();
-        let mut applies = |c: &Change| c.sides == [run(c.after_ms - 1), run(c.after_ms)];
         // A few of the latest are worth a try, as a failed one costs little.
-        let mut latest = known.iter().rev().take(8);
-        if let Some(changes) = latest.find(|changes| changes.list.iter().all(&mut applies)) {
+        let mut latest = known.iter().rev().take(TRIES_MAX);
+        if let Some(changes) = latest.find(|changes| changes.occur_in(run)) {
             return Rc::clone(changes);
         }
-        let changes = Rc::new(find_changes(run));
+        let now_ms = elapsed_micros.div_euclid(1_000);
+        let anchor = Anchor {
+            fixed: run((HORIZON_MS - now_ms).max(0)),
+            outcomes: ends.map(|end| end.outcomes),
+            micros: elapsed_micros.rem_euclid(1_000),
+        };
+        let anchored = self.by_anchor.entry(anchor).or_default();
+        let earlier = anchored.iter().rev().filter(|(from, _)| *from < now_ms);
+        let mut earlier = earlier
+            .take(TRIES_MAX)
+            .map(|(from, c)| c.after(now_ms - from));
+        let changes = match earlier.find(|changes| changes.occur_in(run)) {
+            Some(changes) => Rc::new(changes),
+            None => {
+                let changes = Rc::new(find_changes(run));
+                anchored.extend((!changes.is_partial).then(|| (now_ms, Rc::clone(&changes))));
+                changes
+            }
+        };
         known.push(Rc::clone(&changes));
         changes
     }
@@ -103,7 +167,12 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
                 !seen.contains(&outcomes)
             }
         };
-        let outcomes = run(next).outcomes;
+        // The first execution of a statement with new values also plans it, which compares values too.
+        let mut outcomes_at = |ms: i64| match run(ms).outcomes {
+            same if same == current => same,
+            _ => run(ms).outcomes,
+        };
+        let outcomes = outcomes_at(next);
         if is_new(outcomes) {
             if changes.list.len() == CHANGES_MAX {
                 changes.is_partial = true;
@@ -112,13 +181,12 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
             let mut high = next;
             while high - low > 1 {
                 let middle = split(low, high);
-                if is_new(run(middle).outcomes) {
+                if is_new(outcomes_at(middle)) {
                     high = middle;
                 } else {
                     low = middle;
                 }
             }
-            // The first execution of a statement also plans it, which may compare values.
             let sides = [run(low), run(high)];
             current = sides[1].outcomes;
             if sides[0].outcomes != current {
@@ -176,7 +244,9 @@ impl GlobalState {
         }
         if cache.by_comparisons.len() > ENTRIES_MAX {
             cache.by_comparisons.clear();
+            cache.by_anchor.clear();
         }
+        let elapsed = now - self.config.start_time;
         let mut lookahead = Lookahead {
             config: &self.config,
             state: &self.state,
@@ -202,7 +272,7 @@ impl GlobalState {
             if found.is_none() {
                 let mut experiment = |db: &mut BoxedEngine| {
                     let run = &mut |ms: i64| lookahead.run(db, &subject, now + ms * 1_000);
-                    let changes = cache.changes(run);
+                    let changes = cache.changes(elapsed, run);
                     if let Some(request) = earlier.filter(|_| is_timeless.is_none()) {
                         let is_timeless = changes.is_constant && lookahead.is_local(db, &subject);
                         cache.is_timeless.insert(request.clone(), is_timeless);
@@ -219,6 +289,7 @@ impl GlobalState {
             if interrupt::is_pending() {
                 interrupt::attribute(|| "the search for deadlines".to_owned());
                 cache.by_comparisons.clear();
+                cache.by_anchor.clear();
                 break;
             }
             deadlines.extend(changes.list.iter().map(|c| now + c.after_ms * 1_000));
@@ -247,6 +318,40 @@ mod tests {
         let passed = |ms| [1, 30_000, 30_001, 35_000].map(|at| u64::from(ms >= at));
         let found = experiment(|ms| passed(ms).iter().sum());
         assert_eq!(found, (vec![1, 30_000, 30_001, 35_000], false));
+    }
+
+    #[test]
+    fn the_comparisons_of_a_planner_are_no_changes() {
+        let mut planned = std::collections::BTreeSet::from([0]);
+        let mut runs = 0;
+        let changes = find_changes(&mut |ms| {
+            runs += 1;
+            Comparisons {
+                outcomes: u64::from(planned.insert(ms)),
+                operands: 0,
+            }
+        });
+        assert!(changes.list.is_empty() && runs < 60, "{runs}");
+    }
+
+    #[test]
+    fn a_later_experiment_reuses_the_deadlines_of_an_earlier_one() {
+        let mut cache = ClockExperimentCache::default();
+        let mut runs_at = |now_ms: i64| {
+            let mut runs = 0;
+            let changes = cache.changes(now_ms * 1_000, &mut |ms| {
+                runs += 1;
+                Comparisons {
+                    outcomes: u64::from(now_ms + ms >= 30_000),
+                    operands: (now_ms + ms).unsigned_abs(),
+                }
+            });
+            let times = Vec::from_iter(changes.list.iter().map(|change| change.after_ms));
+            assert_eq!(times, [30_000 - now_ms]);
+            runs
+        };
+        assert!(runs_at(0) > 20);
+        assert_eq!(runs_at(7_001), 7);
     }
 
     #[test]

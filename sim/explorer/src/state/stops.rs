@@ -86,6 +86,10 @@ impl GlobalState {
                 }
             }
         }
+        // A number that grows with the time may pass any limit, however many steps later that shows.
+        if self.db.usage_summary().time_uses.stores_measurement {
+            times.push(now + self.max_delay_micros());
+        }
         times.retain(|time| *time > now);
         times.sort_unstable();
         times.dedup();
