@@ -27,7 +27,6 @@ const KEYS: [(&[&str], &str); 9] = [
         &[
             "allow-network",
             "count",
-            "idle-after",
             "may-fail",
             "single-server",
         ],

@@ -29,10 +29,10 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 /// * `call ADDRESS METHOD PATH [KEY]`, which receives the body of an HTTP response;
 /// * `exit-unless-row`, which exits unless the last statement returned a row, and `refuse-unless-row`,
 ///   which does so with status 3;
-/// * `measure`, which stores a large number that no seed determines, through a parameter;
 /// * `after SECONDS STATEMENT`, which is skipped unless the program has run for longer;
 /// * `above NUMBER STATEMENT`, which is skipped unless the last value received is greater;
-/// * `within SECONDS SQL`, which sends a statement with a timeout in the client;
+/// * `within SECONDS SQL`, which sends a statement with a timeout in the client, and
+///   `retry-after SECONDS SQL`, which then sends it again on another connection;
 /// * `await`, which waits for a notification, and `reconnect`, which replaces the connection;
 /// * `again`, which starts over, and `poll SECONDS`, which sleeps and starts over unless the last
 ///   statement returned a row.
@@ -109,15 +109,17 @@ async fn program() {
                 remaining = statements.split("; ");
             }
             "again" => remaining = statements.split("; "),
-            "measure" => {
-                let real_pid = fs::read_link("/proc/self").unwrap();
-                let number = 1_000 + real_pid.to_str().unwrap().parse::<i32>().unwrap();
-                let update = "UPDATE counter SET n = $1";
-                client.execute(update, &[&number]).await.unwrap();
+            "retry-after" => {
+                let (seconds, sql) = rest.split_once(' ').unwrap();
+                let limit = Duration::from_secs(seconds.parse().unwrap());
+                let reply = tokio::time::timeout(limit, client.simple_query(sql)).await;
+                if reply.is_err() {
+                    connect().await.0.simple_query(sql).await.unwrap();
+                }
             }
             "within" => {
                 let (seconds, sql) = rest.split_once(' ').unwrap();
-                let limit = Duration::from_secs(seconds.parse().unwrap());
+                let limit = Duration::from_secs_f64(seconds.parse().unwrap());
                 let reply = tokio::time::timeout(limit, client.simple_query(sql)).await;
                 messages = reply.unwrap().unwrap();
             }
@@ -328,9 +330,9 @@ fn hints_name_flags_instead_of_the_keys_of_a_file() {
 
 #[test]
 fn a_note_quotes_the_output_of_a_program_unchanged() {
-    let command = "echo 'set `idle_after` first'";
+    let command = "echo 'set `bounds.delays` first'";
     let silent = run(directory().path(), &["--count", "1"], command);
-    assert_reports(&silent, 3, &["output was: set `idle_after` first"]);
+    assert_reports(&silent, 3, &["output was: set `bounds.delays` first"]);
 }
 
 #[test]

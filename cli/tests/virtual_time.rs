@@ -6,68 +6,16 @@ use std::time::{Duration, Instant};
 
 use crate::programs::{assert_reports, directory, processes_in, rowlock, run, shell_command};
 
-/// Takes a lease of 30 seconds, works for 5, and reports. It never exits.
-const WORKER: &str = "UPDATE counter SET n = n + 1, due = now() + interval '30 s' \
-    WHERE n < 2 AND (due IS NULL OR due < now()) RETURNING n; poll 20; sleep 5; report lease :last; \
-    again";
-
-#[test]
-fn a_lease_expires_while_workers_poll() {
-    let directory = directory();
-    let worker = shell_command(WORKER);
-    let check = |options: &[&str]| run(directory.path(), options, &worker);
-    let options = ["--delays=0", "--never-reports", "lease 2"];
-    let expires = check(&options);
-    assert_reports(&expires, 1, &["(report lease 2)"]);
-    assert_eq!(check(&options), expires);
-    let holds = check(&["--at-most-once", "lease *", "--at-least-once", "lease 2"]);
-    assert_reports(
-        &holds,
-        0,
-        &["of up to 1 h; ", "polling ends after 60 s idle"],
-    );
-}
-
-/// Returns a worker that polls every 20 seconds for a job whose lease `has_expired`, works for this
-/// many seconds, and acknowledges the job without checking its lease.
+/// Returns a worker that takes a job whose lease `has_expired`, works for this many seconds, and
+/// acknowledges the job without checking its lease.
 fn unfenced_worker(has_expired: &str, seconds: u32) -> String {
     shell_command(&format!(
         "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR {has_expired}) \
-         RETURNING n; poll 20; sleep {seconds}; UPDATE counter SET n = 1; report acknowledged"
+         RETURNING n; exit-unless-row; sleep {seconds}; UPDATE counter SET n = 1; report acknowledged"
     ))
 }
 
 const ACKNOWLEDGED_ONCE: [&str; 2] = ["--at-most-once", "acknowledged"];
-
-#[test]
-fn a_lease_that_outlasts_the_polling_expires_during_a_long_job() {
-    for has_expired in [
-        "due < now() - interval '140 s'",
-        "extract(epoch FROM now() - due) > 140",
-    ] {
-        let options = [&ACKNOWLEDGED_ONCE[..], &["--delays=0"]].concat();
-        let found = run(
-            directory().path(),
-            &options,
-            &unfenced_worker(has_expired, 200),
-        );
-        assert_reports(&found, 1, &["violated: acknowledged"]);
-        assert!(!found.1.contains("pauses for"), "{}", found.1);
-    }
-}
-
-#[test]
-fn idle_workers_go_on_polling_during_a_job_that_repeats_a_statement() {
-    let job = "sleep 20; SELECT 1; ".repeat(10);
-    let worker = shell_command(&format!(
-        "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR \
-         extract(epoch FROM now() - due) BETWEEN 130 AND 170) RETURNING n; poll 20; \
-         report started; {job}UPDATE counter SET n = 1"
-    ));
-    let options = ["--at-most-once=started", "--delays=0"];
-    let found = run(directory().path(), &options, &worker);
-    assert_reports(&found, 1, &["violated: started"]);
-}
 
 #[test]
 fn a_program_that_acts_on_the_time_that_it_has_taken_is_paused() {
@@ -77,7 +25,7 @@ fn a_program_that_acts_on_the_time_that_it_has_taken_is_paused() {
     };
     assert_reports(&check("SELECT 1; "), 1, &["`sh` pauses for"]);
     let long = check(&String::from_iter((0..40).map(|n| format!("SELECT {n}; "))));
-    assert_reports(&long, 0, &["no delays", "acts differently when it is slow"]);
+    assert_reports(&long, 1, &["`sh` pauses for"]);
 }
 
 #[test]
@@ -86,8 +34,7 @@ fn a_pause_ends_between_the_limits_that_a_program_sets_on_its_own_time() {
         // The first reaction to both limits is the same.
         "SELECT 1 WHERE false; after 37 SELECT 2 WHERE false; after 50 exit-unless-row; \
          after 37 report late",
-        "SELECT 1 WHERE false; after 300 exit-unless-row; after 200 report late; \
-         UPDATE counter SET n = 1; SELECT 1 WHERE false; poll 7200",
+        "SELECT 1 WHERE false; after 300 exit-unless-row; after 200 report late",
     ] {
         let found = check_alone(&shell_command(worker), "late", &[]);
         assert_reports(&found, 1, &["`sh` pauses for"]);
@@ -98,34 +45,27 @@ fn a_pause_ends_between_the_limits_that_a_program_sets_on_its_own_time() {
 }
 
 #[test]
-fn a_worker_polls_until_a_deadline_that_it_has_stored_as_a_number() {
-    let check = |wait: u32| {
-        let worker = shell_command(&format!(
-            "UPDATE counter SET n = :seconds+{wait} WHERE n = 0 RETURNING n; \
-             SELECT 1 FROM counter WHERE n < :seconds+0 AND true; poll 30; report due"
-        ));
-        check_alone(&worker, "due", &["--delays=0"])
-    };
-    let found = check(300);
-    assert_reports(&found, 1, &["(report due)"]);
-    assert_eq!(found.1.matches("advances by").count(), 1, "{}", found.1);
-    assert_reports(&check(1_800), 0, &["`UPDATE counter SET n = ... WHERE"]);
+fn a_pause_changes_the_age_of_a_row_that_a_program_reads() {
+    let worker = shell_command(
+        "UPDATE counter SET due = now(); SELECT extract(epoch FROM now() - due) FROM counter; \
+         above 200 report old",
+    );
+    assert_reports(&check_alone(&worker, "old", &[]), 1, &["pauses for"]);
 }
 
 #[test]
-fn a_worker_that_watches_the_age_of_a_row_is_not_idle() {
-    let check = |limit: u32| {
-        let worker = shell_command(&format!(
-            "UPDATE counter SET due = now() WHERE due IS NULL; \
-             SELECT extract(epoch FROM now() - due) FROM counter; \
-             above {limit} UPDATE counter SET n = 1; sleep 30; again"
-        ));
-        let at_end = "--at-end=SELECT n FROM counter WHERE n = 0";
-        let options = ["--count=1", "--delays=0", at_end];
-        run(directory().path(), &options, &worker)
-    };
-    assert_reports(&check(200), 0, &[" holds "]);
-    assert_reports(&check(1_800), 3, &["is still waiting for time to pass"]);
+fn a_program_that_waits_for_a_paused_one_is_not_taken_to_poll_forever() {
+    let worker = shell_command("SELECT 1 WHERE pg_try_advisory_lock(1); poll 1; SELECT 2");
+    let options = ["--never=SELECT WHERE false", "--delays=1"];
+    let checked = run(directory().path(), &options, &worker);
+    assert_reports(&checked, 0, &[" holds ", "skipped its further rounds"]);
+}
+
+#[test]
+fn a_job_that_repeats_a_statement_is_followed_to_its_end() {
+    let job = "SELECT n FROM counter; sleep 60; ".repeat(15) + "report end";
+    let found = check_alone(&shell_command(&job), "end", &[]);
+    assert_reports(&found, 1, &["(report end)"]);
 }
 
 #[test]
@@ -149,7 +89,8 @@ fn a_pause_before_an_event_is_tried_before_later_ones() {
     let chores = String::from_iter((0..20).map(|n| format!("SELECT {n} FROM counter; ")));
     let worker = shell_command(&format!(
         "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR due < now() - interval \
-         '30 s') RETURNING n; poll 20; report acknowledged; UPDATE counter SET n = 1; {chores}again"
+         '30 s') RETURNING n; exit-unless-row; report acknowledged; UPDATE counter SET n = 1; \
+         {chores}SELECT 1"
     ));
     let options = [&ACKNOWLEDGED_ONCE[..], &["--max-states=1500"]].concat();
     let found = run(directory().path(), &options, &worker);
@@ -157,97 +98,11 @@ fn a_pause_before_an_event_is_tried_before_later_ones() {
 }
 
 #[test]
-fn a_pause_outlasts_a_lease_that_is_longer_than_the_polling() {
+fn a_pause_ends_at_the_deadline_of_a_lease() {
     let worker = unfenced_worker("due < now() - interval '5 min'", 5);
     let found = run(directory().path(), &ACKNOWLEDGED_ONCE, &worker);
     assert_reports(&found, 1, &["pauses for"]);
     assert!(!found.1.contains("pauses for 1 h"), "{}", found.1);
-}
-
-#[test]
-fn a_long_lease_of_a_crashed_worker_is_taken_over() {
-    let check = |lease: &str| {
-        let worker = shell_command(&format!(
-            "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR due < now() - interval \
-             '{lease}') RETURNING n; poll 20; UPDATE counter SET n = 1; again"
-        ));
-        let is_done = "--at-end=SELECT n FROM counter WHERE n = 0";
-        run(
-            directory().path(),
-            &["--crashes=1", "--delays=0", is_done],
-            &worker,
-        )
-    };
-    assert_reports(&check("15 min"), 0, &[" holds "]);
-    // After the hour of recovery, idle workers still wait for a deadline within the next one.
-    assert_reports(&check("2 h"), 0, &[" holds "]);
-    assert_reports(&check("1 day"), 1, &["violated: at end"]);
-}
-
-/// Returns a worker that postpones a job by `wait`, and does `finish` when it sees that the job is due.
-fn retrying_worker(wait: &str, finish: &str) -> String {
-    shell_command(&format!(
-        "UPDATE counter SET due = now() + interval '{wait}' WHERE due IS NULL; \
-         SELECT n FROM counter WHERE n = 0 AND due <= now(); poll 20; {finish}; again"
-    ))
-}
-
-#[test]
-fn idle_workers_wait_for_a_retry() {
-    let check = |wait, finish| {
-        let options = ["--at-end=SELECT n FROM counter WHERE n <> 1", "--delays=0"];
-        run(directory().path(), &options, &retrying_worker(wait, finish))
-    };
-    let guarded = "UPDATE counter SET n = n + 1 WHERE n = 0";
-    assert_reports(&check("10 min", guarded), 0, &[" holds "]);
-    let racing = check("10 min", "UPDATE counter SET n = n + 1");
-    assert_reports(&racing, 1, &["1 row: (2)"]);
-    let expected = ["1 row: (0)", "is still polling", "`--idle-after`"];
-    assert_reports(&check("1 day", guarded), 1, &expected);
-}
-
-#[test]
-fn workers_with_a_heartbeat_poll_until_a_retry() {
-    let check = |wait, property| {
-        let worker = retrying_worker(wait, "UPDATE counter SET n = 1 WHERE n = 0");
-        let worker = worker.replace("SELECT n FROM", "UPDATE counter SET n = n; SELECT n FROM");
-        run(directory().path(), &[property, "--delays=0"], &worker)
-    };
-    let finished = check("3 min", "--at-end=SELECT n FROM counter WHERE n <> 1");
-    assert_reports(&finished, 0, &[" holds "]);
-    let unreached = check("30 min", "--never=SELECT n FROM counter WHERE n = 1");
-    assert_reports(&unreached, 0, &["some runs end about", "`--idle-after`"]);
-}
-
-#[test]
-fn a_deadline_that_is_too_far_away_is_named_with_the_option_that_reaches_it() {
-    let worker = retrying_worker("1 day", "UPDATE counter SET n = n + 1");
-    let check = |max_delay| {
-        let property = "--never=SELECT n FROM counter WHERE n > 1";
-        run(
-            directory().path(),
-            &[property, "--delays=0", max_delay],
-            &worker,
-        )
-    };
-    assert_reports(
-        &check("--max-delay=1h"),
-        0,
-        &["about 24 h before a deadline"],
-    );
-    assert_reports(&check("--max-delay=24h"), 1, &["1 row: (2)"]);
-}
-
-#[test]
-fn an_instance_that_never_starts_is_not_blamed() {
-    let job = "sleep 20; SELECT 1; ".repeat(5) + "sleep 1800; ";
-    let worker = shell_command(&format!(
-        "UPDATE counter SET n = 1 WHERE n = 0 RETURNING n; exit-unless-row; {job}\
-         UPDATE counter SET n = 5"
-    ));
-    let options = ["--never=SELECT n FROM counter WHERE n = 5"];
-    let found = run(directory().path(), &options, &worker);
-    assert_reports(&found, 1, &["needs no slow instance", "`--idle-after`"]);
 }
 
 #[test]
@@ -272,18 +127,14 @@ fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
 }
 
 #[test]
-fn a_long_request_that_only_stores_the_time_is_not_paused_unless_it_sets_a_deadline() {
+fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {
     let reads = String::from_iter((0..40).map(|n| format!("SELECT {n}; ")));
     let check = |last: &str| {
         let request = shell_command(&format!("{reads}{last}"));
         run(directory().path(), &["--at-most-once=leased"], &request)
     };
-    let stamps = check("UPDATE counter SET n = :seconds+0 WHERE n = 0 RETURNING n");
-    assert_reports(
-        &stamps,
-        0,
-        &["no delays", "store the time but send no deadline"],
-    );
+    let stamps = check("UPDATE counter SET due = :due WHERE n = 0");
+    assert_reports(&stamps, 0, &["pauses only for deadlines and timeouts"]);
     let lease_in_sql = check(
         "UPDATE counter SET due = now() + interval '30 s', n = :seconds+0 \
          WHERE due IS NULL OR due < now() RETURNING n; exit-unless-row; report leased",
@@ -307,28 +158,29 @@ fn a_pause_ends_after_each_duration_that_a_program_sends_in_whole_seconds() {
 }
 
 #[test]
-fn a_timeout_that_is_not_explored_is_noted() {
-    let script = shell_command("SELECT 1; within 5 UPDATE counter SET n = 1; SELECT 2");
-    let checked = check_alone(&script, "end", &[]);
-    assert_reports(&checked, 0, &["runs a timer along with a statement"]);
+fn a_timeout_in_the_client_fires_although_the_statement_takes_effect() {
+    let check = |statements: &str| {
+        let options = ["--count=1", "--never=SELECT n FROM counter WHERE n > 1"];
+        run(directory().path(), &options, &shell_command(statements))
+    };
+    let retries = check("SELECT 1; retry-after 5 UPDATE counter SET n = n + 1");
+    assert_reports(&retries, 1, &["1 row: (2)"]);
+    let is_idempotent = check("SELECT 1; retry-after 5 UPDATE counter SET n = 1");
+    assert_reports(&is_idempotent, 0, &[" holds "]);
+    let gives_up = check("SELECT 1; within 0.5 UPDATE counter SET n = 1; SELECT 2");
+    assert_reports(&gives_up, 0, &["after a timeout in some runs"]);
 }
 
 #[test]
-fn a_pause_does_not_make_another_instance_time_out() {
-    let check = |work: &str| {
+fn a_pause_makes_another_instance_reach_the_timeout_that_it_has_set() {
+    for timeout in ["5 s", "200 ms"] {
         let worker = shell_command(&format!(
-            "SET lock_timeout = '5 s'; BEGIN; UPDATE counter SET n = n + 1; {work}; COMMIT"
+            "SET lock_timeout = '{timeout}'; BEGIN; UPDATE counter SET n = n + 1; COMMIT"
         ));
-        run(
-            directory().path(),
-            &["--at-end=SELECT n FROM counter WHERE n <> 2"],
-            &worker,
-        )
-    };
-    let paused = check("SELECT 1");
-    assert_reports(&paused, 0, &[" holds "]);
-    assert!(!paused.1.contains("note:"), "{}", paused.1);
-    assert_reports(&check("sleep 10"), 0, &["after a timeout in some runs"]);
+        let options = ["--at-end=SELECT n FROM counter WHERE n <> 2"];
+        let checked = run(directory().path(), &options, &worker);
+        assert_reports(&checked, 0, &[" holds ", "after a timeout in some runs"]);
+    }
 }
 
 #[test]
@@ -337,7 +189,7 @@ fn a_stopped_search_says_what_multiplies() {
     let options = [
         "--never=SELECT WHERE false",
         "--delays=9",
-        "--max-states=600",
+        "--max-states=150",
     ];
     let expected = [
         "no violation w",
@@ -348,68 +200,10 @@ fn a_stopped_search_says_what_multiplies() {
 }
 
 #[test]
-fn a_stopped_search_says_when_most_steps_are_polls() {
-    let worker = shell_command("SELECT n FROM counter WHERE n > 0; poll 1");
-    let options = ["--never=SELECT WHERE false", "--max-states=150"];
-    let expected = ["only repeated earlier ones", "use `--idle-after`"];
-    assert_reports(&run(directory().path(), &options, &worker), 3, &expected);
-}
-
-/// Checks a program that polls beside one that acts once, and returns the report.
-fn check_beside_poller(poller: &str, other: &str, rest: &str) -> (i32, String) {
-    let directory = directory();
-    let process = |name: &str, statements: &str| {
-        let command = shell_command(statements);
-        format!("[[process]]\nname = '{name}'\ncommand = ['sh', '-c', '''{command}''']\n")
-    };
-    let file = format!(
-        "title = 't'\ndatabases = ['postgres']\nsetup_file = 'schema.sql'\n{rest}\n{}{}",
-        process("poller", poller),
-        process("other", other)
-    );
-    fs::write(directory.path().join("case.toml"), file).unwrap();
-    rowlock(
-        directory.path(),
-        &["check", "--allow-programs", "case.toml"],
-    )
-}
-
-#[test]
-fn a_paused_program_resumes_although_the_others_only_repeat_themselves() {
-    let checked = check_beside_poller(
-        "UPDATE counter SET n = n + 1; sleep 20; again",
-        "sleep 50; SELECT n FROM counter WHERE n > 2; exit-unless-row; \
-         SELECT n FROM counter WHERE n <> :last; exit-unless-row; report changed",
-        "never = [{ name = 'unchanged', report = 'changed' }]",
-    );
-    assert_reports(&checked, 1, &["violated: unchanged", "pauses for"]);
-}
-
-#[test]
-fn another_order_of_a_routine_round_is_one_delay() {
-    // Both have done everything once before they wake up together. They are not yet polling, because
-    // `SELECT 2` was new.
-    let check = |delays: u32| {
-        let round = "UPDATE counter SET n = n + 1; UPDATE counter SET n = n - 1";
-        let reads = "SELECT 1; SELECT 2; SELECT 1";
-        check_beside_poller(
-            &format!("sleep 10; {round}; {reads}; sleep 10; {round}; sleep 5"),
-            &format!("sleep 5; {round}; {reads}; sleep 15; {round}; sleep 9"),
-            &format!(
-                "bounds = {{ delays = {delays}, max_delay = '1s' }}\n\
-                 never = [{{ name = 'overlap', sql = 'SELECT n FROM counter WHERE n > 1' }}]"
-            ),
-        )
-    };
-    assert_reports(&check(0), 0, &["no delays"]);
-    assert_reports(&check(1), 1, &["violated: overlap"]);
-}
-
-#[test]
-fn a_worker_may_connect_anew_for_every_poll() {
-    let worker = shell_command("SELECT n FROM counter WHERE n > 0; reconnect; poll 1");
-    let checked = check_alone(&worker, "end", &["--delays=0", "--idle-after=210s"]);
-    assert_reports(&checked, 0, &[" holds "]);
+fn a_program_may_connect_anew_for_every_statement() {
+    let worker = shell_command(&("SELECT 1; reconnect; ".repeat(210) + "SELECT 2"));
+    let options = ["--delays=0", "--program-repeats=1000"];
+    assert_reports(&check_alone(&worker, "end", &options), 0, &[" holds "]);
 }
 
 #[test]
@@ -459,34 +253,6 @@ pub(crate) fn run_without(call: u32, arguments: &[&str], command: &str) -> (i32,
         .unwrap();
     let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
     (output.status.code().unwrap(), text)
-}
-
-#[test]
-fn a_new_value_or_uuid_is_not_a_repetition() {
-    let counts = (1..=8).map(|n| format!("UPDATE counter SET n = {n}; sleep 30; "));
-    let counts = shell_command(&(counts.collect::<String>() + "report end"));
-    assert_reports(&check_alone(&counts, "end", &[]), 1, &["(report end)"]);
-    let jobs = shell_command(
-        "INSERT INTO counter (owner) SELECT gen_random_uuid() FROM generate_series(1, 8) \
-         WHERE (SELECT count(*) FROM counter) = 1; \
-         UPDATE counter SET n = 1 WHERE owner = (SELECT owner FROM counter WHERE n IS NULL LIMIT 1) \
-         RETURNING owner; sleep 30; again",
-    );
-    let all_handled = ["--at-end", "SELECT owner FROM counter WHERE n IS NULL"];
-    assert_reports(&check_alone(&jobs, "end", &all_handled), 0, &[" holds "]);
-}
-
-#[test]
-fn the_verdict_says_when_an_idle_worker_was_still_busy() {
-    let is_busy = |statement: &str| {
-        let worker = shell_command(&format!("{statement}; sleep 30; again"));
-        let checked = check_alone(&worker, "end", &[]);
-        assert_reports(&checked, 0, &["polling ends after 60 s idle"]);
-        checked.1.contains("was still changing rows")
-    };
-    assert!(is_busy("UPDATE counter SET n = n + 1"));
-    assert!(is_busy("SELECT n FROM counter WHERE n > :wall"));
-    assert!(!is_busy("UPDATE counter SET n = n + 1 WHERE n < 1"));
 }
 
 #[test]
@@ -563,8 +329,9 @@ fn only_the_posix_timer_of_ruby_can_be_created() {
 
 #[test]
 fn a_crash_can_come_between_a_reply_and_an_event() {
-    let worker =
-        shell_command("UPDATE counter SET n = 1 WHERE n = 0 RETURNING n; poll 20; report done");
+    let worker = shell_command(
+        "UPDATE counter SET n = 1 WHERE n = 0 RETURNING n; exit-unless-row; report done",
+    );
     let options = ["--crashes", "1", "--at-least-once", "done"];
     let lost = run(directory().path(), &options, &worker);
     assert_reports(&lost, 1, &["violated: done at least once"]);

@@ -1,7 +1,5 @@
 //! The settings and the reports of an unmodified program that runs as a process.
 
-use std::time::Duration;
-
 use crate::{Column, QueryResult, Row, Value};
 
 /// The name of the step in which a program reports an event, and of the event that monitors get.
@@ -15,7 +13,7 @@ pub const CALL_STEP: &str = "call";
 /// The name of the step in which a program's sleep ends.
 pub const WAKE_STEP: &str = "wake up";
 
-/// The name of the step in which a timer of a program expires while its statements are blocked. The
+/// The name of the step in which a timer of a program expires while it waits for a reply. The
 /// program may have no reaction to it.
 pub const TIMER_STEP: &str = "timer";
 
@@ -40,21 +38,10 @@ pub fn coarse_time(micros: i64) -> i64 {
 }
 
 /// How a program is supervised, where that is possible.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Supervision {
     /// Whether it may connect to addresses other than Rowlock's.
     pub allow_network: bool,
-    /// The simulated time after which a worker that only repeats itself counts as finished.
-    pub idle_after: Duration,
-}
-
-impl Default for Supervision {
-    fn default() -> Supervision {
-        Supervision {
-            allow_network: false,
-            idle_after: Duration::from_secs(60),
-        }
-    }
 }
 
 /// Presents a reported line as the result of a step, so that properties can refer to it. The one row

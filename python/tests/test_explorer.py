@@ -63,8 +63,8 @@ def test_a_violation_is_searched_once(rowlock, tmp_path, monkeypatch):
 
     result = two(rowlock, worker).check()
     assert result.html_report.is_file()
-    # One more run, which is not part of the search, collects the source lines.
-    assert len((tmp_path / "runs").read_text()) == result.program_runs + 1
+    # That includes the run that collects the source lines.
+    assert len((tmp_path / "runs").read_text()) == result.program_runs
 
 
 def test_check_returns_the_result(rowlock):

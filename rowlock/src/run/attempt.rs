@@ -33,7 +33,7 @@ pub fn cross_check_obstacle(case: &Case, scope: &crate::Scope) -> Option<&'stati
         Some("not available for SQLite")
     } else if case.pooler > 0 {
         Some("not available with a pooler")
-    } else if scope.idle_after_ms.is_some() {
+    } else if scope.live.is_some() {
         Some("a program never exits")
     } else {
         None

@@ -82,7 +82,7 @@ impl Seeds {
     /// Returns how often the programs were started in all searches and between them.
     pub fn runs(&self) -> u64 {
         let programs = self.programs.values();
-        programs.map(|p| p.recording.borrow().runs).sum()
+        programs.map(|p| p.recording.borrow().starts()).sum()
     }
 
     /// Returns what each program has sent in the latest search, by its name.
@@ -111,7 +111,7 @@ impl Seeds {
     pub fn allow_runs(&self, more: u64) {
         for program in self.programs.values() {
             let mut recording = program.recording.borrow_mut();
-            recording.runs_max = recording.runs.saturating_add(more);
+            recording.runs_max = recording.starts().saturating_add(more);
         }
     }
 
@@ -135,6 +135,7 @@ impl Seeds {
         if let Some(earlier) = self.programs.insert(position, Rc::clone(new)) {
             let earlier = earlier.recording.borrow();
             recording.runs = earlier.runs;
+            recording.runs_apart.set(earlier.runs_apart.get());
             recording.seeds.options.clone_from(&earlier.seeds.options);
         }
     }

@@ -9,7 +9,8 @@ use rowlock_model::note::{Note, Setting};
 use rowlock_model::scope::duration_text;
 use rowlock_program::{DatabaseUse, Denial, Instance, SqliteFile};
 
-use super::recording::{Evidence, Recording, Sharing};
+use super::recording::{Recording, Sharing};
+use super::waiting::may_be_late;
 
 /// The use of the network by all runs of a program that Rowlock has denied or not scheduled.
 #[derive(Clone, Default)]
@@ -74,7 +75,7 @@ impl Denials {
     }
 
     /// Returns a note if the program has changed a file, which its other instances have not seen.
-    fn note_on_files(&self, name: &str) -> Option<Note> {
+    pub(super) fn note_on_files(&self, name: &str) -> Option<Note> {
         let path = self.log().changed_file.clone()?;
         Some(Note::hint(format!(
             "`{name}` changes {}, and on the simulator each process has its own copy of the files; \
@@ -115,51 +116,12 @@ fn advise(start: &str, denial: &Denial) -> Note {
     }
 }
 
-/// Describes the work that the search has not waited for, if there is any.
-fn pending_work_note(name: &str, recording: &Recording) -> Option<Note> {
-    let work = recording.rehearsals.dropped.as_ref()?;
-    let minutes = work.within.unsigned_abs().div_ceil(60_000_000).max(1);
-    let action = &work.action;
-    let wait = duration_text(minutes * 60_000);
-    let prospect = match work.evidence {
-        Evidence::SameReplies => {
-            format!("if its replies stay the same, it will {action} within {wait}")
-        }
-        Evidence::MovingReplies => {
-            format!("if its replies go on following the clock, it will {action} within {wait}")
-        }
-        Evidence::NumericDeadline => {
-            format!("the time that it sent in `{action}` was still about {wait} away")
-        }
-    };
-    let text = format!(
-        "`{name}` was taken to be finished because it only repeated itself, but {prospect}; to \
-         check what follows, "
-    );
-    Some(Note::assumption(text).setting(Setting::IdleAfter, " with a longer time"))
-}
-
-/// Explains why a final state proves nothing, if the program was still watching the clock.
-pub(super) fn premature_end(name: &str, recording: &Recording) -> Option<Cutoff> {
-    let work = recording.rehearsals.dropped.as_ref()?;
-    let reason = format!("runs end while `{name}` is still waiting for time to pass");
-    (work.evidence == Evidence::MovingReplies)
-        .then(|| Cutoff::new(&reason).notes(pending_work_note(name, recording)))
-}
-
 /// Returns the notes for a verdict without a violation.
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let mut notes = Vec::from_iter(recording.denials.note(name));
     notes.extend(recording.denials.note_on_files(name));
     let note = |text: &str| Note::assumption(format!("`{name}` {text}"));
-    let busy = format!(
-        "was still changing rows, reporting events, sending new values or being notified when it \
-         had only repeated itself for {:?}, and was then taken to be finished; to explore further \
-         rounds, ",
-        recording.supervision.idle_after
-    );
-    notes.extend(pending_work_note(name, recording));
-    let limits = recording.time_limits.seconds.iter();
+    let limits = recording.time.seconds.iter();
     let lengths = limits.map(|limit| duration_text((limit.unsigned_abs() + 1) * 1_000) + ", ");
     let untried = format!(
         "reacts to the length of a pause in more ways than were tried; its pauses ended only after \
@@ -167,23 +129,19 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
         String::from_iter(lengths)
     );
     let assumptions = [
-        (recording.time_limits.has_more, note(&untried)),
+        (recording.time.has_more, note(&untried)),
         (
-            recording.has_idled_busy,
-            note(&busy).setting(Setting::IdleAfter, ""),
+            recording.steps().any(may_be_late),
+            note(
+                "sleeps again and again in some runs; once it had done so often, a pause of another \
+                 process skipped its further rounds",
+            ),
         ),
         (
             recording.steps().any(|step| step.behavior.drops_work),
             note(
                 "was stopped with work pending after its last response, once its timers had begun \
                  to repeat their statements",
-            ),
-        ),
-        (
-            recording.may_time_out(),
-            note(
-                "runs a timer along with a statement; if that is a timeout, it was explored \
-                 only while the statement waited for a lock",
             ),
         ),
         (

@@ -40,7 +40,7 @@ impl Symbol {
 }
 
 /// Returns the number of the symbol that a token stands for, if it is a placeholder.
-fn symbol_index(token: Token) -> Option<usize> {
+pub(super) fn symbol_index(token: Token) -> Option<usize> {
     let index = match token {
         Token::Uuid(uuid) => u32::try_from(uuid.checked_sub(UUID_PLACEHOLDERS)?).ok()?,
         Token::Timestamp(micros) => {

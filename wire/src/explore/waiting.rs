@@ -8,11 +8,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
 use rowlock_engine::protocol::ClientReply;
-use rowlock_explorer::runtime::{Activity, SimHost, SimSession};
+use rowlock_explorer::runtime::{SimHost, SimSession, Wake};
 use rowlock_model::Host;
 use rowlock_model::program::{TIME_GRID, TIMER_STEP, WAKE_STEP};
 
-use super::recording::{Input, NodeId, ROOT, Recording, Step};
+use super::Stop;
+use super::recording::{Input, NodeId, ROOT, Recording, Step, WAKEUPS_MAX};
 use super::run::Waking;
 use super::seeds::{choose, instance_number};
 
@@ -52,40 +53,49 @@ pub(super) async fn cut_off<T>(host: &SimHost) -> T {
     unreachable!("the clock never advances that far");
 }
 
+/// The end of a sleep.
+pub(super) struct Awakening {
+    /// The time from which the program has slept, or the present if it has woken up late.
+    pub(super) since: i64,
+    /// Whether the timer has overtaken a slow reply.
+    pub(super) is_timeout: bool,
+}
+
+/// Returns whether a program has woken up so often that the pause of another one no longer waits for its
+/// timers. A loop that waits for a paused program would otherwise be taken never to exit.
+pub(super) fn may_be_late(step: &Step) -> bool {
+    step.wakeups >= WAKEUPS_MAX / 2
+}
+
 /// Waits until the program acts on a timer. It has been at `node`, whose step is `step`, since the
-/// time `since`. Returns the time from which it sleeps: the same, or the present if it wakes up late.
+/// time `since`.
 pub(super) async fn timer(
     recording: &RefCell<Recording>,
     host: &SimHost,
     (node, step): (NodeId, &Step),
     mut since: i64,
     awaits_reply: bool,
-) -> i64 {
+) -> Awakening {
     if step.behavior.is_between_requests {
         return pending().await;
     }
-    let idle_after = recording.borrow().supervision.idle_after.as_micros() as i64;
     let has_work = awaits_reply || !step.behavior.arrivals.is_empty();
-    let is_idle = step.repetition.slept_micros >= recording.borrow().idle_after_at(node);
-    let wait_until = async |name, due, is_optional| {
-        let activity = match (is_optional, step.repetition.is_busy) {
-            (false, _) if step.repetition.slept_micros >= idle_after => Activity::LongJob,
-            (false, _) => Activity::Working,
-            (true, true) => Activity::Upkeep,
-            (true, false) => Activity::Polling,
+    let wait_until = async |name, due, is_silent| {
+        let wake = Wake {
+            due,
+            is_silent,
+            may_be_late: may_be_late(step),
         };
-        recording.borrow_mut().has_idled |= is_optional;
-        recording.borrow_mut().has_idled_busy |= activity == Activity::Upkeep;
         host.name_step(name);
-        host.wake_at(due, activity).await;
+        let is_timeout = host.wake(wake).await;
         host.observe_coarse_time();
-        host.peek_coarse_time()
+        (host.peek_coarse_time(), is_timeout)
     };
     // Finding out whether a timer has an effect uses up a run. Where something else is likely to
     // happen first, that is left until the time has come.
-    if let Some(wait) = step.behavior.next_timer.filter(|_| has_work || is_idle) {
+    if let Some(wait) = step.behavior.next_timer.filter(|_| has_work) {
         let due = since + wait.max(TIME_GRID);
-        let now = wait_until(TIMER_STEP, due, is_idle).await;
+        let (now, _) = wait_until(TIMER_STEP, due, true).await;
         since = if now == due { since } else { now };
     }
     let mut is_awake = false;
@@ -94,16 +104,22 @@ pub(super) async fn timer(
         let Some(woken) = woken.and_then(|woken| recording.borrow().step(woken)) else {
             return cut_off(host).await;
         };
-        let (due, is_optional) = match woken.behavior.waking {
-            Waking::After(0) if is_awake => return since,
-            Waking::After(micros) => (since + micros, is_idle),
+        let due = match woken.behavior.waking {
+            Waking::After(0) if is_awake => {
+                let is_timeout = false;
+                return Awakening { since, is_timeout };
+            }
+            Waking::After(micros) => since + micros,
             // It may still have a timer that is due much later.
-            Waking::NotSoon if !has_work => (since + idle_after + TIME_GRID, true),
+            Waking::NotSoon if !has_work && !recording.borrow().is_server() => {
+                recording.borrow_mut().cut_off(&Stop::NeverExits);
+                return cut_off(host).await;
+            }
             Waking::NotSoon | Waking::Never | Waking::None => break,
         };
-        let now = wait_until(WAKE_STEP, due, is_optional).await;
-        if now == due && woken.behavior.waking != Waking::NotSoon {
-            return since;
+        let (now, is_timeout) = wait_until(WAKE_STEP, due, woken.is_silent()).await;
+        if now == due {
+            return Awakening { since, is_timeout };
         }
         since = now;
         is_awake = true;

@@ -104,7 +104,7 @@ pub(crate) struct PollResult {
     /// Why the process has failed during this poll, if it has done so without ending.
     pub(crate) failure: Option<String>,
     /// Whether an external program does something new.
-    pub(crate) novelty: super::Novelty,
+    pub(crate) is_repeating: bool,
     /// How the process ended, if it has.
     pub(crate) finish: Option<Completion>,
 }
@@ -432,7 +432,7 @@ impl RunningProcess {
             output: std::mem::take(&mut mailbox.output),
             answers: std::mem::take(&mut mailbox.answers),
             failure: mailbox.failure.take(),
-            novelty: mailbox.novelty,
+            is_repeating: mailbox.is_repeating,
             finish: self.finish.clone(),
         }
     }

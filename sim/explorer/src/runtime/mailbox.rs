@@ -86,44 +86,15 @@ pub(crate) struct Sleep {
     pub(crate) caller: &'static Location<'static>,
 }
 
-/// The novelty of the current step of an external program, relative to its history.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Novelty {
-    /// It only repeats itself, as in polling an empty queue.
-    Repeating,
-    /// It has done this before, but not since it last did something new.
-    Familiar,
-    /// It has just learned something, or is about to do something, for the first time.
-    #[default]
-    New,
-}
-
-/// Whether an external program has only repeated itself for long enough to count as finished.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Activity {
-    /// It is not idle.
-    Working,
-    /// It has only repeated itself for that long, but as part of a job that will end.
-    LongJob,
-    /// It is idle, but its rounds have effects, as those of a heartbeat do.
-    Upkeep,
-    /// It is idle, and its rounds have no effect.
-    Polling,
-}
-
 /// The next timer of an external program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Wake {
+pub struct Wake {
     /// The time on the grid at which it is due, in microseconds since 1970.
-    pub(crate) due: i64,
-    pub(crate) activity: Activity,
-}
-
-impl Wake {
-    /// Returns whether the program is idle, so that the timer fires only while polling goes on.
-    pub(crate) fn is_optional(self) -> bool {
-        matches!(self.activity, Activity::Upkeep | Activity::Polling)
-    }
+    pub due: i64,
+    /// Whether the program will at most close connections then, so that a slow reply can stay away.
+    pub is_silent: bool,
+    /// Whether the program has woken up so often that the pause of another one need not wait for it.
+    pub may_be_late: bool,
 }
 
 impl HostRequest {
@@ -308,7 +279,7 @@ pub(crate) struct Mailbox {
     pub(super) output: String,
     pub(super) answers: Vec<rowlock_oracle::Answer>,
     pub(super) failure: Option<String>,
-    pub(super) novelty: Novelty,
+    pub(super) is_repeating: bool,
 }
 
 impl Mailbox {
@@ -336,7 +307,7 @@ impl Mailbox {
             output: String::new(),
             answers: Vec::new(),
             failure: None,
-            novelty: Novelty::default(),
+            is_repeating: false,
         }
     }
 

@@ -1,9 +1,8 @@
 //! Searches external programs with no delays first, and then with one more delay in each level.
 //!
 //! The runs of the programs cost far more than the states. So the levels beyond the required one get
-//! a limited number of runs, and preemptions are tried early on the histories that are recorded.
+//! a limited number of runs.
 
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use rowlock_engine::interrupt;
@@ -18,30 +17,18 @@ use super::pauses::LongestPause;
 use super::replay::ReplayResult;
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
-use crate::program::ExternalProgram;
+use crate::program::{ExternalProgram, ProcessSpec};
 use crate::progress::{OnProgress, Progress};
-use crate::state::learned::{Fact, UnreachedDeadline};
 
 /// The number of delays that must be explored unless the bounds name one.
-pub(crate) const REQUIRED_DELAYS: u32 = 1;
+const REQUIRED_DELAYS: u32 = 1;
 
 /// The number of runs of each program, and of states, that all further levels may use.
 const OPTIONAL_RUNS: u64 = 32;
 const OPTIONAL_STATES: u64 = 200_000;
 
-/// The number of recorded steps up to which programs are paused although nothing suggests a lease.
-/// The pauses before one step need about eight runs, and an ORM takes a second to start.
-const SPECULATIVE_STEPS: usize = 32;
-
 /// The number of runs of each program that the search for a smaller counterexample may use.
 pub(crate) const MINIMIZE_RUNS: u64 = 16;
-
-/// The least number of runs, and the greatest number of states, for an early try of preemptions.
-const EARLY_RUNS: u64 = 4;
-const EARLY_STATES: u64 = 20_000;
-
-/// The number of durations that programs have sent after which a pause may end.
-const DURATIONS_MAX: usize = 4;
 
 /// The lengths to which a long advance of the clock is shortened if possible, in seconds.
 const SHORTER_ADVANCES: [i64; 15] = [
@@ -127,43 +114,22 @@ impl ActiveExploration {
     pub(crate) fn begin_level(&mut self, count: u32) {
         self.global.set_delays(count);
         self.global.findings.has_more_delays = false;
-        let uses_times = self.programs().any(ExternalProgram::uses_times);
-        self.global.config.programs_use_times = uses_times;
-        let durations = self.programs().flat_map(ExternalProgram::durations_sent);
-        let durations = BTreeSet::from_iter(durations).into_iter();
-        self.global.config.program_durations = durations.take(DURATIONS_MAX).collect();
-        let limits = self.programs().flat_map(ExternalProgram::time_limits);
-        self.global.config.program_time_limits = limits.collect();
+        let time_use = |spec: &ProcessSpec| Some(spec.external.as_ref()?.time_use());
+        let time_use = self.specs.iter().map(|s| time_use(s).unwrap_or_default());
+        self.global.config.time_use = time_use.collect();
         self.scope.delays = Some(DelayLevel {
             count,
             is_exhaustive: false,
+            omits_pauses: false,
         });
     }
 
-    /// Returns whether pauses would be costly and are unlikely to matter: the programs are requests that
-    /// store or measure the time, as ORMs do, but have neither waited nor sent a deadline that a pause
-    /// can pass.
-    fn are_pauses_speculative(&self) -> bool {
-        let max_delay = i64::try_from(self.bounds.max_delay_ms * 1_000).unwrap_or(i64::MAX);
-        let mut durations = self.programs().flat_map(ExternalProgram::durations_sent);
-        self.bounds.delays.is_none()
-            && (self.programs().any(ExternalProgram::uses_times)
-                || self.global.config.programs_measure_time)
-            && !self.global.learned.knows(Fact::Slept)
-            && durations.all(|micros| micros > max_delay)
-            && self.programs().map(ExternalProgram::steps).sum::<usize>() > SPECULATIVE_STEPS
-    }
-
-    /// Returns whether some program acts on the time that it has taken. Finding that out needs a run,
-    /// so it is left out if the programs are paused for another reason.
-    fn programs_measure_time(&self) -> bool {
-        let is_polled = self.global.state.processes.len() > 1
-            && self.programs().any(ExternalProgram::has_idled);
+    /// Finds out which pauses the programs notice in the histories so far. Returns whether the last
+    /// search has not known that.
+    fn examine_time_use(&self) -> bool {
         let max_delay = self.global.max_delay_micros();
-        self.bounds.delays != Some(0)
-            && !is_polled
-            && !self.programs().any(ExternalProgram::uses_times)
-            && self.programs().any(|p| p.measures_time(max_delay))
+        let is_new = self.programs().map(|p| p.examine_time_use(max_delay));
+        is_new.fold(false, |any, is_new| any || is_new)
     }
 
     /// Runs `search` [in passes](Self::in_passes) once for each bound on delays, until a level finds
@@ -176,17 +142,8 @@ impl ActiveExploration {
         let required = self.bounds.delays.unwrap_or(REQUIRED_DELAYS);
         let mut spare = (OPTIONAL_RUNS, OPTIONAL_STATES);
         self.begin_level(0);
-        // The lockstep run often settles this, which saves a level that would repeat the first.
-        let omitted_pauses = self.are_pauses_speculative();
-        self.global.config.omits_speculative_pauses = omitted_pauses;
         let mut runs = self.program_runs();
-        let mut found =
-            self.in_passes(&mut |run| run.trying_preemptions_early(progress, search))?;
-        let goes_on = matches!(found.as_mut().verdict, Verdict::Holds | Verdict::Vacuous(_));
-        let measures_time = goes_on && self.programs_measure_time();
-        self.global.config.programs_measure_time = measures_time;
-        let omits_pauses = self.are_pauses_speculative();
-        self.global.config.omits_speculative_pauses = omits_pauses;
+        let mut found = self.in_passes(&mut |run| search(run, progress))?;
         for level in 0.. {
             let last = found.as_mut();
             let new_runs = self.program_runs() - runs;
@@ -202,25 +159,25 @@ impl ActiveExploration {
                 }
                 _ => break,
             }
-            // The last runs may have been the first that used a time or sent a deadline.
-            let uses_times = self.programs().any(ExternalProgram::uses_times);
-            let has_more = self.global.findings.has_more_delays
-                || uses_times != self.global.config.programs_use_times
-                || (level == 0 && (omitted_pauses || measures_time) && !omits_pauses);
-            if omits_pauses && (level > 0 || !has_more) {
-                // Only the level without delays has finished completely.
-                last.scope.delays = Some(DelayLevel {
-                    count: 0,
-                    is_exhaustive: false,
-                });
-                last.notes.push(speculative_pauses_note(measures_time));
-                break;
+            let mut has_more = self.global.findings.has_more_delays;
+            let reads_clock = self.programs().any(|p| p.time_use().reads_clock);
+            if level == 0 && required == 0 {
+                has_more |= reads_clock;
+            } else if level == 0 {
+                let is_new = self.examine_time_use();
+                self.begin_level(0);
+                let has_timeouts = self.programs().any(|p| p.time_use().has_timeouts);
+                let is_cut_off = self.programs().any(|p| p.cutoff().is_some());
+                has_more |=
+                    has_timeouts || self.global.is_time_measured() || (is_new && is_cut_off);
+                last.counts.program_runs = self.program_runs();
             }
+            last.scope.delays = Some(DelayLevel {
+                count: level,
+                is_exhaustive: !has_more,
+                omits_pauses: required > 0 && reads_clock && !self.global.is_time_measured(),
+            });
             if !has_more {
-                last.scope
-                    .delays
-                    .iter_mut()
-                    .for_each(|level| level.is_exhaustive = true);
                 break;
             }
             if level > required {
@@ -245,10 +202,7 @@ impl ActiveExploration {
                 })
             };
             let (next, is_cut_short) = if level < required {
-                (
-                    self.with_time_limits(level + 1, progress, &mut passes),
-                    false,
-                )
+                (self.until_examined(level + 1, progress, &mut passes), false)
             } else {
                 self.within(spare, progress, passes)
             };
@@ -264,58 +218,23 @@ impl ActiveExploration {
         Ok(found)
     }
 
-    /// Repeats the search of a level until its runs show no further lengths of a pause that matter.
-    fn with_time_limits<T: AsMut<Exploration>>(
+    /// Repeats the search of a level until its histories show no further use of the time.
+    fn until_examined<T: AsMut<Exploration>>(
         &mut self,
         level: u32,
         progress: &mut OnProgress<'_>,
         search: &mut Pass<'_, T>,
     ) -> Result<T, ExploreError> {
-        let max_delay = self.global.max_delay_micros();
         loop {
             let mut found = search(self, progress)?;
-            let repeats = matches!(found.as_mut().verdict, Verdict::Holds | Verdict::Vacuous(_))
-                && !self.global.config.omits_speculative_pauses
-                && self.programs().any(|p| p.find_time_limits(max_delay));
-            if !repeats {
+            let last = found.as_mut();
+            if !matches!(last.verdict, Verdict::Holds | Verdict::Vacuous(_))
+                || !self.examine_time_use()
+            {
+                last.counts.program_runs = self.program_runs();
                 return Ok(found);
             }
             self.begin_level(level);
-        }
-    }
-
-    /// Runs one pass. That with atomic statements can need many runs of a worker, so it is
-    /// interrupted whenever their number has doubled, to try a preemption without new runs.
-    fn trying_preemptions_early<T: AsMut<Exploration>>(
-        &mut self,
-        progress: &mut OnProgress<'_>,
-        search: &mut Pass<'_, T>,
-    ) -> Result<T, ExploreError> {
-        let applies = self.global.state.budget.preemptions == 0
-            && self.bounds.preemptions > 0
-            && self.global.learned.knows(Fact::Slept);
-        if !applies {
-            return search(self, progress);
-        }
-        loop {
-            let before = self.program_runs();
-            let runs = before.max(EARLY_RUNS);
-            let (found, is_cut_short) = self.with_more_runs(runs, |run| search(run, progress));
-            let mut found = found?;
-            // The caller's own limit on runs has been reached.
-            if is_cut_short && self.program_runs() == before && !is_finding(found.as_mut()) {
-                found.as_mut().verdict = Verdict::stopped("program runs".to_owned());
-            }
-            let has_stopped = matches!(found.as_mut().verdict, Verdict::Incomplete(_));
-            if !is_cut_short || has_stopped || is_finding(found.as_mut()) {
-                return Ok(found);
-            }
-            self.global.set_preemptions(1);
-            let mut found = self.within((0, EARLY_STATES), progress, &mut *search).0?;
-            if is_finding(found.as_mut()) {
-                return Ok(found);
-            }
-            self.global.set_preemptions(0);
         }
     }
 
@@ -325,30 +244,14 @@ impl ActiveExploration {
             return;
         };
         let has_plans = found.plans.explored > 0 || found.plans.delayed_purge;
-        if matches!(found.verdict, Verdict::Holds | Verdict::Vacuous(_)) {
-            found
-                .notes
-                .extend(self.global.findings.unreached_deadline.map(unreached_note));
-        }
         match &mut found.verdict {
             Verdict::Violated(violation) | Verdict::Review(violation) => {
                 let finding = violation.finding.clone();
                 let replayed = self.seeking(finding, |run| run.shorten_advances(violation));
                 let replayed = replayed.unwrap_or_default();
                 found.counts.program_runs = self.program_runs();
-                let premature = self.programs().find_map(ExternalProgram::premature_end);
-                if let Some(cutoff) = premature.filter(|_| replayed.idle_program.is_some()) {
-                    let seen = format!("`{}` fails at such an end", violation.property);
-                    found.notes = [vec![Note::hint(seen)], cutoff.notes].concat();
-                    found.verdict = Verdict::Incomplete(IncompleteReason::Program(cutoff.reason));
-                    return;
-                }
-                found
-                    .notes
-                    .extend(replayed.longest_pause.map(|pause| pause.note()));
-                found
-                    .notes
-                    .extend(replayed.idle_program.map(|name| idle_note(&name)));
+                let pause = replayed.longest_pause;
+                found.notes.extend(pause.map(|pause| pause.note()));
             }
             Verdict::Holds if has_plans && level.count > 0 => {
                 let text = "alternative plans were explored without delays";
@@ -428,47 +331,13 @@ impl ActiveExploration {
     }
 }
 
-fn speculative_pauses_note(measures_time: bool) -> Note {
-    let text = if measures_time {
-        "a program acts differently when it is slow, but it was paused only for deadlines that \
-         are plain in its SQL; to pause it anywhere, set "
-    } else {
-        "the programs store the time but send no deadline, so they were paused only for deadlines \
-         that are plain in their SQL; if one limits the age of a row in another way, set "
-    };
-    Note::assumption(text).setting(Setting::DelayBound, " to 1")
-}
-
-fn unreached_note(deadline: UnreachedDeadline) -> Note {
-    let seconds = deadline.wait.unsigned_abs().div_ceil(1_000_000);
-    let unit = [3_600, 60, 1].into_iter().find(|unit| seconds > 2 * unit);
-    let wait = duration_text(seconds.next_multiple_of(unit.unwrap_or(1)) * 1_000);
-    let note = Note::assumption(format!(
-        "some runs end about {wait} before a deadline in the database, so what the programs do then \
-         is not checked; "
-    ));
-    if deadline.is_distant {
-        note.setting(Setting::MaxDelay, format!(" of {wait} reaches it"))
-    } else {
-        note.setting(Setting::IdleAfter, " with a longer time to go further")
-    }
-}
-
-fn idle_note(program: &str) -> Note {
-    Note::assumption(format!(
-        "this run ends while `{program}` is still polling; if it would act later, as in a retry or \
-         a scheduled job, "
-    ))
-    .setting(Setting::IdleAfter, " with a longer time")
-}
-
 impl LongestPause {
     fn note(&self) -> Note {
         let length = duration_text(self.micros.unsigned_abs() / 1_000);
         if self.is_absent {
-            let text = format!("this run needs no slow instance, only {length} to pass; ");
-            let advice = " with a longer time to find it without delays";
-            return Note::hint(text).setting(Setting::IdleAfter, advice);
+            return Note::hint(format!(
+                "this run needs no slow instance, only {length} to pass"
+            ));
         }
         let (process, what) = if self.is_late_start {
             (&self.process, format!("starts {length} after the others"))

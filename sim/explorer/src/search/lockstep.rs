@@ -71,10 +71,6 @@ impl ActiveExploration {
             if !has_work && !GlobalState::may_advance(&enabled) {
                 return checks.check_terminal(global).map(drop);
             }
-            // No race begins while workers poll, and that can take many runs of them.
-            if !has_work && global.only_polls() {
-                break;
-            }
             enabled.retain(|c| is_work(*c) || (!has_work && matches!(c, Choice::Advance(_))));
             let last_turn = |choice: &Choice| {
                 let process = global.process_of(*choice);

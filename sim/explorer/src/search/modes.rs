@@ -18,7 +18,7 @@ use crate::state::choices::is_fault;
 use crate::state::global::Budget;
 
 /// The state limit of the search that minimizes a counterexample found by another mode.
-pub(crate) const MINIMIZE_STATES_MAX: u64 = 50_000;
+const MINIMIZE_STATES_MAX: u64 = 50_000;
 
 fn is_liveness(guarantee: &Guarantee) -> bool {
     matches!(guarantee, Guarantee::CanFinish | Guarantee::NoStarvation)

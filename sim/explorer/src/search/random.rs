@@ -6,7 +6,6 @@ use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
 
-use super::levels::REQUIRED_DELAYS;
 use super::strategy::{Coverage, Scheduler, Strategy};
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
@@ -77,9 +76,6 @@ impl ActiveExploration {
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
         self.global.set_preemptions(self.bounds.preemptions);
-        if self.global.config.has_programs {
-            self.begin_level(self.bounds.delays.unwrap_or(REQUIRED_DELAYS));
-        }
         let sampled = loop {
             self.global.learn_wanted_jumps()?;
             let sampler = Sampler::new(&mut self.global, &mut self.checks, random, limits);

@@ -84,23 +84,18 @@ impl GlobalState {
         })
     }
 
-    /// Returns whether a process is a program that has nothing to do unless something new happens.
+    /// Returns whether a process is a program that has nothing to do unless it is notified.
     pub(super) fn is_idle_program(&self, process: usize) -> bool {
-        let is_marker = |pending: &Pending| match &pending.action {
-            Action::Wake(wake) => wake.is_optional(),
-            action => matches!(action, Action::Local(ClientAction::WaitForSignal(_))),
+        let is_marker = |pending: &Pending| {
+            matches!(
+                pending.action,
+                Action::Local(ClientAction::WaitForSignal(_))
+            )
         };
         self.is_running_program(process)
             && self.node(process).pending.iter().any(is_marker)
             && !self.has_statement_in_flight(process)
             && self.outstanding(process).next().is_none()
-    }
-
-    /// Returns the label of the first idle program that still has a timer.
-    pub(crate) fn polling_program(&self) -> Option<&str> {
-        let is_polling = |at: &usize| self.is_idle_program(*at) && self.wake_of(*at).is_some();
-        let process = (0..self.state.processes.len()).find(is_polling)?;
-        Some(&self.config.actors[process].name)
     }
 
     pub(crate) fn is_at_start(&self, process: usize) -> bool {
@@ -196,9 +191,7 @@ impl GlobalState {
                 continue;
             }
             if let Some((request, wake)) = self.wake_of(process)
-                && wake.due <= self.program_time(process)
-                && (!wake.is_optional() || self.polling_micros() > 0)
-                && self.outstanding(process).next().is_none()
+                && self.may_wake(process, wake)
             {
                 out.push(Choice::Step(ProcessId(process as u8), RequestId(request)));
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rowlock_engine::protocol::ClientReply;
 
-use super::{Input, NodeId, Recording, Sharing, Step, check_repetition, compare};
+use super::{Input, NodeId, Recording, Sharing, Step, check_repetition};
 use crate::explore::run::{Behavior, Run};
 use crate::explore::tokens::Tokens;
 use crate::explore::{ProgramLimits, Stop};
@@ -116,19 +116,6 @@ impl Recording {
         Ok([advance(0)?, advance(1)?])
     }
 
-    /// Combines the behaviors of a pair into a step.
-    pub(super) fn merge(
-        &self,
-        pair: &mut [Run; 2],
-        [first, mut second]: [Behavior; 2],
-        sharing: Sharing,
-    ) -> Result<Step, Stop> {
-        if matches!(sharing, Sharing::Concrete(_)) {
-            self.measurements.adopt(&first, &mut second, true);
-        }
-        compare(pair, [first, second])
-    }
-
     /// Starts a new pair and leads it along `path`, checking that it behaves as recorded.
     pub(super) fn repeat(&self, path: &[NodeId], sharing: Sharing) -> Result<[Run; 2], Stop> {
         let start = |side| self.start(side, self.nodes[path[0]].time, sharing);
@@ -140,19 +127,15 @@ impl Recording {
         };
         let steps: Vec<(&Input, i64, &Step)> = path.iter().map(edge).collect();
         let driver = self.driver();
-        let measurements = &self.measurements;
         // A step that all instances share may also differ because of the seed.
         let is_shared = |id: &NodeId| self.nodes[*id].sharing == Sharing::All;
         let shared = path.iter().take_while(|id| is_shared(id)).count();
         let is_concrete = matches!(sharing, Sharing::Concrete(_));
         let take = |run: &mut Run, at: usize| {
             let (input, time, step) = steps[at];
-            let mut behavior = driver
+            let behavior = driver
                 .deliver(run, input, time)
                 .map_err(|stop| (at, stop))?;
-            if is_concrete && at >= shared {
-                measurements.adopt(&step.behavior, &mut behavior, true);
-            }
             check_repetition(run, &behavior, step).map_err(|stop| (at, stop))
         };
         let failure = if self.is_parallel() {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use rowlock_program::seed;
 
+use super::effects::results;
 use super::{Input, NodeId, Recording, Sharing, Step, describe};
-use crate::explore::durations::results;
 use crate::explore::run::{Behavior, Run, Waking};
 use crate::explore::tokens::{Token, Tokens};
 use crate::explore::{ProgramLimits, Stop, http};
@@ -219,7 +219,7 @@ impl Recording {
     }
 
     /// Returns a few histories with this kind of sharing that together have the most kinds of steps.
-    pub(super) fn representative_paths(&self, is_wanted: fn(Sharing) -> bool) -> Vec<Vec<NodeId>> {
+    fn representative_paths(&self, is_wanted: fn(Sharing) -> bool) -> Vec<Vec<NodeId>> {
         if !self.has_sharing(is_wanted) {
             return Vec::new();
         }
@@ -322,14 +322,12 @@ impl Recording {
         for (at, id) in sweep.path.iter().enumerate() {
             let node = &self.nodes[*id];
             let (_, input) = node.parent.as_ref().expect("only the root has no parent");
-            let mut behavior = match self.driver().deliver(&mut run, input, node.time) {
+            let behavior = match self.driver().deliver(&mut run, input, node.time) {
                 Ok(behavior) => behavior,
                 Err(stop @ (Stop::Limit(_) | Stop::Failed(_))) => return Err(stop),
                 // A search with this seed reports the cause.
                 Err(_) => return Ok(Some((at, Vec::new()))),
             };
-            self.measurements
-                .adopt(&self.recorded(*id).behavior, &mut behavior, false);
             let words = outline(&behavior, &sweep.offered);
             if !agree(&words, &sweep.outlines[at]) {
                 return Ok(Some((at, words)));

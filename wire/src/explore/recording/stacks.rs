@@ -1,18 +1,38 @@
 //! Repeats a recorded history with a stack logger, to find the places from which its requests were
 //! sent.
 //!
-//! The run adds nothing to the recording and is not counted, so it cannot change a result.
+//! The run adds nothing to the recording, so it cannot change a result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_explorer::runtime::RequestOrigin;
 use rowlock_model::call_stack::CallStack;
 
-use super::{NodeId, Recording};
+use super::effects::kind_of;
+use super::pair::Driver;
+use super::seed_sweep::bind_symbols;
+use super::{NodeId, Recording, check_repetition, describe_request, have_same_form};
+use crate::explore::run::Behavior;
+use crate::explore::tokens::Tokens;
 use crate::explore::{ProgramLimits, sql_of};
 
 /// The stack of each request of a step, with its session.
 type StepStacks = Vec<(usize, CallStack)>;
+
+/// Returns whether two behaviors send the same statements, with any values of the same length.
+fn differ_in_values(a: &Behavior, b: &Behavior) -> bool {
+    let shape = |behavior: &Behavior| {
+        let requests = behavior.requests.iter().map(|(session, request)| {
+            (
+                *session,
+                kind_of(request),
+                describe_request(&request.masked()).len(),
+            )
+        });
+        Vec::from_iter(requests)
+    };
+    !a.requests.is_empty() && shape(a) == shape(b) && (&a.closed, &a.exit) == (&b.closed, &b.exit)
+}
 
 impl Recording {
     /// Returns the call stack of each of these requests, which is empty if it is unknown.
@@ -49,8 +69,23 @@ impl Recording {
             deadline: None,
             ..self.limits.clone()
         };
-        let (_, behaviors) =
-            self.repeat_apart(&self.program.clone().with_stack_logger(), path, &limits)?;
-        Some(Vec::from_iter(behaviors.into_iter().map(|b| b.stacks)))
+        let program = self.program.clone().with_stack_logger();
+        let mut run = self.start_apart(&program, path, 0)?;
+        let driver = Driver { limits: &limits };
+        let take = |id: &NodeId| {
+            let node = &self.nodes[*id];
+            let step = self.recorded(*id);
+            let (_, input) = node.parent.as_ref()?;
+            let behavior = driver.deliver(&mut run, input, node.time).ok()?;
+            let follows = if have_same_form(&behavior, &step.behavior) {
+                check_repetition(&mut run, &behavior, step).is_ok()
+            } else {
+                // OpenSSL mixes addresses into its random bytes, and a stack logger changes those.
+                differ_in_values(&behavior, &step.behavior)
+                    && bind_symbols(&mut run, &behavior, step)
+            };
+            follows.then_some(behavior.stacks)
+        };
+        path.iter().map(take).collect()
     }
 }

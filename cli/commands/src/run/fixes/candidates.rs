@@ -329,8 +329,8 @@ fn sites(
                     // A server's connections serve one request after another, and a worker that
                     // polls never finishes.
                     may_begin: !is_in_loop
+                        && exploration.scope.live.is_none()
                         && !process.is_single_server()
-                        && exploration.scope.idle_after_ms.is_none()
                         && case.bounds.cancels == 0,
                     is_suspect: false,
                     has_contended: false,

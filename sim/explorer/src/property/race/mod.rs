@@ -84,7 +84,8 @@ impl GlobalState {
         match (found.into_complete(), cutoff) {
             (Err(reason), _) => race.baseline.shortfall = Some(reason),
             (_, Some(cutoff)) => {
-                race.baseline.shortfall = Some(VacuousReason::NotExercised(cutoff.reason));
+                race.baseline.shortfall =
+                    Some(VacuousReason::NotExercised(cutoff.reason.to_string()));
             }
             (Ok((runs, steps)), None) => self.learn_oracle(runs, &steps)?,
         }

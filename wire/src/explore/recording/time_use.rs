@@ -1,0 +1,409 @@
+//! Finds out by experiment whether a program notices a pause, and at which lengths.
+//!
+//! A reading of the clock or a timer does not show whether it matters, and most belong to a logger
+//! or a pool. So each kind of step that has one is repeated once in a *late run*: a run that gets the
+//! recorded inputs, each after the longest pause. If the program does the same, apart from the
+//! timestamps that it sends, the recording already has the history that a pause would add.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use rowlock_engine::protocol::ClientRequest;
+use rowlock_explorer::TimeUse;
+
+use super::effects::{effects, hash_of, kind_of};
+use super::seed_sweep::bind_symbols;
+use super::{Input, NodeId, ROOT, Recording, Sharing, describe_request, tokens_of};
+use crate::explore::Stop;
+use crate::explore::run::Behavior;
+use crate::explore::symbols::{Symbol, symbol_index};
+use crate::explore::tokens::{SECOND, Token, Tokens};
+
+/// The number of runs at which the search for the lengths that matter gives up. A program that reacts
+/// to every length has no last one.
+const BISECTION_RUNS_MAX: usize = 96;
+
+/// The pauses that are always compared, in seconds, apart from none and the longest.
+const LADDER: [i64; 3] = [11, 61, 601];
+
+/// The limits that a bisection tries first, in seconds.
+const ROUND_LIMITS: [i64; 15] = [
+    1, 2, 3, 5, 10, 15, 20, 30, 45, 60, 120, 300, 600, 900, 1_800,
+];
+
+/// The greatest distance from the clock at which a number is taken for a time, in microseconds.
+const EPOCH_DISTANCE_MAX: f64 = 86_400e6;
+
+/// Returns how many microseconds after `now` each number of a request is that stands for a time. It
+/// does if it is close to the clock in some unit.
+fn numeric_offsets(request: &ClientRequest, now: i64) -> Vec<f64> {
+    let text = describe_request(request);
+    let words = text.split(|c: char| !c.is_ascii_digit() && c != '.');
+    let numbers = words.filter_map(|word| word.parse::<f64>().ok());
+    let offsets = numbers.flat_map(|n| [1e6, 1e3, 1.0, 1e-3].map(|unit| n * unit - now as f64));
+    offsets.filter(|at| at.abs() < EPOCH_DISTANCE_MAX).collect()
+}
+
+/// What the late runs of a program have shown.
+#[derive(Default)]
+pub(in crate::explore) struct TimeFindings {
+    /// See [`TimeUse`].
+    measures_time: bool,
+    has_timeouts: bool,
+    /// How far the times that it sends without a pause are from its clock, in microseconds. They are
+    /// the likely lengths of its leases.
+    durations: Option<BTreeSet<i64>>,
+    /// The limits that it sets on its own time, in whole seconds.
+    pub(in crate::explore) seconds: BTreeSet<i64>,
+    /// Whether it is known to react to a pause in more ways than these tell apart.
+    pub(in crate::explore) has_more: bool,
+    /// The [occasions](Recording::occasion) that a late run has covered.
+    occasions: HashSet<u64>,
+    /// The effects of the histories whose pauses have been varied.
+    varied: HashSet<Vec<Vec<u64>>>,
+    bisection_runs: usize,
+}
+
+/// The first way in which a late run differs from the recorded history.
+#[derive(Clone, PartialEq, Eq)]
+enum Departure {
+    None,
+    /// The index of the step, and its effects.
+    At(usize, Vec<u64>),
+    /// The program has acted on a timer that is not due in the recorded step.
+    Timeout,
+    /// The run could not be followed.
+    Lost,
+}
+
+/// A history to repeat with pauses.
+#[derive(Clone, Copy)]
+struct Trial<'a> {
+    path: &'a [NodeId],
+    compares_values: bool,
+    /// Whether the overdue timers fire before each reply.
+    has_slow_replies: bool,
+}
+
+fn is_time(token: &Token) -> bool {
+    matches!(token, Token::Timestamp(_))
+}
+
+/// Returns whether a late run has sent a timestamp that has neither stayed nor moved by one of the
+/// `shifts` of its clock, as the start of the current minute does.
+fn has_derived_time(recorded: &Behavior, late: &Behavior, shifts: &[i64]) -> bool {
+    let mut pairs = tokens_of(recorded).into_iter().zip(tokens_of(late));
+    pairs.any(|pair| match pair {
+        (token @ Token::Timestamp(old), Token::Timestamp(new)) => {
+            symbol_index(token).is_none() && new != old && !shifts.contains(&(new - old))
+        }
+        _ => false,
+    })
+}
+
+impl Recording {
+    /// Returns what the recorded histories and the late runs so far show.
+    pub(in crate::explore) fn time_use(&self) -> TimeUse {
+        let behaviors = || self.steps().map(|step| &step.behavior);
+        let reads_wall_clock = self
+            .steps()
+            .any(|step| step.behavior.has_read_clock || !step.readings.is_empty());
+        let seconds = self.time.seconds.iter().map(|limit| limit * SECOND);
+        let durations = self.time.durations.iter().flatten().copied();
+        TimeUse {
+            reads_clock: self.steps().any(super::Step::uses_time),
+            sends_times: reads_wall_clock && behaviors().flat_map(tokens_of).any(|t| is_time(&t)),
+            measures_time: self.time.measures_time,
+            has_timeouts: self.time.has_timeouts,
+            limits: seconds.chain(durations).collect(),
+        }
+    }
+
+    /// Makes the late runs that the new histories need, with pauses of up to `max_delay` microseconds.
+    /// Returns whether anything is known now that was not after the last call.
+    pub(in crate::explore) fn examine_time_use(&mut self, max_delay: i64) -> bool {
+        let known = |recording: &Recording| {
+            let time = &recording.time;
+            let flags = [time.measures_time, time.has_timeouts, time.has_more];
+            (flags, time.seconds.len(), recording.cutoff.is_some())
+        };
+        let before = known(self);
+        if self.time.durations.is_none() {
+            let offsets = (1..self.nodes.len()).flat_map(|id| self.offsets_sent(id));
+            // A program that rounds to seconds, or sends an earlier reading, is slightly off.
+            self.time.durations = Some(offsets.filter(|at| *at > SECOND).collect());
+        }
+        if !self.has_virtual_time() {
+            return false;
+        }
+        self.time.measures_time |= self.has_sharing(|s| matches!(s, Sharing::Concrete(_)));
+        while let Some(path) = self.next_history_to_delay() {
+            self.delay_every_input(&path, max_delay);
+        }
+        if self.time.measures_time {
+            for (path, late) in self.paused_histories() {
+                self.time.has_more |= self.vary(&path, late, max_delay / SECOND).is_none();
+            }
+        }
+        // A limit may have ended a late run.
+        if let Err(stop) = self.limits.check() {
+            self.cut_off(&stop);
+        }
+        known(self) != before
+    }
+
+    /// Returns the distance from the clock of each time that a step sends, in microseconds that are
+    /// rounded to seconds.
+    fn offsets_sent(&self, id: NodeId) -> Vec<i64> {
+        let node = &self.nodes[id];
+        let Some(step) = &node.step else {
+            return Vec::new();
+        };
+        let mut offsets = Vec::from_iter(step.symbols.iter().filter_map(|symbol| match symbol {
+            Symbol::Timestamp { offset_micros, .. } => Some(*offset_micros as f64),
+            Symbol::Uuid { .. } => None,
+        }));
+        let now = node.time + step.behavior.waking.micros();
+        for (_, request) in &step.behavior.requests {
+            offsets.extend(numeric_offsets(request, now));
+        }
+        let rounded = |micros: f64| (micros.abs() / 1e6).round() as i64 * SECOND;
+        offsets.into_iter().map(rounded).collect()
+    }
+
+    /// Returns the histories that have no continuation, without the root.
+    fn complete_histories(&self) -> impl Iterator<Item = Vec<NodeId>> {
+        let is_followed = |id: &NodeId| self.nodes[*id].step.is_some();
+        let is_last = move |id: &NodeId| !self.nodes[*id].children.values().any(is_followed);
+        let ends = (1..self.nodes.len()).filter(is_followed).filter(is_last);
+        ends.map(|id| self.path_to(id).split_off(1))
+    }
+
+    /// Returns whether the program has a timer while it waits for the input of a node.
+    fn has_timer_at(&self, id: NodeId) -> bool {
+        let parent = self.nodes[id].parent.as_ref();
+        parent.is_some_and(|(parent, _)| self.recorded(*parent).behavior.next_timer.is_some())
+    }
+
+    /// Returns whether that timer could overtake a reply or a response.
+    fn has_timer_before(&self, id: NodeId) -> bool {
+        let input = self.nodes[id].parent.as_ref().map(|(_, input)| input);
+        matches!(input, Some(Input::Reply(..) | Input::Response(..))) && self.has_timer_at(id)
+    }
+
+    /// Returns a hash of the kind of a step, if the program could notice a pause in it: it reads a clock,
+    /// gets a time that it may compare with an earlier reading, or has had a timer running.
+    fn occasion(&self, id: NodeId) -> Option<u64> {
+        let (parent, input) = self.nodes[id].parent.as_ref()?;
+        let behavior = &self.recorded(id).behavior;
+        let (answered, gets_time) = match input {
+            Input::Reply(session, reply) => (
+                kind_of(self.request_of(*parent, *session)),
+                reply.tokens().iter().any(is_time),
+            ),
+            _ => (0, false),
+        };
+        let has_read_clock = |id: &NodeId| self.recorded(*id).behavior.has_read_clock;
+        let may_notice = behavior.has_read_clock
+            || (behavior.has_read_monotonic_clock && *parent != ROOT)
+            || self.has_timer_before(id)
+            || (gets_time && self.path_to(id).iter().any(has_read_clock));
+        may_notice.then(|| hash_of((answered, gets_time, effects(behavior, false))))
+    }
+
+    /// Returns the history with the most occasions that no late run has covered, and counts them as covered.
+    fn next_history_to_delay(&mut self) -> Option<Vec<NodeId>> {
+        let new_occasions = |path: Vec<NodeId>| {
+            let all = path.iter().filter_map(|id| self.occasion(*id));
+            let new = all.filter(|occasion| !self.time.occasions.contains(occasion));
+            (HashSet::<u64>::from_iter(new), path)
+        };
+        let candidates = self.complete_histories().map(new_occasions);
+        let (new, path) = candidates.max_by_key(|(new, _)| new.len())?;
+        self.time.occasions.extend(&new);
+        (!new.is_empty() && !self.limits.must_stop()).then_some(path)
+    }
+
+    /// Repeats a history with the longest pause before each input. A run ends at its first departure,
+    /// so another one looks for the other kind.
+    fn delay_every_input(&mut self, path: &[NodeId], max_delay: i64) {
+        let has_timer = path.iter().any(|id| self.has_timer_before(*id));
+        let mut spares_timers = false;
+        loop {
+            let trial = Trial {
+                path,
+                compares_values: !self.time.measures_time,
+                has_slow_replies: has_timer && !self.time.has_timeouts,
+            };
+            if !trial.compares_values && !trial.has_slow_replies {
+                return;
+            }
+            // The extra second tells the time from the start of its minute.
+            let pause = (max_delay / SECOND + 1) * SECOND;
+            let is_late = |id: &&NodeId| !(spares_timers && self.has_timer_at(**id));
+            let shift = |at: usize| pause * path[..=at].iter().filter(is_late).count() as i64;
+            match self.departure(trial, shift) {
+                Departure::None => return,
+                // The search fires those timers, but they may hide that the program measures its time.
+                Departure::Timeout if !trial.has_slow_replies => {
+                    if std::mem::replace(&mut spares_timers, true) {
+                        return;
+                    }
+                }
+                Departure::At(..) | Departure::Lost if trial.compares_values => {
+                    self.time.measures_time = true;
+                }
+                // The later timers of a run that has departed are unknown.
+                _ => self.time.has_timeouts = true,
+            }
+        }
+    }
+
+    /// Makes a late run, in which the time of each step is shifted by what `shift` returns for its index.
+    fn departure(&self, trial: Trial<'_>, shift: impl Fn(usize) -> i64) -> Departure {
+        let path = trial.path;
+        let shifts = Vec::from_iter((0..path.len()).map(shift));
+        let follow = || {
+            let mut run = self.start_apart(&self.program, path, shifts[0])?;
+            // A pool replaces the connections that it has not used for long.
+            let mut sessions = HashMap::new();
+            for (at, id) in path.iter().enumerate() {
+                let node = &self.nodes[*id];
+                let step = self.recorded(*id);
+                let mut input = node.parent.as_ref()?.1.clone();
+                if let Input::Reply(session, _) | Input::Notification(session, _) = &mut input {
+                    *session = *sessions.get(session)?;
+                }
+                let time = node.time.checked_add(shifts[at])?;
+                let has_timer = self.has_timer_before(*id);
+                if trial.has_slow_replies && has_timer {
+                    run.set_time(time);
+                    match run.expire_overdue(&self.limits) {
+                        Ok(reaction) if reaction.iter().all(|b| effects(b, false).is_empty()) => {}
+                        _ => return Some(Departure::Timeout),
+                    }
+                }
+                let behavior = match self.driver().deliver(&mut run, &input, time) {
+                    Err(Stop::Cancels) => return Some(Departure::Timeout),
+                    result => result.ok()?,
+                };
+                let actual = effects(&behavior, trial.compares_values);
+                let recorded = effects(&step.behavior, trial.compares_values);
+                if actual != recorded
+                    || (trial.compares_values
+                        && has_derived_time(&step.behavior, &behavior, &shifts[..=at]))
+                {
+                    // Overdue timers add to a reaction, or make the program give up.
+                    let adds = self.time.has_timeouts
+                        && actual.len() > recorded.len()
+                        && recorded.iter().all(|effect| actual.contains(effect));
+                    let is_timer = !trial.has_slow_replies
+                        && ((adds && self.has_timer_at(*id))
+                            || (has_timer && behavior.has_failed()));
+                    return Some(if is_timer {
+                        Departure::Timeout
+                    } else {
+                        Departure::At(at, actual)
+                    });
+                }
+                let pairs = step.behavior.requests.iter().zip(&behavior.requests);
+                sessions.extend(pairs.map(|((recorded, _), (own, _))| (*recorded, *own)));
+                bind_symbols(&mut run, &behavior, step).then_some(())?;
+            }
+            Some(Departure::None)
+        };
+        follow().unwrap_or(Departure::Lost)
+    }
+
+    /// Returns how much later than possible a node got its input.
+    fn lateness(&self, id: NodeId) -> i64 {
+        let parent = self.nodes[id].parent.as_ref().map(|(parent, _)| *parent);
+        parent.filter(|parent| *parent != ROOT).map_or(0, |parent| {
+            let ready = self.nodes[parent].time + self.recorded(parent).behavior.waking.micros();
+            self.nodes[id].time - ready
+        })
+    }
+
+    /// Returns whether the values that a history sends are independent of the current time.
+    fn has_timeless_values(&self, id: NodeId) -> bool {
+        !matches!(self.nodes[id].sharing, Sharing::Concrete(_))
+    }
+
+    /// Returns the new histories in which a pause may have mattered, each with the index of its late
+    /// step.
+    fn paused_histories(&mut self) -> Vec<(Vec<NodeId>, usize)> {
+        let mut paused = Vec::new();
+        for path in Vec::from_iter(self.complete_histories()) {
+            let of =
+                |id: &NodeId| effects(&self.recorded(*id).behavior, self.has_timeless_values(*id));
+            let key = Vec::from_iter(path.iter().map(of));
+            let late = (0..path.len()).max_by_key(|at| self.lateness(path[*at]));
+            match late.filter(|at| self.lateness(path[*at]) >= SECOND) {
+                Some(late) => paused.push((key, path, late)),
+                None => drop(self.time.varied.insert(key)),
+            }
+        }
+        paused.retain(|(key, ..)| self.time.varied.insert(key.clone()));
+        let paused = paused.into_iter();
+        paused.map(|(_, path, late)| (path, late)).collect()
+    }
+
+    /// Makes a late run whose step `late` follows a pause of half a second less than `seconds`, which is
+    /// no round limit.
+    fn sample(&mut self, trial: Trial<'_>, late: usize, seconds: i64) -> Option<Departure> {
+        self.time.bisection_runs += 1;
+        if self.time.bisection_runs > BISECTION_RUNS_MAX || self.limits.must_stop() {
+            return None;
+        }
+        let change = (seconds * SECOND - SECOND / 2).max(0) - self.lateness(trial.path[late]);
+        Some(self.departure(trial, |at| if at < late { 0 } else { change }))
+    }
+
+    /// Bisects between the pauses of up to `longest` seconds before the step `late` after which a history
+    /// goes on differently. Returns `None` if it has to give up.
+    fn vary(&mut self, path: &[NodeId], late: usize, longest: i64) -> Option<()> {
+        let mut trial = Trial {
+            path,
+            compares_values: path.iter().all(|id| self.has_timeless_values(*id)),
+            has_slow_replies: false,
+        };
+        let mut low = (0, self.sample(trial, late, 0)?);
+        if low.1 == Departure::None {
+            return Some(());
+        }
+        let mut last = self.sample(trial, late, longest)?;
+        // It sends the time that it has taken, which the database may compare with anything.
+        if trial.compares_values && last != self.sample(trial, late, longest * 99 / 100)? {
+            trial.compares_values = false;
+            self.time.has_more = true;
+            low.1 = self.sample(trial, late, 0)?;
+            last = self.sample(trial, late, longest)?;
+        }
+        // The samples that are still ahead, the longest first.
+        let mut ahead = vec![(longest, last)];
+        for seconds in LADDER.into_iter().rev().filter(|at| *at < longest) {
+            ahead.push((seconds, self.sample(trial, late, seconds)?));
+        }
+        while let Some(high) = ahead.pop() {
+            let limits = &mut self.time.seconds;
+            if low.1 != high.1 && high.0 - low.0 > 1 {
+                let middle = pivot(limits.iter().copied(), low.0, high.0)
+                    .or_else(|| pivot(ROUND_LIMITS.into_iter(), low.0, high.0))
+                    .unwrap_or(low.0.midpoint(high.0));
+                ahead.extend([high, (middle, self.sample(trial, late, middle)?)]);
+                continue;
+            }
+            if low.1 != high.1 {
+                limits.insert(low.0);
+            }
+            low = high;
+        }
+        Some(())
+    }
+}
+
+/// Returns the middle one of the samples next to these limits that lie between two others.
+fn pivot(limits: impl Iterator<Item = i64>, low: i64, high: i64) -> Option<i64> {
+    let samples = limits.flat_map(|limit| [limit, limit + 1]);
+    let between = Vec::from_iter(samples.filter(|at| low < *at && *at < high));
+    between.get(between.len() / 2).copied()
+}
