@@ -186,7 +186,7 @@ impl Backend for Simulator<'_> {
             case: &case,
             ..self.subject.selected.clone()
         };
-        let seed = config.explore.program_seed;
+        let seed = selected.named.seed.unwrap_or(config.explore.program_seed);
         let total = Duration::from_millis(config.explore.limits.time_ms);
         let time = TimeLimit { total, spent };
         // The confirmation keeps to the time limit itself, without counting the server's start.
