@@ -182,6 +182,9 @@ impl<'a> SeriesRun<'a> {
             (Some(Halt::Inconclusive(verdict)), _) => verdict,
             (None | Some(Halt::Discarded(_)), _) => match invalid_sql {
                 Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
+                None if 2 * tally.counts.episodes < u64::from(series.episodes) => {
+                    Verdict::stopped("most episodes could not end within the longest delay")
+                }
                 None => Verdict::Incomplete(IncompleteReason::Episodes {
                     count: tally.counts.episodes,
                     seed: series.seed,
@@ -291,6 +294,9 @@ impl<'a> SeriesRun<'a> {
         let stopped = |reason: String| Err(Halt::Inconclusive(Verdict::stopped(reason)));
         match episode.run(self.limits.depth as usize) {
             Ok(Outcome::Done) => Ok(()),
+            Ok(Outcome::Lost(quiet, property)) if quiet.exceeds_bounds => {
+                Err(Halt::Discarded(property))
+            }
             Ok(Outcome::Lost(quiet, property)) => {
                 let mut failure = self.failure(property);
                 failure.path.truncate(quiet.steps);

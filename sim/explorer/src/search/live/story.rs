@@ -8,7 +8,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::rough_duration_text;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::TIME_GRID;
-use rowlock_model::schedule::{Choice, Event};
+use rowlock_model::schedule::{Choice, Event, StatementKind};
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
 
@@ -66,7 +66,10 @@ fn describe(global: &GlobalState, injury: &Injury, end_micros: i64) -> String {
 /// Returns whether an event is a step of this process that sends or reports something.
 fn is_action_of(event: &Event, process: usize) -> bool {
     matches!(event.choice, Choice::Step(own, _) if usize::from(own.0) == process)
-        && event.statement.is_some()
+        && event
+            .statement
+            .as_ref()
+            .is_some_and(|sent| !matches!(sent.kind, StatementKind::Protocol(_)))
         && !matches!(
             event.action(),
             Some(ClientAction::HoldReply | ClientAction::DeliverReply)

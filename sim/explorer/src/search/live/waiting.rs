@@ -21,7 +21,7 @@ const LOST_AFTER: i64 = 24 * HOUR;
 
 /// The number of steps that then follow with punctual timers, before the job is given up. Late timers
 /// starve a worker that counts its rounds, or whose job consists of many sleeps.
-const PUNCTUAL_STEPS: usize = 2_000;
+const PUNCTUAL_STEPS: usize = 1_000;
 
 /// The number of those steps that one start of a program stands for, since it takes as long.
 const START_STEPS: usize = 200;
@@ -40,6 +40,10 @@ const LEAST_LATENESS: i64 = 100 * MILLISECOND;
 /// unmet then, timers may be later than the bounds allow, and only a lost job can be reported.
 const QUIET_STEPS_MAX: usize = 2_000;
 
+/// The number of steps after which they stop settling for longer than usual. Hours take too many if
+/// timers may hardly be late.
+const LONG_SETTLING_STEPS_MAX: usize = 800;
+
 /// The number of events that make an episode settle anew. Some workers report new ones forever.
 const SETTLING_EVENTS_MAX: u32 = 32;
 
@@ -54,6 +58,8 @@ pub(super) struct Quiet {
     pub(super) micros: i64,
     /// The most by which a timer had been late.
     pub(super) lateness: i64,
+    /// Whether that was more than the bounds allow.
+    pub(super) exceeds_bounds: bool,
 }
 
 /// What an episode is waiting for, and since when.
@@ -177,6 +183,7 @@ impl Episode<'_> {
             steps,
             micros: now,
             lateness: self.deployment.lateness,
+            exceeds_bounds: self.deployment.exceeds_bounds,
         });
         let is_long_quiet = steps - quiet_from.steps > QUIET_STEPS_MAX;
         let is_unmet = self.waiting.unmet.is_some();
@@ -243,7 +250,11 @@ impl Episode<'_> {
             (false, true) => SETTLING,
             (false, false) => LONG_SETTLING,
         };
-        let settled = waiting.settling_since + self.plan.settling.max(least);
+        let mut settling = self.plan.settling.max(least);
+        if steps - quiet_from.steps > LONG_SETTLING_STEPS_MAX {
+            settling = settling.min(SETTLING);
+        }
+        let settled = waiting.settling_since + settling;
         (is_long_quiet || target.is_none_or(|at| at > settled)).then_some(Outcome::Done)
     }
 
