@@ -306,7 +306,8 @@ impl Episode<'_> {
         if !has_event(limit) {
             return None;
         }
-        let (mut before, mut after) = (now, limit);
+        let mut before = now;
+        let mut after = limit;
         while after - before > MILLISECOND {
             let middle = before.midpoint(after);
             if has_event(middle) {
