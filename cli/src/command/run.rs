@@ -42,8 +42,9 @@ pub(crate) struct Args {
     /// Statement that inserts initial rows, after --setup (repeatable)
     #[arg(long, value_name = "SQL")]
     rows: Vec<String>,
-    /// For workers that never exit, SQL that adds a job, with {n} for its number. The workers then
-    /// start once and handle many jobs
+    // clap prints a line break in place of an `n` in braces.
+    /// For workers that never exit, SQL that adds a job, with an n in curly braces for its number.
+    /// The workers then start once and handle many jobs
     #[arg(
         long,
         value_name = "SQL",
@@ -51,7 +52,7 @@ pub(crate) struct Args {
         help_heading = "Workers"
     )]
     enqueue: Option<String>,
-    /// Shell command that adds job {n}, instead of --enqueue
+    /// Shell command that adds a job, instead of --enqueue
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["enqueue", "request"], help_heading = "Workers")]
     enqueue_command: Option<String>,
     /// Number of random episodes, each with a few jobs and at most one fault [default: 200]
@@ -69,8 +70,8 @@ pub(crate) struct Args {
     /// Events of which none may be reported twice, such as 'job * handled' (repeatable)
     #[arg(long, value_name = "PATTERN")]
     at_most_once: Vec<String>,
-    /// Event that must have been reported once all instances have ended, or with {n} for each
-    /// enqueued job, such as 'job {n} handled' (repeatable)
+    /// Event that must have been reported once all instances have ended, or for each enqueued job
+    /// if it has the placeholder of --enqueue (repeatable)
     #[arg(long, value_name = "PATTERN")]
     at_least_once: Vec<String>,
     /// Table or column that may differ from a run of the instances one after another (repeatable)

@@ -37,7 +37,7 @@ const RUN: &[Entry] = &[
     ("rows", "Statement that inserts initial rows"),
     ("request", "HTTP request to send, as 'METHOD PATH [BODY]'"),
     ("header", "Header of every request, as 'NAME: VALUE'"),
-    ("enqueue", "SQL that adds job {n} for a polling worker"),
+    ("enqueue", "SQL that adds a job for a polling worker"),
     ("count", "Concurrent instances, or copies of a request"),
     ("never", "Query that must never return a row"),
     ("at_end", "Query that must return no row at the end"),
