@@ -34,7 +34,7 @@ fn a_pause_ends_between_the_limits_that_a_program_sets_on_its_own_time() {
         // The first reaction to both limits is the same.
         "SELECT 1 WHERE false; after 37 SELECT 2 WHERE false; after 50 exit-unless-row; \
          after 37 report late",
-        "SELECT 1 WHERE false; after 300 exit-unless-row; after 200 report late",
+        "SELECT 1 WHERE false; after 300 exit-unless-row; after 200 report late; SELECT 2",
     ] {
         let found = check_alone(&shell_command(worker), "late", &[]);
         assert_reports(&found, 1, &["`sh` pauses for"]);
@@ -81,7 +81,7 @@ fn a_pause_outlasts_a_lease_and_the_report_says_how_to_exclude_it() {
     assert_reports(&check(&[]), 1, &["pauses for", "`--max-delay` below"]);
     assert_reports(&check(&["--delays=0"]), 0, &["no delays"]);
     let short = check(&["--delays=1", "--max-delay=10s"]);
-    assert_reports(&short, 0, &["1 delay of up to 10 s"]);
+    assert_reports(&short, 0, &["of up to 10 s"]);
 }
 
 #[test]
@@ -133,8 +133,8 @@ fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {
         let request = shell_command(&format!("{reads}{last}"));
         run(directory().path(), &["--at-most-once=leased"], &request)
     };
-    let stamps = check("UPDATE counter SET due = :due WHERE n = 0");
-    assert_reports(&stamps, 0, &["pauses only for deadlines and timeouts"]);
+    let stamps = check("UPDATE counter SET due = now(), owner = :uuid");
+    assert_reports(&stamps, 0, &["pauses only for", " 3 program runs"]);
     let lease_in_sql = check(
         "UPDATE counter SET due = now() + interval '30 s', n = :seconds+0 \
          WHERE due IS NULL OR due < now() RETURNING n; exit-unless-row; report leased",
@@ -201,9 +201,10 @@ fn a_stopped_search_says_what_multiplies() {
 
 #[test]
 fn a_program_may_connect_anew_for_every_statement() {
-    let worker = shell_command(&("SELECT 1; reconnect; ".repeat(210) + "SELECT 2"));
-    let options = ["--delays=0", "--program-repeats=1000"];
-    assert_reports(&check_alone(&worker, "end", &options), 0, &[" holds "]);
+    let round = "SELECT 1; reconnect; ".repeat(5) + "sleep 1; ";
+    let worker = shell_command(&(round.repeat(42) + "SELECT 2"));
+    let checked = check_alone(&worker, "end", &["--delays=0"]);
+    assert_reports(&checked, 0, &[" holds "]);
 }
 
 #[test]

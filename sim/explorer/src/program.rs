@@ -156,8 +156,8 @@ pub struct TimeUse {
     pub sends_times: bool,
     /// Whether it does something else, or sends other values than timestamps, if it is slow.
     pub measures_time: bool,
-    /// Whether a timer makes it do something while it waits for a reply.
-    pub has_timeouts: bool,
+    /// The kinds of waits for a reply in which a timer makes it do something other than fail.
+    pub timeouts: BTreeSet<u64>,
     /// The lengths of a pause beyond which it may act differently, in microseconds.
     pub limits: BTreeSet<i64>,
 }

@@ -218,7 +218,7 @@ fn a_timeout_that_a_script_sets_expires_without_a_clock_budget() {
         let waiter = [
             sql(setting),
             format!("{{ name = 'wait', sql = '{update}'{on_error} }}"),
-            "{ when = 'not wait.ok', sql = 'UPDATE job SET n = 1' }".to_owned(),
+            r#"{ when = "wait.error != ''", sql = 'UPDATE job SET n = 1' }"#.to_owned(),
         ];
         let holder = ["BEGIN", update, "COMMIT"].map(sql);
         explore(server, "", 0, &[&waiter, &holder])

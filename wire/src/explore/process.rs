@@ -142,13 +142,9 @@ pub(super) async fn act(
         let since = time;
         let now = host.peek_coarse_time();
         time = now;
-        let timeout = step
-            .behavior
-            .next_timer
-            .filter(|wait| *wait >= SHORTEST_TIMEOUT);
-        if let Some(wait) = timeout.filter(|_| awaits_reply) {
+        if let Some(wait) = step.behavior.next_timer.filter(|_| awaits_reply) {
             host.observe_coarse_time();
-            has_timed_out |= now - since >= wait;
+            has_timed_out |= now - since >= wait.max(SHORTEST_TIMEOUT);
         }
         let input = match arrival {
             Arrival::Reply((at, session, reply)) => {

@@ -95,6 +95,11 @@ pub(super) struct Step {
 }
 
 impl Step {
+    /// Returns a hash of what the program does, without the values that it sends.
+    pub(super) fn kind(&self) -> u64 {
+        effects::hash_of(effects::effects(&self.behavior, false))
+    }
+
     /// Returns whether the program at most closes connections.
     pub(super) fn is_silent(&self) -> bool {
         effects::effects(&self.behavior, false).is_empty()

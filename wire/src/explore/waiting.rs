@@ -83,6 +83,7 @@ pub(super) async fn timer(
     let wait_until = async |name, due, is_silent| {
         let wake = Wake {
             due,
+            wait: step.kind(),
             is_silent,
             may_be_late: may_be_late(step),
         };

@@ -142,8 +142,10 @@ impl PropertyChecker {
                 *flag = true;
             }
         }
-        self.left_to_server_timer |=
-            end == TerminalKind::Truncated && global.state.timers.is_empty() && !global.has_pause();
+        self.left_to_server_timer |= end == TerminalKind::Truncated
+            && global.state.timers.is_empty()
+            && !global.has_pause()
+            && !global.has_given_up();
         match end {
             TerminalKind::Finished => {
                 self.check(global, |property| property.kind == PropertyKind::AtEnd)?;

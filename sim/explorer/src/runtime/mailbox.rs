@@ -91,6 +91,8 @@ pub(crate) struct Sleep {
 pub struct Wake {
     /// The time on the grid at which it is due, in microseconds since 1970.
     pub due: i64,
+    /// Identifies the kind of step after which the program waits. See [`TimeUse::timeouts`](crate::TimeUse::timeouts).
+    pub wait: u64,
     /// Whether the program will at most close connections then, so that a slow reply can stay away.
     pub is_silent: bool,
     /// Whether the program has woken up so often that the pause of another one need not wait for it.

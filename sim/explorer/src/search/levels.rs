@@ -166,10 +166,8 @@ impl ActiveExploration {
             } else if level == 0 {
                 let is_new = self.examine_time_use();
                 self.begin_level(0);
-                let has_timeouts = self.programs().any(|p| p.time_use().has_timeouts);
-                let is_cut_off = self.programs().any(|p| p.cutoff().is_some());
-                has_more |=
-                    has_timeouts || self.global.is_time_measured() || (is_new && is_cut_off);
+                let has_timeouts = self.programs().any(|p| !p.time_use().timeouts.is_empty());
+                has_more |= is_new || has_timeouts || self.global.is_time_measured();
                 last.counts.program_runs = self.program_runs();
             }
             last.scope.delays = Some(DelayLevel {

@@ -110,13 +110,17 @@ impl GlobalState {
         statements.inspects_clock || self.config.time_use.iter().any(measures)
     }
 
+    fn is_timeout_of(&self, process: usize, wake: Wake) -> bool {
+        self.time_use(process).timeouts.contains(&wake.wait)
+    }
+
     /// Returns whether the timer of a program can fire now. It overtakes a reply only during a pause.
     pub(super) fn may_wake(&self, process: usize, wake: Wake) -> bool {
         let now = self.program_time(process);
         if self.outstanding(process).next().is_none() {
             return wake.due <= now;
         }
-        wake.due == now && self.pause(process).is_paused() && self.time_use(process).has_timeouts
+        wake.due == now && self.pause(process).is_paused() && self.is_timeout_of(process, wake)
     }
 
     /// Returns the timer of a program, if this request is that timer and would overtake a reply.
@@ -270,7 +274,7 @@ impl GlobalState {
                 () if !has_pause => true,
                 () if wake.may_be_late => false,
                 // The timers of pools and frameworks are not worth a pause.
-                () if awaits_reply => self.time_use(process).has_timeouts,
+                () if awaits_reply => self.is_timeout_of(process, wake),
                 () => !is_paused,
             };
             Some(wake.due - self.program_time(process)).filter(|wait| matters && *wait > 0)

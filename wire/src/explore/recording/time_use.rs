@@ -48,7 +48,9 @@ fn numeric_offsets(request: &ClientRequest, now: i64) -> Vec<f64> {
 pub(in crate::explore) struct TimeFindings {
     /// See [`TimeUse`].
     measures_time: bool,
-    has_timeouts: bool,
+    timeouts: BTreeSet<u64>,
+    /// The kinds of waits that late runs leave on time, because their timers would hide what follows.
+    punctual: HashSet<u64>,
     /// How far the times that it sends without a pause are from its clock, in microseconds. They are
     /// the likely lengths of its leases.
     durations: Option<BTreeSet<i64>>,
@@ -69,8 +71,10 @@ enum Departure {
     None,
     /// The index of the step, and its effects.
     At(usize, Vec<u64>),
-    /// The program has acted on a timer that is not due in the recorded step.
-    Timeout,
+    /// The program has acted on a timer that is not due in the recorded step with this index.
+    Timeout(usize),
+    /// It has failed on such a timer while it waited for a reply.
+    GivesUp(usize),
     /// The run could not be followed.
     Lost,
 }
@@ -80,12 +84,20 @@ enum Departure {
 struct Trial<'a> {
     path: &'a [NodeId],
     compares_values: bool,
-    /// Whether the overdue timers fire before each reply.
+    /// Whether the overdue timers fire before each reply, unless they are known to be timeouts.
     has_slow_replies: bool,
 }
 
 fn is_time(token: &Token) -> bool {
     matches!(token, Token::Timestamp(_))
+}
+
+/// Returns whether a program fails without any other effect.
+fn only_fails(behavior: &Behavior) -> bool {
+    behavior.has_failed()
+        && behavior.requests.is_empty()
+        && behavior.events.is_empty()
+        && behavior.calls.is_empty()
 }
 
 /// Returns whether a late run has sent a timestamp that has neither stayed nor moved by one of the
@@ -113,7 +125,7 @@ impl Recording {
             reads_clock: self.steps().any(super::Step::uses_time),
             sends_times: reads_wall_clock && behaviors().flat_map(tokens_of).any(|t| is_time(&t)),
             measures_time: self.time.measures_time,
-            has_timeouts: self.time.has_timeouts,
+            timeouts: self.time.timeouts.clone(),
             limits: seconds.chain(durations).collect(),
         }
     }
@@ -123,8 +135,13 @@ impl Recording {
     pub(in crate::explore) fn examine_time_use(&mut self, max_delay: i64) -> bool {
         let known = |recording: &Recording| {
             let time = &recording.time;
-            let flags = [time.measures_time, time.has_timeouts, time.has_more];
-            (flags, time.seconds.len(), recording.cutoff.is_some())
+            let flags = [time.measures_time, time.has_more, recording.has_timed_out];
+            (
+                flags,
+                time.timeouts.len(),
+                time.seconds.len(),
+                recording.cutoff.is_some(),
+            )
         };
         let before = known(self);
         if self.time.durations.is_none() {
@@ -184,6 +201,12 @@ impl Recording {
         parent.is_some_and(|(parent, _)| self.recorded(*parent).behavior.next_timer.is_some())
     }
 
+    /// Returns the kind of that wait.
+    fn wait_before(&self, id: NodeId) -> u64 {
+        let parent = self.nodes[id].parent.as_ref();
+        parent.map_or(0, |(parent, _)| self.recorded(*parent).kind())
+    }
+
     /// Returns whether that timer could overtake a reply or a response.
     fn has_timer_before(&self, id: NodeId) -> bool {
         let input = self.nodes[id].parent.as_ref().map(|(_, input)| input);
@@ -207,7 +230,8 @@ impl Recording {
             || (behavior.has_read_monotonic_clock && *parent != ROOT)
             || self.has_timer_before(id)
             || (gets_time && self.path_to(id).iter().any(has_read_clock));
-        may_notice.then(|| hash_of((answered, gets_time, effects(behavior, false))))
+        let kind = (answered, gets_time, self.wait_before(id));
+        may_notice.then(|| hash_of((kind, effects(behavior, false))))
     }
 
     /// Returns the history with the most occasions that no late run has covered, and counts them as covered.
@@ -223,37 +247,53 @@ impl Recording {
         (!new.is_empty() && !self.limits.must_stop()).then_some(path)
     }
 
+    /// Returns whether a late run should fire the overdue timers before the input of a node.
+    fn has_unknown_timer(&self, id: NodeId) -> bool {
+        let wait = self.wait_before(id);
+        self.has_timer_before(id)
+            && !self.time.timeouts.contains(&wait)
+            && !self.time.punctual.contains(&wait)
+    }
+
     /// Repeats a history with the longest pause before each input. A run ends at its first departure,
-    /// so another one looks for the other kind.
+    /// so the next one avoids that and goes on.
     fn delay_every_input(&mut self, path: &[NodeId], max_delay: i64) {
-        let has_timer = path.iter().any(|id| self.has_timer_before(*id));
-        let mut spares_timers = false;
-        loop {
+        // The extra second tells the time from the start of its minute.
+        let pause = (max_delay / SECOND + 1) * SECOND;
+        while !self.time.measures_time || path.iter().any(|id| self.has_unknown_timer(*id)) {
             let trial = Trial {
                 path,
                 compares_values: !self.time.measures_time,
-                has_slow_replies: has_timer && !self.time.has_timeouts,
+                has_slow_replies: true,
             };
-            if !trial.compares_values && !trial.has_slow_replies {
-                return;
-            }
-            // The extra second tells the time from the start of its minute.
-            let pause = (max_delay / SECOND + 1) * SECOND;
-            let is_late = |id: &&NodeId| !(spares_timers && self.has_timer_at(**id));
+            let is_late = |id: &&NodeId| !self.time.punctual.contains(&self.wait_before(**id));
             let shift = |at: usize| pause * path[..=at].iter().filter(is_late).count() as i64;
-            match self.departure(trial, shift) {
-                Departure::None => return,
-                // The search fires those timers, but they may hide that the program measures its time.
-                Departure::Timeout if !trial.has_slow_replies => {
-                    if std::mem::replace(&mut spares_timers, true) {
-                        return;
-                    }
+            let has_learned = match self.departure(trial, shift) {
+                Departure::None => false,
+                Departure::Timeout(at) => {
+                    let wait = self.wait_before(path[at]);
+                    self.time.timeouts.insert(wait) || self.time.punctual.insert(wait)
+                }
+                // That is like a crash, so the search need not fire the timer.
+                Departure::GivesUp(at) => {
+                    self.has_timed_out = true;
+                    let wait = self.wait_before(path[at]);
+                    self.time.punctual.insert(wait)
                 }
                 Departure::At(..) | Departure::Lost if trial.compares_values => {
                     self.time.measures_time = true;
+                    true
                 }
                 // The later timers of a run that has departed are unknown.
-                _ => self.time.has_timeouts = true,
+                Departure::At(..) | Departure::Lost => {
+                    let unknown = path.iter().filter(|id| self.has_unknown_timer(**id));
+                    let waits = Vec::from_iter(unknown.map(|id| self.wait_before(*id)));
+                    self.time.timeouts.extend(waits);
+                    false
+                }
+            };
+            if !has_learned {
+                return;
             }
         }
     }
@@ -275,15 +315,18 @@ impl Recording {
                 }
                 let time = node.time.checked_add(shifts[at])?;
                 let has_timer = self.has_timer_before(*id);
-                if trial.has_slow_replies && has_timer {
+                if trial.has_slow_replies && self.has_unknown_timer(*id) {
                     run.set_time(time);
                     match run.expire_overdue(&self.limits) {
                         Ok(reaction) if reaction.iter().all(|b| effects(b, false).is_empty()) => {}
-                        _ => return Some(Departure::Timeout),
+                        Ok(Some(reaction)) if only_fails(&reaction) => {
+                            return Some(Departure::GivesUp(at));
+                        }
+                        _ => return Some(Departure::Timeout(at)),
                     }
                 }
                 let behavior = match self.driver().deliver(&mut run, &input, time) {
-                    Err(Stop::Cancels) => return Some(Departure::Timeout),
+                    Err(Stop::Cancels) => return Some(Departure::Timeout(at)),
                     result => result.ok()?,
                 };
                 let actual = effects(&behavior, trial.compares_values);
@@ -293,14 +336,13 @@ impl Recording {
                         && has_derived_time(&step.behavior, &behavior, &shifts[..=at]))
                 {
                     // Overdue timers add to a reaction, or make the program give up.
-                    let adds = self.time.has_timeouts
+                    let adds = !self.time.timeouts.is_empty()
                         && actual.len() > recorded.len()
                         && recorded.iter().all(|effect| actual.contains(effect));
-                    let is_timer = !trial.has_slow_replies
-                        && ((adds && self.has_timer_at(*id))
-                            || (has_timer && behavior.has_failed()));
-                    return Some(if is_timer {
-                        Departure::Timeout
+                    return Some(if has_timer && only_fails(&behavior) {
+                        Departure::GivesUp(at)
+                    } else if adds && self.has_timer_at(*id) {
+                        Departure::Timeout(at)
                     } else {
                         Departure::At(at, actual)
                     });

@@ -134,7 +134,11 @@ impl Run {
             self.wait_until_idle(limits)?;
             expired += 1;
         }
-        Ok((expired > 0).then(|| self.take_behavior(Duration::ZERO)))
+        Ok((expired > 0).then(|| Behavior {
+            // A step shows an exit only once the outstanding requests have been answered.
+            exit: self.exit.clone(),
+            ..self.take_behavior(Duration::ZERO)
+        }))
     }
 
     /// Expires timers until the program does something.
