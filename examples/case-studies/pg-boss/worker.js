@@ -1,7 +1,9 @@
 import { writeSync } from 'node:fs'
 import { PgBoss } from 'pg-boss'
 
-const boss = await new PgBoss(process.env.DATABASE_URL).start()
+const boss = new PgBoss(process.env.DATABASE_URL)
+boss.on('error', console.error)
+await boss.start()
 await boss.work('work', async ([job]) => {
   writeSync(Number(process.env.ROWLOCK_EVENT_FD), `job ${job.data.number} handled\n`)
 })
