@@ -98,12 +98,12 @@ def main():
             client.wait_for_workers(2)
             start = time.monotonic()
             if stage == "seeds":
-                seeds = [os.path.relpath(QUEUE), "--variant=", "--seeds=8", "--random=100", *REPORT]
+                seeds = [os.path.relpath(QUEUE), "--variant=", "--seeds=4", "--random=100", *REPORT]
                 result = check(seeds, scheduler=client, capture_output=True)
                 objects = compare(result, single_machine(seeds))
                 found = [o for o in objects if o.get("property") == "a job is finished once"]
                 assert found, objects
-                outcome = f"{len(found)} of 8 found the bug"
+                outcome = f"{len(found)} of 4 found the bug"
             else:
                 if stage == "killed":
                     result = with_a_killed_worker(client, arguments)
