@@ -328,6 +328,7 @@ impl<'a> Episode<'a> {
     fn apply_preemptibly(&mut self, process: usize, choice: Choice) -> Result<(), PathAbort> {
         let may_preempt = self.plan.is_disorderly
             && self.bounds.preemptions > 0
+            && self.global.state.processes[process].phase == Phase::Running
             && self.is_another_active(process)
             && self.dice.chance(3, 10);
         let mut limit = PREEMPTION_POINT_MAX;
