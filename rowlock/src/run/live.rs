@@ -85,10 +85,10 @@ pub(super) fn check(
 }
 
 /// Adds to a result that it follows an exhaustive search, which has started programs `runs` times and
-/// found that the one with this `name` does not exit.
-pub(super) fn after_search(mut attempt: Attempt, name: &str, runs: u64) -> Attempt {
+/// has ended for this `cause`.
+pub(super) fn after_search(mut attempt: Attempt, cause: &str, runs: u64) -> Attempt {
     if let CaseOutcome::Done(found, notes) = &mut attempt.outcome {
-        let text = format!("`{name}` does not exit, so it was run in random episodes");
+        let text = format!("{cause}, so it was run in random episodes");
         notes.insert(0, Note::hint(text));
         found.notes.clone_from(notes);
         found.counts.program_runs += runs;

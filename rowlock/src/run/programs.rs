@@ -61,15 +61,14 @@ pub(super) fn check_case(
             return attempt;
         };
         if let Verdict::Incomplete(reason) = &exploration.verdict
-            && let IncompleteReason::KeepsPolling(name) = reason.cause()
+            && let Some(cause) = cause_of_live_mode(case, reason, &seeds)
             && case.processes.iter().all(|p| p.http_requests().is_empty())
         {
-            let name = name.clone();
             let runs = seeds.runs();
             // This ends the runs that the search has left waiting.
             drop(seeds);
             let attempt = live::check(scenario, case, is_imported, &options, on_progress);
-            return live::after_search(attempt, &name, runs);
+            return live::after_search(attempt, &cause, runs);
         }
         let worst = exploration.verdict.violation();
         let is_repeated = match exploration.verdict_without_violations() {
@@ -98,6 +97,15 @@ pub(super) fn check_case(
         }
         db = simulator(case).expect("the case has had a simulator before");
     }
+}
+
+/// Returns why the live mode takes over from a search that is incomplete for `reason`, if it does.
+fn cause_of_live_mode(case: &Case, reason: &IncompleteReason, seeds: &Seeds) -> Option<String> {
+    if let IncompleteReason::KeepsPolling(name) = reason.cause() {
+        return Some(format!("`{name}` does not exit"));
+    }
+    let name = seeds.unrepeatable_worker()?;
+    (!case.properties.is_empty()).then(|| format!("`{name}` is nondeterministic"))
 }
 
 /// Returns the error for the process `name`, whose command cannot be executed.

@@ -185,6 +185,8 @@ pub(super) struct Recording {
     pub(super) cutoff: Option<Cutoff>,
     /// What is wrong with the command, if that is the cause of the cutoff.
     pub(super) command_error: Option<String>,
+    /// Whether that cause is that two runs with the same history behaved differently.
+    pub(super) is_nondeterministic: bool,
     pub(super) denials: Denials,
     pub(super) supervision: Supervision,
     pub(super) time: TimeFindings,
@@ -223,6 +225,7 @@ impl Recording {
             has_timed_out: false,
             cutoff: None,
             command_error: None,
+            is_nondeterministic: false,
             denials: Denials::default(),
             supervision,
             time: TimeFindings::default(),
@@ -383,6 +386,7 @@ impl Recording {
     pub(super) fn cut_off(&mut self, stop: &Stop) {
         if self.cutoff.is_none() {
             self.cutoff = Some(stop.describe(&self.name, &self.limits));
+            self.is_nondeterministic = matches!(stop, Stop::Differs(..));
             if let Stop::InvalidCommand(error) = stop {
                 self.command_error = Some(error.clone());
             }

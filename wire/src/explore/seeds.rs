@@ -99,6 +99,19 @@ impl Seeds {
         programs.find_map(|p| Some((p.name.clone(), p.recording.borrow().command_error.clone()?)))
     }
 
+    /// Returns the name of a program that may be a worker, but whose runs differed before that could
+    /// show. It has had a timer and has never exited. The live mode needs no two runs to agree.
+    pub fn unrepeatable_worker(&self) -> Option<String> {
+        let is_worker = |program: &&Rc<SharedRecording>| {
+            let recording = program.recording.borrow();
+            let behaviors = || recording.steps().map(|step| &step.behavior);
+            recording.is_nondeterministic
+                && behaviors().any(|behavior| behavior.next_timer.is_some())
+                && behaviors().all(|behavior| behavior.exit.is_none())
+        };
+        Some(self.programs.values().find(is_worker)?.name.clone())
+    }
+
     /// Passes the statements of the programs through `rewriter` in the following searches.
     pub fn rewrite_with(&self, rewriter: &Arc<dyn Rewriter>) {
         for program in self.programs.values() {
