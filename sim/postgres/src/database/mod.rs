@@ -212,7 +212,10 @@ impl Postgres {
     pub(crate) fn next_timer(&self) -> Option<i64> {
         let now = self.store.now_unrecorded();
         let has_timeouts = |session: &SessionId| self.store.session(*session).has_timeouts();
-        let timers = self.sessions().filter(has_timeouts).flat_map(|s| self.timers(s));
+        let timers = self
+            .sessions()
+            .filter(has_timeouts)
+            .flat_map(|s| self.timers(s));
         timers.map(|(at, ..)| at).filter(|at| *at > now).min()
     }
 
