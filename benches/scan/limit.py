@@ -1,0 +1,38 @@
+"""Computes the least CPU time in which the races of a scan could run."""
+
+import re
+import statistics
+from typing import Any
+
+Object = dict[str, Any]
+
+# A parameter of a route in Django, Flask or Starlette.
+PARAMETER = re.compile(r"\(\?P<\w+>[^)]*\)|<[^>]*>|\{[^}]*\}")
+
+
+def limit_seconds(races: list[Object], requests: list[Object]) -> float | None:
+    """Returns the time of two warm requests for each serial and concurrent order of each race.
+
+    `races` are objects of the scan's report, and `requests` those of the plugin `request_times`.
+    Returns None if a route matches no request.
+    """
+    total = 0.0
+    for race in races:
+        routes = race["routes"]
+        times = [warm_seconds(route, race["test"], requests) for route in (routes[0], routes[-1])]
+        if None in times:
+            return None
+        # The two serial orders of a request and its copy are the same.
+        total += (len(routes) + race["runs"]) * sum(times)
+    return total
+
+
+def warm_seconds(route: str, tests: str, requests: list[Object]) -> float | None:
+    """Returns the median time of the requests to a route with a status that it has in `tests`."""
+    method, _, path = route.partition(" ")
+    pattern = re.compile(".*".join(map(re.escape, PARAMETER.split(path))))
+    alike = [each for each in requests if each["method"] == method and pattern.search(each["path"])]
+    alike = [each for each in alike if pattern.fullmatch(each["path"])] or alike
+    statuses = {each["status"] for each in alike if each["test"] in tests.split(" and ")}
+    times = [each["seconds"] for each in alike if each["status"] in statuses or not statuses]
+    return statistics.median(times) if times else None

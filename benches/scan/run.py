@@ -1,0 +1,270 @@
+"""Scans published projects, and prints how much of each was raced and what that cost."""
+
+import argparse
+import contextlib
+import ctypes
+import json
+import os
+import resource
+import statistics
+import subprocess
+import sys
+import time
+import tomllib
+from pathlib import Path
+from typing import Any
+from xml.etree import ElementTree
+
+from installation import install
+from limit import limit_seconds
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent.parent
+PR_SET_CHILD_SUBREAPER = 36
+
+# The share of the distinct writing requests that must be raced in each project.
+REQUIRED_SHARE = 0.9
+
+# How long the orphans of a command get to exit, so that their CPU time counts for it.
+ORPHAN_SECONDS = 10
+
+# The heading of each column, by the key of its count.
+COLUMNS = {
+    "requests": "seen",
+    "distinct": "distinct",
+    "raced": "raced",
+    "skipped": "skipped",
+    "pairs": "pairs",
+    "cut_short": "cut short",
+    "violated": "violated",
+    "review": "review",
+    "listed": "listed",
+    "runs": "runs",
+    "server_starts": "starts",
+    "changed_tests": "changed tests",
+    "cpu_per_request": "CPU s/request",
+    "ratio_to_limit": "x limit",
+}
+
+Counts = dict[str, Any]
+
+
+class Failure(Exception):
+    """A project could not be scanned."""
+
+
+def children_seconds() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def reap_orphans() -> None:
+    deadline = time.monotonic() + ORPHAN_SECONDS
+    with contextlib.suppress(ChildProcessError):
+        while time.monotonic() < deadline:
+            if os.waitpid(-1, os.WNOHANG)[0] == 0:
+                time.sleep(0.05)
+
+
+def test_results(junit: Path) -> dict[str, list[str]]:
+    """Returns the failures, errors and skips of each test. The list is empty if it has passed."""
+    kinds = ("failure", "error", "skipped")
+    return {
+        f"{case.get('classname')}.{case.get('name')}": [e.tag for e in case if e.tag in kinds]
+        for case in ElementTree.parse(junit).iter("testcase")
+    }
+
+
+class Project:
+    """An installed project. Its logs and reports go to `results` in its directory of the cache."""
+
+    def __init__(self, name: str, settings: dict[str, Any], options: argparse.Namespace) -> None:
+        self.settings = settings
+        self.options = options
+        self.directory = options.cache.resolve() / name
+        self.work = install(name, settings, self.directory)
+        self.results = self.directory / "results"
+        self.results.mkdir(exist_ok=True)
+        for earlier in self.results.iterdir():
+            earlier.unlink()
+        own_paths = [self.work / path for path in settings.get("python-path", [])]
+        self.environment = {
+            **os.environ,
+            **settings.get("environment", {}),
+            "PYTHONPATH": os.pathsep.join(map(str, [options.package.resolve(), HERE, *own_paths])),
+            "PYTEST_PLUGINS": "",
+            "REQUEST_TIMES": str(self.results / "request-times.json"),
+            "ROWLOCK_BIN": str(options.rowlock.resolve()),
+            "ROWLOCK_FIXES": options.fixes,
+            "ROWLOCK_REAL_SERVER": "always",
+        }
+
+    def run(self, name: str, *command: object) -> float:
+        """Runs a command, and returns the CPU time of it and all its descendants in seconds."""
+        before = children_seconds()
+        with open(self.results / f"{name}.log", "w") as log:
+            process = subprocess.Popen(
+                [str(word) for word in command],
+                cwd=self.work,
+                env=self.environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+        try:
+            process.wait(self.options.timeout)
+        except subprocess.TimeoutExpired:
+            raise Failure(f"{name} took more than {self.options.timeout} s") from None
+        finally:
+            process.terminate()
+            process.wait()
+            reap_orphans()
+        return children_seconds() - before
+
+    def report(self, name: str) -> list[Counts]:
+        """Returns the objects of a scan's report. The last one is its summary."""
+        file = self.results / f"{name}.json"
+        lines = file.read_text().splitlines() if file.exists() else []
+        if not lines:
+            raise Failure(f"there is no report; see {self.results / name}.log")
+        return [json.loads(line) for line in lines]
+
+    def scan_tests(self) -> Counts:
+        """Runs the project's tests without and with a scan."""
+        pytest = [self.directory / "venv/bin/python", "-m", "pytest", *self.settings["pytest"]]
+        # The first import of a module compiles it.
+        self.run("collect", *pytest, "--collect-only", "-p", "rowlock.pytest_plugin")
+        plain_junit = self.results / "plain.xml"
+        plain_seconds = self.run(
+            "plain", *pytest, f"--junitxml={plain_junit}", "-p", "request_times"
+        )
+        junit = self.results / "scan.xml"
+        scan = ["-p", "rowlock.pytest_plugin", "--rowlock-scan", "--rowlock-jobs=1"]
+        scan += ["--rowlock-format=json", f"--rowlock-output={self.results / 'scan.json'}"]
+        seconds = self.run("scan", *pytest, f"--junitxml={junit}", *scan) - plain_seconds
+
+        report = self.report("scan")
+        before = test_results(plain_junit)
+        after = test_results(junit)
+        changed = [test for test in before | after if before.get(test) != after.get(test)]
+        races = [each for each in report if each["type"] in ("raced", "cut-short")]
+        limit = limit_seconds(
+            races, json.loads(Path(self.environment["REQUEST_TIMES"]).read_text())
+        )
+        return {
+            **count(report, seconds),
+            "changed_tests": len(changed),
+            "ratio_to_limit": round(seconds / limit, 1) if limit else None,
+        }
+
+    def scan_traffic(self) -> Counts:
+        """Records the project's traffic without racing it, and then scans it."""
+        settings = self.settings
+        scan = [self.environment["ROWLOCK_BIN"], "scan", "--jobs=1", "--format=json"]
+        scan += ["--setup-command", settings["setup"], "--server", settings["server"]]
+        scan += settings.get("options", [])
+        traffic = ["--", sys.executable, "requests.py"]
+        output = f"--output={self.results / 'plain.json'}"
+        plain_seconds = self.run("plain", *scan, output, "--only=/nothing", *traffic)
+        output = f"--output={self.results / 'scan.json'}"
+        seconds = self.run("scan", *scan, output, *traffic) - plain_seconds
+
+        report = self.report("scan")
+        # The script is one test, which fails at the first unexpected status.
+        return {**count(report, seconds), "changed_tests": int(bool(report[-1]["problem"]))}
+
+
+def count(report: list[Counts], seconds: float) -> Counts:
+    """Returns the counts of a report. None of them tells where a race is."""
+    summary = report[-1]
+    raced = summary["distinct_raced"]
+    findings = [each for each in report if each["type"] == "finding"]
+    failing = [each["verdict"] for each in findings if each["fails"]]
+    return {
+        "requests": summary["requests"],
+        "distinct": summary["distinct"],
+        "raced": raced,
+        "skipped": summary["distinct"] - raced,
+        "pairs": summary["raced"] - raced,
+        "cut_short": summary["cut_short"],
+        "violated": failing.count("violated"),
+        "review": failing.count("review"),
+        "listed": len(findings) - len(failing),
+        "runs": summary["all_runs"],
+        "server_starts": summary["server_starts"],
+        "cpu_per_request": round(seconds / raced, 2) if raced else None,
+    }
+
+
+def shortfalls(counts: Counts) -> list[str]:
+    """Returns the requirements that a project has missed."""
+    if "failure" in counts:
+        return [counts["failure"]]
+    missed = []
+    if counts["raced"] < max(1, REQUIRED_SHARE * counts["distinct"]):
+        missed.append(f"only {counts['raced']} of {counts['distinct']} requests were raced")
+    if counts["changed_tests"]:
+        missed.append(f"{counts['changed_tests']} tests changed their results")
+    return missed
+
+
+def print_row(name: str, cells: dict[str, Any]) -> None:
+    line = f"{name:<24}"
+    for key, heading in COLUMNS.items():
+        value = cells.get(key)
+        line += f"  {'-' if value is None else value:>{len(heading)}}"
+    print(line, flush=True)
+
+
+def parse_arguments(names: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("projects", nargs="*", metavar="PROJECT", help=f"{', '.join(names)}; by default, all")
+    add("--rowlock", type=Path, default=ROOT / "target/release/rowlock", help="the executable")
+    add("--package", type=Path, default=ROOT / "python/src", help="Rowlock's Python package")
+    add("--cache", type=Path, default=ROOT / "target/scan-benchmark", help="where to install")
+    add("--fixes", choices=["never", "auto"], default="never", help="whether to check fixes")
+    add("--timeout", type=int, default=900, metavar="SECONDS", help="the limit of each command")
+    add("--store", action="store_true", help="write the counts to counts.json")
+    options = parser.parse_args()
+    for name in set(options.projects) - set(names):
+        parser.error(f"there is no project '{name}'")
+    return options
+
+
+def store(results: dict[str, Counts]) -> None:
+    file = HERE / "counts.json"
+    stored = json.loads(file.read_text()) if file.exists() else {}
+    stored.update((name, counts) for name, counts in results.items() if "failure" not in counts)
+    file.write_text(json.dumps(dict(sorted(stored.items())), indent=2) + "\n")
+
+
+def main() -> int:
+    projects = tomllib.loads((HERE / "projects.toml").read_text())
+    options = parse_arguments(list(projects))
+    # Servers and paused tests may outlive their parents, and their CPU time would be lost.
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    results = {}
+    print_row("project", COLUMNS)
+    for name in options.projects or projects:
+        try:
+            project = Project(name, projects[name], options)
+            has_tests = "pytest" in project.settings
+            results[name] = project.scan_tests() if has_tests else project.scan_traffic()
+        except (Failure, OSError, subprocess.CalledProcessError) as error:
+            results[name] = {"failure": str(error)}
+        print_row(name, results[name])
+    if ratios := [
+        each["ratio_to_limit"] for each in results.values() if each.get("ratio_to_limit")
+    ]:
+        print(f"The median Python project costs {statistics.median(ratios):.1f} times its limit.")
+    if options.store:
+        store(results)
+    missed = [f"{name}: {text}" for name, counts in results.items() for text in shortfalls(counts)]
+    for line in missed:
+        print(line)
+    return 1 if missed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
