@@ -1,14 +1,16 @@
 //! The progress bar of long checks.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, Once};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressDrawTarget, ProgressStyle};
 use rowlock::Progress;
-use rowlock_commands::report::Case;
+use rowlock_commands::report::scan::{RaceReport, Sighting, text};
 use rowlock_commands::report::text::{pluralize, with_separators};
+use rowlock_commands::report::{Case, Palette, RenderOptions};
 use rowlock_commands::run::Observer;
-use rowlock_commands::scan::ScanObserver;
+use rowlock_commands::scan::{ScanObserver, ScanProgress};
 
 use crate::output::{self, Output};
 
@@ -112,43 +114,78 @@ impl Drop for ProgressBar {
     }
 }
 
-/// The bar of a scan, which counts its races. It waits for the tests, which print their own progress.
-/// Without a terminal, it prints a line from time to time.
+/// Shows the progress of a scan, and its findings as they are confirmed, on standard error. The bar waits
+/// for the tests, which print their own progress. Until then, and without a terminal, a line is printed
+/// from time to time.
 #[derive(Debug)]
-pub(crate) struct ScanProgress {
+pub(crate) struct ScanDisplay {
     progress: ProgressBar,
     output: Output,
-    /// When the last line was printed or the tests ended, if lines take the place of the bar.
-    last_line: Mutex<Option<Instant>>,
+    /// When the last line of progress was printed, or the scan began.
+    last_line: Mutex<Instant>,
+    have_tests_ended: AtomicBool,
+    /// Whether a test runner may have left its line unfinished.
+    is_line_open: AtomicBool,
 }
 
-impl ScanProgress {
-    pub(crate) fn new(output: &Output) -> ScanProgress {
-        ScanProgress {
+impl ScanDisplay {
+    /// `shares_terminal` is whether the tests print to the same place.
+    pub(crate) fn new(output: &Output, shares_terminal: bool) -> ScanDisplay {
+        ScanDisplay {
             progress: ProgressBar::new(output, 0),
             output: *output,
-            last_line: Mutex::default(),
+            last_line: Mutex::new(Instant::now()),
+            have_tests_ended: AtomicBool::new(false),
+            is_line_open: AtomicBool::new(shares_terminal),
         }
+    }
+
+    fn print(&self, text: &str) {
+        if !self.output.show_progress && !self.output.log_progress {
+            return;
+        }
+        let are_tests_running = !self.have_tests_ended.load(Relaxed);
+        let is_line_open = self.is_line_open.fetch_and(are_tests_running, Relaxed);
+        let text = format!("{}{text}", if is_line_open { "\n" } else { "" });
+        self.progress.suspend(|| self.output.error_line(&text));
     }
 }
 
-impl ScanObserver for ScanProgress {
-    fn races(&self, done: usize, planned: usize) {
+/// Returns the words that follow the count of the races, such as `, about 3 min left`.
+fn time_left(progress: ScanProgress) -> String {
+    match progress.remaining.map(|time| time.as_secs()) {
+        None => String::new(),
+        Some(seconds @ ..90) => format!(", about {} s left", seconds.max(1).next_multiple_of(5)),
+        Some(seconds) => format!(", about {} min left", seconds.div_ceil(60)),
+    }
+}
+
+impl ScanObserver for ScanDisplay {
+    fn update(&self, progress: ScanProgress) {
+        let ScanProgress { done, planned, .. } = progress;
+        let left = time_left(progress);
         self.progress.bar.set_length(planned as u64);
         self.progress.bar.set_position(done as u64);
-        if let Ok(mut last) = self.last_line.lock()
-            && last.is_some_and(|at| at.elapsed() >= LINE_INTERVAL && done < planned)
+        if self.output.show_progress && self.have_tests_ended.load(Relaxed) {
+            self.progress.announce(&format!("races{left}"));
+        } else if let Ok(mut last) = self.last_line.lock()
+            && last.elapsed() >= LINE_INTERVAL
+            && done < planned
         {
-            *last = Some(Instant::now());
-            self.output
-                .error_line(&format!("{done} of {planned} races done"));
+            *last = Instant::now();
+            self.print(&format!("{done} of {planned} races done{left}"));
         }
+    }
+
+    fn found(&self, race: &RaceReport, sighting: &Sighting) {
+        let plain = RenderOptions {
+            palette: Palette::plain(),
+            ..self.output.render_options
+        };
+        self.print(&text::notice(race, sighting, &plain));
     }
 
     fn recorded(&self) {
-        self.progress.announce("races");
-        if let Ok(mut last) = self.last_line.lock() {
-            *last = self.output.log_progress.then(Instant::now);
-        }
+        self.have_tests_ended.store(true, Relaxed);
     }
 }

@@ -12,7 +12,8 @@ use rowlock::run::{Scenario, Source};
 use rowlock_commands::baseline::Baseline;
 use rowlock_commands::report::policy::{Entry, FailOn, Policy};
 use rowlock_commands::report::scan::{
-    Coverage, FindingKind, Findings, Race, RaceReport, ScanReport, Sighting, formats, text,
+    Cost, Coverage, FindingKind, Findings, Race, RaceReport, Reason, ScanReport, Sighting, formats,
+    text,
 };
 use rowlock_commands::report::{CaseReport, Palette, RenderOptions, Status};
 use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
@@ -71,6 +72,7 @@ fn sighting(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Sight
 fn race(routes: &[&str], sightings: Vec<Sighting>) -> RaceReport {
     let race = Race {
         routes: routes.iter().map(ToString::to_string).collect(),
+        identity: routes.concat().bytes().map(u64::from).sum(),
         test: "test_bank.py::test_it".to_owned(),
         command: format!("pytest --rowlock-scan --rowlock-only '{}'", routes[0]),
     };
@@ -88,7 +90,11 @@ fn scan_of(races: Vec<RaceReport>) -> ScanReport {
         tests: 4,
         requests: 20,
         writing: 9,
-        distinct: 6,
+        distinct: 5,
+        cost: Cost {
+            all_runs: 48,
+            server_starts: 5,
+        },
         alike: 3,
         races,
         ..ScanReport::default()
@@ -121,10 +127,7 @@ fn bank(shift: u32) -> ScanReport {
             Coverage::Skipped("it hangs".to_owned().into()),
             "POST /upload",
         ),
-        with(
-            Coverage::CutShort("time is up".to_owned().into()),
-            "POST /import",
-        ),
+        with(Coverage::CutShort(Reason::OutOfTime), "POST /import"),
     ])
 }
 
@@ -188,12 +191,15 @@ fn findings_are_grouped_by_line_and_ranked() {
           This does not fail the scan; with --fail-on error, every finding does.
           repeat it: pytest --rowlock-scan --rowlock-only 'POST /users'
 
-        Recorded: 20 requests from 4 tests; 9 writing, 6 of them distinct
-        Raced: 4 requests sent twice and 1 pair of requests, in 30 runs
-        Skipped: 1 of 6; -v lists the routes
+        Raced: 4 of 5 distinct requests that write, and 1 pair
+        Recorded: 20 requests from 4 tests; 9 writing
+        Cost: 48 runs and 5 starts of the server
+        Skipped: 1 of 6 races; -v lists the routes
           1: it hangs
-        Cut short: 1 of 6; -v lists the routes
-          1: time is up
+            remedy: remove that cause, or leave the route out with --ignore-route
+        Cut short: 1 of 6 races; -v lists the routes
+          1: the time limit of the scan was reached
+            remedy: raise --max-time, or divide the scan with --shard
 
         3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use
           --update-baseline (with pytest, --rowlock-update-baseline).
@@ -214,19 +220,23 @@ fn a_pass_states_its_bound_and_its_gaps() {
           Check this: the answer differs, in DELETE /cards/{id}: card differs
           Unhandled error; the data is right, in POST /users, at bank.py:3: users differs
 
-        Recorded: 20 requests from 4 tests; 9 writing, 6 of them distinct
-        Raced: 4 requests sent twice and 1 pair of requests, in 30 runs
-        Skipped: 1 of 6
+        Raced: 4 of 5 distinct requests that write, and 1 pair
+        Recorded: 20 requests from 4 tests; 9 writing
+        Cost: 48 runs and 5 starts of the server
+        Skipped: 1 of 6 races
           1: it hangs
             POST /upload (test_bank.py::test_it)
-        Cut short: 1 of 6
-          1: time is up
+            remedy: remove that cause, or leave the route out with --ignore-route
+        Cut short: 1 of 6 races
+          1: the time limit of the scan was reached
             POST /import (test_bank.py::test_it)
+            remedy: raise --max-time, or divide the scan with --shard
         Baseline: 3 findings accepted; 1 line matched nothing in this scan
 
-        No new race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
-          Races between two users need a test in which both act. Skipped or cut short: 2 of 6. Left out as
-          similar to an earlier one: 3 requests (see --thorough, or --rowlock-thorough).
+        No new race found in 4 of 5 requests, on PostgreSQL 18.1, with two requests at a time, one of which
+          is interrupted once. Races between two users need a test in which both act. Skipped or cut short:
+          2 of 6 races. Left out as similar to an earlier one: 3 requests
+          (see --thorough, or --rowlock-thorough).
     "#]].assert_eq(&render(&findings, true));
 }
 
@@ -235,7 +245,15 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
     let none = policy(Vec::new());
     let clean = || scan_of(vec![race(&["POST /a"], Vec::new())]);
     assert_eq!(Findings::new(&clean(), &none).status(), Status::Pass);
-    let skipped = RaceReport::skipped(clean().races[0].race.clone(), "it hangs".to_owned());
+    let skipped = |route| RaceReport::skipped(race(&[route], Vec::new()).race, Reason::OutOfTime);
+    let refused = ScanReport {
+        failed_writing: 9,
+        ..clean()
+    };
+    let unrecorded = ScanReport {
+        unrecorded: 5,
+        ..clean()
+    };
     let failed = ScanReport {
         problem: Some("the traffic command failed\n  1 test failed".to_owned()),
         ..clean()
@@ -251,13 +269,19 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
     let mut mostly_skipped = clean();
     mostly_skipped
         .races
-        .extend([skipped.clone(), skipped.clone()]);
+        .extend([skipped("POST /b"), skipped("POST /c")]);
     for (scan, is_interrupted, expected) in [
         (mostly_skipped, false, "most requests were skipped"),
+        (refused, false, "no request that writes has succeeded"),
+        (unrecorded, false, "most tests were not recorded"),
         (cut_short, false, "no race ran to its end"),
         (ScanReport::default(), false, "no request was recorded"),
         (all_ignored, false, "left out every request"),
-        (scan_of(vec![skipped]), false, "every request was skipped"),
+        (
+            scan_of(vec![skipped("POST /a")]),
+            false,
+            "every request was skipped",
+        ),
         (failed, false, "1 test failed"),
         (clean(), true, "interrupted"),
     ] {
@@ -354,9 +378,13 @@ fn the_formats_for_tools_point_at_the_source_line() {
     expect![[r#"
         {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"answer","subjects":["card"],"key":"answer card DELETE /cards/{id}","fails":true,"routes":["DELETE /cards/{id}"],"test":"test_bank.py::test_it","detail":"card differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'"}
         {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"error","subjects":["users"],"key":"error users POST /users","fails":false,"routes":["POST /users"],"test":"test_bank.py::test_it","location":{"file":"bank.py","line":3},"detail":"users differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'POST /users'"}
-        {"reason":"it hangs","routes":["POST /upload"],"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
-        {"reason":"time is up","routes":["POST /import"],"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
-        {"accepted":0,"cut_short":1,"distinct":6,"exit_code":1,"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"skipped":1,"tests":4,"type":"summary","unmatched":0,"writing":9}
+        {"all_runs":0,"routes":["POST /users"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
+        {"all_runs":0,"routes":["POST /deposit","POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
+        {"all_runs":0,"routes":["POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
+        {"all_runs":0,"routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
+        {"all_runs":0,"cause":"other","reason":"it hangs","remedy":"remove that cause, or leave the route out with --ignore-route","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
+        {"all_runs":0,"cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
+        {"accepted":0,"all_runs":48,"cut_short":1,"distinct":5,"distinct_raced":4,"exit_code":1,"failed":0,"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"server_starts":5,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unrecorded":0,"writing":9}
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));

@@ -29,6 +29,8 @@ for source in map(Path, sys.argv[2:]):
 *objects, summary = map(json.loads, Path(sys.argv[1]).read_text().splitlines())
 found = []
 for each in objects:
+    if each["type"] == "raced":
+        continue
     assert each["type"] == "finding", f"a race was not completed: {each}"
     place = each.get("location") or {"file": "", "line": 0}
     found.append((Path(place["file"]).name, place["line"], each["kind"], each["confirmation"]))

@@ -96,7 +96,7 @@ def read_scan(objects, requests, races):
     entries = [each for each in entries if set(each["routes"]) <= set(requests)]
     findings = [each for each in entries if each["type"] == "finding"]
     if not findings:
-        assert entries == [], "a race was cut short"
+        assert all(each["type"] == "raced" for each in entries), "a race was cut short"
         return Result("holds", None, [])
     worst = findings[0]
     return Result(worst["verdict"], worst["kind"], sorted(worst["subjects"]))

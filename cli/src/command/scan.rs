@@ -20,7 +20,7 @@ use super::run::addresses;
 use crate::args::{self, CheckFormat};
 use crate::exit::Exit;
 use crate::output::{Output, repository_path};
-use crate::progress::ScanProgress;
+use crate::progress::ScanDisplay;
 use crate::{config, interrupt};
 
 /// Find race conditions from the requests that your tests send
@@ -164,7 +164,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     output.with_html(&html, is_human, || {
         interrupt::install_handler();
         interrupt::stop_on_termination();
-        let progress = ScanProgress::new(output);
+        let progress = ScanDisplay::new(output, args.capture.is_some());
         let scan = match &args.capture {
             Some(socket) => scan::capture(socket, &options, &progress),
             None => scan::record(&traffic(&args), &options, &progress),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::verdict::Violation;
 
-use super::{Coverage, FindingKind, Group, Race, RaceReport, ScanReport, Sighting};
+use super::{Coverage, FindingKind, Group, Race, RaceReport, Reason, ScanReport, Sighting};
 use crate::explain::Explanation;
 use crate::finding;
 use crate::location::decisive_frame;
@@ -207,7 +207,7 @@ impl<'a> Findings<'a> {
     }
 
     /// Returns the status of the worst new finding that fails the scan. Without one, returns
-    /// `Inconclusive` if most requests were not raced or some may be missing.
+    /// `Inconclusive` if most requests were not raced, some may be missing, or none has succeeded.
     pub fn status(&self) -> Status {
         let has_finished = self.raced().any(|race| cut(race).is_none());
         let statuses = self.new.iter().map(|finding| finding.status);
@@ -216,6 +216,8 @@ impl<'a> Findings<'a> {
             worst
         } else if !self.is_whole()
             || self.is_mostly_skipped()
+            || self.is_mostly_unrecorded()
+            || self.has_only_failures()
             || !(has_finished || self.is_empty_shard())
         {
             Status::Inconclusive
@@ -224,14 +226,33 @@ impl<'a> Findings<'a> {
         }
     }
 
+    /// Returns how many distinct requests were raced against themselves, and how many should have been.
+    pub(super) fn raced_requests(&self) -> (usize, usize) {
+        let distinct = |races: &mut dyn Iterator<Item = &RaceReport>| {
+            let copies = races.filter(|race| race.race.routes.len() == 1);
+            BTreeSet::from_iter(copies.map(|race| race.race.identity)).len()
+        };
+        (
+            distinct(&mut self.raced()),
+            distinct(&mut self.scan.races.iter()),
+        )
+    }
+
     /// Returns whether more than half of the requests were never raced against themselves.
     pub(super) fn is_mostly_skipped(&self) -> bool {
-        let copies = self
-            .scan
-            .races
-            .iter()
-            .filter(|race| race.race.routes.len() == 1);
-        2 * copies.clone().filter_map(skip).count() > copies.count()
+        let (raced, all) = self.raced_requests();
+        2 * raced < all
+    }
+
+    /// Returns whether the time budget was spent before half of the tests had been recorded.
+    pub(super) fn is_mostly_unrecorded(&self) -> bool {
+        self.scan.unrecorded > self.scan.tests
+    }
+
+    /// Returns whether every request that writes has failed in its test, so that only the code that
+    /// refuses requests can have been raced.
+    pub(super) fn has_only_failures(&self) -> bool {
+        self.scan.writing > 0 && self.scan.failed_writing == self.scan.writing
     }
 
     /// Returns whether there are requests to race, but all belong to other shards.
@@ -251,20 +272,18 @@ impl<'a> Findings<'a> {
 }
 
 /// Returns why the requests of a race have never run concurrently, if so.
-pub(super) fn skip(race: &RaceReport) -> Option<&str> {
+pub(super) fn skip(race: &RaceReport) -> Option<&Reason> {
     match &race.coverage {
-        Coverage::Skipped(reason) => Some(reason.as_str()),
-        Coverage::CutShort(reason) if race.runs == 0 && race.sightings.is_empty() => {
-            Some(reason.as_str())
-        }
+        Coverage::Skipped(reason) => Some(reason),
+        Coverage::CutShort(reason) if race.runs == 0 && race.sightings.is_empty() => Some(reason),
         _ => None,
     }
 }
 
 /// Returns why only some orders of a race have run, if so.
-pub(super) fn cut(race: &RaceReport) -> Option<&str> {
+pub(super) fn cut(race: &RaceReport) -> Option<&Reason> {
     match &race.coverage {
-        Coverage::CutShort(reason) if skip(race).is_none() => Some(reason.as_str()),
+        Coverage::CutShort(reason) if skip(race).is_none() => Some(reason),
         _ => None,
     }
 }

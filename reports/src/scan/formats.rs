@@ -98,9 +98,9 @@ pub fn junit(findings: &Findings<'_>) -> String {
         case.set_classname(&race.race.test);
         if let Some(reason) = skip(race) {
             case.status = TestCaseStatus::skipped();
-            case.status.set_message(reason);
+            case.status.set_message(reason.as_str());
         } else if let Some(reason) = cut(race) {
-            case.set_system_out(format!("cut short: {reason}"));
+            case.set_system_out(format!("cut short: {}", reason.as_str()));
         }
         cases.push(case);
     }
@@ -174,8 +174,30 @@ fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
     })
 }
 
-/// Renders JSON lines: the findings (`"type": "finding"`), the races that were not covered
-/// (`"skipped"` or `"cut-short"`), and the `"summary"`.
+fn race_object(race: &RaceReport, option_prefix: &str) -> String {
+    let (kind, reason) = match (skip(race), cut(race)) {
+        (Some(reason), _) => ("skipped", Some(reason)),
+        (None, Some(reason)) => ("cut-short", Some(reason)),
+        (None, None) => ("raced", None),
+    };
+    let mut object = json!({
+        "schema": SCHEMA,
+        "type": kind,
+        "routes": race.race.routes,
+        "test": race.race.test,
+        "runs": race.runs,
+        "all_runs": race.cost.all_runs,
+    });
+    if let Some(reason) = reason {
+        object["cause"] = reason.name().into();
+        object["reason"] = reason.as_str().into();
+        object["remedy"] = reason.remedy(option_prefix).into();
+    }
+    line(&object)
+}
+
+/// Renders JSON lines: the findings (`"type": "finding"`), the races (`"raced"`, `"skipped"` or
+/// `"cut-short"`), and the `"summary"`.
 pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
     let scan = findings.scan;
     let mut lines = Vec::new();
@@ -185,31 +207,27 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
                 .map(|finding| finding_object(finding, is_accepted)),
         );
     }
-    for race in &scan.races {
-        let gap = skip(race)
-            .map(|reason| ("skipped", reason))
-            .or(cut(race).map(|reason| ("cut-short", reason)));
-        lines.extend(gap.map(|(kind, reason)| {
-            line(&json!({
-                "schema": SCHEMA,
-                "type": kind,
-                "routes": race.race.routes,
-                "test": race.race.test,
-                "reason": reason,
-            }))
-        }));
-    }
+    lines.extend(
+        scan.races
+            .iter()
+            .map(|race| race_object(race, scan.option_prefix)),
+    );
     lines.push(line(&json!({
         "schema": SCHEMA,
         "type": "summary",
         "tests": scan.tests,
+        "unrecorded": scan.unrecorded,
         "requests": scan.requests,
+        "failed": scan.failed,
         "writing": scan.writing,
         "distinct": scan.distinct,
+        "distinct_raced": findings.raced_requests().0,
         "raced": findings.raced().count(),
         "skipped": scan.races.iter().filter_map(skip).count(),
         "cut_short": scan.races.iter().filter_map(cut).count(),
         "runs": scan.races.iter().map(|race| race.runs).sum::<u64>(),
+        "all_runs": scan.cost.all_runs,
+        "server_starts": scan.cost.server_starts,
         "new": findings.new.len(),
         "accepted": findings.accepted.len(),
         "failing": findings.new.iter().filter(|finding| !finding.status.is_success()).count(),

@@ -2,9 +2,11 @@
 
 mod findings;
 pub mod formats;
+mod reason;
 pub mod text;
 
 use std::collections::BTreeSet;
+use std::ops::AddAssign;
 
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::finding;
@@ -15,27 +17,38 @@ use crate::check::CaseReport;
 use crate::policy::Entry;
 
 pub use findings::{Finding, Findings};
+pub use reason::Reason;
 
 /// The results of a scan.
 #[derive(Clone, Debug, Default)]
 pub struct ScanReport {
     /// The number of tests that have sent a request.
     pub tests: usize,
-    /// The number of their requests.
+    /// The number of tests that were not recorded, because the time budget had been spent.
+    pub unrecorded: usize,
+    /// The number of recorded requests.
     pub requests: usize,
-    /// The number of those that write.
+    /// The number of those that got an error status, or no response.
+    pub failed: usize,
+    /// The number of requests that write.
     pub writing: usize,
-    /// The number of those that differ in their route or in the shapes of their statements.
+    /// The number of those that got an error status, or no response.
+    pub failed_writing: usize,
+    /// The number of writing requests that differ in their route or in the shapes of their statements.
     pub distinct: usize,
     /// The number of those that were not raced against themselves because an earlier one is like them.
     pub alike: usize,
     /// The races, in the order of the tests. Those of other shards and of ignored routes are left out.
     pub races: Vec<RaceReport>,
+    /// The cost of the recording and of all races, even those that have no report.
+    pub cost: Cost,
     /// Remarks on how the races were run, such as the absence of a server.
     pub notes: Vec<String>,
     /// Why requests may be missing, such as a failure of the traffic command, followed by its output.
     /// Such a scan does not pass.
     pub problem: Option<String>,
+    /// What follows the two dashes of each option for the user, which is `rowlock-` in a test runner.
+    pub option_prefix: &'static str,
 }
 
 impl ScanReport {
@@ -48,12 +61,30 @@ impl ScanReport {
     }
 }
 
+/// The work that a race or a scan has taken.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cost {
+    /// The number of runs, including the serial ones and those for confirmations and fixes.
+    pub all_runs: u64,
+    /// How often the command of the application's server was started.
+    pub server_starts: u64,
+}
+
+impl AddAssign for Cost {
+    fn add_assign(&mut self, other: Cost) {
+        self.all_runs += other.all_runs;
+        self.server_starts += other.server_starts;
+    }
+}
+
 /// Two concurrent requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Race {
     /// The method and the route of each, such as `POST /orders/{id}/refund`. There is only one if a
     /// request races against a copy of itself.
     pub routes: Vec<String>,
+    /// Identifies the routes together with the kinds of their writes. Races that are alike share it.
+    pub identity: u64,
     /// The name of the test that has sent them.
     pub test: String,
     /// The command line that repeats this race alone.
@@ -73,6 +104,8 @@ pub struct RaceReport {
     pub server: Option<String>,
     /// The number of concurrent runs.
     pub runs: u64,
+    /// All that it has taken.
+    pub cost: Cost,
 }
 
 impl RaceReport {
@@ -84,6 +117,7 @@ impl RaceReport {
             coverage: Coverage::Skipped(reason.into()),
             server: None,
             runs: 0,
+            cost: Cost::default(),
         }
     }
 }
@@ -97,34 +131,6 @@ pub enum Coverage {
     CutShort(Reason),
     /// The requests were not raced, for this reason.
     Skipped(Reason),
-}
-
-/// Why the search of a race has not been completed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reason {
-    /// The time budget of the scan was used up.
-    OutOfTime,
-    /// The user stopped the scan.
-    Interrupted,
-    /// As described. The text is meant for display only.
-    Other(String),
-}
-
-impl Reason {
-    /// Returns it as a clause.
-    pub fn as_str(&self) -> &str {
-        match self {
-            Reason::OutOfTime => "the time limit of the scan was reached",
-            Reason::Interrupted => "the scan was interrupted",
-            Reason::Other(text) => text,
-        }
-    }
-}
-
-impl From<String> for Reason {
-    fn from(text: String) -> Reason {
-        Reason::Other(text)
-    }
 }
 
 /// A violation in one race.

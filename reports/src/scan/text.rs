@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anstyle::Style;
 
 use super::findings::{cut, skip};
-use super::{Finding, Findings, RaceReport};
+use super::{Finding, Findings, RaceReport, Reason, ScanReport, Sighting};
 use crate::brief;
 use crate::check::detail::{embedded, paragraph};
 use crate::layout::{pluralize, truncate, with_separators};
@@ -23,6 +23,9 @@ const VERBOSE_STEP_LINES: usize = 60;
 const ROUTES_SHOWN: usize = 3;
 /// The most reasons that are listed for skipped races, and for those cut short, likewise.
 const REASONS_SHOWN: usize = 8;
+
+const CHECK_TRAFFIC: &str =
+    "Check the credentials that the requests carry, and the rows that they need";
 
 /// Renders the new findings and the summary. In verbose mode, the accepted ones are listed too.
 pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
@@ -45,6 +48,26 @@ pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
         out.push('\n');
     }
     out + &summary(findings, options)
+}
+
+/// Renders the notice of a sighting that is printed at once, while the scan goes on.
+pub fn notice(race: &RaceReport, sighting: &Sighting, options: &RenderOptions) -> String {
+    let finding = Finding {
+        race,
+        sighting,
+        others: Vec::new(),
+        status: FailOn::Error.status(Some(&sighting.finding)),
+    };
+    let headline = match finding.status {
+        Status::Review => format!("Found, for review: {}", finding.headline()),
+        _ => format!("Found: {}", finding.headline()),
+    };
+    let lines = [
+        paragraph(&headline, finding.status.style(&options.palette), options),
+        paragraph(&format!("  {}", sighting.detail), Style::new(), options),
+        format!("  test: {}", race.race.test),
+    ];
+    lines.join("\n")
 }
 
 /// Renders the counts and the verdict. Each line ends with a newline.
@@ -163,33 +186,65 @@ fn number(count: usize) -> String {
     with_separators(count as u64)
 }
 
+/// Returns the line that says how much of the application has been raced.
+fn raced(findings: &Findings<'_>) -> String {
+    let (raced, all) = findings.raced_requests();
+    let pairs = findings.raced().filter(|race| race.race.routes.len() > 1);
+    let requests = match all {
+        1 => "request that writes",
+        _ => "requests that write",
+    };
+    let is_shard = all < findings.scan.distinct;
+    let shard = if is_shard { " in this shard" } else { "" };
+    format!(
+        "Raced: {} of {} distinct {requests}{shard}, and {}",
+        number(raced),
+        number(all),
+        pluralize(pairs.count() as u64, "pair"),
+    )
+}
+
+fn recorded(scan: &ScanReport) -> String {
+    let mut line = format!(
+        "Recorded: {} from {}; {} writing",
+        pluralize(scan.requests as u64, "request"),
+        pluralize(scan.tests as u64, "test"),
+        number(scan.writing),
+    );
+    if scan.failed > 0 {
+        line += &format!(", {} with an error status", number(scan.failed));
+    }
+    line
+}
+
+fn cost(scan: &ScanReport) -> String {
+    let mut line = format!("Cost: {}", pluralize(scan.cost.all_runs, "run"));
+    if scan.cost.server_starts > 0 {
+        let starts = pluralize(scan.cost.server_starts, "start");
+        line += &format!(" and {starts} of the server");
+    }
+    line
+}
+
 /// Returns the lines that count what was raced and what was not. Details are indented.
 pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     let scan = findings.scan;
-    let (pairs, copies): (Vec<_>, Vec<_>) = findings.raced().partition(|r| r.race.routes.len() > 1);
-    let runs = scan.races.iter().map(|race| race.runs).sum();
-    let problem = scan
-        .problem
-        .iter()
-        .map(|text| format!("Requests may be missing: {text}"));
-    let mut lines = Vec::from_iter(String::from_iter(problem).lines().map(str::to_owned));
-    lines.extend([
-        format!(
-            "Recorded: {} from {}; {} writing, {} of them distinct",
-            pluralize(scan.requests as u64, "request"),
-            pluralize(scan.tests as u64, "test"),
-            number(scan.writing),
-            number(scan.distinct),
-        ),
-        format!(
-            "Raced: {} sent twice and {} of requests, in {}",
-            pluralize(copies.len() as u64, "request"),
-            pluralize(pairs.len() as u64, "pair"),
-            pluralize(runs, "run"),
-        ),
-    ]);
-    lines.extend(reasons("Skipped", &scan.races, skip, is_verbose));
-    lines.extend(reasons("Cut short", &scan.races, cut, is_verbose));
+    let mut lines = vec![raced(findings), recorded(scan), cost(scan)];
+    if let Some(problem) = &scan.problem {
+        let text = format!("Requests may be missing: {problem}");
+        lines.extend(text.lines().map(str::to_owned));
+    }
+    if scan.unrecorded > 0 {
+        lines.push(format!(
+            "Not recorded: {}, because {}",
+            pluralize(scan.unrecorded as u64, "test"),
+            Reason::OutOfTime.as_str()
+        ));
+        let remedy = Reason::OutOfTime.remedy(scan.option_prefix);
+        lines.push(format!("    remedy: {remedy}"));
+    }
+    lines.extend(reasons("Skipped", scan, skip, is_verbose));
+    lines.extend(reasons("Cut short", scan, cut, is_verbose));
     lines.extend(scan.notes.iter().cloned());
     if !findings.accepted.is_empty() || findings.unmatched > 0 {
         let unmatched = match findings.unmatched {
@@ -208,11 +263,13 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
 /// Counts the races that have a reason, and lists the reasons, the most frequent first.
 fn reasons(
     title: &str,
-    races: &[RaceReport],
-    reason: fn(&RaceReport) -> Option<&str>,
+    scan: &ScanReport,
+    reason: fn(&RaceReport) -> Option<&Reason>,
     is_verbose: bool,
 ) -> Vec<String> {
-    let mut groups: BTreeMap<&str, Vec<&RaceReport>> = BTreeMap::new();
+    let races = &scan.races;
+    let remedy = |reason: &Reason| reason.remedy(scan.option_prefix);
+    let mut groups: BTreeMap<&Reason, Vec<&RaceReport>> = BTreeMap::new();
     for (reason, race) in races.iter().filter_map(|race| Some((reason(race)?, race))) {
         groups.entry(reason).or_default().push(race);
     }
@@ -228,7 +285,7 @@ fn reasons(
         "; -v lists the routes"
     };
     let total = number(total);
-    let all = number(races.len());
+    let all = pluralize(races.len() as u64, "race");
     let mut lines = vec![format!("{title}: {total} of {all}{hint}")];
     let shown = if is_verbose {
         groups.len()
@@ -236,16 +293,22 @@ fn reasons(
         REASONS_SHOWN
     };
     let rest = groups.split_off(shown.min(groups.len()));
-    for (reason, races) in groups {
-        // The further lines of a reason quote the output of the application.
-        let mut reason = reason.lines();
-        let first = reason.next().unwrap_or_default();
-        lines.push(format!("  {}: {first}", number(races.len())));
-        if is_verbose {
-            lines.extend(reason.map(|line| format!("      {line}")));
-            let name = |r: &&RaceReport| format!("    {} ({})", r.race.name(), r.race.test);
-            lines.extend(races.iter().map(name));
+    // Reasons that have the same remedy stand together, and it follows the last of them.
+    let remedies = Vec::from_iter(groups.iter().map(|(reason, _)| remedy(reason)));
+    groups.sort_by_key(|(reason, _)| remedies.iter().position(|other| *other == remedy(reason)));
+    for alike in groups.chunk_by(|(a, _), (b, _)| remedy(a) == remedy(b)) {
+        for (reason, races) in alike {
+            // The further lines of a reason quote the output of the application.
+            let mut reason = reason.as_str().lines();
+            let first = reason.next().unwrap_or_default();
+            lines.push(format!("  {}: {first}", number(races.len())));
+            if is_verbose {
+                lines.extend(reason.map(|line| format!("      {line}")));
+                let name = |r: &&RaceReport| format!("    {} ({})", r.race.name(), r.race.test);
+                lines.extend(races.iter().map(name));
+            }
         }
+        lines.push(format!("    remedy: {}", remedy(alike[0].0)));
     }
     let rest: usize = rest.iter().map(|(_, races)| races.len()).sum();
     lines.extend((rest > 0).then(|| format!("  {}: other reasons", number(rest))));
@@ -268,8 +331,14 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
              (with pytest, --rowlock-update-baseline)."
             .to_owned(),
         _ if findings.raced().next().is_none() => format!("Nothing was raced: {}.", hint(findings)),
+        Status::Inconclusive if findings.has_only_failures() => format!(
+            "There is no {new}finding, but no request that writes has succeeded. {CHECK_TRAFFIC}."
+        ),
         Status::Inconclusive if findings.is_mostly_skipped() => {
             format!("There is no {new}finding so far, but most requests were skipped.")
+        }
+        Status::Inconclusive if findings.is_mostly_unrecorded() => {
+            format!("There is no {new}finding so far, but most tests were not recorded.")
         }
         Status::Inconclusive if findings.is_whole() => {
             format!("There is no {new}finding so far, but no race ran to its end.")
@@ -303,6 +372,14 @@ fn bound(findings: &Findings<'_>) -> String {
         names if names.is_empty() => names,
         names => format!("on {names}, "),
     };
+    let requests = match findings.raced_requests() {
+        (raced, all) if raced == all => String::new(),
+        (raced, all) => format!("in {} of {} requests, ", number(raced), number(all)),
+    };
+    let unrecorded = match findings.scan.unrecorded {
+        0 => String::new(),
+        count => format!(" Not recorded: {}.", pluralize(count as u64, "test")),
+    };
     let races = &findings.scan.races;
     let gaps = races.iter().filter_map(|race| skip(race).or(cut(race)));
     let gaps = match gaps.count() {
@@ -310,7 +387,7 @@ fn bound(findings: &Findings<'_>) -> String {
         count => format!(
             " Skipped or cut short: {} of {}.",
             number(count),
-            number(races.len())
+            pluralize(races.len() as u64, "race")
         ),
     };
     let alike = match findings.scan.alike {
@@ -322,23 +399,30 @@ fn bound(findings: &Findings<'_>) -> String {
         ),
     };
     format!(
-        "{servers}with two requests at a time, one of which is interrupted once. Races between \
-         two users need a test in which both act.{gaps}{alike}"
+        "{requests}{servers}with two requests at a time, one of which is interrupted once. Races \
+         between two users need a test in which both act.{gaps}{unrecorded}{alike}"
     )
 }
 
 /// Returns the likely reason for which nothing was raced.
-fn hint(findings: &Findings<'_>) -> &'static str {
+fn hint(findings: &Findings<'_>) -> String {
     let scan = findings.scan;
-    if !scan.races.is_empty() {
+    if scan.requests > 0 && scan.failed == scan.requests {
+        return format!("no request has succeeded. {CHECK_TRAFFIC}");
+    }
+    let hint = if !scan.races.is_empty() {
         "every request was skipped, for the reasons above"
     } else if findings.is_empty_shard() {
         "all races belong to other shards"
     } else if scan.requests == 0 {
         "no request was recorded. The tests must pass, and send HTTP requests to the application"
+    } else if scan.writing == 0 && scan.failed > 0 {
+        "no request wrote to the database. Check those that got an error status, and that the \
+         application uses the test database"
     } else if scan.writing == 0 {
         "no request wrote to the database. Check that the application uses the test database"
     } else {
         "the selected or the ignored routes left out every request that writes"
-    }
+    };
+    hint.to_owned()
 }

@@ -5,8 +5,10 @@
 //! of itself, and against the requests of its test that use a common table. `docs/how-to/scan.md` describes
 //! this for users.
 
+mod aging;
 mod capture;
 mod dump;
+mod extensions;
 mod plan;
 mod protocol;
 mod queue;
@@ -15,6 +17,10 @@ mod record;
 mod shape;
 mod state;
 mod warm;
+
+use std::time::Duration;
+
+use rowlock_reports::scan::{RaceReport, Sighting};
 
 pub use protocol::capture;
 pub use record::{Traffic, record};
@@ -65,10 +71,25 @@ impl std::fmt::Debug for ScanOptions {
     }
 }
 
+/// How far a scan has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScanProgress {
+    /// The number of races that are over.
+    pub done: usize,
+    /// The number of races that have been planned. It grows while the tests run.
+    pub planned: usize,
+    /// An estimate of the time until the scan ends, once there is a basis for one.
+    pub remaining: Option<Duration>,
+}
+
 /// Receives the progress of a scan, from any of its threads. `()` ignores it.
 pub trait ScanObserver: Sync {
-    /// Is called when the number of races that are done, or of all that have been planned, changes.
-    fn races(&self, _done: usize, _planned: usize) {}
+    /// Is called when the progress changes, and about once a second after the tests have ended.
+    fn update(&self, _progress: ScanProgress) {}
+
+    /// Is called once for each new finding, as soon as a race has confirmed it. The report of the scan
+    /// will contain it too.
+    fn found(&self, _race: &RaceReport, _sighting: &Sighting) {}
 
     /// Is called when the tests have ended, after which nothing else writes to the terminal.
     fn recorded(&self) {}

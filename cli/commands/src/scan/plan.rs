@@ -28,8 +28,15 @@ pub(super) struct Planner<'a> {
     options: &'a ScanOptions,
     /// The counts so far.
     report: ScanReport,
-    /// The identity of each distinct request, with its report if no such request can be sent again.
-    distinct: BTreeMap<String, Option<RaceReport>>,
+    /// The identity of each distinct request that can be sent again.
+    distinct: BTreeSet<String>,
+    /// The requests that write but cannot be sent again, by their endpoints and statements. Their
+    /// identities depend on names that a later request may reveal.
+    unrepeatable: BTreeMap<(String, Vec<String>), (Origin, Arc<Captured>)>,
+    /// The names in the database in which a request to each endpoint was last recorded.
+    vocabularies: BTreeMap<String, Arc<Vocabulary>>,
+    /// Those of the last request to any endpoint.
+    last_vocabulary: Arc<Vocabulary>,
     /// The number of pairs with each identity.
     pairs: BTreeMap<String, usize>,
     /// The routes of the pages that have made each write.
@@ -133,7 +140,12 @@ fn is_named(patterns: &[String], request: &Captured) -> bool {
     })
 }
 
-fn race(test: &Origin, requests: &[&Arc<Captured>]) -> Race {
+/// Returns the text that a request shares with those that are like it.
+fn identity(request: &Captured, usage: &Usage) -> String {
+    format!("{} {:?}", request.endpoint(), usage.writes)
+}
+
+fn race(test: &Origin, requests: &[&Arc<Captured>], identity: &str) -> Race {
     let routes = Vec::from_iter(requests.iter().map(|request| request.endpoint()));
     let option = test.route_option;
     let only = |route: &String| format!(" {option} {}", shell_word(route));
@@ -141,6 +153,7 @@ fn race(test: &Origin, requests: &[&Arc<Captured>]) -> Race {
     Race {
         command: test.command.clone() + &String::from_iter(only),
         test: test.name.clone(),
+        identity: xxh3_64(identity.as_bytes()),
         routes,
     }
 }
@@ -150,7 +163,10 @@ impl<'a> Planner<'a> {
         Planner {
             options,
             report: ScanReport::default(),
-            distinct: BTreeMap::new(),
+            distinct: BTreeSet::new(),
+            unrepeatable: BTreeMap::new(),
+            vocabularies: BTreeMap::new(),
+            last_vocabulary: Arc::new(Vocabulary::of_tables(&[], &[])),
             pairs: BTreeMap::new(),
             page_writes: BTreeMap::new(),
             edits: Vec::new(),
@@ -161,9 +177,22 @@ impl<'a> Planner<'a> {
 
     /// Returns the counts, and the reports of the requests that could never be sent again.
     pub(super) fn report(&self) -> ScanReport {
+        let mut distinct = self.distinct.clone();
+        let mut races = Vec::new();
+        for (test, request) in self.unrepeatable.values() {
+            let usage = Usage::of(&request.statements, self.vocabulary(request), |_| false);
+            let identity = identity(request, &usage);
+            if let Err(reason) = &request.replay
+                && distinct.insert(identity.clone())
+                && self.owns(&identity)
+            {
+                let race = race(test, &[request], &identity);
+                races.push(RaceReport::skipped(race, reason.clone()));
+            }
+        }
         ScanReport {
-            distinct: self.distinct.len(),
-            races: self.distinct.values().flatten().cloned().collect(),
+            distinct: distinct.len(),
+            races,
             notes: self
                 .unpaired()
                 .into_iter()
@@ -222,9 +251,9 @@ impl<'a> Planner<'a> {
 
     /// Counts a pair of requests, and returns whether this shard races it. Unless the scan is thorough,
     /// only `limit` pairs with one identity are raced.
-    fn admit(&mut self, requests: [&Arc<Captured>; 2], identity: String, limit: usize) -> bool {
-        let is_own = self.owns(&identity);
-        let count = self.pairs.entry(identity).or_default();
+    fn admit(&mut self, requests: [&Arc<Captured>; 2], identity: &str, limit: usize) -> bool {
+        let is_own = self.owns(identity);
+        let count = self.pairs.entry(identity.to_owned()).or_default();
         *count += 1;
         if *count > limit && !self.options.is_thorough {
             return false;
@@ -244,8 +273,11 @@ impl<'a> Planner<'a> {
         let mut earlier = Vec::<Candidate>::new();
         for request in test.requests.into_iter().map(Arc::new) {
             let candidate = self.examine(request);
-            self.report.writing += usize::from(candidate.writes());
             let request = &candidate.request;
+            let has_failed = !(100..400).contains(&request.status);
+            self.report.failed += usize::from(has_failed);
+            self.report.writing += usize::from(candidate.writes());
+            self.report.failed_writing += usize::from(has_failed && candidate.writes());
             if is_named(&options.ignored_routes, request)
                 || !(options.only.is_empty() || is_named(&options.only, request))
             {
@@ -273,12 +305,19 @@ impl<'a> Planner<'a> {
         jobs
     }
 
+    /// Returns the names that the statements of a request most likely use.
+    fn vocabulary(&self, request: &Captured) -> &Vocabulary {
+        let own = self.vocabularies.get(&request.endpoint());
+        own.unwrap_or(&self.last_vocabulary)
+    }
+
     fn examine(&mut self, request: Arc<Captured>) -> Candidate {
-        let unknown = Vocabulary::of_tables(&[], &[]);
-        let known = request
-            .replay
-            .as_ref()
-            .map_or(&unknown, |replay| &replay.state.vocabulary);
+        if let Ok(replay) = &request.replay {
+            self.last_vocabulary = Arc::clone(&replay.state.vocabulary);
+            let own = Arc::clone(&self.last_vocabulary);
+            self.vocabularies.insert(request.endpoint(), own);
+        }
+        let known = self.vocabulary(&request);
         // A write that several pages make, such as the time of the last visit, is no reason for a pair.
         let is_bookkeeping =
             |shape: &Shape| self.page_writes.get(shape).is_some_and(|r| r.len() > 1);
@@ -298,24 +337,19 @@ impl<'a> Planner<'a> {
 
     fn against_itself(&mut self, test: &Origin, candidate: &Candidate) -> Option<Job> {
         let Candidate { request, usage } = Some(candidate).filter(|c| c.writes())?;
-        let identity = format!("{} {:?}", request.endpoint(), usage.writes);
-        let is_own = self.owns(&identity);
-        let state = match &request.replay {
-            Ok(replay) => Arc::clone(&replay.state),
-            Err(reason) => {
-                let skipped = RaceReport::skipped(race(test, &[request]), reason.clone());
-                let report = is_own.then_some(skipped);
-                self.distinct.entry(identity).or_insert(report);
-                return None;
-            }
+        let Ok(replay) = &request.replay else {
+            let key = (request.endpoint(), request.statements.clone());
+            let first = || (test.clone(), Arc::clone(request));
+            self.unrepeatable.entry(key).or_insert_with(first);
+            return None;
         };
-        let is_new = !matches!(self.distinct.insert(identity, None), Some(None));
-        let is_wanted = is_new || self.options.is_thorough;
+        let identity = identity(request, usage);
+        let is_wanted = self.distinct.insert(identity.clone()) || self.options.is_thorough;
         self.report.alike += usize::from(!is_wanted);
-        (is_wanted && is_own).then(|| Job {
-            race: race(test, &[request]),
+        (is_wanted && self.owns(&identity)).then(|| Job {
+            race: race(test, &[request], &identity),
             requests: vec![Arc::clone(request)],
-            state,
+            state: Arc::clone(&replay.state),
             known_turns: vec![candidate.first_turn(0)],
             is_tentative: false,
         })
@@ -339,7 +373,7 @@ impl<'a> Planner<'a> {
             }
             let writes = &first.usage.writes | &second.usage.writes;
             let identity = format!("{routes:?} {writes:?}");
-            if self.admit(requests, identity, 1) {
+            if self.admit(requests, &identity, 1) {
                 let mut both = test.clone();
                 both.name = format!("{} and {}", other.name, test.name);
                 both.command
@@ -349,7 +383,7 @@ impl<'a> Planner<'a> {
                     ..second.first_turn(1)
                 };
                 jobs.push(Job {
-                    race: race(&both, &requests),
+                    race: race(&both, &requests, &identity),
                     requests: requests.map(Arc::clone).to_vec(),
                     state: Arc::clone(&replay.state),
                     known_turns: vec![first.first_turn(0), second_turn],
@@ -393,7 +427,7 @@ impl<'a> Planner<'a> {
         };
         let mut starts = vec![(before_first, vec![first.first_turn(0), next_turn])];
         // From the later state, the first request has been done already.
-        if before_first.state.rows != before_second.state.rows
+        if !before_first.state.is_same(&before_second.state)
             && (first.overlaps(second) || is_thorough)
         {
             starts.push((before_second, vec![second.first_turn(1)]));
@@ -402,9 +436,9 @@ impl<'a> Planner<'a> {
         for (replay, known_turns) in starts {
             let order = Vec::from_iter(known_turns.iter().map(|turn| turn.process));
             let identity = format!("{} {} {order:?}", describe(first), describe(second));
-            if self.admit(requests, identity, limit) {
+            if self.admit(requests, &identity, limit) {
                 jobs.push(Job {
-                    race: race(test, &requests),
+                    race: race(test, &requests, &identity),
                     requests: requests.map(Arc::clone).to_vec(),
                     state: Arc::clone(&replay.state),
                     is_tentative: known_turns.len() > 1 && (has_gap || may_depend),
@@ -417,29 +451,31 @@ impl<'a> Planner<'a> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::capture::{Handler, Replay};
+pub(super) mod tests {
+    use super::super::capture::{Handler, PausedFork, Replay};
     use super::super::state::State;
     use super::*;
     use crate::Dialect;
-    use crate::run::HttpRequest;
 
-    const BUY: &str = "UPDATE seat SET owner = 1";
+    pub(crate) const BUY: &str = "UPDATE seat SET owner = 1";
     const LOOK: &str = "SELECT * FROM seat";
 
     /// Each request is a method, a route and a statement. It changes the rows if it writes.
-    fn test(requests: &[(&str, &str, &str)]) -> Test {
+    pub(crate) fn test(requests: &[(&str, &str, &str)]) -> Test {
         let mut rows = String::new();
         let captured = |&(method, route, sql): &(&str, &str, &str)| {
             let state = Arc::new(State {
                 database: Dialect::Postgres,
                 schema: "".into(),
                 rows: rows.clone(),
+                large: Vec::new(),
+                read_at: std::time::SystemTime::now(),
+                delay: Default::default(),
                 fingerprint: xxh3_64(rows.as_bytes()),
                 vocabulary: Arc::new(Vocabulary::of_tables(&["seat", "note"], &["owner"])),
             });
             rows += if sql == LOOK { "" } else { sql };
-            let handler = Handler::Command([].into(), HttpRequest::default());
+            let handler = Handler::Fork(PausedFork { socket: "".into() });
             Captured {
                 was_denied: false,
                 method: method.to_owned(),
@@ -572,6 +608,26 @@ mod tests {
         let expected = "Not raced: 1 pair of routes that could not be sent together, such as \
                         `POST /a` with `POST /b`: it got status 404";
         assert_eq!(planner.report().notes, [expected]);
+    }
+
+    #[test]
+    fn requests_that_cannot_be_sent_again_are_told_apart_by_their_writes() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let mut skipped = test(&[
+            ("POST", "/graphql", BUY),
+            ("POST", "/graphql", "UPDATE note SET owner = 1"),
+            ("POST", "/graphql", "UPDATE note SET owner = 2"),
+            ("POST", "/graphql", "UPDATE other SET owner = 1"),
+        ]);
+        for request in &mut skipped.requests {
+            request.replay = Err("it hangs".to_owned().into());
+        }
+        planner.plan(skipped);
+        let counts = |report: ScanReport| (report.races.len(), report.distinct);
+        assert_eq!(counts(planner.report()), (3, 3));
+        planner.plan(test(&[("POST", "/graphql", BUY)]));
+        assert_eq!(counts(planner.report()), (2, 3));
     }
 
     #[test]

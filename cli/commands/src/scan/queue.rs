@@ -7,18 +7,23 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::redact;
 use rowlock_program::Scanning;
-use rowlock_reports::scan::{Coverage, Group, Race, RaceReport, Reason, ScanReport, Sighting};
+use rowlock_reports::scan::{
+    Cost, Coverage, Group, Race, RaceReport, Reason, ScanReport, Sighting,
+};
 
-use super::capture::Test;
+use super::capture::{Handler, Test};
 use super::plan::Planner;
 use super::race::{Effort, Job, Racer};
 use super::state::States;
-use super::{ScanObserver, ScanOptions};
+use super::{ScanObserver, ScanOptions, ScanProgress, aging};
 use crate::run::Failure;
 use crate::{Threads, supervise};
 
-/// The number of races that wait for the rest of the budget, at most. Each may hold a process.
+/// The number of races that hold a process while they wait for the rest of the budget, at most.
 const MAX_DEFERRED: usize = 200;
+
+/// The interval at which the progress is reported while nothing changes.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The size of a worker's stack in bytes, which is that of a main thread on Linux.
 const STACK_BYTES: usize = 8 << 20;
@@ -41,8 +46,6 @@ pub(crate) struct Scan<'a> {
     options: &'a ScanOptions,
     progress: &'a dyn ScanObserver,
     workers: usize,
-    /// The time for which races may run.
-    budget: Option<Duration>,
     planner: Mutex<Planner<'a>>,
     queue: Mutex<Queue>,
     changed: Condvar,
@@ -51,6 +54,8 @@ pub(crate) struct Scan<'a> {
 /// The races, each of which is known by its position in the order of planning.
 #[derive(Default)]
 struct Queue {
+    /// The time for which races may run.
+    budget: Option<Duration>,
     planned: usize,
     waiting: VecDeque<(usize, Job)>,
     running: BTreeSet<usize>,
@@ -62,6 +67,17 @@ struct Queue {
     withdrawn: Vec<(Race, String)>,
     /// The first race that has tried fixes for each finding.
     fixers: BTreeMap<Group, usize>,
+    /// The findings that the observer has been told of.
+    announced: BTreeSet<Group>,
+    cost: Cost,
+    /// The number of tests that were not recorded.
+    unrecorded: usize,
+    /// When the first test ended, and the share of the tests that had ended then.
+    first_test: Option<(Instant, f64)>,
+    /// The time that the remaining tests will take, with their races, if that is known.
+    tests_time: Option<Duration>,
+    /// The number of times that a race has run, and the sum of their durations.
+    finished: (u32, Duration),
     /// The time during which a race has been running, up to `last_change`.
     spent: Duration,
     last_change: Option<Instant>,
@@ -77,6 +93,99 @@ impl Queue {
         let previous = self.last_change.replace(Instant::now());
         let busy = previous.filter(|_| !self.running.is_empty());
         self.spent += busy.map_or(Duration::ZERO, |since| since.elapsed());
+    }
+
+    fn budget_left(&mut self) -> Option<Duration> {
+        self.charge();
+        self.budget.map(|all| all.saturating_sub(self.spent))
+    }
+
+    fn progress(&mut self, workers: usize) -> ScanProgress {
+        let left = self.waiting.len() + self.running.len() + self.deferred.len();
+        let (count, time) = self.finished;
+        let rounds = left.div_ceil(workers) as u32;
+        let races_time = time.checked_div(count).map(|mean| mean * rounds);
+        let races_time = match self.budget_left() {
+            Some(budget) => Some(races_time.map_or(budget, |time| time.min(budget))),
+            None => races_time,
+        };
+        let tests_time = if self.is_closed {
+            Some(Duration::ZERO)
+        } else {
+            self.tests_time
+        };
+        ScanProgress {
+            done: self.planned - left,
+            planned: self.planned,
+            remaining: races_time
+                .zip(tests_time)
+                .map(|(races, tests)| races + tests),
+        }
+    }
+
+    /// Adds a race. With a budget, a pair waits until every request has been raced against itself,
+    /// unless its test cannot go on before it is over.
+    fn push(&mut self, job: Job, pace: Pace) {
+        let at = self.planned;
+        self.planned += 1;
+        if self.budget.is_none() || job.requests.len() == 1 || pace == Pace::Now {
+            self.waiting.push_back((at, job));
+        } else if self.has_room_for(&job) {
+            self.deferred.push_back((at, job));
+        } else {
+            let report = RaceReport::skipped(job.race, Reason::CrowdedOut);
+            self.reports.insert(at, report);
+        }
+    }
+
+    /// Returns whether a race can be deferred.
+    fn has_room_for(&self, job: &Job) -> bool {
+        let mut replays = job.requests.iter().flat_map(|request| &request.replay);
+        let holds_process = replays.any(|replay| matches!(replay.handler, Handler::Fork(_)));
+        !holds_process || self.deferred.len() < MAX_DEFERRED
+    }
+
+    /// Stores the report of a race, and keeps the sightings of an earlier report on it.
+    fn store(&mut self, at: usize, mut report: RaceReport) {
+        if let Some(earlier) = self.reports.remove(&at) {
+            // By now the budget may be used up, or the tokens of the test may have expired.
+            if let Coverage::Skipped(reason) = report.coverage {
+                report = RaceReport {
+                    coverage: Coverage::CutShort(reason),
+                    ..earlier
+                };
+            } else {
+                let group = |sighting: &Sighting| sighting.group(&earlier.race);
+                let groups = BTreeSet::from_iter(report.sightings.iter().map(group));
+                let others = earlier.sightings.iter();
+                let others = others.filter(|sighting| !groups.contains(&group(sighting)));
+                report.sightings.extend(others.cloned());
+            }
+        }
+        self.reports.insert(at, report);
+    }
+
+    /// Takes note of a race that has run, and defers it if there is more to do.
+    fn finish(&mut self, (at, job): (usize, Job), effort: Effort, report: RaceReport) {
+        let is_open = effort.is_brief && matches!(report.coverage, Coverage::CutShort(_));
+        let has_sightings = report.sightings.iter().any(|s| s.report.is_some());
+        match &report.coverage {
+            Coverage::Skipped(reason)
+                if job.is_tentative && !reason.is_external() && !self.reports.contains_key(&at) =>
+            {
+                let reason = reason.as_str().to_owned();
+                self.withdrawn.push((report.race, reason));
+            }
+            _ => self.store(at, report),
+        }
+        if is_open && self.failure.is_none() && self.has_room_for(&job) {
+            // The fixes for a finding are worth more than the other orders of a race that has none.
+            if has_sightings {
+                self.deferred.push_front((at, job));
+            } else {
+                self.deferred.push_back((at, job));
+            }
+        }
     }
 
     fn fail(&mut self, failure: Failure) {
@@ -115,9 +224,11 @@ pub(crate) fn run(
         options,
         progress,
         workers: workers.max(1),
-        budget: Some(budget).filter(|budget| !budget.is_zero()),
         planner: Mutex::new(Planner::new(options)),
-        queue: Mutex::default(),
+        queue: Mutex::new(Queue {
+            budget: Some(budget).filter(|budget| !budget.is_zero()),
+            ..Queue::default()
+        }),
         changed: Condvar::new(),
     };
     scan.check_services()?;
@@ -135,6 +246,7 @@ pub(crate) fn run(
             queue.is_closed = true;
             recorded.unwrap_or_else(|failure| queue.fail(failure));
         });
+        scan.watch();
     });
     // A refusal may be the cause of any other failure.
     scan.check_services()?;
@@ -148,7 +260,14 @@ pub(crate) fn run(
     let unknown = scan.states.unknown(&options.ignore).into_iter();
     let unknown = unknown.map(|name| format!("Not ignored: `{name}` matches no table or column"));
     report.notes.extend(unknown.chain(queue.notes));
-    queue.failure.map_or(Ok(report), Err)
+    report.cost = queue.cost;
+    report.unrecorded = queue.unrecorded;
+    match queue.failure {
+        // A signal to the process group also ends the servers. That must not cost the findings.
+        Some(_) if supervise::is_interrupted() && !queue.announced.is_empty() => Ok(report),
+        Some(failure) => Err(failure),
+        None => Ok(report),
+    }
 }
 
 impl Scan<'_> {
@@ -176,6 +295,24 @@ impl Scan<'_> {
         lock(&self.queue).notes.extend(notes);
     }
 
+    /// Returns whether the time budget is used up, so that further tests need not be recorded.
+    pub(crate) fn is_spent(&self) -> bool {
+        lock(&self.queue).budget_left() == Some(Duration::ZERO)
+    }
+
+    /// Counts tests that have run without being recorded.
+    pub(crate) fn add_unrecorded(&self, tests: usize) {
+        lock(&self.queue).unrecorded += tests;
+    }
+
+    /// Estimates the time of the remaining tests from the share of all tests that has run.
+    pub(crate) fn set_share_of_tests(&self, share: f64) {
+        let mut queue = lock(&self.queue);
+        let (start, first) = *queue.first_test.get_or_insert((Instant::now(), share));
+        let seconds = start.elapsed().as_secs_f64() * (1.0 - share) / (share - first);
+        queue.tests_time = Duration::try_from_secs_f64(seconds).ok();
+    }
+
     /// Plans the races of a test.
     pub(crate) fn add(&self, mut test: Test, pace: Pace) {
         for request in &mut test.requests {
@@ -185,15 +322,7 @@ impl Scan<'_> {
         let own = self.update(|queue| {
             let first = queue.planned;
             if queue.failure.is_none() {
-                queue.planned += jobs.len();
-                for (at, job) in (first..).zip(jobs) {
-                    let may_wait = job.requests.len() > 1 && pace != Pace::Now;
-                    if may_wait && self.budget.is_some() && queue.deferred.len() < MAX_DEFERRED {
-                        queue.deferred.push_back((at, job));
-                    } else {
-                        queue.waiting.push_back((at, job));
-                    }
-                }
+                jobs.into_iter().for_each(|job| queue.push(job, pace));
             }
             first..queue.planned
         });
@@ -210,10 +339,23 @@ impl Scan<'_> {
     fn update<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = lock(&self.queue);
         let result = change(&mut queue);
-        let left = queue.waiting.len() + queue.running.len() + queue.deferred.len();
-        self.progress.races(queue.planned - left, queue.planned);
+        self.progress.update(queue.progress(self.workers));
         self.changed.notify_all();
         result
+    }
+
+    /// Reports the progress at intervals, until the last race is over.
+    fn watch(&self) {
+        let mut queue = lock(&self.queue);
+        loop {
+            let progress = queue.progress(self.workers);
+            if progress.done == progress.planned {
+                return;
+            }
+            self.progress.update(progress);
+            let woken = self.changed.wait_timeout(queue, PROGRESS_INTERVAL);
+            queue = woken.unwrap_or_else(PoisonError::into_inner).0;
+        }
     }
 
     fn wait_while(&self, condition: impl FnMut(&mut Queue) -> bool) -> MutexGuard<'_, Queue> {
@@ -227,15 +369,14 @@ impl Scan<'_> {
             let may_get_more = queue.deferred.is_empty() && !queue.running.is_empty();
             queue.waiting.is_empty() && (!queue.is_closed || may_get_more)
         });
-        let is_brief = self.budget.is_some() && !queue.waiting.is_empty();
+        let is_brief = queue.budget.is_some() && !queue.waiting.is_empty();
         let (at, job) = queue
             .waiting
             .pop_front()
             .or_else(|| queue.deferred.pop_front())?;
-        queue.charge();
+        let left = queue.budget_left();
         queue.running.insert(at);
         self.changed.notify_all();
-        let left = self.budget.map(|all| all.saturating_sub(queue.spent));
         let deadline = left.map(|left| Instant::now() + left);
         Some((at, job, Effort { is_brief, deadline }))
     }
@@ -243,6 +384,8 @@ impl Scan<'_> {
     fn work(&self) {
         let mut racer = Racer::new(self.options);
         while let Some((at, job, effort)) = self.next() {
+            let start = Instant::now();
+            let mut cost = Cost::default();
             let skipped = |reason: Reason| Ok(RaceReport::skipped(job.race.clone(), reason));
             let result = if supervise::is_interrupted() {
                 skipped(Reason::Interrupted)
@@ -253,18 +396,42 @@ impl Scan<'_> {
                     // They come after the cheapest orders of all races.
                     !effort.is_brief && self.wants_fixes(at, &job, sighting)
                 };
-                supervise::catch(|| racer.run(&job, effort, &wants_fixes)).flatten()
+                let found = |report: &RaceReport| self.announce(at, report);
+                let run = |job: &Job| {
+                    let report = racer.run(job, effort, &wants_fixes, &found)?;
+                    cost += report.cost;
+                    Ok(report)
+                };
+                supervise::catch(|| aging::race(&job, run)).flatten()
             };
             self.update(|queue| {
                 queue.charge();
                 queue.running.remove(&at);
+                queue.cost += cost;
+                queue.finished.0 += 1;
+                queue.finished.1 += start.elapsed();
                 match self.check_services().and(result) {
-                    Ok(report) => record(queue, (at, job), effort, report),
+                    Ok(report) => queue.finish((at, job), effort, report),
                     Err(failure) => queue.fail(failure),
                 }
             });
         }
         self.note(racer.notes);
+    }
+
+    /// Passes on the new findings of a race that is still running, and keeps them whatever becomes of it.
+    fn announce(&self, at: usize, report: &RaceReport) {
+        let mut queue = lock(&self.queue);
+        for sighting in report.sightings.iter().filter(|s| s.report.is_some()) {
+            if queue.announced.insert(sighting.group(&report.race)) {
+                self.progress.found(report, sighting);
+            }
+        }
+        let unfinished = RaceReport {
+            coverage: Coverage::CutShort(Reason::Interrupted),
+            ..report.clone()
+        };
+        queue.store(at, unfinished);
     }
 
     /// Returns whether a sighting may be the one that is shown for its finding. Whichever thread is
@@ -282,40 +449,80 @@ impl Scan<'_> {
     }
 }
 
-fn record(queue: &mut Queue, (at, job): (usize, Job), effort: Effort, mut report: RaceReport) {
-    let is_open = effort.is_brief && matches!(report.coverage, Coverage::CutShort(_));
-    let has_sightings = report.sightings.iter().any(|s| s.report.is_some());
-    if let Some(brief) = queue.reports.remove(&at) {
-        // By now the budget may be used up, or the tokens of the test may have expired.
-        if let Coverage::Skipped(reason) = report.coverage {
-            report = RaceReport {
-                coverage: Coverage::CutShort(reason),
-                ..brief
-            };
-        } else {
-            let groups = BTreeSet::from_iter(report.sightings.iter().map(|s| s.group(&job.race)));
-            let others = brief.sightings.into_iter();
-            report
-                .sightings
-                .extend(others.filter(|s| !groups.contains(&s.group(&job.race))));
+#[cfg(test)]
+mod tests {
+    use rowlock_reports::scan::FindingKind;
+
+    use super::super::plan::tests::{BUY, test};
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    /// Returns a queue with the races of two requests and of their two pairs, followed by a third request.
+    fn queue(budget: Option<Duration>) -> Queue {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let mut jobs = planner.plan(test(&[("POST", "/a", BUY), ("POST", "/b", BUY)]));
+        jobs.extend(planner.plan(test(&[("POST", "/c", "DELETE FROM note")])));
+        let mut queue = Queue {
+            budget,
+            ..Queue::default()
+        };
+        for job in jobs {
+            queue.push(job, Pace::Later);
+        }
+        queue
+    }
+
+    #[test]
+    fn with_a_budget_every_pair_waits_even_if_there_are_many() {
+        let mut queue = queue(Some(MINUTE));
+        let (_, pair) = queue.deferred[0].clone();
+        for _ in 0..MAX_DEFERRED {
+            queue.push(pair.clone(), Pace::Later);
+        }
+        let first = queue
+            .waiting
+            .iter()
+            .map(|(_, job)| job.race.routes.join(", "));
+        assert_eq!(Vec::from_iter(first), ["POST /a", "POST /b", "POST /c"]);
+        assert_eq!(queue.deferred.len(), MAX_DEFERRED + 2);
+    }
+
+    #[test]
+    fn the_remaining_time_is_that_of_the_races_left_within_the_budget() {
+        for (budget, expected) in [(None, 5 * MINUTE), (Some(2 * MINUTE), 2 * MINUTE)] {
+            let mut queue = queue(budget);
+            queue.finished = (2, 2 * MINUTE);
+            assert_eq!(queue.progress(1).remaining, None);
+            queue.is_closed = true;
+            assert_eq!(queue.progress(1).remaining, Some(expected));
         }
     }
-    match report.coverage {
-        Coverage::Skipped(reason) if job.is_tentative && reason != Reason::OutOfTime => {
-            queue
-                .withdrawn
-                .push((report.race, reason.as_str().to_owned()));
-        }
-        _ => {
-            queue.reports.insert(at, report);
-        }
-    }
-    if is_open && queue.failure.is_none() && queue.deferred.len() < MAX_DEFERRED {
-        // The fixes for a finding are worth more than the other orders of a race that has none.
-        if has_sightings {
-            queue.deferred.push_front((at, job));
-        } else {
-            queue.deferred.push_back((at, job));
-        }
+
+    #[test]
+    fn a_confirmed_sighting_outlives_the_interruption_of_its_race() {
+        let mut queue = queue(None);
+        let (at, job) = queue.waiting.pop_front().unwrap();
+        let interrupted = RaceReport::skipped(job.race.clone(), Reason::Interrupted);
+        let confirmed = RaceReport {
+            sightings: vec![Sighting {
+                finding: rowlock_model::finding::Finding::of(FindingKind::Lost),
+                place: None,
+                detail: String::new(),
+                answers: Vec::new(),
+                report: None,
+            }],
+            ..interrupted.clone()
+        };
+        queue.store(at, confirmed);
+        let effort = Effort {
+            is_brief: false,
+            deadline: None,
+        };
+        queue.finish((at, job), effort, interrupted);
+        let report = &queue.reports[&at];
+        assert_eq!(report.sightings.len(), 1);
+        assert_eq!(report.coverage, Coverage::CutShort(Reason::Interrupted));
     }
 }

@@ -126,7 +126,10 @@ impl Usage {
                         written.push(table);
                         usage.targets.insert(table.clone());
                     }
-                    None => written.extend(known.tables.keys()),
+                    None => {
+                        shape.insert(write.table.name.to_lowercase());
+                        written.extend(known.tables.keys());
+                    }
                 }
             }
             usage.touched.extend(names().filter(is_table).cloned());

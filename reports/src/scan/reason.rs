@@ -1,0 +1,99 @@
+//! The reasons for which a race is skipped or cut short, and what the user can do about each.
+
+/// Why the search of a race has not been completed. The strings are clauses, and are meant for display
+/// only. Their further lines may quote the output of the application.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// The time budget of the scan was used up.
+    OutOfTime,
+    /// It is a pair that could not wait until every request had been raced against itself.
+    CrowdedOut,
+    /// The user stopped the scan.
+    Interrupted,
+    /// The recording could not capture a request in a form that can be sent again.
+    Obstacle {
+        /// What prevented it.
+        cause: String,
+        /// What would remove the obstacle, if anything.
+        remedy: Option<String>,
+    },
+    /// A request behaved differently when it was sent again, as described.
+    Departed(String),
+    /// The simulator could not run the requests, as described.
+    Simulator(String),
+    /// The search reached one of its limits, as described.
+    Unfinished(String),
+    /// As described.
+    Other(String),
+}
+
+impl Reason {
+    /// Returns it as a clause.
+    pub fn as_str(&self) -> &str {
+        match self {
+            Reason::OutOfTime => "the time limit of the scan was reached",
+            Reason::CrowdedOut => "too many pairs were waiting for the rest of the time budget",
+            Reason::Interrupted => "the scan was interrupted",
+            Reason::Obstacle { cause: text, .. }
+            | Reason::Departed(text)
+            | Reason::Simulator(text)
+            | Reason::Unfinished(text)
+            | Reason::Other(text) => text,
+        }
+    }
+
+    /// Returns the name of its variant in the JSON format.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Reason::OutOfTime | Reason::CrowdedOut => "time-budget",
+            Reason::Interrupted => "interrupted",
+            Reason::Obstacle { .. } => "not-recorded",
+            Reason::Departed(_) => "not-repeatable",
+            Reason::Simulator(_) => "simulator",
+            Reason::Unfinished(_) => "unfinished",
+            Reason::Other(_) => "other",
+        }
+    }
+
+    /// Returns whether the scan was stopped, so that the reason says nothing about the requests.
+    pub fn is_external(&self) -> bool {
+        matches!(
+            self,
+            Reason::OutOfTime | Reason::CrowdedOut | Reason::Interrupted
+        )
+    }
+
+    /// Returns what the user can do to have the requests raced, as a clause in the imperative. `prefix` is
+    /// the [start of each option](super::ScanReport::option_prefix).
+    pub fn remedy(&self, prefix: &str) -> String {
+        let budget = format!("--{prefix}max-time");
+        let sharding = format!("divide the scan with --{prefix}shard");
+        match self {
+            Reason::OutOfTime => format!("raise {budget}, or {sharding}"),
+            Reason::CrowdedOut => format!("scan without {budget}, or {sharding}"),
+            Reason::Interrupted => format!("let the scan finish, or limit it with {budget}"),
+            Reason::Obstacle {
+                remedy: Some(remedy),
+                ..
+            } => remedy.clone(),
+            Reason::Departed(_) => "keep what the request depends on in the database, since no \
+                service is reset before a race, and sign cookies and tokens with a fixed secret"
+                .to_owned(),
+            Reason::Simulator(_) => {
+                format!("race on a real server, by installing one or naming it with --{prefix}on")
+            }
+            Reason::Unfinished(_) => {
+                "check these requests with `rowlock run`, whose limits can be raised".to_owned()
+            }
+            Reason::Obstacle { remedy: None, .. } | Reason::Other(_) => {
+                format!("remove that cause, or leave the route out with --{prefix}ignore-route")
+            }
+        }
+    }
+}
+
+impl From<String> for Reason {
+    fn from(text: String) -> Reason {
+        Reason::Other(text)
+    }
+}
