@@ -433,7 +433,7 @@ pub mod internals {
         pub use crate::run::coverage::vacuous_hint;
         pub use crate::run::permission::refuse_programs;
         #[cfg(feature = "_programs")]
-        pub use crate::run::programs::load as load_programs;
+        pub use crate::run::programs::{Programs, load as load_programs, resume};
     }
 
     #[cfg(feature = "claims")]

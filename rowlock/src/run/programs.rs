@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use rowlock_engine::database::BoxedEngine;
-use rowlock_engine::{interrupt, limits};
+use rowlock_engine::{interrupt, limits, panics};
 use rowlock_explorer::{OnProgress, ProcessSpec, output_tail};
 use rowlock_model::Guarantee;
 use rowlock_model::inconclusive::IncompleteReason;
@@ -20,17 +20,48 @@ use rowlock_wire::{ServeError, serve_command};
 use super::attempt::{Attempt, Rejected, cross_check_obstacle, internal_error, simulator};
 use super::{CaseOutcome, ExploreOptions, check_on};
 
-/// Checks a case that has external programs or an imported setup on `db`, which is empty. The search
-/// is repeated if it shows that the programs need other seeds.
+/// The programs of a case, which remember their runs, and the time at which they start.
+pub type Programs = (StartTime, Vec<ProcessSpec>);
+
+/// Checks a case that has external programs or an imported setup on `db`, which is empty.
 pub(super) fn check_case(
     scenario: &Scenario,
     case: &Case,
     is_imported: bool,
     options: &ExploreOptions,
-    mut db: BoxedEngine,
+    db: BoxedEngine,
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
-    let mut seeds = Seeds::new(options.program_seed);
+    let seeds = Seeds::new(options.program_seed);
+    let start = (db, None, seeds);
+    search_with_seeds(scenario, case, is_imported, options, start, on_progress)
+}
+
+/// Checks a case from the server, the programs and the seeds that [`load`] has prepared. The runs that
+/// the programs have had since then are not repeated.
+pub fn resume(
+    scenario: &Scenario,
+    case: &Case,
+    is_imported: bool,
+    options: &ExploreOptions,
+    (db, programs, seeds): (BoxedEngine, Programs, Seeds),
+    on_progress: &mut OnProgress<'_>,
+) -> Attempt {
+    let start = (db, Some(programs), seeds);
+    let check = || search_with_seeds(scenario, case, is_imported, options, start, on_progress);
+    let attempt = panics::catch(check);
+    attempt.unwrap_or_else(|panic| internal_error(&scenario.source.path, &panic).into())
+}
+
+/// Repeats a search for as long as it shows that the programs need other seeds.
+fn search_with_seeds(
+    scenario: &Scenario,
+    case: &Case,
+    is_imported: bool,
+    options: &ExploreOptions,
+    (mut db, mut loaded, mut seeds): (BoxedEngine, Option<Programs>, Seeds),
+    on_progress: &mut OnProgress<'_>,
+) -> Attempt {
     // The limits apply to all searches together.
     let _limits = limits::enforce(&options.limits);
     let mut options = options.clone();
@@ -47,7 +78,7 @@ pub(super) fn check_case(
             case,
             is_imported,
             &options,
-            db,
+            (db, loaded.take()),
             &mut seeds,
             on_progress,
         );
@@ -100,13 +131,13 @@ fn invalid_command(scenario: &Scenario, case: &Case, name: &str, error: String) 
     diagnostic
 }
 
-/// Runs the setup command and one search.
+/// Runs one search, after the setup command unless the programs are loaded.
 fn search(
     scenario: &Scenario,
     case: &Case,
     is_imported: bool,
     options: &ExploreOptions,
-    mut db: BoxedEngine,
+    (mut db, loaded): (BoxedEngine, Option<Programs>),
     seeds: &mut Seeds,
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
@@ -120,7 +151,8 @@ fn search(
                        a property with a query, or check separate replicas";
         return CaseOutcome::Unsupported(Diagnostic::file(path, message)).into();
     }
-    let (start, specs) = match load(path, case, is_imported, options, &mut db, seeds) {
+    let load = || load(path, case, is_imported, options, &mut db, seeds);
+    let (start, specs) = match loaded.map_or_else(load, Ok) {
         Ok(loaded) => loaded,
         Err(failed) => return *failed,
     };
@@ -160,7 +192,7 @@ pub fn load(
     options: &ExploreOptions,
     db: &mut BoxedEngine,
     seeds: &mut Seeds,
-) -> Result<(StartTime, Vec<ProcessSpec>), Box<Attempt>> {
+) -> Result<Programs, Box<Attempt>> {
     let mut start = StartTime::now();
     if let Some(command) = &case.setup_command {
         match run_setup_command(path, command, case, &options.programs, db) {

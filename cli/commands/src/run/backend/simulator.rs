@@ -1,6 +1,6 @@
 //! The backend that explores a simulated server, and undoes each step.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rowlock::internals::confirm::{TimeLimit, clock_advance};
-use rowlock::internals::run::{load_programs, simulator, with_default_mode};
+use rowlock::internals::run::{Programs, load_programs, resume, simulator, with_default_mode};
 use rowlock_explorer::{
     CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind, ProcessSpec,
 };
@@ -16,6 +16,7 @@ use rowlock_model::rewrite::{Rewrite, Rewriter};
 use rowlock_oracle::{Departure, KnownTurn, SerialOutcomes, TurnResult, describe_unwritten};
 use rowlock_real::proxy::Errors;
 use rowlock_reports::real::ConfirmationReport;
+use rowlock_reports::scan::Reason;
 use rowlock_scenarios::scenario::Process;
 use rowlock_wire::explore::Seeds;
 
@@ -25,8 +26,8 @@ use crate::run::real::Servers;
 use crate::run::suite::{self, SelectedCase};
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt};
 use crate::{
-    BoxedEngine, DbError, ErrorClass, Exploration, IncompleteReason, Limits, Scope, VacuousReason,
-    Value, Verdict, Violation, supervise,
+    BoxedEngine, DbError, ErrorClass, Exploration, IncompleteReason, Limits, Progress,
+    VacuousReason, Value, Verdict, Violation, supervise,
 };
 
 /// The number of times that programs may be started in all searches for fixes: a constant, and a
@@ -38,6 +39,11 @@ pub(crate) struct Simulator<'a> {
     subject: Subject<'a>,
     /// The start of a serial order as a test has run it, if the case comes from one.
     known_turns: &'a [KnownTurn],
+    /// Whether the last search was given up because a request departed from its test.
+    has_departed: bool,
+    /// How often a program has been started in the last search, and in the trials since then.
+    search_runs: u64,
+    trial_runs: Rc<Cell<u64>>,
 }
 
 impl<'a> Simulator<'a> {
@@ -45,17 +51,23 @@ impl<'a> Simulator<'a> {
         Simulator {
             subject,
             known_turns,
+            has_departed: false,
+            search_runs: 0,
+            trial_runs: Rc::default(),
         }
+    }
+
+    /// Returns how often a program has been started for the last search and its fixes.
+    pub(crate) fn program_runs(&self) -> u64 {
+        self.search_runs + self.trial_runs.get()
     }
 
     /// Returns the gravest way in which a request departs from its test, with a description. If the
     /// serial orders cannot run, the search reports the reason.
-    fn departure(&self, time_ms: u64) -> Option<(Departure, String)> {
+    fn departure(&self, trials: &mut SimulatorTrials<'_>) -> Option<(Departure, String)> {
         if self.known_turns.is_empty() {
             return None;
         }
-        let mut options = self.subject.config.explore.clone();
-        options.limits.time_ms = time_ms;
         let log = Arc::new(StatementLog::default());
         let trial = Trial {
             case: self.subject.checked_case(),
@@ -64,8 +76,7 @@ impl<'a> Simulator<'a> {
             tolerated: &[],
             errors: ErrorRules::default(),
         };
-        let (serial, _) =
-            SimulatorTrials::new(self.subject, options, u64::MAX).serial_runs(&trial)?;
+        let (serial, _) = trials.serial_runs(&trial)?;
         let (runs, _) = serial.runs?;
         let statements = log.0.lock().unwrap_or_else(PoisonError::into_inner);
         let of_turn = |turn: &KnownTurn| {
@@ -98,12 +109,13 @@ impl<'a> Simulator<'a> {
         };
         self.known_turns.iter().filter_map(of_turn).min()
     }
-}
 
-/// Returns the result of a search whose runs, if there were any, say nothing about the case.
-fn not_searched(reason: String) -> Exploration {
-    let verdict = Verdict::Incomplete(IncompleteReason::Program(reason));
-    Exploration::new(verdict, Scope::default())
+    /// Returns the result of a search whose runs, if there were any, say nothing about the case.
+    fn give_up(&mut self, departure: String) -> Attempt {
+        self.has_departed = true;
+        let file = &*self.subject.selected.named.file;
+        CaseOutcome::Invalid(Diagnostic::file(file, departure)).into()
+    }
 }
 
 impl Backend for Simulator<'_> {
@@ -120,25 +132,40 @@ impl Backend for Simulator<'_> {
         let mut explore = suite::mode(config, selected);
         explore.limits.time_ms = options.time_left_ms(Duration::ZERO);
         explore.goes_on = options.goes_on;
-        let departure = self.departure(explore.limits.time_ms);
+        self.has_departed = false;
+        let mut serial = explore.clone();
+        serial.programs.deadline = (explore.limits.time_ms > 0)
+            .then(|| Instant::now() + Duration::from_millis(explore.limits.time_ms));
+        let mut trials = SimulatorTrials::new(self.subject, serial, u64::MAX);
+        let departure = self.departure(&mut trials);
+        self.search_runs = trials.seeds.runs();
         if let Some((Departure::Status, reason)) = departure {
-            return Ok(CaseOutcome::Done(not_searched(reason), Vec::new()).into());
+            return Ok(self.give_up(reason));
         }
         let start = Instant::now();
         let _ctrl_c = supervise::watch_ctrl_c();
-        let mut attempt = attempt(
-            selected.scenario,
-            selected.case,
-            selected.is_imported,
-            &explore,
-            &mut |progress| {
-                observer.update(&selected.named, progress, start.elapsed());
-                ControlFlow::Continue(())
-            },
-        );
+        let on_progress = &mut |progress: &Progress| {
+            observer.update(&selected.named, progress, start.elapsed());
+            ControlFlow::Continue(())
+        };
+        let SelectedCase {
+            scenario,
+            case,
+            is_imported,
+            ..
+        } = *selected;
+        let mut attempt = match trials.loaded {
+            // The serial runs need not be repeated.
+            Some((db, programs)) => {
+                let loaded = (db, programs, trials.seeds);
+                resume(scenario, case, is_imported, &explore, loaded, on_progress)
+            }
+            None => attempt(scenario, case, is_imported, &explore, on_progress),
+        };
         let CaseOutcome::Done(found, _) = &mut attempt.outcome else {
             return Ok(attempt);
         };
+        self.search_runs = found.counts.program_runs;
         // The write may have matched no row in the test either, so a violation counts.
         let violations = found.take_violations();
         match found.verdict {
@@ -146,7 +173,7 @@ impl Backend for Simulator<'_> {
             | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten) => {
                 match departure {
                     Some((Departure::NoWrite, reason)) if violations.is_empty() => {
-                        *found = not_searched(reason);
+                        return Ok(self.give_up(reason));
                     }
                     Some((_, reason)) => {
                         found.verdict = Verdict::Incomplete(IncompleteReason::Program(reason));
@@ -160,9 +187,12 @@ impl Backend for Simulator<'_> {
         Ok(attempt)
     }
 
-    fn describe(&self, problem: &Diagnostic) -> String {
+    fn reason(&self, problem: &Diagnostic) -> Reason {
+        if self.has_departed {
+            return Reason::Departed(problem.title.clone());
+        }
         let line = problem.title.lines().next().unwrap_or_default();
-        format!("on the simulator, {line}")
+        Reason::Simulator(format!("on the simulator, {line}"))
     }
 
     fn confirm(
@@ -205,7 +235,10 @@ impl Backend for Simulator<'_> {
         options.limits = limits.each.clone();
         options.programs.deadline = limits.deadline;
         let runs_max = RUNS.0 + RUNS.1 * found.counts.program_runs;
-        Box::new(SimulatorTrials::new(self.subject, options, runs_max))
+        Box::new(SimulatorTrials {
+            total_runs: Rc::clone(&self.trial_runs),
+            ..SimulatorTrials::new(self.subject, options, runs_max)
+        })
     }
 }
 
@@ -286,10 +319,13 @@ struct SimulatorTrials<'a> {
     case: Case,
     options: ExploreOptions,
     /// The server after the setup command, and the programs.
-    loaded: Option<(BoxedEngine, Vec<ProcessSpec>)>,
+    loaded: Option<(BoxedEngine, Programs)>,
     seeds: Seeds,
     /// How often the programs may be started in all.
     runs_max: u64,
+    /// The counter to which their starts are added, and the number that has been added to it.
+    total_runs: Rc<Cell<u64>>,
+    counted_runs: u64,
 }
 
 impl<'a> SimulatorTrials<'a> {
@@ -301,7 +337,15 @@ impl<'a> SimulatorTrials<'a> {
             options,
             loaded: None,
             runs_max,
+            total_runs: Rc::default(),
+            counted_runs: 0,
         }
+    }
+
+    fn count_runs(&mut self) {
+        let runs = self.seeds.runs();
+        let new = runs - std::mem::replace(&mut self.counted_runs, runs);
+        self.total_runs.update(|total| total + new);
     }
 
     fn load(&mut self) -> Option<(BoxedEngine, Vec<ProcessSpec>)> {
@@ -314,11 +358,12 @@ impl<'a> SimulatorTrials<'a> {
                 let is_imported = self.selected.is_imported;
                 let seeds = &mut self.seeds;
                 let loaded = load_programs(path, case, is_imported, &self.options, &mut db, seeds);
-                self.loaded = Some((db, loaded.ok()?.1));
+                self.loaded = Some((db, loaded.ok()?));
             }
             let left = self.runs_max.saturating_sub(self.seeds.runs());
             self.seeds.allow_runs(left);
-            return self.loaded.clone();
+            let (db, (_, specs)) = self.loaded.as_ref()?;
+            return Some((db.clone(), specs.clone()));
         }
         Some((simulator(case)?, Vec::new()))
     }
@@ -376,16 +421,23 @@ impl Trials for SimulatorTrials<'_> {
 
     fn serial_runs(&mut self, trial: &Trial<'_>) -> Option<(SerialOutcomes, Errors)> {
         let errors = Rc::default();
-        let outcomes = self.explorer(trial, &errors)?.serial_outcomes()?;
-        Some((outcomes, errors.take()))
+        let outcomes = self.explorer(trial, &errors)?.serial_outcomes();
+        self.count_runs();
+        Some((outcomes?, errors.take()))
     }
 
     fn search(&mut self, trial: &Trial<'_>) -> Option<(Exploration, Errors)> {
         loop {
             let errors = Rc::default();
             let explorer = self.explorer(trial, &errors)?;
-            let mut found = explorer.run_with(&mut |_| ControlFlow::Continue(())).ok()?;
-            if found.verdict != Verdict::Holds || !self.needs_other_seeds() {
+            let found = explorer.run_with(&mut |_| ControlFlow::Continue(()));
+            let holds = found
+                .as_ref()
+                .is_ok_and(|found| found.verdict == Verdict::Holds);
+            let is_repeated = holds && self.needs_other_seeds();
+            self.count_runs();
+            if !is_repeated {
+                let mut found = found.ok()?;
                 found.notes.clear();
                 return Some((found, errors.take()));
             }
