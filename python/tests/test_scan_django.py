@@ -83,7 +83,7 @@ def test_the_fixed_application_is_silent(scan):
     result, objects = scan(tests, "--rowlock-atomic-requests", FIXED="1")
     assert result.returncode == 0
     assert "in one transaction, because of --rowlock-atomic-requests" in result.stdout
-    assert [each["type"] for each in objects] == ["summary"]
+    assert {each["type"] for each in objects} == {"raced", "summary"}
     assert objects[-1]["raced"] == 6
 
 
@@ -127,13 +127,13 @@ def test_a_failing_test_is_not_scanned(scan):
 
 
 def test_a_scan_that_records_nothing_says_why(scan):
-    (scan.project / "manage.py").touch()
+    (scan.project / "manage.py").write_text("import django")
     (scan.project / "suite.py").write_text("def test_without_requests(): pass")
     result, _ = scan("test_without_requests")
-    assert "records requests from the test clients" in result.stdout
+    assert "sent no request through the test client" in result.stdout
     result, _ = scan("test_missing")
     assert "pytest found no tests" in result.stdout
-    assert "install pytest-django" in result.stdout
+    assert "use `python -m rowlock.scan manage.py test`" in result.stdout
 
 
 def test_an_interrupt_stops_everything(scan):

@@ -1,6 +1,7 @@
 """Scans the ordinary tests in ``scan_sqlalchemy``. ``examples/test`` does so for FastAPI."""
 
 import contextlib
+import importlib.util
 import json
 import os
 import re
@@ -13,9 +14,10 @@ from pathlib import Path
 
 import pytest
 from scan_sqlalchemy.counters import Counter
-from sqlalchemy import NullPool, create_engine
+from sqlalchemy import create_engine
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
+from sqlalchemy.pool import NullPool
 
 from rowlock import find_binary
 from rowlock._scan import sqlalchemy as adapter
@@ -58,7 +60,8 @@ def postgres():
     directory = programs("postgres")
     initialize = [directory / "initdb", "--no-sync", "-Atrust", "-Uapp", "-EUTF8", "--locale=C"]
     start = [directory / "postgres", "-D", "{}/data", "-F", "-k", "{}", "-h", "", "-p", "5432"]
-    url = "postgresql+psycopg://app@/postgres?host={}&port=5432"
+    driver = "psycopg" if importlib.util.find_spec("psycopg") else "psycopg2"
+    url = f"postgresql+{driver}://app@/postgres?host={{}}&port=5432"
     with serving([*initialize, "{}/data"], start, url) as engine:
         yield engine.url
 
@@ -88,7 +91,8 @@ def assert_finds_the_lost_update(tmp_path):
         ).stdout
         print(output)
         assert re.search(r"= 4 passed\b", output) and " error" not in output.splitlines()[-1]
-        *findings, summary = map(json.loads, report.read_text().splitlines())
+        *objects, summary = map(json.loads, report.read_text().splitlines())
+        findings = [each for each in objects if each["type"] != "raced"]
         finding, unflushed = sorted(findings, key=lambda each: each["routes"])
         assert unflushed["routes"] == ["POST /counters/{key}/assign"]
         assert "7 instead of 9" in unflushed["detail"]

@@ -26,7 +26,7 @@ def preload(database: str) -> None:
     """Imports in the parent what Django would import on first use in every child."""
     connections = _connections()
     if connections is not None:
-        for settings in connections.settings.values():
+        for settings in all_settings(connections):
             import_module(f"{_engine(settings, vendor_of(database))}.base")
         import_module("django.db.models.sql.compiler")
 
@@ -36,11 +36,13 @@ def redirect() -> None:
     connections = _connections()
     if connections is None:
         return
-    for connection in connections.all(initialized_only=True):
-        _inherited.append(connection)
-        del connections[connection.alias]
+    # Tests may give a replica the very connection of its primary, which has another alias.
+    for alias in connections:
+        if hasattr(connections._connections, alias):
+            _inherited.append(connections[alias])
+            del connections[alias]
     vendor = vendor_of(os.environ["DATABASE_URL"])
-    for settings in connections.settings.values():
+    for settings in all_settings(connections):
         engine = _engine(settings, vendor)
         options = settings["OPTIONS"] if engine == settings["ENGINE"] else {}
         settings.update(
@@ -55,6 +57,15 @@ def redirect() -> None:
     # The cached IDs are those of the parent's database.
     if content_types := sys.modules.get("django.contrib.contenttypes.models"):
         content_types.ContentType.objects.clear_cache()
+
+
+def all_settings(connections: Any) -> list[dict[str, Any]]:
+    """Returns the settings of each database, with their defaults."""
+    # Before Django 4.1, an alias gets its defaults when it is first used.
+    if hasattr(connections, "ensure_defaults"):
+        for alias in connections:
+            connections.ensure_defaults(alias)
+    return list(connections.settings.values())
 
 
 def _connections() -> Any:

@@ -28,7 +28,7 @@ def prepare(database: str) -> Callable[[], None]:
     if "sqlalchemy" not in sys.modules:
         return lambda: None
     # An engine whose constructor failed has no pool.
-    engines = [each for each in instances("sqlalchemy", "Engine") if hasattr(each, "pool")]
+    engines = [each for each in instances("sqlalchemy.engine", "Engine") if hasattr(each, "pool")]
     registries = [each.registry for each in instances("sqlalchemy.orm", "scoped_session")]
     return functools.partial(_redirect, vendor_of(database), engines, registries)
 
@@ -52,7 +52,7 @@ def keep(inherited: object) -> None:
 def load_driver(database: str, is_async: bool) -> None:
     """Imports the driver that an engine of another database gets, or raises `ImportError`."""
     vendor = vendor_of(database)
-    url = import_module("sqlalchemy").make_url(f"{vendor}://")
+    url = import_module("sqlalchemy.engine").make_url(f"{vendor}://")
     engine = _create(vendor, _DRIVERS[vendor, is_async], url)
     if not _is_for(engine.dialect, vendor):
         engine.connect()
@@ -60,10 +60,11 @@ def load_driver(database: str, is_async: bool) -> None:
 
 def _redirect(vendor: str, engines: list[Any], registries: list[Any]) -> None:
     sqlalchemy = import_module("sqlalchemy")
-    url = sqlalchemy.make_url(os.environ["DATABASE_URL"])
+    engine_class = sqlalchemy.engine.Engine
+    url = sqlalchemy.engine.make_url(os.environ["DATABASE_URL"])
     # This also covers the engines that the function creates from a URL that was read earlier.
-    sqlalchemy.event.listen(sqlalchemy.Engine, "do_connect", functools.partial(_connect, url))
-    _rebind_new_engines(sqlalchemy.Engine, vendor, url)
+    sqlalchemy.event.listen(engine_class, "do_connect", functools.partial(_connect, url))
+    _rebind_new_engines(engine_class, vendor, url)
     # An engine from `execution_options` shares the pool of its origin.
     for engine in engines:
         if not hasattr(engine, "_proxied"):
@@ -138,12 +139,18 @@ def _rebind(engine: Any, vendor: str, url: Any) -> None:
 
 def _create(vendor: str, drivers: tuple[str, ...], url: Any) -> Any:
     """Returns an engine with the first driver that is installed, or else one that fails on use."""
-    create_engine = import_module("sqlalchemy").create_engine
+    sqlalchemy = import_module("sqlalchemy")
+    usable = []
     for driver in drivers:
-        with contextlib.suppress(ImportError):
-            return create_engine(url.set(drivername=f"{vendor}+{driver}"))
+        try:
+            return sqlalchemy.create_engine(url.set(drivername=f"{vendor}+{driver}"))
+        except ImportError:
+            usable.append(driver)
+        except sqlalchemy.exc.NoSuchModuleError:
+            # SQLAlchemy 1.4 has no dialect for psycopg 3.
+            pass
 
     def fail() -> None:
-        raise ImportError(f"this engine needs one of these drivers: {', '.join(drivers)}")
+        raise ImportError(f"this engine needs one of these drivers: {', '.join(usable)}")
 
-    return create_engine("sqlite://", creator=fail)
+    return sqlalchemy.create_engine("sqlite://", creator=fail)

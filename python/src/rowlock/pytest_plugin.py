@@ -8,48 +8,15 @@ runs on Python 3.10.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import pytest
 
-# It has to be loaded before the application.
-from rowlock import _fork  # noqa: F401
+# `_fork` has to be loaded before the application.
+from rowlock import _fork, _options  # noqa: F401
 
 if TYPE_CHECKING:
     from rowlock import Explorer
-
-
-class _Option(NamedTuple):
-    """An option of ``rowlock scan``, which pytest accepts with the prefix ``--rowlock-``."""
-
-    name: str
-    value: str | None
-    help: str
-    # Whether the command that repeats a finding needs it.
-    is_repeated: bool = False
-
-
-_OPTIONS = (
-    _Option("on", "DATABASE", "the database on which the requests race", True),
-    _Option("ignore", "TABLE[.COLUMN]", "do not compare this table or column", True),
-    _Option("ignore-route", "PATTERN", "do not race the routes that match"),
-    _Option("only", "PATTERN", "race only the routes that match"),
-    _Option("baseline", "FILE", "the accepted findings, which do not fail"),
-    _Option("update-baseline", None, "accept all findings by writing them to the baseline"),
-    _Option("fail-on", "LEVEL", "the findings that fail: violated, review or error", True),
-    _Option("max-time", "DURATION", "the time budget of the scan"),
-    _Option("jobs", "N", "how many races run at once"),
-    _Option("shard", "I/N", "run only this part of the races"),
-    _Option("thorough", None, "also race requests that are like an earlier one", True),
-    _Option("fixes", "WHEN", "whether to look for fixes"),
-    _Option("html", "FILE", "write an HTML report"),
-    _Option("format", "FORMAT", "the format of the report"),
-    _Option("output", "FILE", "write the report in that format to this file"),
-    _Option("allow-service", "ADDRESS", "let the requests connect to this service", True),
-    _Option("ignore-service", "ADDRESS", "let the requests use this service unchecked", True),
-    _Option("no-sandbox", None, "run SQL as the superuser of the temporary server", True),
-    _Option("verbose", None, "also list accepted findings and skipped requests"),
-)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -57,16 +24,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--rowlock-scan", action="store_true", help="race the requests that the tests send"
     )
-    group.addoption(
-        "--rowlock-atomic-requests",
-        action="store_true",
-        help="race with Django's ATOMIC_REQUESTS, whatever the test settings say",
-    )
-    for name, value, text, _ in _OPTIONS:
-        if value is None:
-            group.addoption(f"--rowlock-{name}", action="append_const", const=None, help=text)
-        else:
-            group.addoption(f"--rowlock-{name}", action="append", metavar=value, help=text)
+    _options.declare(group.addoption)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -74,24 +32,9 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     config = session.config
     if not config.getoption("rowlock_scan") or config.getoption("collectonly"):
         return
-    from rowlock._scan.plugin import Command, Recording, lasting_arguments
+    from rowlock._scan import plugin
 
-    arguments, repeated = [], [*lasting_arguments(config), "--rowlock-scan"]
-    if config.getoption("rowlock_atomic_requests"):
-        repeated.append("--rowlock-atomic-requests")
-    for option in _OPTIONS:
-        for value in config.getoption(f"--rowlock-{option.name}") or ():
-            if option.value == "FILE":
-                value = config.invocation_params.dir / value
-            argument = option.name if value is None else f"{option.name}={value}"
-            arguments.append(f"--{argument}")
-            repeated += [f"--rowlock-{argument}"] if option.is_repeated else []
-    if config.getoption("verbose", 0) > 0 and "--verbose" not in arguments:
-        arguments.append("--verbose")
-    recording = Recording(config, repeated)
-    config.pluginmanager.register(recording)
-    if not hasattr(config, "workerinput"):
-        config.pluginmanager.register(Command(config, arguments, recording))
+    plugin.register(config)
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ import threading
 from unittest import mock
 
 import django
+from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connection
 from django.test import TestCase, TransactionTestCase, utils
@@ -56,7 +57,7 @@ class Shop(TestCase):
 
     async def test_restock(self):
         await self.async_client.post(f"{self.item}/restock")
-        self.assertEqual((await Item.objects.aget()).stock, 6)
+        self.assertEqual((await sync_to_async(Item.objects.get)()).stock, 6)
 
     @utils.override_settings(CURRENCY="EUR")
     def test_spend(self):

@@ -2,7 +2,6 @@
 
 import asyncio
 
-import httpx2
 import pytest
 from counters import (
     ACTIONS,
@@ -14,6 +13,11 @@ from counters import (
     starlette_app,
 )
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+try:
+    import httpx2 as httpx
+except ImportError:
+    import httpx
 
 
 @pytest.mark.parametrize("action", ACTIONS)
@@ -37,7 +41,7 @@ async def add(action):
     app = starlette_app(run)
     # As with FastAPI's current user, this handler gets the test's object instead of reading a row.
     app.dependency_overrides = {"counter": lambda: counter} if action == "assign" else {}
-    client = httpx2.AsyncClient(transport=httpx2.ASGITransport(app))
+    client = httpx.AsyncClient(transport=httpx.ASGITransport(app))
     async with AsyncSession(engine, expire_on_commit=False) as session:
         session.add(counter := Counter(value=5))
         # After a commit, the session has no connection on which to read the rows.

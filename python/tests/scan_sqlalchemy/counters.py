@@ -2,14 +2,15 @@
 
 In each suite, ``/counters/{key}/add`` loses an update and ``/counters/{key}/locked`` does not.
 The actions in `UNFLUSHED` leave their changes in the session: ``assign`` loses an update, and
-``create`` sends no statement at all.
+``create`` sends no statement at all. The suites also run with ``requirements-oldest.txt``.
 """
 
 import enum
 import os
 
-from sqlalchemy import JSON, String, make_url
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
+from sqlalchemy import JSON, Boolean, Column, Enum, Integer, String
+from sqlalchemy.engine import make_url
+from sqlalchemy.orm import declarative_base
 from starlette.applications import Starlette
 from starlette.responses import JSONResponse
 from starlette.routing import Mount, Route
@@ -17,9 +18,7 @@ from starlette.routing import Mount, Route
 UNFLUSHED = ["assign", "create"]
 ACTIONS = ["add", "locked", *UNFLUSHED]
 
-
-class Base(DeclarativeBase):
-    pass
+Base = declarative_base()
 
 
 class Unit(enum.Enum):
@@ -29,12 +28,12 @@ class Unit(enum.Enum):
 class Counter(Base):
     __tablename__ = "counters"
 
-    id: Mapped[int] = mapped_column(primary_key=True)
-    value: Mapped[int] = mapped_column(default=0)
-    unit: Mapped[Unit] = mapped_column(default=Unit.PIECE)
-    is_active: Mapped[bool] = mapped_column(default=True)
-    label: Mapped[str] = mapped_column(String(20), server_default="100%")
-    tags: Mapped[list] = mapped_column(JSON, default=["it's"])
+    id = Column(Integer, primary_key=True)
+    value = Column(Integer, nullable=False, default=0)
+    unit = Column(Enum(Unit), nullable=False, default=Unit.PIECE)
+    is_active = Column(Boolean, nullable=False, default=True)
+    label = Column(String(20), nullable=False, server_default="100%")
+    tags = Column(JSON, nullable=False, default=["it's"])
 
 
 def database_url():
@@ -56,7 +55,7 @@ def assert_not_flushed_by_scan(session, action):
     assert bool(session.new or session.dirty) == (action in UNFLUSHED)
 
 
-def starlette_app(run, **options):
+def starlette_app(run):
     """`run` awaits a function of a session."""
 
     def route(action):
@@ -66,4 +65,4 @@ def starlette_app(run, **options):
 
         return Route(f"/{{key:int}}/{action}", endpoint, methods=["POST"])
 
-    return Starlette(routes=[Mount("/counters", routes=list(map(route, ACTIONS)))], **options)
+    return Starlette(routes=[Mount("/counters", routes=list(map(route, ACTIONS)))])

@@ -11,8 +11,10 @@ from counters import (
     increase,
 )
 from flask import Flask, request
-from sqlalchemy import Engine, StaticPool, create_engine, event
+from sqlalchemy import create_engine, event
+from sqlalchemy.engine import Engine
 from sqlalchemy.orm import scoped_session, sessionmaker
+from sqlalchemy.pool import StaticPool
 
 # Flask-SQLAlchemy uses this pool for a database in memory.
 engine = create_engine(database_url(), poolclass=StaticPool)
@@ -42,6 +44,6 @@ def test_add(action):
     with app.app_context():
         session.add(counter := Counter(value=5))
         session.commit()
-        assert app.test_client().post(f"/counters/{counter.id}/{action}", json=2).text == "7"
+        assert app.test_client().post(f"/counters/{counter.id}/{action}", json=2).data == b"7"
         assert_not_flushed_by_scan(session, action)
     Base.metadata.drop_all(engine)

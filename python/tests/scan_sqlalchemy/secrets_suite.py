@@ -5,7 +5,7 @@ import os
 import sqlalchemy as sa
 from flask import Flask, request
 
-engine = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
+engine = sa.create_engine("sqlite://", poolclass=sa.pool.StaticPool)
 tenant = sa.Table(
     "tenant",
     sa.MetaData(),

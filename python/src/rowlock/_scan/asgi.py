@@ -37,7 +37,7 @@ def install() -> None:
         path = scope.get("path", "")
         with Request(scope.get("method", "GET"), path, on_any_thread=True) as request:
             if asyncio.events._get_running_loop() is None:
-                request.skip("its test does not run on asyncio")
+                request.skip("its test does not run on asyncio", "run the test on asyncio")
             try:
                 await _record(request, app, application, receive, send)
             finally:

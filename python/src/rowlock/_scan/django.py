@@ -12,6 +12,7 @@ from decimal import Decimal
 from typing import Any
 from urllib.parse import quote, urlencode
 
+import django
 from asgiref.sync import async_to_sync, sync_to_async
 from django.apps import apps
 from django.conf import UserSettingsHolder, settings
@@ -41,9 +42,13 @@ from rowlock._scan.recorder import (
     record,
     session,
 )
+from rowlock._scan.support import USE_OTHER_DATABASE
 
 _VENDORS = {"postgresql": "postgres", "mysql": "mysql", "sqlite": "sqlite"}
-_DRIVERS = {"postgresql": "'psycopg[binary]'", "mysql": "mysqlclient"}
+_DRIVERS = {
+    "postgresql": "'psycopg[binary]'" if django.VERSION >= (4, 2) else "psycopg2-binary",
+    "mysql": "mysqlclient",
+}
 
 # The versions for which a schema is generated without asking a server.
 _POSTGRES_VERSION = 150000
@@ -193,10 +198,22 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
     __tracebackhide__ = True
     if session.running and (request := record(sql if isinstance(sql, str) else repr(sql))):
         with request.guard():
-            test = cursor.db.settings_dict["TEST"]
-            if DEFAULT_DB_ALIAS not in (cursor.db.alias, test.get("MIRROR")):
-                raise Skip(f"it uses a second database, `{cursor.db.alias}`")
+            if not _is_default_database(cursor.db):
+                raise Skip(
+                    f"it uses a second database, `{cursor.db.alias}`",
+                    'add `"TEST": {"MIRROR": "default"}` to its settings, if it is a replica',
+                )
     return _execute(cursor, sql, *args, **kwargs)
+
+
+def _is_default_database(connection: Any) -> bool:
+    """Returns whether a connection is the default one, or that of a replica which mirrors it."""
+    own, default = connection.settings_dict, connections.settings[DEFAULT_DB_ALIAS]
+    if DEFAULT_DB_ALIAS in (connection.alias, own["TEST"].get("MIRROR")):
+        return True
+    # Django makes one test database for all aliases that have the same address.
+    is_same = all(own[key] == default[key] for key in ("ENGINE", "HOST", "PORT", "NAME"))
+    return is_same and own["NAME"] != ":memory:"
 
 
 class _Orm(Database):
@@ -210,7 +227,7 @@ class _Orm(Database):
             # There is no database, or the test may not use it.
             return None
         if connection.vendor not in _VENDORS:
-            raise Skip(f"Rowlock does not support {connection.display_name}")
+            raise Skip(f"a scan does not support {connection.display_name}", USE_OTHER_DATABASE)
         return _VENDORS[connection.vendor]
 
     def query(self, sql: str) -> Iterable[Sequence[object]]:
@@ -286,7 +303,7 @@ class _Orm(Database):
         CursorWrapper._execute_with_wrappers = _execute
         _django.preload(target)
         _load(target, request.hints)
-        for each in connections.settings.values():
+        for each in _django.all_settings(connections):
             # A pool would open connections that the request does not need.
             each["OPTIONS"] = {k: v for k, v in each["OPTIONS"].items() if k != "pool"}
         if session.has_atomic_requests:
@@ -307,8 +324,8 @@ def _backend(target: str) -> Any:
     try:
         return load_backend(own if connection.vendor == vendor else f"django.db.backends.{vendor}")
     except ImproperlyConfigured:
-        advice = f"run `pip install {_DRIVERS[vendor]}`"
-        raise Skip(f"the races run on {target}, so Django needs a driver: {advice}") from None
+        reason = f"the races run on {target}, for which Django has no driver"
+        raise Skip(reason, f"run `pip install {_DRIVERS[vendor]}`") from None
 
 
 def _unconnected(target: str) -> Any:

@@ -12,6 +12,7 @@ import asyncio
 import builtins
 import contextlib
 import fcntl
+import functools
 import gc
 import hashlib
 import importlib
@@ -28,6 +29,7 @@ import sys
 import tempfile
 import traceback
 import warnings
+import weakref
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
@@ -35,6 +37,7 @@ from typing import Any, NamedTuple, NoReturn
 from rowlock import _child, _confinement, _fork, _fork_server, _inherited, _network, _report
 from rowlock._scan import peer
 from rowlock._scan.client import Client
+from rowlock._sqlalchemy import instances
 
 # Every fork holds a shared lock on this file.
 ALIVE = "alive"
@@ -47,6 +50,7 @@ BODY_BYTES_MAX = 8 << 20
 _numbers = itertools.count()
 _unreaped: list[int] = []
 _originals: list[tuple[Any, dict[str, Any]]] = []
+_generators: weakref.WeakValueDictionary[int, random.Random] = weakref.WeakValueDictionary()
 
 _Mocks = list[tuple[Any, str, Any]]
 
@@ -78,6 +82,20 @@ def remember_originals() -> None:
     _originals.append((builtins, {"open": builtins.open}))
     # pytest-socket overrides this inherited method.
     _originals.append((socket.socket, {"connect": socket.socket.connect}))
+
+
+def track_generators() -> None:
+    """Keeps a list of the random generators, so that no fork has to search its memory for them."""
+    for each in instances("random", "Random"):
+        _generators[id(each)] = each
+    initialize = random.Random.__init__
+
+    @functools.wraps(initialize)
+    def initialize_and_track(generator: random.Random, *arguments: Any, **keywords: Any) -> None:
+        _generators[id(generator)] = generator
+        initialize(generator, *arguments, **keywords)
+
+    random.Random.__init__ = initialize_and_track  # type: ignore[assignment,method-assign]
 
 
 @contextlib.contextmanager
@@ -234,9 +252,6 @@ class PausedFork:
             with contextlib.suppress(re.error, ValueError):
                 re.compile(pattern, flags)
         self._redirect = self._prepare(hints)
-        # Unlike `get_objects`, this does not write to every page of the parent.
-        kinds = {random.Random, *random.Random.__subclasses__()}
-        self._generators = [each for each in gc.get_referrers(*kinds) if type(each) in kinds]
         gc.freeze()
         self._is_warm = True
 
@@ -245,7 +260,7 @@ class PausedFork:
             _inherited.make_private(None)
         if not self._is_warm:
             self._warm_up()
-        for generator in self._generators:
+        for generator in list(_generators.values()):
             random.Random.seed(generator)
         self._redirect()
 

@@ -1,6 +1,6 @@
 """Records the requests of the running test. This is the interface for the adapters.
 
-An adapter is a module with a function ``install()``, which `plugin` calls once, after the tests
+An adapter is a module with a function ``install()``, which `recording` calls once, after the tests
 have imported the adapter's framework.
 
 A *framework* adapter wraps the function through which every request enters the application::
@@ -43,9 +43,15 @@ __all__ = ["Database", "Request", "Response", "Skip", "databases", "fetch", "rec
 # Each fork keeps a copy of every page that the test process changes afterward.
 _FORKS_MAX = 64
 
+_SEND_ALONE = "also send it in a test without threads or concurrent tasks"
+
 
 class Skip(Exception):
-    """The request cannot be raced. The message is the reason, for the report."""
+    """The request cannot be raced. The report gives the reason, and the remedy, both as clauses."""
+
+    def __init__(self, reason: str, remedy: str | None = None) -> None:
+        super().__init__(reason)
+        self.remedy = remedy
 
 
 class Database:
@@ -163,6 +169,7 @@ class Request:
         self.state: int | None = None
         self.fork: PausedFork | None = None
         self.reason: str | None = None
+        self.remedy: str | None = None
         self.is_recording = False
         self._on_any_thread = on_any_thread
         self._written_bytes: int | None = None
@@ -178,10 +185,10 @@ class Request:
         test.requests.append(self)
         session.running.append(self)
         if not self._on_any_thread and threading.get_ident() != test.thread:
-            self.skip("the test sends it from another thread")
+            self.skip("the test sends it from another thread", _SEND_ALONE)
         if len(session.running) > 1:
             for request in list(session.running):
-                request.skip("the test sends it while another request is running")
+                request.skip("the test sends it while another request is running", _SEND_ALONE)
         self.is_recording = True
         return self
 
@@ -231,11 +238,14 @@ class Request:
         if client is None or test is None:
             raise Skip("the scan has stopped")
         if sum(request.fork is not None for request in test.requests) >= _FORKS_MAX:
-            raise Skip(f"its test has sent {_FORKS_MAX} requests before it")
+            raise Skip(f"its test has sent {_FORKS_MAX} requests before it", "split the test")
         if database := next((each for each in databases if each.vendor()), None):
             self.read_state(database)
         elif not (database := next((each for each in databases if each.defers(self)), None)):
-            raise Skip("the scan did not find the database of its test")
+            raise Skip(
+                "the scan did not find the database of its test",
+                "send it in a test that may use the default database",
+            )
 
         self.environment = _digest([_mocked_minute(client.directory), database.overrides()])
 
@@ -269,16 +279,19 @@ class Request:
         self.state = client.send({**message, "addresses": _addresses(database)}, answer)
         self.hints["target"] = target
 
-    def skip(self, reason: str) -> None:
+    def skip(self, reason: str, remedy: str | None = None) -> None:
         """Keeps the request out of the races. The first reason is reported."""
-        self.reason = self.reason or reason
+        if self.reason is None:
+            self.reason, self.remedy = reason, remedy
 
     @contextlib.contextmanager
     def guard(self) -> Iterator[None]:
         """Turns an exception into the reason to skip the request."""
         try:
             yield
-        except (Skip, ScanError) as error:
+        except Skip as error:
+            self.skip(str(error), error.remedy)
+        except ScanError as error:
             self.skip(str(error))
         except Exception as error:
             self.skip(f"it could not be recorded ({type(error).__name__}: {error})")
@@ -300,6 +313,7 @@ class Request:
             "state": self.state,
             "socket": self.fork and os.fspath(self.fork.socket),
             "skip": self.reason or (None if self.fork else "it does not use the database"),
+            "remedy": self.remedy,
         }
 
     def _is_called_by_test(self, frame: FrameType | None) -> bool:
@@ -323,7 +337,10 @@ def record(sql: str) -> Request | None:
     if request is not None:
         request.statements.append(sql)
         if request.is_wanted and request._is_called_by_test(sys._getframe(1)):
-            request.skip("a function of the test runs SQL during the request")
+            request.skip(
+                "a function of the test runs SQL during the request",
+                "also send it in a test without that mock or callback",
+            )
     return request
 
 

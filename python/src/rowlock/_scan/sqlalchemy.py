@@ -19,10 +19,14 @@ from typing import Any
 from rowlock import _sqlalchemy
 from rowlock._drivers import vendor_of
 from rowlock._scan.recorder import Database, Request, Skip, databases, fetch, record
+from rowlock._scan.support import USE_OTHER_DATABASE
 
 _VENDORS = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sqlite": "sqlite"}
 
-_MIXED_CHANGES = "it saves changes that the test has not flushed, along with its own"
+_MIXED_CHANGES = (
+    "it saves changes that the test has not flushed, along with its own",
+    "flush the session before the request",
+)
 
 # In a fork, the sessions and connections that the test has lent to the application.
 _lent: list[Any] = []
@@ -32,8 +36,8 @@ _detached: dict[Any, list[Any]] = {}
 
 def install() -> None:
     sqlalchemy = import_module("sqlalchemy")
-    session = import_module("sqlalchemy.orm").Session
-    sqlalchemy.event.listen(sqlalchemy.Engine, "before_cursor_execute", _adapter.before_statement)
+    engine, session = sqlalchemy.engine.Engine, import_module("sqlalchemy.orm").Session
+    sqlalchemy.event.listen(engine, "before_cursor_execute", _adapter.before_statement)
     sqlalchemy.event.listen(session, "before_flush", _adapter.before_flush)
     sqlalchemy.event.listen(session, "after_flush_postexec", _adapter.after_flush)
     databases.append(_adapter)
@@ -79,7 +83,7 @@ class _Adapter(Database):
                     continue
                 request.statements += writes
                 if earlier:
-                    request.skip(_MIXED_CHANGES)
+                    request.skip(*_MIXED_CHANGES)
                 bind = session.get_bind(state.mapper)
                 if request.is_wanted and self._is_first_use(bind.engine):
                     with _borrow(session, bind) as proxy:
@@ -88,13 +92,13 @@ class _Adapter(Database):
     def _is_first_use(self, engine: Any) -> bool:
         previous, self._address = self._address, _address(engine)
         if previous not in (None, self._address):
-            raise Skip("it uses more than one database")
+            raise Skip("it uses more than one database", "give its engines the same test database")
         return previous is None
 
     def _read_state(self, request: Request, engine: Any, proxy: Any, cursor: Any = None) -> None:
         dialect = engine.dialect
         if dialect.name not in _VENDORS:
-            raise Skip(f"the scan does not support its database, {dialect.name}")
+            raise Skip(f"a scan does not support its database, {dialect.name}", USE_OTHER_DATABASE)
         self._engine, self._proxy, self._cursor = engine, proxy, cursor
         try:
             request.read_state(self)
@@ -103,7 +107,7 @@ class _Adapter(Database):
         if dialect.name == "sqlite":
             request.hints["is_sqlite"] = True
             if problem := _load_driver(request.hints["target"], dialect.is_async):
-                raise Skip(problem)
+                raise Skip(problem, "install one of them with pip")
 
     def before_flush(self, session: Any, *_: object) -> None:
         """Counts what the test has left in a shared session among the initial rows."""
@@ -111,7 +115,7 @@ class _Adapter(Database):
         if changes and request and request.is_recording:
             with request.guard():
                 if self._address is not None or changes != _changes(session):
-                    raise Skip(_MIXED_CHANGES)
+                    raise Skip(*_MIXED_CHANGES)
                 self._is_flushing_for_test = True
 
     def after_flush(self, *_: object) -> None:
@@ -122,14 +126,14 @@ class _Adapter(Database):
 
     def query(self, sql: str) -> Iterable[Sequence[object]]:
         is_idle = self.vendor() != "sqlite" and not self._is_in_transaction()
-        return fetch(self._proxy.dbapi_connection, self.vendor(), sql, is_idle=is_idle)
+        return fetch(_dbapi(self._proxy), self.vendor(), sql, is_idle=is_idle)
 
     def _is_in_transaction(self) -> bool:
-        driver = self._proxy.driver_connection
+        driver = _driver(self._proxy)
         if self.vendor() == "mysql":
             # Not every driver knows, but the server refuses this statement in a transaction.
             try:
-                with contextlib.closing(self._proxy.dbapi_connection.cursor()) as cursor:
+                with contextlib.closing(_dbapi(self._proxy).cursor()) as cursor:
                     cursor.execute("SET TRANSACTION READ WRITE")
             except Exception:
                 return True
@@ -146,7 +150,7 @@ class _Adapter(Database):
         url = self._engine.url
         yield self.vendor(), url.query.get("host", url.host), url.query.get("port", url.port)
         # `connect_args` or a creator may decide where the driver connects to.
-        driver = self._proxy.driver_connection
+        driver = _driver(self._proxy)
         peer = driver.info if self.vendor() == "postgres" and hasattr(driver, "info") else driver
         if isinstance(port := getattr(peer, "port", None), int):
             yield self.vendor(), getattr(peer, "host", None), port
@@ -208,7 +212,7 @@ class _Adapter(Database):
             import_module("sqlalchemy.orm").configure_mappers()
         if request.hints.get("is_sqlite"):
             _forget_sqlite_listeners()
-        connections = _sqlalchemy.instances("sqlalchemy", "Connection")
+        connections = _sqlalchemy.instances("sqlalchemy.engine", "Connection")
         connections = [each for each in connections if getattr(each, "_dbapi_connection", None)]
         _free_sessions(connections)
         redirect = _sqlalchemy.prepare(target)
@@ -261,7 +265,8 @@ def finish(commits: bool) -> None:
             if each.in_transaction() or _changed_detached(each):
                 stack.callback(each.close)
                 if commits:
-                    each.commit()
+                    # In SQLAlchemy 1.4, a connection has no such method.
+                    (each if hasattr(each, "commit") else each.get_transaction()).commit()
 
 
 async def run_sync(function: Callable[[], object]) -> object:
@@ -279,6 +284,18 @@ def _load_driver(target: str, is_async: bool) -> str | None:
     except ImportError as error:
         return f"its test uses SQLite, and to race on {target}, {error}"
     return None
+
+
+def _dbapi(proxy: Any) -> Any:
+    """Returns the DB-API connection in a pool's one. Version 1.4.24 has renamed it."""
+    return getattr(proxy, "dbapi_connection", None) or proxy.connection
+
+
+def _driver(proxy: Any) -> Any:
+    """Like `_dbapi`, but returns the own connection of an asynchronous driver."""
+    if connection := getattr(proxy, "driver_connection", None):
+        return connection
+    return getattr(_dbapi(proxy), "_connection", None) or _dbapi(proxy)
 
 
 def _address(engine: Any) -> object:
@@ -333,27 +350,33 @@ def _borrow(session: Any, bind: Any) -> Iterator[Any]:
     with contextlib.ExitStack() as stack:
         if bind is not bind.engine:
             proxy = bind.connection
-        elif isinstance(pool, import_module("sqlalchemy").StaticPool):
+        elif isinstance(pool, import_module("sqlalchemy.pool").StaticPool):
             # Returning the only connection to its pool would roll back its other users.
             proxy = pool.connection
         elif _sqlalchemy.has_own_creator(pool) or _address(bind.engine) == id(pool):
             # A new pool could close the test's connection, or would open another database.
-            raise Skip("it sends no statement, so the rows of its test cannot be read")
+            raise Skip(
+                "it sends no statement, so the rows of its test cannot be read",
+                "have the test's dependency commit its session, as production does",
+            )
         else:
             # The test's pool may be exhausted, or belong to another event loop.
             pool = pool.recreate()
             stack.callback(pool.dispose)
             proxy = stack.enter_context(contextlib.closing(pool.connect()))
-        loop = getattr(proxy.driver_connection, "_loop", None)
+        loop = getattr(_driver(proxy), "_loop", None)
         if loop not in (None, asyncio.events._get_running_loop()):
-            raise Skip("its session belongs to another event loop")
+            raise Skip(
+                "its session belongs to another event loop",
+                "run the test and the application on one loop, as httpx's AsyncClient does",
+            )
         yield proxy
 
 
 def _forget_sqlite_listeners() -> None:
     """Removes the usual ``PRAGMA foreign_keys`` and ``BEGIN``, which only SQLite needs."""
-    import_module("sqlalchemy").Pool.dispatch.connect.clear()
-    for engine in _sqlalchemy.instances("sqlalchemy", "Engine"):
+    import_module("sqlalchemy.pool").Pool.dispatch.connect.clear()
+    for engine in _sqlalchemy.instances("sqlalchemy.engine", "Engine"):
         if "pool" in vars(engine) and engine.dialect.name == "sqlite":
             engine.dispatch.begin.for_modify(engine.dispatch).clear()
 

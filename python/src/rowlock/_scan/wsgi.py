@@ -19,7 +19,7 @@ _PLACEHOLDER = re.compile(r"<(?:[^<>]*:)?(\w+)>")
 def install() -> None:
     flask = import_module("flask")
     # Middleware replaces `wsgi_app`, and may have done so already.
-    original = flask.Flask.__call__
+    original, preprocess = flask.Flask.__call__, flask.Flask.preprocess_request
 
     @functools.wraps(original)
     def call(app: Any, environ: dict[str, Any], start_response: Any) -> Any:
@@ -45,14 +45,17 @@ def install() -> None:
                 # A context that the test has pushed postpones the teardown, which may commit.
                 sqlalchemy.record_unflushed(request)
 
-    def note_route(_app: object, **_: object) -> None:
-        request, rule = flask.request.environ.get(_KEY), flask.request.url_rule
-        if request and rule:
+    # Before Flask 2.3, signals work only if blinker is installed.
+    @functools.wraps(preprocess)
+    def note_route(*arguments: Any, **keywords: Any) -> Any:
+        request = flask.has_request_context() and flask.request.environ.get(_KEY)
+        if request and (rule := flask.request.url_rule):
             request.route = _PLACEHOLDER.sub(r"{\1}", rule.rule)
             request.contents.parameters.update(flask.request.view_args or {})
+        return preprocess(*arguments, **keywords)
 
     flask.Flask.__call__ = call
-    flask.request_started.connect(note_route, weak=False)
+    flask.Flask.preprocess_request = note_route
 
 
 def _replay(call: Callable[..., Any], app: Any, environ: dict[str, Any]) -> Response:
@@ -68,7 +71,7 @@ def _replay(call: Callable[..., Any], app: Any, environ: dict[str, Any]) -> Resp
     has_context = flask.has_app_context() and flask.current_app._get_current_object() is app
     teardowns: list[object] = []
     failure = None
-    flask.appcontext_tearing_down.connect(lambda app, **_: teardowns.append(app), weak=False)
+    app.teardown_appcontext_funcs.append(teardowns.append)
     try:
         body = call(app, {**environ, "wsgi.errors": sys.stderr}, start)
         try:

@@ -2,6 +2,7 @@ import glob
 import os
 import threading
 
+from asgiref.sync import sync_to_async
 from django.core import mail
 from django.core.cache import cache
 from django.db import transaction
@@ -44,9 +45,10 @@ def close(request, key):
 
 @transaction.non_atomic_requests
 async def restock(request, key):
-    item = await Item.objects.aget(pk=key)
+    item = await sync_to_async(Item.objects.get)(pk=key)
     stock = (F("stock") if IS_FIXED else item.stock) + 1
-    await Item.objects.filter(pk=key).aupdate(stock=stock)  # lost asynchronous update
+    update = sync_to_async(Item.objects.filter(pk=key).update)
+    await update(stock=stock)  # lost asynchronous update
     return HttpResponse()
 
 

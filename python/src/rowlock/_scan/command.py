@@ -1,0 +1,142 @@
+"""Runs ``rowlock scan --capture`` beside the tests."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from rowlock import RowlockError, find_binary
+from rowlock._scan import client, paused
+from rowlock._scan.recording import Remarks
+
+_POLL_SECONDS = 0.01
+_START_SECONDS = 60
+_STOP_SECONDS = 10
+_FOUND_RACES = 1
+_INCONCLUSIVE = 3
+_FOR_REVIEW = 6
+
+_VERDICTS = {
+    _FOUND_RACES: "has found new races",
+    _INCONCLUSIVE: "is inconclusive",
+    _FOR_REVIEW: "has new findings for review",
+}
+
+# Bound here, since tests replace the attributes of modules.
+_sleep = time.sleep
+
+
+class Command:
+    """The running command.
+
+    Attributes:
+        directory: Holds its socket and those of the forks.
+    """
+
+    def __init__(self, arguments: Sequence[str], project: Path) -> None:
+        """Starts it in the directory `project`, or raises `RowlockError`."""
+        binary = find_binary()
+        self._prints_text = not any(each.startswith("--format=") for each in arguments)
+        self.directory = Path(tempfile.mkdtemp(prefix="rowlock-"))
+        # Removes the directory if this process is killed. The tests would see a signal handler.
+        self._janitor = subprocess.Popen(
+            ["/bin/sh", "-c", 'read _; rm -rf "$0"', self.directory],
+            cwd="/",
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+        (self.directory / paused.ALIVE).touch()
+        self._client = client.Client(self.directory, os.getpid())
+        with open(self.directory / "report", "wb") as report:
+            self._process = subprocess.Popen(
+                [binary, "scan", f"--capture={self.directory / client.SOCKET}", *arguments],
+                cwd=project,
+                stdin=subprocess.DEVNULL,
+                stdout=report,
+                start_new_session=True,
+            )
+
+    def connect(self) -> client.Client:
+        """Waits until it listens, or raises `RowlockError`."""
+        socket = self.directory / client.SOCKET
+        for _ in range(int(_START_SECONDS / _POLL_SECONDS)):
+            if socket.exists() or self._process.poll() is not None:
+                break
+            _sleep(_POLL_SECONDS)
+        if not socket.exists():
+            raise RowlockError("rowlock did not start")
+        return self._client
+
+    def finish(self, remarks: Sequence[Remarks], runner: str) -> tuple[int, list[str]]:
+        """Waits for the races, and returns the exit status and the lines of the report.
+
+        `remarks` come from the processes that have run tests, and `runner` names their program.
+        """
+        problems = sorted({problem for each in remarks for problem in each.problems})
+        try:
+            # They quote exceptions, and only the command knows the secrets.
+            problems = self._client.send({"type": "sanitize", "lines": problems})
+            self._client.send({"type": "end"})
+        except client.ScanError as error:
+            problems = [str(error)]
+            self._interrupt()
+        self._client.close()
+        status, lines = self._process.wait(), self._lines()
+        if status != 0 and status not in _VERDICTS:
+            problems = [f"rowlock exited with status {status}"]
+        elif status == _INCONCLUSIVE and not any(each.has_statements for each in remarks):
+            # The command can only guess why it has got nothing.
+            obstacle = max(remarks, key=lambda each: (each.has_requests, each.has_tests)).obstacle
+            lines = [obstacle] if self._prints_text else [*lines, obstacle]
+            problems = [each for each in problems if each != obstacle]
+        lines += [f"error: the scan is incomplete: {problem}" for problem in problems]
+        if status in _VERDICTS:
+            return status, [*lines, f"The scan {_VERDICTS[status]}, so {runner} fails."]
+        return _INCONCLUSIVE if status or problems else 0, lines
+
+    def abandon(self) -> list[str]:
+        """Interrupts the races, and returns the lines of the report on those so far."""
+        self._interrupt()
+        return self._lines() or ["The scan was interrupted."]
+
+    def _lines(self) -> list[str]:
+        text = (self.directory / "report").read_text(encoding="utf-8", errors="replace")
+        # `splitlines` would also break at U+2028, and so could start a workflow command.
+        return text.removesuffix("\n").split("\n") if text else []
+
+    def _interrupt(self) -> None:
+        """Gives the command a chance to stop the servers that it has started."""
+        try:
+            self._process.send_signal(signal.SIGINT)
+            self._process.wait(_STOP_SECONDS)
+        except subprocess.TimeoutExpired:
+            pass
+        finally:
+            self._process.kill()
+            self._process.wait()
+
+    def stop(self) -> None:
+        """Ends the command and the forks. It may be called again."""
+        with contextlib.suppress(FileNotFoundError), open(self.directory / paused.ALIVE) as alive:
+            try:
+                self._interrupt()
+            finally:
+                shutil.rmtree(self.directory, ignore_errors=True)
+                with self._janitor:
+                    self._janitor.kill()
+            for _ in range(int(_STOP_SECONDS / _POLL_SECONDS)):
+                with contextlib.suppress(BlockingIOError):
+                    fcntl.flock(alive, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                _sleep(_POLL_SECONDS)
+            paused.reap()

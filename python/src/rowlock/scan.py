@@ -1,0 +1,127 @@
+"""Scans the tests of any program that is based on `unittest`, such as ``manage.py test``.
+
+The program runs in this process, as it would without the scan. So a Django project keeps its
+``TEST_RUNNER``, and needs no pytest.
+"""
+
+from __future__ import annotations
+
+import argparse
+import functools
+import os
+import runpy
+import shlex
+import signal
+import sys
+import traceback
+import unittest
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+# `_fork` has to be loaded before the application.
+from rowlock import RowlockError, _fork, _options  # noqa: F401
+from rowlock._scan.command import Command
+from rowlock._scan.recorder import session
+from rowlock._scan.recording import Recording
+
+_PROGRAM = "python -m rowlock.scan"
+_INTERRUPTED = 128 + signal.SIGINT
+
+
+def _parse() -> tuple[argparse.Namespace, list[str]]:
+    """Returns the options of the scan, and the other arguments."""
+    parser = argparse.ArgumentParser(
+        _PROGRAM,
+        usage="%(prog)s (SCRIPT | -m MODULE) [ARGUMENT ...] [--rowlock-OPTION ...]",
+        description=f"Races the requests that tests send, as in `{_PROGRAM} manage.py test`.",
+        add_help=False,
+        allow_abbrev=False,
+    )
+    _options.declare(parser.add_argument)
+    values, words = parser.parse_known_args()
+    if words[:1] in (["-h"], ["--help"]):
+        parser.print_help()
+        parser.exit()
+    if words in ([], ["-m"]):
+        parser.error("name the script or the module that runs the tests")
+    if words[0] != "-m" and not os.path.exists(words[0]):
+        parser.error(f"there is no script `{words[0]}`")
+    return values, words
+
+
+def _record_tests(recording: Recording, words: Sequence[str]) -> None:
+    run, pid = unittest.TestCase.run, os.getpid()
+    origin = {"command": f"{_PROGRAM} {shlex.join(words)}", "arguments": words}
+
+    @functools.wraps(run)
+    def run_and_record(test: Any, result: Any = None) -> Any:
+        # A test may run another one, and a worker of `--parallel` shares this connection.
+        if result is None or session.test or os.getpid() != pid:
+            return run(test, result)
+        recording.begin_test(getattr(test, test._testMethodName, None))
+        before, has_passed = _count_failures(result), False
+        try:
+            outcome = run(test, result)
+            has_passed = _count_failures(result) == before
+            return outcome
+        finally:
+            recording.end_test(has_passed, lambda: {"name": test.id(), **origin})
+
+    unittest.TestCase.run = run_and_record  # type: ignore[assignment,method-assign]
+    # This is the number of processes for Django's `--parallel auto`.
+    os.environ["DJANGO_TEST_PROCESSES"] = "1"
+
+
+def _count_failures(result: object) -> int:
+    kinds = ("errors", "failures", "skipped", "expectedFailures", "unexpectedSuccesses")
+    return sum(len(getattr(result, kind, ())) for kind in kinds)
+
+
+def _run(words: list[str]) -> int:
+    """Does what ``python`` does with these arguments, and returns the exit status."""
+    try:
+        if words[0] == "-m":
+            sys.argv = words[1:]
+            runpy.run_module(words[1], run_name="__main__", alter_sys=True)
+        else:
+            sys.argv = list(words)
+            sys.path[0] = os.path.dirname(os.path.realpath(words[0]))
+            runpy.run_path(words[0], run_name="__main__")
+    except SystemExit as request:
+        if request.code is None or isinstance(request.code, int):
+            return request.code or 0
+        print(request.code, file=sys.stderr)
+        return 1
+    except Exception:
+        traceback.print_exc()
+        return 1
+    return 0
+
+
+def _main() -> int:
+    values, words = _parse()
+    arguments, repeated = _options.translate(values, Path.cwd())
+    if sys.stdout.isatty() and not os.environ.get("NO_COLOR"):
+        arguments.append("--color=always")
+    recording = Recording(values.rowlock_atomic_requests, functools.partial(print, file=sys.stderr))
+    command = Command(arguments, Path.cwd())
+    try:
+        session.client = command.connect()
+        _record_tests(recording, [*words, *repeated])
+        own_status = _run(words)
+        status, lines = command.finish([recording.finish()], "the command")
+    except KeyboardInterrupt:
+        own_status, status, lines = _INTERRUPTED, 0, command.abandon()
+    finally:
+        command.stop()
+    print("", *lines, sep="\n")
+    return own_status or status
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(_main())
+    except RowlockError as error:
+        print(f"error: {error}", file=sys.stderr)
+        sys.exit(2)

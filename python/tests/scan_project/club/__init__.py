@@ -1,0 +1,1 @@
+"""An application in which every route has a race."""

@@ -1,0 +1,16 @@
+from django.db import models
+
+
+class Town(models.Model):
+    name = models.CharField(max_length=40)
+    visits = models.IntegerField(default=0)
+
+
+class Member(models.Model):
+    points = models.IntegerField(default=0)
+
+
+class Code(models.Model):
+    expires = models.DateTimeField()
+    expires_unix = models.BigIntegerField()
+    uses = models.IntegerField(default=0)

@@ -1,0 +1,53 @@
+import os
+import time
+from datetime import timedelta
+
+from django.test import TestCase, TransactionTestCase
+from django.utils import timezone
+
+from club.models import Code, Member, Town
+
+
+class Points(TestCase):
+    def setUp(self):
+        Member.objects.create()
+        self.assertTrue(Town.objects.exists(), "the runner has not run")
+
+    def test_earn(self):
+        self.client.post("/earn")
+
+    def test_retry(self):
+        self.client.post("/retry")
+
+    def test_visit(self):
+        self.client.post("/visit")
+
+
+class Replica(TransactionTestCase):
+    databases = {"default", "replica"}
+
+    def test_earn(self):
+        Member.objects.create()
+        self.client.post("/earn/replica")
+
+
+class Codes(TestCase):
+    def test_codes(self):
+        lifetime = int(os.environ.get("LIFETIME", "20"))
+        expires = timezone.now() + timedelta(seconds=lifetime)
+        Code.objects.create(expires=expires, expires_unix=int(expires.timestamp()) | 1)
+        for route in ("redeem/application", "redeem/database", "redeem/unix", "renew"):
+            self.assertEqual(self.client.post(f"/{route}", {"expires": expires}).status_code, 200)
+        # The races begin after the test.
+        time.sleep(lifetime + 1)
+
+
+class Budget(TestCase):
+    def earn(self):
+        Member.objects.create()
+        self.client.post("/earn")
+        time.sleep(0.1)
+
+
+for number in range(20):
+    setattr(Budget, f"test_{number}", Budget.earn)

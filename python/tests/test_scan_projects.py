@@ -1,0 +1,120 @@
+"""Scans projects as they are: with their own runner, large tables, or an unsupported library."""
+
+import json
+import os
+import subprocess
+import sys
+import types
+from pathlib import Path
+
+import pytest
+from test_scan_sqlalchemy import postgres  # noqa: F401
+
+from rowlock._scan import support
+
+TESTS = Path(__file__).parent
+
+
+@pytest.fixture
+def scan(tmp_path):
+    """Returns a function that runs Python, and returns its result and the routes with findings."""
+    report = tmp_path / "report.json"
+
+    def run(directory, *arguments, on="postgres", **variables):
+        command = [sys.executable, "-B", *arguments, f"--rowlock-on={on}", "--rowlock-jobs=1"]
+        command += ["--rowlock-format=json", f"--rowlock-output={report}"]
+        variables = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
+        result = subprocess.run(
+            command, cwd=TESTS / directory, env=variables, capture_output=True, text=True
+        )
+        print(result.stdout, result.stderr)
+        objects = [json.loads(line) for line in report.read_text().splitlines()]
+        findings = [each for each in objects if each["type"] == "finding"]
+        routes = {route for each in findings for route in each["routes"] + each["other_routes"]}
+        alone = {route.removeprefix("POST ") for route in routes if " with " not in route}
+        return result, alone, objects[-1]
+
+    return run
+
+
+@pytest.fixture
+def manage(scan):
+    def run(*arguments, **options):
+        return scan(
+            "scan_project", "-m", "rowlock.scan", "manage.py", "test", *arguments, **options
+        )
+
+    return run
+
+
+def test_a_custom_runner_and_a_replica(manage, real_server):
+    result, routes, _ = manage("club.tests.Points.test_earn", "club.tests.Replica")
+    assert routes == {"/earn", "/earn/replica"}
+    assert "python -m rowlock.scan manage.py test" in result.stdout
+    assert result.returncode == 1
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgres"])
+def test_a_large_table_is_there_when_a_race_reaches_it(manage, postgres, database):  # noqa: F811
+    host = postgres.query["host"] if database == "postgres" else ""
+    _, routes, summary = manage("club.tests.Points", TOWNS="200000", POSTGRES_HOST=host)
+    assert routes == {"/earn", "/retry", "/visit"}
+    assert (summary["skipped"], summary["cut_short"]) == (0, 0)
+
+
+@pytest.mark.parametrize("on", ["postgres", "sim:postgres"])
+def test_rows_do_not_age(manage, real_server, on):
+    _, routes, summary = manage("club.tests.Codes", on=on)
+    assert routes == {"/redeem/application", "/redeem/database", "/redeem/unix", "/renew"}
+
+
+def test_nothing_is_recorded_once_the_budget_is_spent(manage, real_server):
+    _, _, summary = manage("club.tests.Budget", "--rowlock-max-time=1ms")
+    assert summary["requests"] < 20
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgres"])
+def test_the_extensions_of_models_are_created(scan, postgres, database):  # noqa: F811
+    url = str(postgres) if database == "postgres" else "sqlite://"
+    arguments = ["-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider", "--rowlock-scan"]
+    _, routes, _ = scan("scan_sqlalchemy", *arguments, "extension_suite.py", TEST_DATABASE_URL=url)
+    assert routes == {"/visit"}
+
+
+@pytest.fixture
+def load(monkeypatch):
+    """Returns a function that makes it seem as if only these modules had been imported."""
+
+    def run(*names, version=None):
+        modules = {name: types.SimpleNamespace(__version__=version) for name in names}
+        monkeypatch.setattr(support, "sys", types.SimpleNamespace(modules=modules))
+
+    return run
+
+
+def test_an_old_version_is_named(load):
+    load("sqlalchemy", version="1.3.24")
+    assert support.too_old("sqlalchemy").startswith("SQLAlchemy 1.3.24 is too old")
+    load("sqlalchemy", version="1.4.0b1")
+    assert support.too_old("sqlalchemy") is None
+
+
+@pytest.mark.parametrize(
+    "modules, has_requests, name",
+    [
+        (["aiohttp.web", "sqlalchemy"], False, "aiohttp"),
+        (["quart", "flask"], False, "Quart"),
+        (["flask", "peewee", "psycopg2"], True, "peewee"),
+        (["fastapi", "asyncpg", "sqlite3"], True, "asyncpg"),
+    ],
+)
+def test_an_unsupported_library_is_named(load, modules, has_requests, name):
+    load(*modules)
+    message = support.obstacle(has_tests=True, has_requests=has_requests)
+    assert f" {name}. Instead, use `rowlock scan --server`" in message
+
+
+def test_a_script_of_another_framework_gets_no_advice_for_django(load, tmp_path):
+    load("flask")
+    (tmp_path / "manage.py").write_text("from flask.cli import FlaskGroup")
+    assert support.django_advice([tmp_path]) == []
