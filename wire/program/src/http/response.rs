@@ -8,6 +8,8 @@ use httparse::{Header, Status};
 use rowlock_model::http::{Request, Response};
 use rowlock_model::redact::{self, Secrets};
 
+use super::credential::{self, Credential};
+use super::markup;
 use crate::content::Content;
 
 pub(super) const HEADERS_MAX: usize = 256;
@@ -55,12 +57,21 @@ pub(super) struct Message<'a> {
     pub(super) status: u16,
     /// The path of a redirect.
     location: Option<String>,
+    /// The values of its `Set-Cookie` headers.
+    cookies: Vec<String>,
     /// The body without its chunking.
     pub(super) body: Vec<u8>,
     /// The body without its content coding, if it has one that is known.
     decompressed: Option<Vec<u8>>,
     /// The bytes from the status line on.
     pub(super) bytes: &'a [u8],
+}
+
+impl Message<'_> {
+    pub(super) fn credentials(&self) -> Vec<Credential> {
+        let body = self.decompressed.as_ref().unwrap_or(&self.body);
+        credential::find(&self.cookies, body)
+    }
 }
 
 /// Returns the first response that is not an interim one, and has its secrets masked in all output.
@@ -104,11 +115,17 @@ pub(super) fn message(
         redact::remember(|secrets| {
             add_headers(secrets, head.headers);
             let plain = decompressed.as_ref().unwrap_or(&body);
-            secrets.add_response(str::from_utf8(plain).unwrap_or_default());
+            let text = str::from_utf8(plain).unwrap_or_default();
+            secrets.add_response(text);
+            markup::add_attributes(secrets, text);
         });
         let location = exact_header("Location").filter(|_| (300..400).contains(&status));
+        let headers = head.headers.iter();
+        let cookies = headers.filter(|own| own.name.eq_ignore_ascii_case("Set-Cookie"));
+        let cookies = cookies.map(|own| String::from_utf8_lossy(own.value).into_owned());
         return Ok(Message {
             status,
+            cookies: cookies.collect(),
             location: location.as_deref().map(path_of),
             body,
             decompressed,
