@@ -42,8 +42,8 @@ Examples:
   rowlock scan --setup-command 'npm run migrate' --server 'npm start' -- sh smoke.sh"
 )]
 pub(crate) struct Args {
-    /// Shell command that starts the application. It must listen on the port in PORT, and connect to
-    /// DATABASE_URL
+    /// Shell command that starts the application. It gets its port in PORT and its database in
+    /// DATABASE_URL. On Linux, fixed ports of localhost work too
     #[arg(long, value_name = "COMMAND", required_unless_present = "capture")]
     server: Option<String>,
     /// The command that sends the requests, such as end-to-end tests, and its arguments. It gets their
@@ -60,7 +60,8 @@ pub(crate) struct Args {
     /// Shell command that runs once before --setup, such as the application's migrations
     #[arg(long, value_name = "COMMAND")]
     setup_command: Option<String>,
-    /// Port to which the traffic command sends its requests, if it cannot be told another one
+    /// Port to which the traffic command sends its requests, if it cannot be told another one. It also
+    /// selects among several fixed ports of the application
     #[arg(long, value_name = "N")]
     port: Option<u16>,
     /// Receive the requests from the pytest plugin on this socket

@@ -5,10 +5,10 @@ use std::fmt;
 use std::io::{self, Write};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-use rowlock_supervisor::{Address, Attempt, Network, Route, Target};
+use rowlock_supervisor::{Address, Attempt, Listening, Network, Route, Target};
 
 use crate::service::Service;
-use crate::{Scanning, files};
+use crate::{Endpoint, Scanning, files};
 
 const UNAVAILABLE: &str = "Rowlock cannot keep programs away from your own databases here, because \
     that needs ptrace on Linux on x86-64, and ROWLOCK_SUPERVISOR must not be `off`. A program that \
@@ -138,7 +138,34 @@ pub(crate) fn restriction(
         routes,
         allows_lookups: services.iter().any(|service| service.needs_lookup()),
         allows_all: allows_network,
+        ..Network::default()
     })
+}
+
+/// The local ports of a command, as far as they are known before it starts.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Ports {
+    /// The port at which it has been told to listen.
+    pub(crate) reserved: Option<u16>,
+    /// The ports that it may connect to, each with the one that takes its place.
+    pub(crate) aliases: Vec<(u16, u16)>,
+}
+
+impl Ports {
+    /// Lets a command of a scan keep its fixed addresses: the usual ports of its database lead to
+    /// `database`, and its own ports are moved. `http_port` is given if it has been made a server.
+    pub(crate) fn apply(&self, network: &mut Network, database: Endpoint, http_port: Option<u16>) {
+        let Some(scanning) = Scanning::current() else {
+            return;
+        };
+        let usual = scanning.database_ports(database.protocol).into_iter();
+        network.aliases = usual.map(|port| (port, database.port)).collect();
+        network.aliases.extend(&self.aliases);
+        network.listening = http_port.or(self.reserved).map(|port| Listening {
+            port,
+            fixed_port: scanning.fixed_port.get().copied(),
+        });
+    }
 }
 
 /// Writes to standard error. A warning cannot wait for the result, which may come too late.

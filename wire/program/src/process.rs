@@ -75,6 +75,7 @@ impl Process {
                 argv,
                 directory,
                 variables: own,
+                ..
             } => {
                 let variables = [own, variables].concat();
                 Process::spawn(

@@ -60,6 +60,8 @@ pub struct Scanning {
     refusal: OnceLock<DatabaseService>,
     /// The changes with which the view of each race begins.
     pub(crate) changes: OnceLock<RecordedChanges>,
+    /// The port at which the application serves HTTP, if it ignores the one that it is given.
+    pub(crate) fixed_port: OnceLock<u16>,
 }
 
 impl Scanning {
@@ -145,6 +147,27 @@ impl Scanning {
         databases.push(address);
     }
 
+    /// Returns the local ports at which a program may look for its database: the default one, and those
+    /// of the user's databases.
+    pub(crate) fn database_ports(&self, protocol: WireProtocol) -> Vec<u16> {
+        let local_port = |database: &ServiceAddress| match database {
+            ServiceAddress::Host { host, port, .. } => {
+                let is_loopback = host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+                (is_loopback || host == "localhost").then_some(*port)
+            }
+            ServiceAddress::Path(_) => None,
+        };
+        let mut ports = vec![protocol.default_port()];
+        ports.extend(lock(&self.databases).iter().filter_map(local_port));
+        // A client of the other server would wait for a greeting, whereas a denial explains the problem.
+        let other = match protocol {
+            WireProtocol::Postgres => WireProtocol::MySql,
+            WireProtocol::MySql => WireProtocol::Postgres,
+        };
+        ports.retain(|port| *port != other.default_port());
+        ports
+    }
+
     /// Returns whether an address leads to one of those databases, under any name.
     fn is_database(&self, address: &ServiceAddress) -> bool {
         let databases = lock(&self.databases).clone();
@@ -170,8 +193,10 @@ impl Scanning {
                  the ORM, or leave the route out with `--rowlock-ignore-route`"
             }
             (true, false) => {
-                "that looks like a database, whose rows a race would change. Use the DATABASE_URL \
-                 that Rowlock sets, or leave the route out with `--ignore-route`"
+                "that looks like a database, whose rows a race would change. For MySQL, pass \
+                 `--on mysql`. For another port of localhost, start the scan with that address in \
+                 DATABASE_URL, and Rowlock leads it to its temporary server. Otherwise use the \
+                 DATABASE_URL that Rowlock sets, or leave the route out with `--ignore-route`"
             }
             (false, true) => {
                 "if it is a database, use the connection of the ORM. Only for another kind of \
@@ -179,7 +204,8 @@ impl Scanning {
                  calls it, so use a local stand-in for mail or payments"
             }
             (false, false) => {
-                "if it is a database, use the DATABASE_URL that Rowlock sets. Only for another kind \
+                "if it is a database, use the DATABASE_URL that Rowlock sets, or for a port of \
+                 localhost start the scan with that address in DATABASE_URL. Only for another kind \
                  of service, pass `--allow-service ADDRESS`. Every run then really \
                  calls it, so use a local stand-in for mail or payments"
             }

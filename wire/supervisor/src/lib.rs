@@ -22,6 +22,7 @@ mod platform;
 mod platform;
 mod sys;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -78,6 +79,21 @@ pub struct Network {
     pub allows_lookups: bool,
     /// Whether it may connect to all other addresses too.
     pub allows_all: bool,
+    /// The local TCP ports that stand for others, each with the port of 127.0.0.1 at which this process
+    /// listens in its place. They take precedence over `routes`, and nothing reaches the real ones.
+    pub aliases: Vec<(u16, u16)>,
+    /// Where it listens, if it is a server that must not collide with other instances.
+    pub listening: Option<Listening>,
+}
+
+/// The TCP ports of a server. Any other port that it asks for is replaced with a free one, and so is that
+/// port in its connections to itself. See [`Usage::moved_ports`].
+#[derive(Clone, Copy, Debug)]
+pub struct Listening {
+    /// The port that has been reserved for it.
+    pub port: u16,
+    /// The port that it is known to ask for instead, which is replaced with the reserved one.
+    pub fixed_port: Option<u16>,
 }
 
 /// An address of a service that a program may use.
@@ -170,6 +186,8 @@ pub struct Usage {
     pub changed_file: Option<PathBuf>,
     /// Whether it has locked a file since then.
     pub has_locked_file: bool,
+    /// The fixed TCP ports that it has bound as a [server](Listening), each with the one that it has got.
+    pub moved_ports: BTreeMap<u16, u16>,
 }
 
 /// Returns whether programs can be supervised. The first call tries it, because a container or a

@@ -50,8 +50,12 @@ impl Port {
     }
 
     pub(super) fn connect(&self) -> io::Result<TcpStream> {
-        TcpStream::connect_timeout(&address(self.number), CONNECT_TIMEOUT)
+        connect(self.number)
     }
+}
+
+pub(super) fn connect(port: u16) -> io::Result<TcpStream> {
+    TcpStream::connect_timeout(&address(port), CONNECT_TIMEOUT)
 }
 
 fn address(port: u16) -> SocketAddr {

@@ -20,7 +20,7 @@ use crate::{Address, DNS_PORT, Network, Target, sys};
 
 /// Returns the address that a call names, unless it has none or one of another family. A call whose
 /// address cannot be read fails.
-fn destination(call: &Call) -> nix::Result<Option<Address>> {
+pub(super) fn destination(call: &Call) -> nix::Result<Option<Address>> {
     let memory = call.memory();
     let args = call.args;
     let (pointer, length) = match call.number {
@@ -73,21 +73,20 @@ enum Access {
     System,
 }
 
-/// Makes a `connect` lead to the IPv4 address `to`, by overwriting its address until it returns.
+/// Makes a `connect` lead to `to`, by overwriting its address until it returns.
 fn redirect(call: &Call, to: SocketAddr) -> nix::Result<Answer> {
-    let (memory, pointer, IpAddr::V4(ip)) = (call.memory(), call.args[1], to.ip()) else {
-        return Err(Errno::EAFNOSUPPORT);
-    };
+    let (memory, pointer) = (call.memory(), call.args[1]);
     let is_ipv6 = i32::from(u16::from_ne_bytes(memory.read(pointer)?)) == libc::AF_INET6;
     let mut original = [0; 24];
     let length = if is_ipv6 { 24 } else { 8 };
     memory.read_into(pointer, &mut original[..length])?;
     let mut changed = original;
     changed[2..4].copy_from_slice(&to.port().to_be_bytes());
-    if is_ipv6 {
-        changed[8..].copy_from_slice(&ip.to_ipv6_mapped().octets());
-    } else {
-        changed[4..8].copy_from_slice(&ip.octets());
+    match to.ip() {
+        IpAddr::V4(ip) if is_ipv6 => changed[8..].copy_from_slice(&ip.to_ipv6_mapped().octets()),
+        IpAddr::V4(ip) => changed[4..8].copy_from_slice(&ip.octets()),
+        IpAddr::V6(ip) if is_ipv6 => changed[8..].copy_from_slice(&ip.octets()),
+        IpAddr::V6(_) => return Err(Errno::EAFNOSUPPORT),
     }
     memory.write(pointer, &changed[..length])?;
     Ok(Answer::Change(
@@ -163,6 +162,9 @@ impl State {
 
     /// Answers `connect`, `sendto`, `sendmsg` and `sendmmsg`.
     pub(super) fn check_destination(&mut self, call: &Call) -> nix::Result<Answer> {
+        if let Some(on_exit) = self.overwritten_address(call) {
+            return Ok(Answer::Change(*call, on_exit));
+        }
         let (Some(address), Some(network)) = (destination(call)?, &self.config.network) else {
             return Ok(Answer::Proceed);
         };
@@ -196,6 +198,29 @@ impl State {
         Ok(answer)
     }
 
+    /// Returns how to restore the address of a `connect`, if another thread is in one with the same
+    /// buffer and has overwritten it. Only the last of them may restore it, or the kernel could read
+    /// the original address for the others.
+    pub(super) fn overwritten_address(&self, call: &Call) -> Option<OnExit> {
+        let process = self.threads.get(&call.tid)?.process;
+        let siblings = self.threads.values().filter(|t| t.process == process);
+        let mut pending = siblings.filter_map(|thread| thread.pending);
+        let (_, on_exit) = pending.find(|(other, on_exit)| {
+            (other.number, &other.args[1..3]) == (call.number, &call.args[1..3])
+                && matches!(on_exit, OnExit::RestoreAddress(..))
+        })?;
+        Some(on_exit)
+    }
+
+    /// Returns the address for which a local one stands, if that is an alias or a port that has moved.
+    fn substitute(&self, to: SocketAddr, network: &Network) -> Option<SocketAddr> {
+        if let Some((_, port)) = network.aliases.iter().find(|alias| alias.0 == to.port()) {
+            return Some((Ipv4Addr::LOCALHOST, *port).into());
+        }
+        let port = *self.usage.moved_ports.get(&to.port())?;
+        listeners::own_port(&self.live(), port).then_some(SocketAddr::new(to.ip(), port))
+    }
+
     fn check_ip(
         &self,
         call: &Call,
@@ -215,6 +240,17 @@ impl State {
         }
         let is_udp = sys::is_udp_socket(&format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32));
         let is_connection = !is_udp && to.port() != DNS_PORT;
+        if is_connection
+            && is_local(&to)
+            && let Some(target) = self.substitute(to, network)
+        {
+            // The real port may be that of the user's database, so a call that cannot be changed fails.
+            let answer = (call.number == libc::SYS_connect).then(|| redirect(call, target));
+            return Ok(match answer {
+                Some(Ok(answer)) => (Access::Internal, answer),
+                _ => (Access::Denied { is_connection }, Answer::Proceed),
+            });
+        }
         let route = network
             .routes
             .iter()

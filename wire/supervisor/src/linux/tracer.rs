@@ -96,6 +96,8 @@ pub(super) enum OnExit {
     EndChange,
     /// The call was a `bind`.
     EndBind,
+    /// The call was a `bind` whose port has been overwritten, and was this one.
+    EndMovedBind(u16),
 }
 
 #[derive(Debug)]
@@ -379,7 +381,7 @@ impl State {
         thread.interrupted.take_if(|(earlier, _)| earlier != call);
         self.check_signal(call)?;
         match call.number {
-            libc::SYS_bind => Ok(Answer::Change(*call, OnExit::EndBind)),
+            libc::SYS_bind => Ok(self.begin_bind(call)),
             libc::SYS_flock | libc::SYS_fcntl => Ok(self.note_lock()),
             number if files::is_change(number) => self.begin_change(call),
             number if IPC.contains(&number) => self.check_ipc(),
@@ -418,12 +420,15 @@ impl State {
             OnExit::EndWait(wait) => self.end_wait(&call, wait, result),
             OnExit::Keep => result,
             OnExit::RestoreAddress(bytes, length) => {
-                let _ = call.memory().write(call.args[1], &bytes[..length]);
+                if self.overwritten_address(&call).is_none() {
+                    let _ = call.memory().write(call.args[1], &bytes[..length]);
+                }
                 result
             }
             OnExit::TranslatePid => self.translate_result(&call, result),
             OnExit::EndChange => self.end_change(&call, result),
             OnExit::EndBind => self.end_bind(&call, result),
+            OnExit::EndMovedBind(port) => self.end_moved_bind(&call, port, result),
             OnExit::TranslateChild => self.virtual_pid(result),
         } as u64;
         call.store(&mut registers);

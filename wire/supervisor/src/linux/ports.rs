@@ -1,0 +1,62 @@
+//! Moves the fixed TCP ports of a server, so that its instances collide neither with each other nor
+//! with one that the user has started.
+
+use std::net::TcpListener;
+
+use super::listeners;
+use super::network::destination;
+use super::tracer::{Answer, Call, OnExit, State};
+use crate::{Address, sys};
+
+/// The offset of the port in `sockaddr_in` and in `sockaddr_in6`.
+const PORT_OFFSET: u64 = 2;
+
+fn write_port(call: &Call, port: u16) -> nix::Result<()> {
+    let memory = call.memory();
+    memory.write(call.args[1] + PORT_OFFSET, &port.to_be_bytes())
+}
+
+impl State {
+    /// Answers `bind`.
+    pub(super) fn begin_bind(&self, call: &Call) -> Answer {
+        let on_exit = match self.move_of(call) {
+            Some((asked, port)) if write_port(call, port).is_ok() => OnExit::EndMovedBind(asked),
+            _ => OnExit::EndBind,
+        };
+        Answer::Change(*call, on_exit)
+    }
+
+    /// Returns the port of a `bind` and the one to use instead, or 0 for any, unless it stays.
+    fn move_of(&self, call: &Call) -> Option<(u16, u16)> {
+        let listening = self.config.network.as_ref()?.listening?;
+        let Ok(Some(Address::Ip(address))) = destination(call) else {
+            return None;
+        };
+        let asked = address.port();
+        // A server may bind the port that it has got again, for another address or in another worker.
+        let stays = [0, listening.port].contains(&asked)
+            || sys::is_udp_socket(&format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32))
+            || listeners::own_port(&self.live(), asked);
+        if stays {
+            return None;
+        }
+        if listening.fixed_port == Some(asked) {
+            return Some((asked, listening.port));
+        }
+        let earlier = self.usage.moved_ports.get(&asked);
+        Some((asked, earlier.copied().unwrap_or(0)))
+    }
+
+    /// Notes the port that a `bind` has got in place of `asked`, and returns the result for the program.
+    pub(super) fn end_moved_bind(&mut self, call: &Call, asked: u16, result: i64) -> i64 {
+        let _ = write_port(call, asked);
+        let process = self.thread(call.tid).process;
+        if result == 0
+            && let Ok(socket) = sys::copy_descriptor(process, call.args[0] as i32)
+            && let Ok(address) = TcpListener::from(socket).local_addr()
+        {
+            self.usage.moved_ports.insert(asked, address.port());
+        }
+        result
+    }
+}
