@@ -1,10 +1,12 @@
 // Tests the script that a scan loads into Node.js tests, with a stand-in for its proxy.
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import http from "node:http";
 import { createRequire } from "node:module";
 import net from "node:net";
-import { beforeEach, test } from "node:test";
+import { tmpdir } from "node:os";
+import { after, beforeEach, test } from "node:test";
 
 const require = createRequire(new URL("../../examples/", import.meta.url));
 const { connect } = net.Socket.prototype;
@@ -13,7 +15,7 @@ beforeEach(() => void (detours = 0));
 
 const proxy = net.createServer(async (client) => {
   const [data] = await once(client, "data");
-  const [line, port] = data.toString().match(/^\0.*:(\d+)\n/);
+  const [line, port] = data.toString().match(/^\0.*:(\d+) .*\n/);
   detours += 1;
   const server = connect.call(new net.Socket(), Number(port), "127.0.0.1");
   server.write(data.subarray(line.length));
@@ -22,6 +24,10 @@ const proxy = net.createServer(async (client) => {
 await once(proxy.listen(0, "127.0.0.1").unref(), "listening");
 const { port } = proxy.address();
 process.env.ROWLOCK_HTTP_PORT = port;
+const directory = mkdtempSync(`${tmpdir()}/rowlock-`);
+const journal = (process.env.ROWLOCK_JOURNAL = `${directory}/journal`);
+beforeEach(() => writeFileSync(journal, ""));
+after(() => rmSync(directory, { recursive: true }));
 require("../wire/program/src/http/detour.cjs");
 
 async function serve(port, answer) {
@@ -51,4 +57,38 @@ test("inject is recorded with headers outside ASCII, which the application gets 
   const app = require("fastify")().post("/", ({ headers }) => `${headers.name} ${headers.price}`);
   const response = await app.inject({ method: "POST", url: "/", payload: {}, headers: { name: "Zoë", price: "5 €" } });
   assert.deepEqual([response.body, detours], ["Zoë 5 €", 1]);
+});
+
+const entries = (type) =>
+  readFileSync(journal, "utf8")
+    .split("\n")
+    .filter(Boolean)
+    .map((line) => JSON.parse(line))
+    .filter((entry) => entry.type === type);
+
+test("a call with a Request is reported with its last Response, but the application's own requests are not", async () => {
+  const stub = await serve(0, () => "paid");
+  const handle = async (request) => {
+    assert.equal(entries("request").length, 1);
+    const name = await new Request(request).text();
+    await fetch(new Request(`http://127.0.0.1:${stub}`));
+    const inner = await new Response(name);
+    return new Response(inner.body, { status: 201, headers: { "Set-Cookie": "sid=1" } });
+  };
+  const response = await handle(new Request("http://shop.test/users?a=1", { method: "POST", body: "Zoë" }));
+  assert.deepEqual([await response.text(), "then" in response, entries("request").length], ["Zoë", false, 1]);
+  const { request, reply } = entries("response").at(-1);
+  const headers = [
+    ["content-type", "text/plain;charset=UTF-8"],
+    ["host", "shop.test"],
+  ];
+  assert.deepEqual(request, ["POST", "/users?a=1", headers, "Zoë"]);
+  assert.deepEqual(reply, [201, ["sid=1"]]);
+});
+
+test("concurrent calls get their own responses", async () => {
+  const handle = async ({ url }) => new Response(null, { status: await Number(url.slice(-3)) });
+  await Promise.all([200, 409].map((status) => handle(new Request(`http://shop.test/${status}`))));
+  const pairs = entries("response").map(({ request, reply }) => `${request[1]} ${reply[0]}`);
+  assert.deepEqual(pairs, ["/200 200", "/409 409"]);
 });

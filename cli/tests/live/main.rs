@@ -13,6 +13,7 @@ mod cross_check;
 mod differential;
 mod fallback;
 mod findings;
+mod isolation;
 mod language;
 mod mysql_proxy;
 mod mysqltest;
@@ -42,6 +43,7 @@ fn rowlock_command() -> std::process::Command {
 }
 
 fn main() {
+    isolation::play_role();
     traffic::play_role();
     races::play_role();
     let arguments = Arguments::from_args();
@@ -55,6 +57,7 @@ fn main() {
     trials.extend(cross_check::trials(&installed));
     trials.extend(proxy::trials(&installed));
     trials.extend(fallback::trials(&installed));
+    trials.extend(isolation::trials(&installed));
     trials.extend(traffic::trials(&installed));
     trials.extend(races::trials(&installed));
     trials.extend(findings::trials(&installed));

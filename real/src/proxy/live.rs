@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_program::{DatabaseUse, Denial, Exit, Files, Instance, Program};
+use rowlock_model::TransactionStatus;
+use rowlock_program::{ConnectionId, DatabaseUse, Denial, Exit, Files, Instance, Program};
 
+use super::connection::Connection;
 use super::execution::Execution;
 use super::process::Member;
 use super::runner::{Input, Runner};
-use super::{Halt, ProxyError, check_interrupt, dump};
+use super::{Halt, ProxyError, check_interrupt};
 use crate::client;
 
 /// A database with programs whose requests are released as they arrive, but only during
@@ -27,7 +29,40 @@ impl std::fmt::Debug for Live<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProgramId(usize);
 
-impl Live<'_> {
+/// Identifies a connection of a program of a [`Live`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SessionId {
+    /// The program.
+    pub program: ProgramId,
+    peer: ConnectionId,
+}
+
+impl SessionId {
+    pub(super) fn of(connection: &Connection) -> SessionId {
+        SessionId {
+            program: ProgramId(connection.process),
+            peer: connection.peer,
+        }
+    }
+}
+
+/// A statement that a program has sent, and that the server has not received yet.
+#[derive(Clone, Debug)]
+pub struct Sent {
+    /// Its connection.
+    pub session: SessionId,
+    /// The port of the program's end of that connection, unless the program has closed it.
+    pub port: Option<u16>,
+    /// Its text.
+    pub sql: Arc<str>,
+    /// Whether it is only being prepared. It is sent again when it is executed.
+    pub is_prepared_only: bool,
+}
+
+/// A function that is called before a statement is released. It must not [advance](Live::advance).
+type Inspect<'a, 'b> = &'a mut dyn FnMut(&mut Live<'b>, &Sent);
+
+impl<'a> Live<'a> {
     /// Adds a program, which starts in the next call of [`advance`](Self::advance). It can reach only
     /// the database and its services.
     pub fn add(&mut self, label: &str, program: Program, files: Files) -> ProgramId {
@@ -42,19 +77,16 @@ impl Live<'_> {
         ProgramId(run.members.len() - 1)
     }
 
-    /// Forwards what the programs and the server have sent, without waiting. Adds each statement that
-    /// it releases to `statements`. Returns whether anything has happened.
+    /// Forwards what the programs and the server have sent, without waiting. Calls `inspect` before
+    /// it releases a statement. Returns whether anything has happened.
     ///
     /// # Errors
     /// See [`ProxyError`]. An interrupt is reported as unsupported.
-    pub fn advance(
-        &mut self,
-        statements: &mut Vec<(ProgramId, Arc<str>)>,
-    ) -> Result<bool, ProxyError> {
-        self.forward(statements).map_err(Halt::into_error)
+    pub fn advance(&mut self, inspect: Inspect<'_, 'a>) -> Result<bool, ProxyError> {
+        self.forward(inspect).map_err(Halt::into_error)
     }
 
-    fn forward(&mut self, statements: &mut Vec<(ProgramId, Arc<str>)>) -> Result<bool, Halt> {
+    fn forward(&mut self, inspect: Inspect<'_, 'a>) -> Result<bool, Halt> {
         let run = &mut self.run;
         check_interrupt(run.interrupt)?;
         let mut is_active = run.pump() | run.deliver()?;
@@ -62,25 +94,54 @@ impl Live<'_> {
             is_active |= run.feed(process, Input::Wait, true)?;
         }
         for at in 0..run.connections.len() {
-            if run.connections[at].running.is_some() {
+            if self.run.connections[at].running.is_some() {
                 continue;
             }
-            is_active |= run.read_request(at)?;
-            let connection = &mut run.connections[at];
+            is_active |= self.run.read_request(at)?;
+            if let Some(sent) = self.held_statement(at) {
+                inspect(self, &sent);
+            }
+            let connection = &mut self.run.connections[at];
             if let Some(request) = connection.held.take() {
-                let sql = request.statement.iter().map(|s| Arc::clone(&s.sql));
-                statements.extend(sql.map(|sql| (ProgramId(connection.process), sql)));
                 connection.start(request, None);
             } else if connection.is_orphan && connection.frontend.buffer.is_empty() {
-                run.close_backend(at)?;
+                self.run.close_backend(at)?;
             }
         }
+        let run = &mut self.run;
         // Some applications open a connection for each of thousands of requests.
         run.connections
             .retain(|c| !c.is_orphan || c.backend.is_some() || !c.frontend.buffer.is_empty());
         run.events.clear();
         run.observations.clear();
         Ok(is_active)
+    }
+
+    fn held_statement(&mut self, at: usize) -> Option<Sent> {
+        let connection = &self.run.connections[at];
+        let request = connection.held.as_ref()?;
+        let executed = request.statement.as_ref().map(|statement| &statement.sql);
+        let session = SessionId::of(connection);
+        Some(Sent {
+            session,
+            sql: Arc::clone(executed.or(request.analyzes.as_ref())?),
+            is_prepared_only: executed.is_none(),
+            port: self.instance(session.program)?.client_port(session.peer),
+        })
+    }
+
+    /// Returns the connections that are in a transaction block.
+    pub fn transactions(&self) -> Vec<SessionId> {
+        let all = self.run.connections.iter();
+        let open = all.filter(|c| c.status != TransactionStatus::Idle && c.backend.is_some());
+        open.map(SessionId::of).collect()
+    }
+
+    /// See [`Instance::moved_ports`].
+    pub fn moved_ports(&mut self, program: ProgramId) -> Vec<(u16, u16)> {
+        self.instance(program)
+            .map(|instance| instance.moved_ports())
+            .unwrap_or_default()
     }
 
     /// Waits for `timeout`, or until the server has sent something.
@@ -97,6 +158,23 @@ impl Live<'_> {
     /// Returns whether a program has sent a request whose reply it has not received.
     pub fn awaits_server(&self, program: ProgramId) -> bool {
         self.run.has_outstanding(program.0)
+    }
+
+    /// Returns the [port](Sent::port) of each connection on which that is so.
+    pub fn awaiting_ports(&mut self, program: ProgramId) -> Vec<Option<u16>> {
+        let own = self
+            .run
+            .connections
+            .iter()
+            .filter(|c| c.process == program.0);
+        let awaiting = own.filter(|c| c.running.is_some() || !c.frontend.buffer.is_empty());
+        let peers = Vec::from_iter(awaiting.map(|c| c.peer));
+        let instance = self.instance(program);
+        Vec::from_iter(
+            peers
+                .into_iter()
+                .map(|peer| instance.as_ref()?.client_port(peer)),
+        )
     }
 
     /// Returns whether a program can continue only on input or on a timer.
@@ -138,27 +216,6 @@ impl Live<'_> {
     pub fn has_returned(&mut self, program: ProgramId) -> bool {
         let member = &mut self.run.members[program.0];
         member.exit.is_some() || member.runner_mut().is_some_and(Runner::has_succeeded)
-    }
-
-    /// Runs a query in a session of the proxy, and returns its rows as text.
-    ///
-    /// # Errors
-    /// Fails if the query does, or if it has to wait for a lock.
-    pub fn query(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
-        dump::text_rows(&mut self.run.observer, sql)
-    }
-
-    /// Returns a dump of the schema.
-    ///
-    /// # Errors
-    /// Fails unless the server is a temporary PostgreSQL, or if a dump would omit something.
-    pub fn postgres_schema(&mut self) -> Result<String, String> {
-        match self.run.database.mysql() {
-            Some(_) => Err("the server is not PostgreSQL".to_owned()),
-            None => {
-                dump::dump_postgres(&mut self.run.observer, self.run.database.postgres(), false)
-            }
-        }
     }
 
     /// Returns the end of what a program has printed.

@@ -1,6 +1,8 @@
 //! Records the HTTP requests that any command sends to an application, for `rowlock scan --server`.
 
+mod login;
 mod session;
+mod tracker;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,6 +13,7 @@ use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_reports::scan::ScanReport;
 
 use self::session::{Recording, Session};
+use self::tracker::Tracker;
 use super::capture::{Origin, Test};
 use super::queue::{self, Pace};
 use super::state::States;
@@ -23,8 +26,8 @@ use crate::{Dialect, input};
 /// An application, and the command that sends requests to it.
 #[derive(Clone, Debug, Default)]
 pub struct Traffic {
-    /// The shell command that starts the application. It must listen on 127.0.0.1, at the port that it
-    /// gets in the variable `PORT` and in place of `{port}`.
+    /// The shell command that starts the application. It must listen on 127.0.0.1, at a fixed port or
+    /// at the one that it gets in the variable `PORT` and in place of `{port}`.
     pub server: String,
     /// The program that sends the requests, followed by its arguments. It gets their address in the
     /// variables `BASE_URL` and `PORT`, and in place of `{url}` and `{port}`.
@@ -33,7 +36,8 @@ pub struct Traffic {
     pub setup: Vec<PathBuf>,
     /// A shell command that runs before those.
     pub setup_command: Option<String>,
-    /// The port to which the requests are sent, if it is fixed.
+    /// The port to which the requests are sent, if it is fixed. It also selects among the fixed ports of
+    /// the application.
     pub port: Option<u16>,
 }
 
@@ -78,6 +82,8 @@ pub fn record(
         Ok(())
     })?;
     report.problem = problem;
+    // The recording has started the server once.
+    report.cost.server_starts += 1;
     report
         .races
         .iter_mut()
@@ -88,7 +94,7 @@ pub fn record(
 fn failure(error: ProxyError) -> Failure {
     match error {
         ProxyError::Server(message) => Failure::Environment(message),
-        ProxyError::Invalid(message) => Failure::Usage(message),
+        ProxyError::Invalid(message) | ProxyError::Departed(message) => Failure::Usage(message),
         ProxyError::Unsupported(message) => Failure::Incomplete(message),
     }
 }
@@ -146,7 +152,7 @@ fn run(traffic: &Traffic, options: &ScanOptions, states: &States) -> Result<Reco
     };
     let mut services = case.setup_services();
     let command: Arc<[String]> = shell(&traffic.server).into();
-    let server = program(&command, http.server_port(), &services);
+    let server = program(&command, http.server_port(), &services).listening_at(http.server_port());
     services.ignored.push(http.service());
     let url = format!("http://{}", http.service());
     let argv = Vec::from_iter(traffic.command.iter().map(|w| w.replace("{url}", &url)));
@@ -154,8 +160,8 @@ fn run(traffic: &Traffic, options: &ScanOptions, states: &States) -> Result<Reco
 
     let mut proxy = Proxy::open(&target, options.check.sandbox).map_err(failure)?;
     let recorded = proxy.host(&case, &interruption(Duration::ZERO), |live| {
-        Session::start(live, &http, states, target.dialect(), (server, command))?
-            .record(http.client(client))
+        let tracker = Tracker::new(&http, states, target.dialect(), command);
+        Session::start(live, &http, tracker, server)?.record(http.client(client))
     });
     recorded.map_err(failure)?
 }

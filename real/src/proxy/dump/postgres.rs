@@ -38,9 +38,11 @@ pub(super) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
     Ok(checksums)
 }
 
+/// Dumps the database `name`. `session` is in that database, unless the dump is to have no rows.
 pub(crate) fn dump(
     session: &mut Backend,
     harness: &PostgresHarness,
+    name: &str,
     with_rows: bool,
 ) -> Result<String, String> {
     let server = harness
@@ -55,6 +57,8 @@ pub(crate) fn dump(
         let kept = std::env::vars_os().filter(|(name, _)| is_kept(name));
         command.env_clear().envs(kept).stdin(Stdio::null());
         command.env("PGHOST", server.directory());
+        // As an argument, a name could be taken for an option or a connection string.
+        command.env("PGDATABASE", name);
         let output = command.args(arguments).current_dir(&directory).output();
         let output = output.map_err(|error| format!("cannot run {program}: {error}"))?;
         if !output.status.success() {
@@ -71,7 +75,6 @@ pub(crate) fn dump(
         "--no-sync",
         "--no-password",
         "--username=postgres",
-        harness.target().database(),
     ];
     let sections: &[&str] = if with_rows {
         &[]

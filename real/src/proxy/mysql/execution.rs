@@ -12,6 +12,7 @@ use crate::client::Backend;
 use crate::harness::mysql::MySqlHarness;
 use crate::proxy::Halt;
 use crate::proxy::connection::Connection;
+use crate::proxy::others::mysql_target;
 use crate::proxy::execution::Execution;
 
 /// Stands for a blocker that the server does not name.
@@ -35,7 +36,11 @@ impl Execution<'_> {
             unreachable!("only a MySQL client logs in");
         };
         let member = &self.members[connection.process];
-        let mut backend = Backend::open_mysql(harness.borrow().target(), &login)?;
+        let created = self.database.created(&mut self.observer, &login.database)?;
+        if let Some(name) = created {
+            session.database = name.to_owned();
+        }
+        let mut backend = Backend::open_mysql(&mysql_target(&harness.borrow(), created), &login)?;
         let level = member.isolation.name();
         session.isolation_sql = format!("SET SESSION TRANSACTION ISOLATION LEVEL {level}");
         backend.query(&session.isolation_sql, &[])?;

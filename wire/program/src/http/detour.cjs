@@ -1,18 +1,36 @@
 // Loaded into the tests of a scan through NODE_OPTIONS. Tests often start the application in their own
 // process, as supertest does. Their connections to it then take a detour through the proxy, which
 // proxy.rs describes. The same application still answers, so the mocks of the tests stay in effect.
+// What cannot take that detour is reported in the journal, which journal.rs describes.
 'use strict'
 
 const { AsyncLocalStorage } = require('async_hooks')
 const diagnostics = require('diagnostics_channel')
-const { readFileSync } = require('fs')
+const { existsSync, openSync, readFileSync, readlinkSync, writeSync } = require('fs')
 const http = require('http')
 const net = require('net')
+const { basename } = require('path')
+const { isMainThread, threadId } = require('worker_threads')
 
 const PROXY_PORT = Number(process.env.ROWLOCK_HTTP_PORT)
 const LOCAL_HOSTS = new Set(['localhost', '127.0.0.1', '0.0.0.0', '::1', '::'])
+const JOURNAL = process.env.ROWLOCK_JOURNAL
+const ownThread = () => (existsSync('/proc/thread-self') ? basename(readlinkSync('/proc/thread-self')) : threadId)
+const WORKER = isMainThread ? `${process.pid}` : `${process.pid}.${ownThread()}`
 // Each server, and the port that it has asked for.
 const servers = new Map()
+
+let journal
+
+function report(type, details) {
+  try {
+    // Unlike `appendFileSync`, these call no function of `fs` on which a test may spy.
+    journal ??= openSync(JOURNAL, 'a')
+    writeSync(journal, `${JSON.stringify({ type, worker: WORKER, ...details })}\n`)
+  } catch {
+    // A test must pass as it does without the scan, even one that mocks the file system.
+  }
+}
 
 // The application's own calls, as to a stub of a payment service, belong to the request that it handles.
 const handling = new AsyncLocalStorage()
@@ -39,10 +57,14 @@ net.Socket.prototype.connect = function (...parameters) {
   const [options, callback] = parameters.flat()
   const isWanted = ([server, asked]) => [server.address()?.port, asked].some((port) => port === Number(options?.port))
   const own = [...servers].find(isWanted)?.[0].address()
-  if (!own || !LOCAL_HOSTS.has(options.host ?? 'localhost')) return connect.apply(this, parameters)
+  if (!own || !LOCAL_HOSTS.has(options.host ?? 'localhost')) {
+    // This tells the statements of a request from those of the workers that run other tests.
+    this.prependOnceListener('connect', () => this.localPort && report('connection', { port: this.localPort }))
+    return connect.apply(this, parameters)
+  }
   if (handling.getStore()) return connect.call(this, { ...options, port: own.port }, callback)
   connect.call(this, { ...options, host: '127.0.0.1', family: 4, port: PROXY_PORT }, callback)
-  this.write(`\0${own.address === '::1' ? '[::1]' : '127.0.0.1'}:${own.port}\n`)
+  this.write(`\0${own.address === '::1' ? '[::1]' : '127.0.0.1'}:${own.port} ${WORKER}\n`)
   return this
 }
 
@@ -116,3 +138,85 @@ diagnostics.subscribe?.('fastify.initialization', ({ fastify }) => {
     })
   })
 })
+
+// Hono, Next.js and others are tested by calling a function from a `Request` to a `Response`. That function
+// is not known, so a call is taken to begin when a `Request` is created, and to end when a `Response` is
+// last returned through a promise in its asynchronous context.
+const calling = new AsyncLocalStorage()
+const returned = new WeakSet()
+let callCount = 0
+
+// These concern the transfer of a message, as in call.rs.
+const TRANSFER_HEADERS = /^(accept-encoding|connection|content-length|expect|keep-alive|transfer-encoding)$/
+
+function beginCall(request, input) {
+  const url = new URL(request.url)
+  const outer = calling.getStore()
+  // The application makes copies of its request, and requests to other services.
+  const isNested = outer && !outer.hasResponse && (input?.method || outer.origin !== url.origin)
+  if (isNested || handling.getStore()) return
+  const headers = [...request.headers].filter(([name]) => !TRANSFER_HEADERS.test(name))
+  if (!request.headers.has('host')) headers.push(['host', url.host])
+  const call = { number: callCount++, origin: url.origin, head: [request.method, url.pathname + url.search, headers] }
+  if (request.body) {
+    const decode = (bytes) => (call.body = new TextDecoder('utf-8', { fatal: true }).decode(bytes))
+    call.reading = request.clone().arrayBuffer().then(decode)
+    call.reading = call.reading.catch(() => {}).then(() => (call.reading = undefined))
+  } else {
+    call.body = ''
+  }
+  calling.enterWith(call)
+  report('request', { call: call.number })
+}
+
+function endCall(response) {
+  const call = calling.getStore()
+  // Only a response that has been fetched has a URL.
+  if (!call || returned.has(response) || response.url) return
+  returned.add(response)
+  call.hasResponse = true
+  const reply = [response.status, response.headers.getSetCookie?.() ?? []]
+  const send = () => {
+    const request = [...call.head, call.body ?? '']
+    report('response', { call: call.number, request, is_text: call.body !== undefined, reply })
+  }
+  if (call.reading) call.reading.then(send)
+  else send()
+}
+
+function observeRequests(Request) {
+  // A promise looks for `then` in its value. Unlike a getter, this does not make the property exist.
+  const get = (target, key, receiver) => {
+    if (key === 'then') attempt(endCall, receiver)
+    return Reflect.get(target, key, receiver)
+  }
+  Object.setPrototypeOf(Response.prototype, new Proxy({}, { get }))
+  const construct = (target, parameters, newTarget) => {
+    const request = Reflect.construct(target, parameters, newTarget)
+    attempt(beginCall, request, parameters[0])
+    return request
+  }
+  const observed = new Proxy(Request, { construct })
+  Request.prototype.constructor = observed
+  return observed
+}
+
+function attempt(observer, ...values) {
+  try {
+    observer(...values)
+  } catch {
+    // The object is a mock or a subclass that cannot be read, so it is not recorded.
+  }
+}
+
+// Node.js loads the Fetch API when it is first used, which takes a while.
+const original = Object.getOwnPropertyDescriptor(globalThis, 'Request')
+if (original?.configurable) {
+  const set = (value) => {
+    Object.defineProperty(globalThis, 'Request', { value, writable: true, configurable: true })
+    return value
+  }
+  let observed
+  const get = () => set((observed ??= observeRequests(original.value ?? original.get.call(globalThis))))
+  Object.defineProperty(globalThis, 'Request', { get, set, configurable: true })
+}

@@ -4,13 +4,15 @@
 //! a connection carries one request.
 //!
 //! A connection that is meant for a server in the client's own process is a *detour* (see `detour.cjs`).
-//! It begins with a zero byte, the loopback address of that server and a newline.
+//! It begins with a zero byte, the loopback address of that server, a space, the name of the client's
+//! [`Worker`] and a newline.
 
+use std::cell::RefCell;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread;
 
@@ -19,13 +21,17 @@ use rowlock_scenarios::scenario::{HttpRequest, ServiceAddress, Services};
 use tempfile::TempDir;
 
 use super::call::{Call, Parsed};
-use super::port::Port;
+use super::credential::Credential;
+use super::journal::{Entry, Journal, Worker};
+use super::port::{self, Port};
 use super::response::{BODY_MAX_BYTES, HEADERS_MAX, Problem, message};
 use crate::service::{Service, join};
 use crate::stack_logger::node_preload;
-use crate::{PrivateListener, Program, watchdog};
+use crate::{PrivateListener, Program, Scanning, watchdog};
 
 const DETOUR_SCRIPT: &str = "rowlock.cjs";
+
+const JOURNAL: &str = "journal";
 
 const SWITCHES: &str = "the request switches to another protocol, such as WebSocket";
 
@@ -33,10 +39,13 @@ const SWITCHES: &str = "the request switches to another protocol, such as WebSoc
 #[derive(Debug)]
 pub struct HttpProxy {
     address: SocketAddr,
-    server_port: Port,
+    reserved_port: Port,
+    /// The port to which requests are forwarded.
+    server_port: Arc<AtomicU16>,
+    journal: RefCell<Journal>,
     arrivals: Receiver<Exchange>,
     is_closed: Arc<AtomicBool>,
-    /// Holds the [`DETOUR_SCRIPT`].
+    /// Holds the [`DETOUR_SCRIPT`] and the [`JOURNAL`].
     directory: TempDir,
 }
 
@@ -46,10 +55,19 @@ pub struct Exchange {
     pub request: HttpRequest,
     /// Why `request` has only the method and the path, if that is so.
     pub obstacle: Option<String>,
-    /// Whether it goes to a server in the client's own process.
-    pub is_detour: bool,
+    /// The client, if the request goes to a server in its own process.
+    pub worker: Option<Worker>,
     permit: Sender<()>,
-    ending: Receiver<Result<u16, String>>,
+    ending: Receiver<Result<Reply, String>>,
+}
+
+/// What a recording keeps of a response.
+#[derive(Debug, Default)]
+pub struct Reply {
+    /// Its status.
+    pub status: u16,
+    /// The values in it that later requests may carry.
+    pub credentials: Vec<Credential>,
 }
 
 /// Omits the request, which may hold credentials.
@@ -65,9 +83,9 @@ impl Exchange {
         let _ = self.permit.send(());
     }
 
-    /// Returns the status once the response is complete, or why it never will be. Call this until it
+    /// Returns the response once it is complete, or why it never will be. Call this until it
     /// has returned something.
-    pub fn ending(&self) -> Option<Result<u16, String>> {
+    pub fn ending(&self) -> Option<Result<Reply, String>> {
         match self.ending.try_recv() {
             Ok(ending) => Some(ending),
             Err(TryRecvError::Empty) => None,
@@ -91,21 +109,25 @@ impl HttpProxy {
             directory.path().join(DETOUR_SCRIPT),
             include_bytes!("detour.cjs"),
         )?;
+        let reserved_port = Port::reserve()?;
         let proxy = HttpProxy {
             address: listener.address(),
-            server_port: Port::reserve()?,
+            server_port: Arc::new(reserved_port.number.into()),
+            reserved_port,
+            journal: Journal::create(&directory.path().join(JOURNAL))?.into(),
             arrivals,
             is_closed: Arc::default(),
             directory,
         };
-        let server = service_at((Ipv4Addr::LOCALHOST, proxy.server_port()).into());
+        let server_port = Arc::clone(&proxy.server_port);
         let is_closed = Arc::clone(&proxy.is_closed);
         let thread = || thread::Builder::new().name("http proxy".into());
         thread().spawn(move || {
             let clients = std::iter::repeat_with(|| listener.accept());
             let clients = clients.take_while(|_| !is_closed.load(Ordering::SeqCst));
             for (client, _) in clients.flatten() {
-                let server = Arc::clone(&server);
+                let port = server_port.load(Ordering::SeqCst);
+                let server = service_at((Ipv4Addr::LOCALHOST, port).into());
                 let sender = sender.clone();
                 // After an error, the client finds its connection closed.
                 let _ = thread().spawn(move || serve(client, &server, &sender));
@@ -117,9 +139,31 @@ impl HttpProxy {
     /// Makes the Node.js processes of a command reach their own HTTP servers through the proxy.
     pub fn client(&self, command: Program) -> Program {
         let (name, value) = node_preload(&self.directory.path().join(DETOUR_SCRIPT));
-        command
+        let command = command
             .with_variable(name, value)
-            .with_variable("ROWLOCK_HTTP_PORT", self.port().to_string())
+            .with_variable("ROWLOCK_JOURNAL", self.directory.path().join(JOURNAL))
+            .with_variable("ROWLOCK_HTTP_PORT", self.port().to_string());
+        // The tests of an application with a fixed port are likely to have that port too.
+        match Scanning::current().and_then(|scan| scan.fixed_port.get().copied()) {
+            Some(fixed) => command.with_alias(fixed, self.port()),
+            None => command,
+        }
+    }
+
+    /// Returns what those processes have reported since the last call. Each has done so before it has
+    /// sent its next statement.
+    pub fn read_journal(&self) -> Vec<Entry> {
+        self.journal.borrow_mut().read()
+    }
+
+    /// Forwards to a server that serves HTTP at a port of its own choice, as
+    /// [`Instance::moved_ports`](crate::Instance::moved_ports) has returned it. The later servers of the
+    /// scan get their reserved port in its place.
+    pub fn follow(&self, (fixed, moved): (u16, u16)) {
+        self.server_port.store(moved, Ordering::SeqCst);
+        if let Some(scanning) = Scanning::current() {
+            scanning.fixed_port.get_or_init(|| fixed);
+        }
     }
 
     /// Returns the port for the clients.
@@ -132,14 +176,15 @@ impl HttpProxy {
         name_of(self.address)
     }
 
-    /// Returns the port on 127.0.0.1 at which the server must listen.
+    /// Returns the port on 127.0.0.1 that is reserved for the server.
     pub fn server_port(&self) -> u16 {
-        self.server_port.number
+        self.reserved_port.number
     }
 
     /// Returns whether the server accepts a connection.
     pub fn is_server_listening(&self) -> bool {
-        self.server_port.connect().is_ok()
+        let port = self.server_port.load(Ordering::SeqCst);
+        port::connect(port).is_ok()
     }
 
     /// Returns the next request that has arrived in full, if there is one.
@@ -172,8 +217,8 @@ fn service_at(address: SocketAddr) -> Arc<Service> {
     Service::resolve(&services).remove(0)
 }
 
-/// Reads the destination of a connection if it is a detour.
-fn read_detour(client: &TcpStream) -> io::Result<Option<Arc<Service>>> {
+/// Reads the destination and the client of a connection if it is a detour.
+fn read_detour(client: &TcpStream) -> io::Result<Option<(Arc<Service>, Worker)>> {
     const LINE_BYTES_MAX: u64 = 64;
     let mut first = [0];
     let mut line = String::new();
@@ -182,8 +227,12 @@ fn read_detour(client: &TcpStream) -> io::Result<Option<Arc<Service>>> {
     }
     // A larger buffer would take the start of the request.
     BufReader::with_capacity(1, client.take(LINE_BYTES_MAX)).read_line(&mut line)?;
-    match line.trim_matches(['\0', '\n']).parse::<SocketAddr>() {
-        Ok(address) if address.ip().is_loopback() => Ok(Some(service_at(address))),
+    let line = line.trim_matches(['\0', '\n']);
+    let (address, worker) = line.split_once(' ').unwrap_or((line, ""));
+    match address.parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_loopback() => {
+            Ok(Some((service_at(address), Worker(worker.to_owned()))))
+        }
         _ => Err(io::ErrorKind::InvalidData.into()),
     }
 }
@@ -238,7 +287,7 @@ fn outline(bytes: &[u8]) -> Option<HttpRequest> {
 
 fn serve(client: TcpStream, server: &Arc<Service>, arrivals: &Sender<Exchange>) -> io::Result<()> {
     client.set_nodelay(true)?;
-    let detour = read_detour(&client)?;
+    let (detour, worker) = read_detour(&client)?.unzip();
     let server = detour.as_ref().unwrap_or(server);
     let mut bytes = Vec::new();
     let call = read_request(&client, server, &mut bytes)?;
@@ -262,7 +311,7 @@ fn serve(client: TcpStream, server: &Arc<Service>, arrivals: &Sender<Exchange>) 
     let _ = arrivals.send(Exchange {
         request,
         obstacle: obstacle.clone(),
-        is_detour: detour.is_some(),
+        worker,
         permit,
         ending,
     });
@@ -304,13 +353,13 @@ fn closing(head: &httparse::Response<'_, '_>) -> Vec<u8> {
     bytes
 }
 
-/// Passes a response on as it arrives. Returns its status, or why its end will not be awaited, with
+/// Passes a response on as it arrives. Returns it, or why its end will not be awaited, with
 /// the last bytes, which the client has not received.
 fn relay_response(
     upstream: &TcpStream,
     mut client: &TcpStream,
     is_head: bool,
-) -> io::Result<(Result<u16, String>, Vec<u8>)> {
+) -> io::Result<(Result<Reply, String>, Vec<u8>)> {
     const INVALID: &str = "the response is not valid HTTP/1";
     let mut bytes = Vec::new();
     let mut unsent = loop {
@@ -346,7 +395,13 @@ fn relay_response(
     let mut is_closed = false;
     loop {
         match message(&bytes, is_head, is_closed) {
-            Ok(response) => return Ok((Ok(response.status), unsent)),
+            Ok(response) => {
+                let reply = Reply {
+                    status: response.status,
+                    credentials: response.credentials(),
+                };
+                return Ok((Ok(reply), unsent));
+            }
             Err(Problem::Invalid(error)) => {
                 return Ok((Err(format!("{INVALID} ({error})")), unsent));
             }

@@ -1,17 +1,17 @@
-//! Passes the requests of the traffic command to the application one at a time, and observes what
-//! each does to the database.
+//! Passes the requests of the traffic command to each instance of the application one at a time, and
+//! waits for all that they cause.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_program::{DatabaseUse, Denial, Exchange, Files, HttpProxy, Program, SqliteFile};
+use rowlock_program::{
+    DatabaseUse, Exchange, Files, HttpProxy, Program, Reply, SqliteFile, Worker,
+};
 use rowlock_real::proxy::{Live, ProgramId};
+use rowlock_reports::scan::Reason;
 
-use super::super::capture::{Captured, Handler, Replay};
-use super::super::state::{Additions, Source, State, States};
+use super::super::capture::Captured;
 use super::failure;
-use crate::Dialect;
-use crate::route::{route, without_tokens};
+use super::tracker::{Ending, Instance, Key, Tracker};
 use crate::run::Failure;
 
 /// The range of the pauses between two looks at the programs.
@@ -19,6 +19,9 @@ const PAUSES: (Duration, Duration) = (Duration::from_micros(50), Duration::from_
 
 /// How long the server may be idle, and how long it may take in all, before it listens.
 const START: Patience = Patience::seconds(10, 300);
+
+/// The same for a server that listens at a port of its own, which may be for metrics or a debugger.
+const OWN_PORT: Patience = Patience::seconds(2, 300);
 
 /// The same for a response while other requests wait, which may be what it is waiting for.
 const RESPONSE: Patience = Patience::seconds(2, 30);
@@ -29,10 +32,14 @@ const AFTERMATH: Patience = Patience::seconds(0, 2);
 /// The number of lines of a program's output that a message shows.
 const LINES_SHOWN: usize = 100;
 
+const NOT_LISTENING: &str = "the server did not listen on 127.0.0.1. It gets a port for that in the \
+    variable `PORT`, and in place of `{port}` in --server";
+
 const NO_REQUEST: &str = "the traffic command sent no HTTP request to the address that it gets in \
     the variable `BASE_URL`, and in place of `{url}`; if it has a fixed address, pass its port in \
-    --port. A client that calls the application without a connection, as Hono's `request` and \
-    MockMvc do, cannot be recorded";
+    --port. Tests that call the application in their own process are recorded only for Node.js, and \
+    for Python with `pytest --rowlock-scan`. For those of Rails, PHP, Go, Java or .NET, pass a command \
+    that sends HTTP requests instead, such as end-to-end tests or a script of `curl` calls";
 
 #[derive(Clone, Copy)]
 struct Patience {
@@ -49,6 +56,48 @@ impl Patience {
     }
 }
 
+/// The time for which a program has been waited for.
+struct Timer {
+    start: Instant,
+    /// The part during which it was idle.
+    idle: Duration,
+}
+
+impl Timer {
+    fn start() -> Timer {
+        Timer {
+            start: Instant::now(),
+            idle: Duration::ZERO,
+        }
+    }
+
+    fn exceeds(&self, patience: Patience) -> bool {
+        self.start.elapsed() >= patience.total || self.idle > patience.idle
+    }
+}
+
+/// A request that has been forwarded.
+struct Handling {
+    exchange: Exchange,
+    /// The program that handles it, which may be the traffic command itself.
+    program: ProgramId,
+    /// The number of denials of the server that preceded it.
+    earlier_denials: usize,
+    /// Its response, or why it has none. From then on, `timer` is for the work that follows.
+    ending: Option<Result<Reply, String>>,
+    timer: Timer,
+    /// The last result of [`Worker::switches_if_asleep`] for its worker, unless that awaited a reply.
+    switches: Option<u64>,
+}
+
+fn key_of(exchange: &Exchange) -> Key {
+    let worker = exchange.worker.clone();
+    Key {
+        instance: worker.map_or(Instance::Server, Instance::InProcess),
+        call: None,
+    }
+}
+
 /// The traffic that has been recorded.
 #[derive(Default)]
 pub(super) struct Recording {
@@ -61,31 +110,13 @@ pub(super) struct Recording {
 pub(super) struct Session<'a, 'b> {
     live: &'a mut Live<'b>,
     http: &'a HttpProxy,
-    states: &'a States,
-    dialect: Dialect,
-    /// The command that starts the application, with `{port}` in it.
-    command: Arc<[String]>,
+    tracker: Tracker<'a>,
     server: ProgramId,
     /// The files that the server sees.
     files: Files,
-    /// The program that handles the latest request. That may be the traffic command itself.
-    handler: ProgramId,
-    /// The statements since the state was read.
-    statements: Vec<(ProgramId, Arc<str>)>,
-    state: Result<Arc<State>, String>,
-    /// The request that is next.
-    waiting: Option<Exchange>,
+    /// The requests that have not been forwarded, in order of arrival.
+    waiting: Vec<Exchange>,
     pause: Duration,
-}
-
-impl Source for Live<'_> {
-    fn query(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
-        Live::query(self, sql)
-    }
-
-    fn dump_schema(&mut self) -> Result<String, String> {
-        self.postgres_schema()
-    }
 }
 
 impl<'a, 'b> Session<'a, 'b> {
@@ -93,69 +124,103 @@ impl<'a, 'b> Session<'a, 'b> {
     pub(super) fn start(
         live: &'a mut Live<'b>,
         http: &'a HttpProxy,
-        states: &'a States,
-        dialect: Dialect,
-        (server, command): (Program, Arc<[String]>),
+        tracker: Tracker<'a>,
+        server: Program,
     ) -> Result<Session<'a, 'b>, Failure> {
         let files = Files::for_recording();
         let server = live.add("the server", server, files.clone());
         let mut session = Session {
             files,
             server,
-            handler: server,
             live,
             http,
-            states,
-            dialect,
-            command,
-            statements: Vec::new(),
-            state: Err(String::new()),
-            waiting: None,
+            tracker,
+            waiting: Vec::new(),
             pause: PAUSES.0,
         };
-        let has_started = |s: &mut Session<'_, '_>| {
-            s.live.exit(s.server).is_some() || s.http.is_server_listening()
-        };
-        let has_started = session.wait_for(START, has_started)?;
-        let problem = session.server_problem("before it listened").or_else(|| {
-            let message = "the server did not listen on 127.0.0.1 at the port that it gets in the \
-                           variable `PORT`, and in place of `{port}` in --server";
-            (!has_started).then(|| session.with_output(message, session.server))
-        });
-        if let Some(problem) = problem {
+        let problem = session.await_server()?;
+        let problem = problem.map(|message| session.with_output(&message, server));
+        if let Some(problem) = session.server_problem("before it listened").or(problem) {
             return Err(Failure::Usage(problem));
         }
         session.wait_for(AFTERMATH, |_| false)?;
         session.live.begin_work(server);
-        // No lock of the traffic command can be in the way of this first dump of the schema.
-        session.read_state();
+        session.live.allow_new_databases().map_err(failure)?;
+        session.tracker.read_setup(session.live);
         Ok(session)
+    }
+
+    /// Waits until the server listens or has exited. Otherwise returns what is wrong.
+    fn await_server(&mut self) -> Result<Option<String>, Failure> {
+        let is_over =
+            |s: &mut Self| s.live.exit(s.server).is_some() || s.http.is_server_listening();
+        let fixed = |s: &mut Self| s.live.moved_ports(s.server);
+        let named = |s: &mut Self| {
+            fixed(s)
+                .into_iter()
+                .find(|(port, _)| *port == s.http.port())
+        };
+        self.wait_for(START, |s| is_over(s) || !fixed(s).is_empty())?;
+        if !fixed(self).is_empty() {
+            self.wait_for(OWN_PORT, |s| is_over(s) || named(s).is_some())?;
+        }
+        if is_over(self) {
+            return Ok(None);
+        }
+        match (named(self), &fixed(self)[..]) {
+            (Some(port), _) | (None, &[port]) => self.http.follow(port),
+            (None, []) => return Ok(Some(NOT_LISTENING.to_owned())),
+            (None, all) => {
+                let ports = Vec::from_iter(all.iter().map(|(port, _)| port.to_string())).join(", ");
+                return Ok(Some(format!(
+                    "the server listens at the ports {ports}; pass the one for HTTP requests in --port"
+                )));
+            }
+        }
+        let has_started = self.wait_for(START, is_over)?;
+        Ok((!has_started).then(|| NOT_LISTENING.to_owned()))
     }
 
     /// Runs the traffic command to its end.
     pub(super) fn record(mut self, traffic: Program) -> Result<Recording, Failure> {
         let traffic = self.live.add("the traffic command", traffic, Files::real());
-        let mut recording = Recording::default();
-        let mut database = DatabaseUse::Unknown;
+        self.tracker.traffic = Some(traffic);
+        let mut handled: Vec<Handling> = Vec::new();
         loop {
             let has_returned = self.live.has_returned(traffic);
-            if !self.has_waiting() {
-                if has_returned {
-                    break;
-                }
-                self.step()?;
+            self.waiting
+                .extend(std::iter::from_fn(|| self.http.next_exchange()));
+            if has_returned && self.waiting.is_empty() && handled.is_empty() {
+                break;
             }
-            if let Some(exchange) = self.waiting.take() {
-                let is_seeded = self.refresh_state(traffic);
-                let request = self.handle(exchange, traffic)?;
-                database = database.max(self.live.database_use(self.handler));
-                match recording.tests.last_mut() {
-                    Some(test) if !is_seeded => test.push(request),
-                    _ => recording.tests.push(vec![request]),
+            // Workers do not wait for each other, or their tests could time out.
+            for exchange in std::mem::take(&mut self.waiting) {
+                if handled.iter().any(|h| h.exchange.worker == exchange.worker) {
+                    self.waiting.push(exchange);
+                } else {
+                    handled.push(self.forward(exchange, traffic)?);
+                }
+            }
+            let pause = self.step()?;
+            for mut handling in std::mem::take(&mut handled) {
+                handling.timer.idle += self.idle_part(pause, handling.program);
+                let is_over = self.is_over(&mut handling, has_returned);
+                match handling.ending.take_if(|_| is_over) {
+                    Some(ending) => self.finish(handling, ending),
+                    None => handled.push(handling),
                 }
             }
         }
-        if let DatabaseUse::OnlySqlite(file) = database.max(self.live.database_use(self.server)) {
+        self.tracker.read_journal(self.live);
+        let mut recording = Recording {
+            tests: std::mem::take(&mut self.tracker.tests),
+            ..Recording::default()
+        };
+        let mut database = self.live.database_use(self.server);
+        if self.tracker.has_worker() {
+            database = database.max(self.live.database_use(traffic));
+        }
+        if let DatabaseUse::OnlySqlite(file) = database {
             let message = format!("the application {file}; {}", SqliteFile::ADVICE);
             return Err(Failure::Incomplete(message));
         }
@@ -171,18 +236,12 @@ impl<'a, 'b> Session<'a, 'b> {
         Ok(recording)
     }
 
-    fn has_waiting(&mut self) -> bool {
-        self.waiting = self.waiting.take().or_else(|| self.http.next_exchange());
-        self.waiting.is_some()
-    }
-
-    /// Forwards a request, and waits for all that it causes.
-    fn handle(&mut self, exchange: Exchange, traffic: ProgramId) -> Result<Captured, Failure> {
-        let state = self.state.clone();
-        self.handler = if exchange.is_detour {
-            traffic
-        } else {
-            self.server
+    fn forward(&mut self, exchange: Exchange, traffic: ProgramId) -> Result<Handling, Failure> {
+        self.tracker.read_journal(self.live);
+        self.tracker.begin(self.live, key_of(&exchange));
+        let program = match exchange.worker {
+            Some(_) => traffic,
+            None => self.server,
         };
         let earlier_denials = self.live.denials(self.server).len();
         // The traffic command may have written a file for this request.
@@ -191,106 +250,106 @@ impl<'a, 'b> Session<'a, 'b> {
             .map_err(|error| Failure::Environment(error.to_string()))?;
         exchange.forward();
         self.pause = PAUSES.0;
-        let mut ending = None;
-        let ending = loop {
-            self.wait_for(RESPONSE, |_| {
-                ending = exchange.ending();
-                ending.is_some()
-            })?;
-            if let Some(ending) = ending.take() {
-                break ending;
-            }
-            if self.has_waiting() || self.live.has_returned(traffic) {
-                break Err("its response did not end".to_owned());
-            }
-        };
-        self.wait_for(AFTERMATH, |_| false)?;
-        let own = self.statements.iter().filter(|s| s.0 == self.handler);
-        let statements = own.map(|(_, sql)| sql.to_string()).collect();
-        // The client cannot seed rows for its next request yet, because it lacks the response.
-        self.refresh_state(traffic);
-        let request = &exchange.request;
-        let path = request.path.split('?').next().unwrap_or_default();
-        let status = *ending.as_ref().unwrap_or(&0);
+        Ok(Handling {
+            exchange,
+            program,
+            earlier_denials,
+            ending: None,
+            timer: Timer::start(),
+            switches: None,
+        })
+    }
+
+    /// Returns whether a request has caused all that it is going to, or is not waited for any longer.
+    fn is_over(&mut self, handling: &mut Handling, has_traffic_returned: bool) -> bool {
+        let worker = &handling.exchange.worker;
+        if handling.ending.is_some() {
+            // The traffic command as a whole is not idle while other workers run their tests.
+            let switches = worker
+                .as_ref()
+                .and_then(|worker| self.switches_if_idle(worker, handling.program));
+            let earlier = std::mem::replace(&mut handling.switches, switches);
+            return (switches.is_some() && switches == earlier)
+                || handling.timer.exceeds(AFTERMATH);
+        }
+        let is_in_the_way =
+            has_traffic_returned || self.waiting.iter().any(|w| w.worker == *worker);
+        let is_given_up = is_in_the_way && handling.timer.exceeds(RESPONSE);
+        let no_response = || is_given_up.then(|| Err("its response did not end".to_owned()));
+        handling.ending = handling.exchange.ending().or_else(no_response);
+        if handling.ending.is_some() {
+            handling.timer = Timer::start();
+            self.pause = PAUSES.0;
+        }
+        false
+    }
+
+    /// Like [`Worker::switches_if_asleep`], but `None` if the worker awaits a reply of the database.
+    fn switches_if_idle(&mut self, worker: &Worker, traffic: ProgramId) -> Option<u64> {
+        let mut ports = self.live.awaiting_ports(traffic).into_iter();
+        let awaits_reply = ports.any(|port| self.tracker.may_own(worker, port));
+        worker.switches_if_asleep().filter(|_| !awaits_reply)
+    }
+
+    /// Records a request, and lets its client have the end of the response.
+    fn finish(&mut self, handling: Handling, ending: Result<Reply, String>) {
+        let exchange = handling.exchange;
+        let obstacle = exchange.obstacle.clone().or(ending.as_ref().err().cloned());
         let mut denials = self
             .live
             .denials(self.server)
             .into_iter()
-            .skip(earlier_denials);
-        let denial = denials.find(Denial::ends_run);
-        let denial = denial.map(|denial| format!("the server {denial}; {}", denial.advice()));
-        let was_denied = denial.is_some();
-        let obstacle = denial.or_else(|| exchange.obstacle.clone());
-        let replay = obstacle.map_or(ending, Err).and_then(|_| {
-            let handler = Handler::Command(Arc::clone(&self.command), request.clone());
-            state.map(|state| Replay { state, handler })
+            .skip(handling.earlier_denials);
+        let denial = denials.find(|denial| exchange.worker.is_none() && denial.ends_run());
+        let denial = denial.map(|denial| Reason::Obstacle {
+            cause: format!("the server {denial}"),
+            remedy: Some(denial.advice().to_string()),
         });
-        Ok(Captured {
-            method: request.method.clone(),
-            path: without_tokens(path),
-            route: route(path),
-            status,
-            statements,
-            was_denied,
-            environment: String::new(),
-            replay,
-        })
+        let ending = Ending {
+            request: &exchange.request,
+            reply: ending.unwrap_or_default(),
+            obstacle,
+            denial,
+        };
+        self.tracker.end(self.live, &key_of(&exchange), ending);
     }
 
-    /// Reads the state if it may have changed. Returns whether the traffic command has changed it.
-    fn refresh_state(&mut self, traffic: ProgramId) -> bool {
-        if self.statements.is_empty() && self.state.is_ok() {
-            return false;
-        }
-        let has_traffic = self.statements.iter().any(|s| s.0 == traffic);
-        self.read_state() && has_traffic
-    }
-
-    /// Returns whether the state differs from the previous one.
-    fn read_state(&mut self) -> bool {
-        self.statements.clear();
-        let state = self
-            .states
-            .read(self.dialect, self.live, Additions::default());
-        let is_same = matches!((&self.state, &state), (Ok(old), Ok(new))
-            if (&old.schema, &old.rows) == (&new.schema, &new.rows));
-        if !is_same {
-            self.state = state;
-        }
-        !is_same
-    }
-
-    /// Lets the programs proceed. Returns whether they have, after a pause if they have not.
-    fn step(&mut self) -> Result<bool, Failure> {
-        let is_active = self.live.advance(&mut self.statements).map_err(failure)?;
+    /// Lets the programs proceed. If they have not, pauses and returns the time that this has taken.
+    fn step(&mut self) -> Result<Option<Duration>, Failure> {
+        let start = Instant::now();
+        let is_active = self
+            .live
+            .advance(&mut |live, sent| self.tracker.inspect(live, sent));
+        let is_active = is_active.map_err(failure)?;
         if is_active {
             self.pause = PAUSES.0;
         } else {
             self.live.wait(self.pause);
             self.pause = PAUSES.1.min(self.pause * 2);
         }
-        Ok(is_active)
+        Ok((!is_active).then(|| start.elapsed()))
     }
 
-    /// Lets the programs proceed until a condition holds or the patience ends. Returns whether it holds.
+    /// Returns the pause of a [`step`](Self::step) if a program is idle after it, and otherwise zero.
+    fn idle_part(&mut self, pause: Option<Duration>, program: ProgramId) -> Duration {
+        let pause =
+            pause.filter(|_| !self.live.awaits_server(program) && self.live.is_idle(program));
+        pause.unwrap_or_default()
+    }
+
+    /// Lets the server proceed until a condition holds or the patience ends. Returns whether it holds.
     fn wait_for(
         &mut self,
         patience: Patience,
         mut condition: impl FnMut(&mut Self) -> bool,
     ) -> Result<bool, Failure> {
-        let start = Instant::now();
-        let mut idle = Duration::ZERO;
-        while start.elapsed() < patience.total && idle <= patience.idle {
+        let mut timer = Timer::start();
+        while !timer.exceeds(patience) {
             if condition(self) {
                 return Ok(true);
             }
-            let before = Instant::now();
-            if !self.step()?
-                && !self.live.awaits_server(self.handler)
-                && self.live.is_idle(self.handler)
-            {
-                idle += before.elapsed();
-            }
+            let pause = self.step()?;
+            timer.idle += self.idle_part(pause, self.server);
         }
         Ok(false)
     }

@@ -1,0 +1,463 @@
+//! Attributes statements to requests, and reads the rows before each request.
+//!
+//! Those are the rows that its handler sees, and only a statement shows which connection the handler
+//! uses. So they are read while the first one is held back.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rowlock_model::http::Request;
+use rowlock_model::sql_text::{Statement, Token};
+use rowlock_program::{HttpProxy, JournalEntry, Reply, Worker};
+use rowlock_real::proxy::{Catalog, Live, Place, ProgramId, Reader, Sent, SessionId};
+use rowlock_real::search::{RecordedRequest, Recording};
+use rowlock_reports::scan::Reason;
+
+use super::super::capture::{Captured, Handler, Replay};
+use super::super::shape::Usage;
+use super::super::state::{Additions, Source, State, States};
+use super::login::History;
+use crate::Dialect;
+use crate::route::{route, without_tokens};
+use crate::run::HttpRequest;
+
+/// A state, or why it cannot be read.
+type Rows = Result<Arc<State>, String>;
+
+/// The instance of the application that handles a request.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Instance {
+    /// The one that `--server` has started.
+    Server,
+    /// One within the tests.
+    InProcess(Worker),
+}
+
+/// Identifies a request in progress.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    pub(super) instance: Instance,
+    /// Its number in the journal, or `None` for the one request that the proxy has forwarded there.
+    pub(super) call: Option<u64>,
+}
+
+/// How a request has ended.
+pub(super) struct Ending<'a> {
+    pub(super) request: &'a HttpRequest,
+    /// Its response, whose status is 0 if there was none.
+    pub(super) reply: Reply,
+    /// Why it cannot be sent again, if that is so.
+    pub(super) obstacle: Option<String>,
+    /// What the server was denied while it handled it, which is an obstacle too.
+    pub(super) denial: Option<Reason>,
+}
+
+/// What is known about a request in progress.
+struct Watch {
+    /// The transactions that were open when it began, and so belong to the test.
+    transactions: Vec<SessionId>,
+    /// The number of statements that the traffic command had sent by then.
+    traffic_statements: u64,
+    statements: Vec<Arc<str>>,
+    before: Option<(Place, Rows)>,
+    /// Whether it has used a table. Until then, it may only be preparing a connection.
+    is_settled: bool,
+    /// The positions of its test and of itself within that, once it has had a response.
+    position: Option<(usize, usize)>,
+}
+
+/// The test in which an instance has handled its latest request.
+struct LatestTest {
+    position: usize,
+    /// The rows after its latest request that had statements.
+    after: Option<Rows>,
+    /// The number of statements that the traffic command had sent by then.
+    traffic_statements: u64,
+}
+
+pub(super) struct Tracker<'a> {
+    http: &'a HttpProxy,
+    states: &'a States,
+    dialect: Dialect,
+    /// The command that starts the application, with `{port}` in it.
+    command: Arc<[String]>,
+    /// The traffic command, once it has been started.
+    pub(super) traffic: Option<ProgramId>,
+    traffic_statements: u64,
+    /// The worker that has opened the connection from each port.
+    owners: BTreeMap<u16, Worker>,
+    /// The tables that exist before the traffic command runs, which the server will find in a race.
+    setup: Option<Catalog>,
+    /// The latest rows that have been read.
+    rows: Rows,
+    /// Their place, until the next statement.
+    place: Option<Place>,
+    watches: BTreeMap<Key, Watch>,
+    latest_tests: BTreeMap<Instance, LatestTest>,
+    history: History,
+    /// The requests, divided wherever the traffic command has changed the rows itself.
+    pub(super) tests: Vec<Vec<Captured>>,
+}
+
+/// The rows of a place, in the tables in which the server will look for them.
+struct PlaceSource<'a, 'b> {
+    reader: Reader<'a, 'b>,
+    schemas: &'a [String],
+    setup: Option<&'a Catalog>,
+}
+
+impl Source for PlaceSource<'_, '_> {
+    fn query(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
+        self.reader.query(sql)
+    }
+
+    fn catalog(&mut self, dialect: Dialect) -> Result<Catalog, String> {
+        let current = Catalog::read(dialect, &mut |sql| self.query(sql))?;
+        let copied = self.setup.and_then(|s| s.copied_to(&current, self.schemas));
+        Ok(copied.unwrap_or(current))
+    }
+
+    fn check_unlocked(&mut self) -> Result<(), String> {
+        match self.reader.locked_table()? {
+            Some(table) => Err(format!(
+                "the test has altered or locked `{table}` in a transaction that is still open"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn dump_schema(&mut self) -> Result<String, String> {
+        self.reader.postgres_schema()
+    }
+}
+
+/// Returns whether some SQL only controls its session, and may thus change the place of its connection.
+fn controls_session(sql: &str, dialect: Dialect) -> bool {
+    Statement::batch(sql, dialect).all(|statement| {
+        statement.transaction_control().is_some() || statement.is(0, &["set", "show", "use"])
+    })
+}
+
+/// Returns the schemas with which some SQL qualifies the `tables`.
+fn named_schemas(sql: &str, tables: &[&str]) -> Vec<String> {
+    let mut schemas = Vec::new();
+    for statement in Statement::batch(sql, Dialect::Postgres) {
+        for parts in statement.tokens().windows(3) {
+            if let [schema, Token::Symbol('.'), table] = parts
+                && table.name().is_some_and(|name| tables.contains(&name))
+            {
+                schemas.extend(schema.name().map(str::to_owned));
+            }
+        }
+    }
+    schemas.dedup();
+    schemas
+}
+
+fn is_same(first: &Rows, second: &Rows) -> bool {
+    matches!((first, second), (Ok(first), Ok(second)) if first.is_same(second))
+}
+
+impl<'a> Tracker<'a> {
+    pub(super) fn new(
+        http: &'a HttpProxy,
+        states: &'a States,
+        dialect: Dialect,
+        command: Arc<[String]>,
+    ) -> Tracker<'a> {
+        Tracker {
+            http,
+            states,
+            dialect,
+            command,
+            traffic: None,
+            traffic_statements: 0,
+            owners: BTreeMap::new(),
+            setup: None,
+            rows: Err(String::new()),
+            place: None,
+            watches: BTreeMap::new(),
+            latest_tests: BTreeMap::new(),
+            history: History::default(),
+            tests: Vec::new(),
+        }
+    }
+
+    /// Reads the tables of the setup, and dumps them while no lock of a test can be in the way.
+    pub(super) fn read_setup(&mut self, live: &mut Live<'_>) {
+        let place = Place::default();
+        self.setup = live
+            .reader(&place)
+            .ok()
+            .and_then(|mut reader| Catalog::read(self.dialect, &mut |sql| reader.query(sql)).ok());
+        self.rows = self.read(live, &place);
+    }
+
+    /// Returns the current rows of a place.
+    fn read(&mut self, live: &mut Live<'_>, place: &Place) -> Rows {
+        if self.place.as_ref() != Some(place) || self.rows.is_err() {
+            let rows = live.reader(place).and_then(|reader| {
+                let mut source = PlaceSource {
+                    reader,
+                    schemas: &place.schemas,
+                    setup: self.setup.as_ref(),
+                };
+                let additions = Additions::default();
+                self.states.read(self.dialect, &mut source, additions)
+            });
+            if !is_same(&self.rows, &rows) {
+                self.rows = rows;
+            }
+            self.place = Some(place.clone());
+        }
+        self.rows.clone()
+    }
+
+    /// Returns whether the traffic command has handled a request itself.
+    pub(super) fn has_worker(&self) -> bool {
+        self.latest_tests.keys().any(|own| *own != Instance::Server)
+    }
+
+    /// Notes that a request is about to reach the application.
+    pub(super) fn begin(&mut self, live: &Live<'_>, key: Key) {
+        self.watches
+            .retain(|old, watch| old.instance != key.instance || watch.position.is_none());
+        let watch = Watch {
+            transactions: live.transactions(),
+            traffic_statements: self.traffic_statements,
+            statements: Vec::new(),
+            before: None,
+            is_settled: false,
+            position: None,
+        };
+        self.watches.insert(key, watch);
+    }
+
+    /// Takes note of what the Node.js processes of the tests have reported.
+    pub(super) fn read_journal(&mut self, live: &mut Live<'_>) {
+        let key = |worker, call| Key {
+            instance: Instance::InProcess(worker),
+            call: Some(call),
+        };
+        for entry in self.http.read_journal() {
+            match entry {
+                JournalEntry::Connection { worker, port } => {
+                    self.owners.insert(port, worker);
+                }
+                JournalEntry::Request { worker, call } => self.begin(live, key(worker, call)),
+                JournalEntry::Response {
+                    worker,
+                    call,
+                    request,
+                    is_text,
+                    reply,
+                } => {
+                    let ending = Ending {
+                        request: &request,
+                        reply,
+                        obstacle: (!is_text).then(|| "the request is not text in UTF-8".to_owned()),
+                        denial: None,
+                    };
+                    self.end(live, &key(worker, call), ending);
+                }
+            }
+        }
+    }
+
+    /// Returns whether the connection of the traffic command from a port may be that of a worker. A native
+    /// driver does not report its connections.
+    pub(super) fn may_own(&self, worker: &Worker, port: Option<u16>) -> bool {
+        let owner = port.and_then(|port| self.owners.get(&port));
+        owner.is_none_or(|owner| owner == worker)
+    }
+
+    /// Returns whether an instance may have sent a statement.
+    fn is_sender(&self, instance: &Instance, sent: &Sent) -> bool {
+        let is_traffic = self.traffic == Some(sent.session.program);
+        match instance {
+            Instance::Server => !is_traffic,
+            Instance::InProcess(worker) => is_traffic && self.may_own(worker, sent.port),
+        }
+    }
+
+    /// Takes note of a statement that the server is about to receive.
+    pub(super) fn inspect(&mut self, live: &mut Live<'_>, sent: &Sent) {
+        self.read_journal(live);
+        let mut watches = std::mem::take(&mut self.watches);
+        for (key, watch) in &mut watches {
+            if !self.is_sender(&key.instance, sent) {
+                continue;
+            }
+            if !watch.is_settled && !controls_session(&sent.sql, self.dialect) {
+                self.read_before(live, &key.instance, watch, sent);
+            }
+            if !sent.is_prepared_only {
+                watch.statements.push(Arc::clone(&sent.sql));
+            }
+        }
+        self.watches = watches;
+        if !sent.is_prepared_only {
+            self.place = None;
+            self.traffic_statements += u64::from(self.traffic == Some(sent.session.program));
+        }
+    }
+
+    /// Reads the rows that a statement of a request is going to see, unless the request has those of that
+    /// place.
+    fn read_before(
+        &mut self,
+        live: &mut Live<'_>,
+        instance: &Instance,
+        watch: &mut Watch,
+        sent: &Sent,
+    ) {
+        let earlier = || watch.before.as_ref().map(|(place, _)| place.clone());
+        let mut place = live
+            .place(sent.session)
+            .or_else(earlier)
+            .unwrap_or_default();
+        place.transaction = Some(sent.session).filter(|own| watch.transactions.contains(own));
+        match (instance, &self.setup) {
+            (Instance::InProcess(_), Some(setup)) if self.dialect == Dialect::Postgres => {
+                let tables = Vec::from_iter(setup.tables().iter().map(|table| table.name()));
+                place.schemas.splice(..0, named_schemas(&sent.sql, &tables));
+            }
+            // The server will use the same schemas in a race.
+            _ => place.schemas.clear(),
+        }
+        let rows = match watch.before.take() {
+            Some((earlier, rows)) if earlier == place => rows,
+            _ => self.read(live, &place),
+        };
+        watch.is_settled = rows.as_ref().ok().is_none_or(|state| {
+            let usage = Usage::of(&[sent.sql.to_string()], &state.vocabulary, |_| false);
+            !usage.touched.is_empty()
+        });
+        watch.before = Some((place, rows));
+    }
+
+    /// Adds a request to its test. That replaces an earlier ending of the same call.
+    pub(super) fn end(&mut self, live: &mut Live<'_>, key: &Key, ending: Ending<'_>) {
+        let Some(mut watch) = self.watches.remove(key) else {
+            return;
+        };
+        let request = self.capture(&watch, ending);
+        let (test, at) = match watch.position {
+            Some((test, at)) => {
+                self.tests[test][at] = request;
+                (test, at)
+            }
+            None => {
+                let test = self.test_of(&key.instance, &watch);
+                self.tests[test].push(request);
+                (test, self.tests[test].len() - 1)
+            }
+        };
+        // The client cannot have seeded rows for its next request yet.
+        let after = watch.before.as_ref().map(|(at, _)| self.read(live, at));
+        if let Some(latest) = self.latest_tests.get_mut(&key.instance)
+            && after.is_some()
+        {
+            latest.after = after;
+            latest.traffic_statements = self.traffic_statements;
+        }
+        if key.call.is_some() {
+            watch.position = Some((test, at));
+            self.watches.insert(key.clone(), watch);
+        }
+    }
+
+    /// Returns the position of the test of a request. That is a new one if the traffic command has
+    /// changed the rows since the previous request to the same instance.
+    fn test_of(&mut self, instance: &Instance, watch: &Watch) -> usize {
+        let is_seeded = |latest: &LatestTest| match (&latest.after, &watch.before) {
+            (Some(after), Some((_, before))) => {
+                watch.traffic_statements > latest.traffic_statements && !is_same(after, before)
+            }
+            _ => false,
+        };
+        if let Some(latest) = self.latest_tests.get(instance)
+            && !is_seeded(latest)
+        {
+            return latest.position;
+        }
+        let position = self.tests.len();
+        self.tests.push(Vec::new());
+        let latest = LatestTest {
+            position,
+            after: None,
+            traffic_statements: self.traffic_statements,
+        };
+        self.latest_tests.insert(instance.clone(), latest);
+        position
+    }
+
+    fn capture(&mut self, watch: &Watch, ending: Ending<'_>) -> Captured {
+        let request = ending.request;
+        let path = request.path.split('?').next().unwrap_or_default();
+        // Any rows will do for a request that has not looked at them.
+        let rows = watch.before.as_ref().map_or(&self.rows, |(_, rows)| rows);
+        let rows = ending.obstacle.map_or(rows.clone(), Err);
+        let rows = rows.map_err(|cause| Reason::Obstacle {
+            cause,
+            remedy: None,
+        });
+        let was_denied = ending.denial.is_some();
+        let Reply {
+            status,
+            credentials,
+        } = ending.reply;
+        let statements = Vec::from_iter(watch.statements.iter().map(ToString::to_string));
+        let replay = ending.denial.map_or(rows, Err).map(|state| {
+            let own = Arc::new(RecordedRequest {
+                number: self.history.next_number(),
+                request: Request {
+                    title: format!("{} {}", request.method, without_tokens(path)).into(),
+                    method: request.method.clone(),
+                    path: request.path.clone(),
+                    headers: request.headers.clone(),
+                    body: request.body.clone(),
+                },
+                rows: state.rows.as_str().into(),
+                lazy_tables: state.lazy_tables(),
+                issued: credentials,
+            });
+            let recording = Recording {
+                logins: self.history.add(&own),
+                own,
+                status,
+                statements: statements.clone(),
+            };
+            let handler = Handler::Command(Arc::clone(&self.command), recording);
+            Replay { state, handler }
+        });
+        Captured {
+            method: request.method.clone(),
+            path: without_tokens(path),
+            route: route(path),
+            status,
+            statements,
+            was_denied,
+            environment: String::new(),
+            replay,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_qualifier_of_a_table_is_a_schema() {
+        let sql = r#"SELECT a.id, "Worker 1".account.balance FROM "Worker 1".account a, entry"#;
+        assert_eq!(named_schemas(sql, &["account", "entry"]), ["Worker 1"]);
+    }
+
+    #[test]
+    fn a_batch_controls_the_session_only_if_all_its_statements_do() {
+        let controls = |sql| controls_session(sql, Dialect::Postgres);
+        assert!(controls("BEGIN; SET search_path = worker_1; SAVEPOINT a"));
+        assert!(!controls("BEGIN; UPDATE account SET balance = 0"));
+    }
+}
