@@ -1,5 +1,7 @@
 //! Source files, locations in them, and errors reported at those locations.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::ops::Range;
@@ -7,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rowlock_model::call_stack::StackFrame;
-use rowlock_model::redact;
+use rowlock_model::redact::{self, Secrets};
 
 use crate::files::Project;
 
@@ -185,6 +187,36 @@ const CONTEXT_LINES: u32 = 3;
 /// The number of characters of a line that an excerpt keeps. Generated code has very long lines.
 const LINE_CHARS_MAX: usize = 240;
 
+/// The source files that frames have quoted. Every statement of every run has several frames, and masking
+/// their files each time would take longer than the runs.
+#[derive(Default)]
+struct MaskedFiles {
+    /// The secrets that have been masked.
+    secrets: Arc<Secrets>,
+    /// The text of each file, with its masked form unless that is out of date.
+    texts: BTreeMap<String, Option<Arc<str>>>,
+}
+
+impl MaskedFiles {
+    fn mask(&mut self, text: &str) -> Arc<str> {
+        if !self.texts.contains_key(text) {
+            // The name that identifies a secret can be outside the excerpt.
+            redact::remember(|secrets| secrets.add_code(text));
+        }
+        let known = redact::known();
+        if !Arc::ptr_eq(&known, &self.secrets) && known != self.secrets {
+            self.texts.values_mut().for_each(|masked| *masked = None);
+        }
+        self.secrets = known;
+        let masked = self.texts.entry(text.to_owned()).or_default();
+        Arc::clone(masked.get_or_insert_with(|| self.secrets.mask(text).into()))
+    }
+}
+
+thread_local! {
+    static MASKED_FILES: RefCell<MaskedFiles> = RefCell::default();
+}
+
 /// Returns the frame for a line of `text`, which is the content of the file at `path`. Lines are
 /// numbered from 1. Returns `None` if there is no such line.
 pub fn source_frame(
@@ -193,9 +225,7 @@ pub fn source_frame(
     line: u32,
     function: Option<String>,
 ) -> Option<StackFrame> {
-    // The name that identifies a secret can be outside the excerpt.
-    redact::remember(|secrets| secrets.add_code(text));
-    let text = redact::mask(text);
+    let text = MASKED_FILES.with_borrow_mut(|files| files.mask(text));
     let excerpt: Vec<(u32, String)> = (1..)
         .zip(text.lines())
         .filter(|(number, _)| line.abs_diff(*number) <= CONTEXT_LINES)
@@ -253,4 +283,22 @@ pub fn rust_frame(path: &str, line: u32) -> Option<StackFrame> {
         .ancestors()
         .any(is_dependency);
     is_own.then(|| file_frame(&path, line, None))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_excerpt_hides_a_secret_that_became_known_after_its_file_was_first_quoted() {
+        let secret = "k8Fq2LmZ7xWp4RtV";
+        let text = format!("send('{secret}')");
+        let line = || {
+            let mut frame = source_frame("a.py".to_owned(), &text, 1, None).unwrap();
+            frame.excerpt.remove(0).1
+        };
+        assert_eq!(line(), text);
+        redact::remember(|secrets| secrets.add_field("password", secret));
+        assert!(!line().contains(secret));
+    }
 }
