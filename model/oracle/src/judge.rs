@@ -24,6 +24,9 @@ pub struct Judgment {
     pub finding: Finding,
     /// A description with the values of this run.
     pub detail: String,
+    /// The same without the group of the [`failed`](Self::failed) process, for a caller that names
+    /// the instance instead.
+    pub detail_without_group: String,
     /// The parts of the outcome that an explanation must account for.
     pub differences: Differences,
     /// The index in [`Run::processes`] of a process with an unhandled error, if there is one.
@@ -104,12 +107,17 @@ fn overwrite(
         subjects: stale.map(|column| column.subject()).collect(),
     };
     let names = Vec::from_iter(finding.subjects.iter().map(Subject::to_string));
-    (!names.is_empty()).then(|| Judgment {
-        detail: format!(
-            "one reads {}, and overwrites it after another has changed it; an update is lost if \
-             the new value depends on the old one",
-            names.join(" and ")
-        ),
+    if names.is_empty() {
+        return None;
+    }
+    let detail = format!(
+        "one reads {}, and overwrites it after another has changed it; an update is lost if the \
+         new value depends on the old one",
+        names.join(" and ")
+    );
+    Some(Judgment {
+        detail_without_group: detail.clone(),
+        detail,
         differences: Differences {
             tables: finding.tables(),
             events: Vec::new(),
@@ -270,6 +278,7 @@ impl Comparison<'_> {
             "unlike when they run one after another, {}",
             difference.sentence()
         );
+        let mut detail_without_group = detail.clone();
         if let Some(actor) = failed {
             let conduct = &self.run.processes[actor.process].conduct;
             let refused = conduct.refused_tables().cloned().map(Subject::Table);
@@ -279,15 +288,21 @@ impl Comparison<'_> {
             } else {
                 ""
             };
-            let failure = format!("{}: {status}{}", actor.name(), actor.answer.text);
-            detail = match difference.data_sentence() {
-                Some(data) => format!("{failure}; unlike when they run one after another, {data}"),
+            let mut failure = format!("{status}{}", actor.answer.text);
+            if let Some(data) = difference.data_sentence() {
+                failure += &format!("; unlike when they run one after another, {data}");
+            }
+            detail = format!("{}: {failure}", actor.name());
+            // A request is named by its title.
+            detail_without_group = match actor.class.1 {
+                Some(_) => detail.clone(),
                 None => failure,
             };
         }
         Judgment {
             finding,
             detail,
+            detail_without_group,
             differences: difference.parts(),
             failed: failed.map(|actor| actor.process),
         }

@@ -14,7 +14,6 @@ use rowlock_scenarios::scenario::{Test, When};
 use super::outcome::{Baseline, Start};
 use crate::proxy::Halt;
 use crate::proxy::execution::{Execution, Observation};
-use crate::proxy::process::Member;
 
 /// The built-in checks that can be evaluated from outside the server.
 pub(super) const OBSERVABLE: [Guarantee; 3] =
@@ -184,10 +183,8 @@ impl<'a> Checks<'a> {
         };
         if let Some(process) = self.failed {
             breach.property = Property::Failed;
-            // The label tells the instance, so it replaces the name of the group.
-            let Member { label, group, .. } = &run.members[process];
-            let rest = breach.detail.strip_prefix(&format!("{group}: "));
-            breach.detail = format!("{label}: {}", rest.unwrap_or(&breach.detail));
+            let label = &run.members[process].label;
+            breach.detail = format!("{label}: {}", judgment.detail_without_group);
         }
         Ok(Some(breach))
     }
