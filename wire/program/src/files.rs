@@ -61,6 +61,22 @@ impl Files {
         refreshed.map_err(ProgramError::View)
     }
 
+    /// Makes the present files those to which [`roll_back`](Self::roll_back) returns.
+    pub fn checkpoint(&self) {
+        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        view.iter().for_each(|private| private.view.checkpoint());
+    }
+
+    /// Undoes the changes since the last checkpoint, for programs that keep running.
+    ///
+    /// # Errors
+    /// See [`View::roll_back`].
+    pub fn roll_back(&self) -> Result<(), ProgramError> {
+        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let undone = view.iter().try_for_each(|private| private.view.roll_back());
+        undone.map_err(ProgramError::View)
+    }
+
     /// Returns the view for a program that runs in `directory`, or `None` if it gets the real files.
     pub(crate) fn view(
         &self,

@@ -58,6 +58,14 @@ impl View {
         match self.0 {}
     }
 
+    pub fn checkpoint(&self) {
+        match self.0 {}
+    }
+
+    pub fn roll_back(&self) -> io::Result<()> {
+        match self.0 {}
+    }
+
     pub fn open(&self, _: &Path) -> io::Result<File> {
         match self.0 {}
     }

@@ -15,6 +15,7 @@ use nix::fcntl::OFlag;
 use nix::libc;
 use nix::unistd::Pid;
 
+use super::journal::Modification;
 use super::layout::{is_foreign, is_writable};
 use super::listeners::{numbered_entries, read};
 use super::overlay;
@@ -221,6 +222,21 @@ impl Change {
         view.owns(&self.path) && self.destination.iter().all(|path| view.owns(path))
     }
 
+    /// Lets the view save the files that it affects.
+    fn save_originals(&self, view: &View) {
+        let appends = |flags: i32| flags & (libc::O_APPEND | libc::O_TRUNC) == libc::O_APPEND;
+        let modification = match (&self.destination, self.flags) {
+            (Some(_), _) => Modification::Move,
+            (None, Some(flags)) if appends(flags) => Modification::Append,
+            (None, _) => Modification::Other,
+        };
+        for path in self.destination.iter().chain([&self.path]) {
+            if !view.owns(path) {
+                view.save_original(path, modification);
+            }
+        }
+    }
+
     /// Returns the path that is to blame if the view has made the change fail.
     fn obstacle(&self, view: &View) -> &Path {
         let is_writable =
@@ -309,6 +325,7 @@ impl State {
             self.deny(Target::File(change.path), self.is_working);
             return Err(Errno::EACCES);
         }
+        change.save_originals(&view);
         // An overlay cannot copy a file of a user or a group that the namespace does not know.
         if view.is_copy_on_write()
             && !overlay::has_all_ids()

@@ -4,18 +4,22 @@
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity`, `network`, `files` and `ipc` answer the calls.
 //! * `turns` runs the threads of an interpreter one at a time.
+//! * `ports` moves the fixed ports of a server.
 //! * `listeners` finds out who listens at an address.
 //! * `view` keeps changes from the real files, with the mounts of `overlay`, which `layout` chooses.
+//! * `journal` undoes the changes in a view.
 
 mod files;
 mod filter;
 mod identity;
 mod ipc;
+mod journal;
 mod layout;
 mod listeners;
 mod memory;
 mod network;
 mod overlay;
+mod ports;
 mod time;
 mod timerfd;
 mod tracer;

@@ -7,11 +7,12 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use landlock::{ABI, AccessFs, Ruleset, RulesetAttr, RulesetCreatedAttr, path_beneath_rules};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
+use super::journal::{Journal, Modification};
 use super::overlay::{self, Layer, Overlay};
 use crate::{ViewConfig, sys};
 
@@ -39,6 +40,8 @@ pub struct View {
     root: OwnedFd,
     own_directories: Vec<PathBuf>,
     method: Method,
+    /// The changes since the last checkpoint, if there has been one.
+    journal: Mutex<Option<Journal>>,
 }
 
 #[derive(Debug)]
@@ -109,6 +112,7 @@ impl View {
             root,
             own_directories,
             method,
+            journal: Mutex::default(),
         })
     }
 
@@ -155,6 +159,35 @@ impl View {
     /// Fails if the system is out of resources.
     pub fn refresh(&self) -> io::Result<()> {
         self.overlay().map_or(Ok(()), Overlay::refresh)
+    }
+
+    fn journal(&self) -> MutexGuard<'_, Option<Journal>> {
+        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes the present files those to which [`roll_back`](Self::roll_back) returns.
+    pub fn checkpoint(&self) {
+        *self.journal() = Some(Journal::default());
+    }
+
+    /// Undoes what supervised programs have done to the files since the last checkpoint, if there is one.
+    /// What they have written to a file that was already open at the last call remains.
+    ///
+    /// # Errors
+    /// Fails if they have renamed an older directory or changed a special file, or if the system is out of
+    /// resources. The files are then in no particular state.
+    pub fn roll_back(&self) -> io::Result<()> {
+        let mut journal = self.journal();
+        let changes = journal.as_mut().map(std::mem::take);
+        changes.map_or(Ok(()), |changes| changes.undo(self))
+    }
+
+    /// Notes that a program is about to change the file at a resolved path.
+    pub(super) fn save_original(&self, path: &Path, modification: Modification) {
+        let has_copy = self.overlay().is_some_and(|overlay| overlay.covers(path));
+        if let Some(journal) = self.journal().as_mut().filter(|_| has_copy) {
+            journal.save(self, path, modification);
+        }
     }
 
     /// Opens a file of the view for reading. It does not wait if that is a named pipe.

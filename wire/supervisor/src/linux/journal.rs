@@ -1,0 +1,184 @@
+//! Undoes the changes that programs have made in a view, while they keep running.
+//!
+//! An overlay cannot be emptied while it is mounted. So the supervisor saves each file just before its
+//! first change. It does not see a write to a descriptor that was opened before the checkpoint.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use nix::fcntl::OFlag;
+
+use super::view::{View, descriptor_path};
+
+/// What was at a path at the checkpoint.
+#[derive(Debug)]
+enum Original {
+    Absent,
+    Directory(Permissions),
+    /// A symbolic link with this target.
+    Link(PathBuf),
+    File(SavedFile),
+}
+
+#[derive(Debug)]
+struct SavedFile {
+    length: u64,
+    /// `None` while it has only been appended to, which spares copying a log.
+    contents: Option<Vec<u8>>,
+    permissions: Permissions,
+    modified: SystemTime,
+}
+
+/// How a call may change a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Modification {
+    Append,
+    /// It gets another name, and so does everything in it.
+    Move,
+    Other,
+}
+
+/// The files of a view that have been changed since a checkpoint.
+#[derive(Debug, Default)]
+pub(super) struct Journal {
+    originals: BTreeMap<PathBuf, Original>,
+    /// Whether a change cannot be undone.
+    has_gap: bool,
+}
+
+/// A name in an open directory of a view. It follows no link that could lead to a real file.
+struct Entry {
+    _directory: File,
+    path: PathBuf,
+}
+
+impl Entry {
+    fn open(view: &View, path: &Path) -> io::Result<Entry> {
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+            return Err(io::ErrorKind::InvalidInput.into());
+        };
+        let directory = view.open_with(parent, OFlag::O_PATH)?;
+        Ok(Entry {
+            path: descriptor_path(&directory).join(name),
+            _directory: directory,
+        })
+    }
+}
+
+impl Original {
+    fn read(view: &View, path: &Path) -> io::Result<Original> {
+        let Some(metadata) = view.metadata(path, false) else {
+            return Ok(Original::Absent);
+        };
+        if metadata.is_dir() {
+            Ok(Original::Directory(metadata.permissions()))
+        } else if metadata.is_symlink() {
+            fs::read_link(&Entry::open(view, path)?.path).map(Original::Link)
+        } else if metadata.is_file() {
+            Ok(Original::File(SavedFile {
+                length: metadata.len(),
+                contents: None,
+                permissions: metadata.permissions(),
+                modified: metadata.modified()?,
+            }))
+        } else {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    /// Removes what is at `path` now, unless it can be turned into the original in place.
+    fn make_room(&self, view: &View, path: &Path) -> io::Result<()> {
+        let Some(current) = view.metadata(path, false) else {
+            return Ok(());
+        };
+        let is_kept = match self {
+            Original::Absent | Original::Link(_) => false,
+            Original::Directory(_) => current.is_dir(),
+            // A program may have it open.
+            Original::File(saved) => {
+                current.is_file() && (current.nlink() == 1 || saved.contents.is_none())
+            }
+        };
+        let entry = Entry::open(view, path)?;
+        match (is_kept, current.is_dir()) {
+            (true, _) => Ok(()),
+            (false, true) => fs::remove_dir_all(&entry.path),
+            (false, false) => fs::remove_file(&entry.path),
+        }
+    }
+
+    fn restore(&self, view: &View, path: &Path) -> io::Result<()> {
+        let current = view.metadata(path, false);
+        match self {
+            Original::Absent => Ok(()),
+            Original::Link(target) => symlink(target, &Entry::open(view, path)?.path),
+            Original::Directory(permissions) => {
+                let entry = Entry::open(view, path)?;
+                match current {
+                    Some(current) if current.permissions() == *permissions => return Ok(()),
+                    Some(_) => {}
+                    None => fs::create_dir(&entry.path)?,
+                }
+                fs::set_permissions(&entry.path, permissions.clone())
+            }
+            Original::File(saved) => {
+                let mut file = match current {
+                    Some(_) => view.open_with(path, OFlag::O_WRONLY | OFlag::O_NOFOLLOW)?,
+                    None => File::create_new(&Entry::open(view, path)?.path)?,
+                };
+                file.write_all(saved.contents.as_deref().unwrap_or_default())?;
+                file.set_len(saved.length)?;
+                file.set_permissions(saved.permissions.clone())?;
+                file.set_modified(saved.modified)
+            }
+        }
+    }
+}
+
+impl Journal {
+    /// Saves the file at a resolved path, which is about to be changed.
+    pub(super) fn save(&mut self, view: &View, path: &Path, modification: Modification) {
+        self.has_gap |= self.try_save(view, path, modification).is_err();
+    }
+
+    fn try_save(&mut self, view: &View, path: &Path, modification: Modification) -> io::Result<()> {
+        if !self.originals.contains_key(path) {
+            let original = Original::read(view, path)?;
+            self.originals.insert(path.to_owned(), original);
+        }
+        match (self.originals.get_mut(path), modification) {
+            (Some(Original::Directory(_)), Modification::Move) => {
+                Err(io::ErrorKind::Unsupported.into())
+            }
+            (Some(Original::File(saved)), Modification::Move | Modification::Other)
+                if saved.contents.is_none() =>
+            {
+                let mut contents = Vec::new();
+                let file = view.open(path)?;
+                file.take(saved.length).read_to_end(&mut contents)?;
+                saved.contents = Some(contents);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Puts the saved files back.
+    pub(super) fn undo(self, view: &View) -> io::Result<()> {
+        if self.has_gap {
+            return Err(io::Error::other("a change to a file cannot be undone"));
+        }
+        // A directory precedes its entries in this order.
+        for (path, original) in self.originals.iter().rev() {
+            original.make_room(view, path)?;
+        }
+        for (path, original) in &self.originals {
+            original.restore(view, path)?;
+        }
+        Ok(())
+    }
+}
