@@ -1,6 +1,6 @@
 //! Records the transactions that the processes of a run commit, and the conflicts that they meet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::schedule::Statement;
@@ -52,11 +52,14 @@ pub(super) struct CommitLog {
     open: BTreeMap<usize, Open>,
     /// In the order of their commits.
     pub(super) committed: Vec<Transaction>,
-    /// The number of transactions whose writes `data_version` includes.
+    /// The number of transactions for which it has been decided whether they have written.
     seen: usize,
+    /// It is read only when one of the `writers` needs it.
     data_version: Option<Vec<Row>>,
     /// The number of tables that `data_version` covers, unless it covers all.
     extent: Option<usize>,
+    /// The connections whose transactions may write.
+    writers: BTreeSet<usize>,
     /// Whether a statement continued in further requests, which are not recorded.
     pub(super) is_partial: bool,
     /// See [`Oracle::watches`](rowlock_oracle::Oracle::watches).
@@ -177,12 +180,7 @@ fn extent(run: &Execution<'_>) -> Option<usize> {
 impl Execution<'_> {
     /// Starts to record the committed transactions.
     pub(super) fn log_commits(&mut self) {
-        let log = CommitLog {
-            data_version: self.written_version(),
-            extent: extent(self),
-            ..CommitLog::default()
-        };
-        self.listeners.attach(log);
+        self.listeners.attach(CommitLog::default());
     }
 
     /// Returns the committed transactions, if they are recorded.
@@ -192,9 +190,12 @@ impl Execution<'_> {
 }
 
 impl Listener for CommitLog {
-    /// Reads the version of the data again if it has come to cover more tables.
-    fn on_request(&mut self, run: &mut Execution<'_>, _: usize, _: &Request, _: Option<usize>) {
-        if self.extent != extent(run) {
+    /// Reads the version of the data before a write, unless it is known for all tables that matter.
+    fn on_request(&mut self, run: &mut Execution<'_>, at: usize, _: &Request, _: Option<usize>) {
+        if run.tracker().is_none_or(|tracker| tracker.may_write(at)) {
+            self.writers.insert(at);
+        }
+        if !self.writers.is_empty() && (self.data_version.is_none() || self.extent != extent(run)) {
             self.extent = extent(run);
             self.data_version = run.written_version();
         }
@@ -203,6 +204,7 @@ impl Listener for CommitLog {
     /// Records the end of the session, because it releases its locks.
     fn on_close(&mut self, run: &Execution<'_>, at: usize) {
         self.open.remove(&at);
+        self.writers.remove(&at);
         self.committed.push(Transaction {
             process: run.connections[at].process,
             connection: at,
@@ -239,13 +241,19 @@ impl Listener for CommitLog {
             transaction.is_startup = is_starting(run, transaction.process);
         }
         let new = self.committed[self.seen..].iter_mut();
-        let new: Vec<_> = new.filter(|t| !t.statements.is_empty()).collect();
-        // No reply counts the rows that a function or a `WITH` query writes.
+        let may_write = |t: &Transaction| t.has_written || self.writers.contains(&t.connection);
+        let new = Vec::from_iter(new.filter(|t| !t.statements.is_empty() && may_write(t)));
+        self.writers.retain(|at| {
+            let connection = &run.connections[*at];
+            connection.running.is_some() || !connection.is_idle()
+        });
         if !new.is_empty() {
-            let version = run.written_version();
+            // No reply counts the rows that a function or a `WITH` query writes.
+            let is_unclear = !new.iter().any(|transaction| transaction.has_written);
+            let is_needed = is_unclear || !self.writers.is_empty();
+            let version = is_needed.then(|| run.written_version()).flatten();
             let is_known = version.is_some() && self.data_version.is_some();
-            let has_changed = is_known && version != self.data_version;
-            if has_changed && !new.iter().any(|transaction| transaction.has_written) {
+            if is_unclear && is_known && version != self.data_version {
                 new.into_iter().for_each(|t| t.has_written = true);
             }
             self.data_version = version;

@@ -183,6 +183,12 @@ impl Tracker {
         self.is_lost || self.totals.iter().any(contends)
     }
 
+    /// Returns whether the transaction of a connection may have written or locked a row.
+    pub(in crate::search) fn may_write(&self, at: usize) -> bool {
+        let session = self.sessions.get(&at);
+        self.is_lost || session.is_none_or(|session| !session.written.is_empty())
+    }
+
     fn shows_order(&self, table: &str) -> bool {
         self.is_lost || self.scanned.contains(table) || self.analysis.checked.contains(table)
     }
