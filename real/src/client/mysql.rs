@@ -286,6 +286,14 @@ impl Backend {
         Ok(batch.replies.pop().unwrap_or_default())
     }
 
+    /// Prepares a statement, and returns its ID unless the server has rejected it.
+    pub(crate) fn prepare_mysql(&mut self, sql: &str) -> Result<Option<u32>, DbError> {
+        self.send(&command(COM_STMT_PREPARE, sql));
+        let mut reply = Reply::new(Form::Prepared);
+        while !reply.push(self.next_packet()?) {}
+        Ok(reply.prepared().map(|(id, _)| id))
+    }
+
     /// Asks the server for the transaction status, which the reply to a failed statement lacks.
     pub(crate) fn ping(&mut self) -> Result<TransactionStatus, DbError> {
         Ok(self.run_command(COM_PING, "")?.status)

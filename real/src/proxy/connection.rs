@@ -16,6 +16,7 @@ use tokio::runtime::Runtime;
 
 use super::request::{Frontend, Request, RequestEnd, read_values};
 use super::settings::Settings;
+use super::warm::SessionState;
 use super::{Halt, mysql};
 use crate::client::Backend;
 use crate::harness::cached;
@@ -63,10 +64,13 @@ pub(crate) struct Connection {
     /// The name in events. It is assigned at the connection's first event.
     pub(crate) label: Option<Arc<str>>,
     pub(crate) frontend: Frontend,
-    /// The parameters of PostgreSQL's startup message.
+    /// The protocol version and the parameters of PostgreSQL's startup message.
+    pub(crate) version: u32,
     pub(crate) parameters: Vec<(String, String)>,
     /// Those with everything else that its backend was opened with.
     pub(crate) login: String,
+    /// The database of PostgreSQL that it has connected to, if a program has created that.
+    pub(crate) database: Option<String>,
     /// The state of a MySQL connection, which uses only the buffer of `frontend`.
     pub(crate) mysql: Option<mysql::Session>,
     /// `None` before the startup message, and after the backend has exited.
@@ -106,6 +110,14 @@ pub(crate) struct Connection {
     pub(crate) is_racing: bool,
     /// Whether its request runs in a transaction block that the proxy opened and has yet to commit.
     pub(crate) defers_commit: bool,
+    /// Whether one of its requests has been scheduled in this run.
+    pub(crate) was_released: bool,
+    /// The number of its transaction among those of its process, if the policy asks for one.
+    pub(crate) number: Option<usize>,
+    /// Whether the held request is that of a server's timer, and no part of this run.
+    pub(crate) is_parked: bool,
+    /// The state of its session, while that is out of the database.
+    pub(crate) detached: Option<SessionState>,
 }
 
 /// Returns the words of a single statement in uppercase, or `None` if there are several statements.
@@ -167,8 +179,10 @@ impl Connection {
             peer,
             label: None,
             frontend: Frontend::default(),
+            version: 0,
             parameters: Vec::new(),
             login: String::new(),
+            database: None,
             mysql: None,
             backend: None,
             held: None,
@@ -191,6 +205,10 @@ impl Connection {
             settings: Settings::default(),
             is_racing: false,
             defers_commit: false,
+            was_released: false,
+            number: None,
+            is_parked: false,
+            detached: None,
         }
     }
 
@@ -443,6 +461,7 @@ impl Connection {
     /// Disconnects the client, and discards the requests that have not reached the server.
     pub(crate) fn abandon(&mut self) {
         self.is_orphan = true;
+        self.is_parked = false;
         self.held = None;
         self.queued.clear();
         self.frontend.buffer.clear();

@@ -1,7 +1,7 @@
 //! Creates the initial state of the database, and restores it between runs.
 
 use std::any::Any;
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +13,11 @@ use tokio::runtime::Runtime;
 
 use super::dump::global_variables;
 use super::execution::Execution;
+use super::others::{Others, mysql_target};
 use super::recording::Recording;
 use super::restore::{SavedRows, insert_rows, rewrite_tables};
-use super::{Halt, Interrupt, ProxyError};
+use super::warm::WarmServers;
+use super::{Halt, Interrupt, ProxyError, Totals};
 use crate::client::Backend;
 use crate::harness::mysql::MySqlHarness;
 use crate::harness::postgres::PostgresHarness;
@@ -49,13 +51,15 @@ enum Harness {
 pub(crate) struct Database {
     // Field order matters: connections must be dropped before their server and their runtime.
     /// A connection to another database, which exists only on a throwaway PostgreSQL server.
-    admin: Option<Backend>,
+    pub(super) admin: Option<Backend>,
     /// The initial rows, while no run has them and restoring them is enough to reset the database.
     pub(crate) saved: RefCell<Option<SavedRows>>,
     /// The session for the queries of the next run, if the last one has left it usable.
     pub(crate) observer: RefCell<Option<Backend>>,
     /// Sessions that programs have used and that have been reset, each with how it was opened.
     spare_backends: RefCell<Vec<(String, Backend)>>,
+    pub(crate) servers: RefCell<WarmServers>,
+    pub(crate) totals: Cell<Totals>,
     harness: Harness,
     pub(crate) runtime: Runtime,
     /// The requests of the setup command or of a run, if they are being recorded.
@@ -76,6 +80,10 @@ pub(crate) struct Database {
     pub(crate) setup: Option<Arc<str>>,
     /// A script that inserts the initial rows of a search into the empty tables of the setup.
     pub(crate) rows: Option<Arc<str>>,
+    /// What the search knows about the tables that this script leaves empty.
+    pub(crate) omitted: Option<Box<dyn Any + Send + Sync>>,
+    /// The databases besides this one that programs can connect to.
+    pub(super) others: RefCell<Others>,
     /// Whether the tables of the template have been rewritten.
     is_rewritten: bool,
     /// A statement that follows every [`reset`](Self::reset), and is not part of the template.
@@ -118,6 +126,8 @@ impl Database {
             saved: RefCell::default(),
             observer: RefCell::default(),
             spare_backends: RefCell::default(),
+            servers: RefCell::default(),
+            totals: Cell::default(),
             harness,
             runtime,
             recording: RefCell::default(),
@@ -129,6 +139,8 @@ impl Database {
             analyze: None,
             setup: None,
             rows: None,
+            omitted: None,
+            others: RefCell::default(),
             is_rewritten: false,
             added_setup: None,
         })
@@ -172,16 +184,21 @@ impl Database {
     /// Opens the session for the queries of a run. One that stayed in a lock queue would block the
     /// processes, so they time out. A serializable one could cause their serialization failures.
     pub(crate) fn connect_observer(&self) -> Result<Backend, DbError> {
+        self.connect_observer_to(None)
+    }
+
+    /// Like [`connect_observer`](Self::connect_observer), for a database that a program has created.
+    pub(crate) fn connect_observer_to(&self, created: Option<&str>) -> Result<Backend, DbError> {
         let (mut observer, sql) = match &self.harness {
-            Harness::Postgres(harness) => (
-                Backend::connect(harness.target(), "observer")?,
+            Harness::Postgres(_) => (
+                Backend::connect(&self.postgres_target(created), "observer")?,
                 "SET lock_timeout = '100ms'; SET default_transaction_isolation = 'read committed'",
             ),
             Harness::MySql(harness) => {
                 let harness = harness.borrow();
                 let login = Login::internal(harness.dialect(), false);
                 (
-                    Backend::open_mysql(harness.target(), &login)?,
+                    Backend::open_mysql(&mysql_target(&harness, created), &login)?,
                     "SET lock_wait_timeout = 1, innodb_lock_wait_timeout = 1",
                 )
             }
@@ -312,6 +329,7 @@ impl Database {
     /// templates, and no other database of an existing server may be touched.
     pub(crate) fn reset(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         self.close_sessions();
+        self.servers.get_mut().detach_sessions();
         self.setup = None;
         self.reset_to_setup(case, interrupt)?;
         self.setup = case.setup.as_ref().map(|setup| Arc::clone(&setup.text));

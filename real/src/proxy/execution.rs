@@ -20,7 +20,7 @@ use super::process::{Member, Phase};
 use super::request::RequestEnd;
 use super::restore::SavedRows;
 use super::runner::Histories;
-use super::{Halt, Interrupt, check_interrupt};
+use super::{Halt, Interrupt, Totals, check_interrupt};
 use crate::client::{self, Backend};
 use crate::harness::postgres::blockers_query;
 use crate::harness::suspend::SuspendedBackends;
@@ -91,14 +91,31 @@ pub(crate) enum Purpose {
     /// It is one of many that try the orders of a case. A cycle of waits counts as running until the
     /// server has broken it.
     Search,
-    /// Like `Search`, but its servers start one after another, and leave no trace in the run.
-    Survey,
+}
+
+/// When the HTTP servers of a run start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Startup {
+    /// As a part of the run.
+    #[default]
+    InRun,
+    /// One after another before it, which leaves no trace in the run.
+    Beforehand,
+    /// Like that, unless an earlier run has [left them running](super::warm).
+    Kept {
+        /// Whether each process gets the instance that usually serves the other.
+        is_exchanged: bool,
+    },
 }
 
 /// The behavior of a run that its caller chooses.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Policy {
     pub(crate) purpose: Purpose,
+    pub(crate) startup: Startup,
+    /// Whether connections are [numbered by their transactions](Execution::assign_number), and not in
+    /// the order in which they were opened.
+    pub(crate) has_pools: bool,
     /// Whether the caller runs the processes one after another.
     pub(crate) is_serial: bool,
     pub(crate) unscheduled: Unscheduled,
@@ -123,13 +140,9 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
-    /// Returns whether the run is part of a search, which may be a survey.
+    /// Returns whether the run is part of a search.
     pub(crate) fn is_search(&self) -> bool {
-        matches!(self.purpose, Purpose::Search | Purpose::Survey)
-    }
-
-    pub(crate) fn is_survey(&self) -> bool {
-        self.purpose == Purpose::Survey
+        self.purpose == Purpose::Search
     }
 
     /// Returns whether the run tries one of the concurrent orders of a search. The reactions of its
@@ -230,12 +243,15 @@ impl<'a> Execution<'a> {
 
     /// Returns the label of a connection, such as `worker-1/2`, assigning it if necessary.
     pub(crate) fn label(&mut self, at: usize) -> Arc<str> {
-        if let Some(label) = &self.connections[at].label {
+        let number = self.policy.has_pools.then(|| self.assign_number(at));
+        if let (Some(label), None) = (&self.connections[at].label, number) {
             return Arc::clone(label);
         }
         let Connection { process, peer, .. } = self.connections[at];
         let member = &self.members[process];
-        let earlier = if member.is_program() {
+        let earlier = if let Some(number) = number {
+            number
+        } else if member.is_program() {
             self.connections_of(process)
                 .filter(|other| self.connections[*other].label.is_some())
                 .count()
@@ -289,6 +305,7 @@ impl<'a> Execution<'a> {
 
     /// Sends the held request of a connection to the server, and waits until everything is idle.
     pub(crate) fn release(&mut self, at: usize) -> Result<(), Halt> {
+        self.connections[at].was_released = true;
         self.start(at, true);
         self.settle()
     }
@@ -383,7 +400,9 @@ impl<'a> Execution<'a> {
             match self.database.mysql() {
                 // MySQL closes the connection before it releases the locks.
                 Some(_) => self.terminate(backend.pid)?,
-                None if self.policy.is_survey() && self.connections[at].is_ready() => {
+                None if self.policy.startup != Startup::InRun
+                    && self.connections[at].is_ready() =>
+                {
                     self.database
                         .keep_spare_backend(&self.connections[at].login, backend);
                 }
@@ -450,6 +469,9 @@ impl<'a> Execution<'a> {
                     has_progressed || self.await_request(process)? || self.drive_server(process)?;
             }
             if !has_progressed {
+                if self.policy.has_pools {
+                    self.assign_numbers();
+                }
                 return Ok(());
             }
         }
@@ -462,6 +484,14 @@ impl<'a> Execution<'a> {
         }
         let Connection { held, queued, .. } = &self.connections[at];
         let has_read = held.is_none() && queued.is_empty() && self.read_request(at)?;
+        if has_read {
+            let connection = &mut self.connections[at];
+            connection.number = connection.number.filter(|_| !connection.is_idle());
+            self.park_background_request(at);
+        }
+        if self.connections[at].is_parked {
+            return Ok(has_read);
+        }
         self.rewrite_held(at)?;
         let connection = &self.connections[at];
         if let Some(request) = &connection.held {
@@ -710,6 +740,15 @@ fn has_cycle(waits: &[(i32, Vec<i32>)]) -> bool {
 impl Drop for Execution<'_> {
     fn drop(&mut self) {
         self.suspended.resume(|_| true);
+        let runners = self.members.iter().filter_map(Member::runner);
+        let starts = runners.filter(|runner| runner.has_started).count() as u64;
+        self.database.totals.update(|totals| Totals {
+            runs: totals.runs + 1,
+            starts: totals.starts + starts,
+        });
+        if self.keeps_servers() && !std::thread::panicking() {
+            self.return_servers();
+        }
         let close = |run: &mut Self, at: usize| {
             if run.connections[at].is_busy() && run.database.mysql().is_none() {
                 run.terminate(run.connections[at].pid())?;

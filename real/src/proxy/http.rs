@@ -1,12 +1,13 @@
 //! Sends requests to the programs that are HTTP servers, and keeps their responses.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
 use rowlock_model::schedule::Choice;
 use rowlock_oracle::Answer;
-use rowlock_program::ServerState;
+use rowlock_program::{ConnectionId, ServerState};
 use rowlock_scenarios::scenario::{Event, Process};
 use rowlock_scenarios::script::PropertyEvent;
 
@@ -19,6 +20,10 @@ use super::runner::Input;
 #[derive(Debug, Default)]
 pub(crate) struct Server {
     pub(crate) state: Option<ServerState>,
+    /// Whether it has been running since an earlier run.
+    pub(crate) is_warm: bool,
+    /// The connections on which it has begun to send something without a cause in the run.
+    pub(crate) unprompted: BTreeSet<ConnectionId>,
     has_sole_request: bool,
     events: Arc<[Event]>,
     pub(crate) responses: Vec<Response>,
@@ -122,6 +127,9 @@ impl Execution<'_> {
         }
         // Timers may start more work. A server on which they no longer do is stopped by `wake`.
         if self.has_responded(process) && !self.policy.controls_timers {
+            if self.keeps_servers() && self.dismiss_server(process)? {
+                return Ok(true);
+            }
             return self.feed(process, Input::Stop, true);
         }
         let may_send = self.policy.tries_order() && !self.holds_requests;

@@ -14,8 +14,10 @@ pub(crate) mod http;
 pub(crate) mod listener;
 mod live;
 pub(crate) mod mysql;
+mod others;
 pub(crate) mod pause;
 pub(crate) mod process;
+mod reader;
 pub(crate) mod recording;
 mod reports;
 pub(crate) mod request;
@@ -25,6 +27,7 @@ pub(crate) mod runner;
 pub(crate) mod settings;
 mod stacks;
 pub(crate) mod tables;
+pub(crate) mod warm;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -37,8 +40,9 @@ use rowlock_scenarios::harness::HarnessError;
 use crate::sandbox::Sandbox;
 use crate::target::Target;
 use database::Database;
-pub use dump::{Catalog, CatalogTable, Query};
-pub use live::{Live, ProgramId};
+pub use dump::{Catalog, CatalogTable, Query, Rows};
+pub use live::{Live, ProgramId, Sent, SessionId};
+pub use reader::{Place, Reader};
 pub use recording::{Entry, Exchange, TimedEntry};
 pub use rowlock_oracle::Table;
 
@@ -54,6 +58,9 @@ pub enum ProxyError {
     /// The scenario needs a feature that only the simulator has.
     #[error("{0}")]
     Unsupported(String),
+    /// A request of a scan has not done what it did in its test.
+    #[error("{0}")]
+    Departed(String),
 }
 
 impl From<HarnessError> for ProxyError {
@@ -75,6 +82,10 @@ pub(crate) enum Halt {
 impl Halt {
     pub(crate) fn invalid(message: impl ToString) -> Halt {
         Halt::Error(ProxyError::Invalid(message.to_string()))
+    }
+
+    pub(crate) fn departed(message: String) -> Halt {
+        Halt::Error(ProxyError::Departed(message))
     }
 
     /// Converts the reason that a serial run has stopped. A limit counts as unsupported.
@@ -111,6 +122,15 @@ pub(crate) fn check_interrupt(interrupt: Interrupt<'_>) -> Result<(), Halt> {
 /// The class of each error that the server has sent to a process, by its code.
 pub type Errors = BTreeMap<Arc<str>, ErrorClass>;
 
+/// The work that a [`Proxy`] has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The number of runs of any kind.
+    pub runs: u64,
+    /// How often those have started a program, by a command or by a fork.
+    pub starts: u64,
+}
+
 /// A database that programs can be run against. Dropping it stops everything that it
 /// started.
 #[derive(Debug)]
@@ -133,6 +153,11 @@ impl Proxy {
     /// Returns the server's name and version, such as `PostgreSQL 18.1`.
     pub fn version(&self) -> String {
         self.database.version()
+    }
+
+    /// Returns the work since it was opened.
+    pub fn totals(&self) -> Totals {
+        self.database.totals.get()
     }
 
     /// Runs the setup of `case` on a temporary server, and returns a case whose setup is a dump of the
@@ -160,6 +185,7 @@ impl Proxy {
     }
 
     /// Runs the setup of `case`, and passes the database to `work`, which can run programs on it.
+    /// The server must be a temporary one, because the setup and the programs may create other databases.
     ///
     /// # Errors
     /// See [`ProxyError`]. A limit or an interrupt is reported as unsupported.
@@ -170,7 +196,7 @@ impl Proxy {
         work: impl FnOnce(&mut Live<'_>) -> T,
     ) -> Result<T, ProxyError> {
         self.database
-            .set_up(case, interrupt)
+            .set_up_with_others(case, interrupt)
             .map_err(Halt::into_error)?;
         let policy = execution::Policy::default();
         let mut histories = runner::Histories::default();

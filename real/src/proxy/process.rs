@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Isolation};
 use rowlock_mysql_packets::Login;
-use rowlock_program::{ConnectionId, Environment, Exit, Files, Program};
+use rowlock_program::{ConnectionId, Environment, Exit, Files, Instance, Program};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Launch, Step, StepAction};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
@@ -127,6 +127,11 @@ impl Member {
         }
     }
 
+    /// Returns its program, if that has been started.
+    pub(crate) fn instance(&self) -> Option<&Instance> {
+        self.runner()?.instance.as_ref()
+    }
+
     /// Returns whether it is a live program whose timers cannot be made to expire.
     pub(crate) fn has_real_timers(&self) -> bool {
         self.phase != Phase::Ended
@@ -196,9 +201,10 @@ fn clock(skew_micros: i64) -> impl Fn() -> i64 {
 }
 
 impl Execution<'_> {
-    /// Starts the processes of a case, and waits until each has made its first request.
+    /// Starts the processes of a case unless they have been started, and waits until each has made its
+    /// first request.
     pub(crate) fn start_processes(&mut self, case: &Case) -> Result<(), Halt> {
-        if self.policy.is_survey() && !self.members.is_empty() {
+        if !self.members.is_empty() {
             return self.settle();
         }
         let files = Files::default();
@@ -223,6 +229,8 @@ impl Execution<'_> {
                         program = program.with_stack_logger();
                     }
                     let group = match self.histories.reuse {
+                        // What such a server sends depends on its earlier runs.
+                        _ if self.keeps_servers() => None,
                         Reuse::Agreed => self.policy.tries_order().then_some(&process.group),
                         Reuse::Never | Reuse::Always => Some(&label),
                     };
@@ -273,6 +281,9 @@ impl Execution<'_> {
                 isolation: process.isolation,
                 connect: process.connect.as_ref().map(|script| script.text.clone()),
             });
+        }
+        if self.keeps_servers() {
+            self.borrow_servers(case)?;
         }
         for process in 0..self.members.len() {
             self.advance_script(process)?;
@@ -349,7 +360,8 @@ impl Execution<'_> {
                 || !c.queued.is_empty()
                 || c.running.is_some()
                 || c.withholds_output;
-            !c.is_orphan && (has_request || !c.output.is_empty() || !c.frontend.buffer.is_empty())
+            let has_traffic = has_request || !c.output.is_empty() || !c.frontend.buffer.is_empty();
+            has_traffic && !c.is_orphan && !c.is_parked
         })
     }
 
@@ -360,12 +372,18 @@ impl Execution<'_> {
         input: Input,
         is_patient: bool,
     ) -> Result<bool, Halt> {
+        if matches!(input, Input::Send(..) | Input::Request(_)) {
+            self.note_unprompted_traffic(process);
+        }
         let has_outstanding = self.has_outstanding(process);
         let listens = self
             .connections_of(process)
             .any(|at| self.connections[at].listens && !self.connections[at].is_orphan);
+        let has_parked = self
+            .connections_of(process)
+            .any(|at| self.connections[at].is_parked);
         let patience = match self.policy.patience {
-            _ if has_outstanding || !is_patient => Duration::ZERO,
+            _ if has_outstanding || has_parked || !is_patient => Duration::ZERO,
             patience if listens => patience.min(LISTENER_PATIENCE),
             patience => patience,
         };
@@ -444,6 +462,9 @@ impl Execution<'_> {
 
     /// Waits for the next request of a program that has none outstanding. Returns whether it waited.
     pub(crate) fn await_request(&mut self, process: usize) -> Result<bool, Halt> {
+        if self.unpark_if_starved(process) {
+            return Ok(true);
+        }
         let member = &self.members[process];
         if !member.is_program() || member.phase != Phase::Running || self.has_outstanding(process) {
             return Ok(false);
@@ -561,9 +582,31 @@ impl Execution<'_> {
         version: u32,
         parameters: &[(String, String)],
     ) -> Result<(), DbError> {
+        self.connections[at].version = version;
+        self.connections[at].parameters = parameters.to_vec();
+        let backend = self.connect_backend(at, &[])?;
+        let connection = &mut self.connections[at];
+        for received in &backend.greeting {
+            let key = [backend_key(connection).to_be_bytes(), [0; 4]].concat();
+            connection.output.extend(match received.kind {
+                message::BACKEND_KEY_DATA => frame(received.kind, &key),
+                kind => frame(kind, &received.body),
+            });
+        }
+        connection.backend = Some(backend);
+        Ok(())
+    }
+
+    /// Opens a session of PostgreSQL as the client of a connection has asked for it, and runs `statements`.
+    pub(super) fn connect_backend(
+        &mut self,
+        at: usize,
+        statements: &[String],
+    ) -> Result<Backend, DbError> {
         let connection = &mut self.connections[at];
         let member = &self.members[connection.process];
-        connection.parameters = parameters.to_vec();
+        let version = connection.version;
+        let parameters = &connection.parameters;
         let mut options = String::new();
         if member.isolation != Isolation::ReadCommitted {
             let level = member.isolation.name().replace(' ', "\\ ");
@@ -581,10 +624,14 @@ impl Execution<'_> {
             options += " -c enable_hashjoin=off -c enable_mergejoin=off -c enable_hashagg=off";
         }
         connection.login = format!("{version} {parameters:?} {options}");
+        let named = parameters.iter().find(|(name, _)| name == "database");
+        let named = named.map_or("", |(_, value)| value);
+        let created = self.database.created(&mut self.observer, named)?;
+        connection.database = created.map(str::to_owned);
         let mut backend = match self.database.take_spare_backend(&connection.login) {
             Some(backend) => backend,
             None => Backend::open(
-                self.database.postgres().target(),
+                &self.database.postgres_target(created),
                 version,
                 parameters,
                 &options,
@@ -592,6 +639,9 @@ impl Execution<'_> {
         };
         if let Some(script) = &member.connect {
             backend.query(script, &[])?;
+        }
+        for sql in statements {
+            backend.query(sql, &[])?;
         }
         // `SHOW` takes no snapshot and leaves no trace in the session.
         for name in [
@@ -603,15 +653,7 @@ impl Execution<'_> {
             let value = result.scalar().map(ToString::to_string);
             connection.settings.assign(name, value.as_deref());
         }
-        for received in &backend.greeting {
-            let key = [backend_key(connection).to_be_bytes(), [0; 4]].concat();
-            connection.output.extend(match received.kind {
-                message::BACKEND_KEY_DATA => frame(received.kind, &key),
-                kind => frame(kind, &received.body),
-            });
-        }
-        connection.backend = Some(backend);
-        Ok(())
+        Ok(backend)
     }
 
     /// Sends a connection's pending replies to its program. Returns whether there were any.

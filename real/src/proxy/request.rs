@@ -98,17 +98,24 @@ struct Portal {
     has_started: bool,
 }
 
-impl Portal {
-    /// Returns the messages that prepare and run its statement. `limit` is the row limit of `Execute`.
-    fn standalone(&self, prepared: &Prepared, limit: &[u8]) -> Vec<u8> {
-        let mut parse = [c_string(""), c_string(&prepared.sql)].concat();
-        parse.extend((prepared.parameter_types.len() as u16).to_be_bytes());
-        for oid in &prepared.parameter_types {
+impl Prepared {
+    /// Returns the message that prepares `sql` with the same parameters.
+    fn parse_message(&self, name: &str, sql: &str) -> Vec<u8> {
+        let mut parse = [c_string(name), c_string(sql)].concat();
+        parse.extend((self.parameter_types.len() as u16).to_be_bytes());
+        for oid in &self.parameter_types {
             // The user's types get other OIDs whenever the setup runs, so the server infers them.
             parse.extend((if *oid < FIRST_USER_OID { *oid } else { 0 }).to_be_bytes());
         }
+        frame(b'P', &parse)
+    }
+}
+
+impl Portal {
+    /// Returns the messages that prepare and run its statement. `limit` is the row limit of `Execute`.
+    fn standalone(&self, prepared: &Prepared, limit: &[u8]) -> Vec<u8> {
         let messages = [
-            frame(b'P', &parse),
+            prepared.parse_message("", &prepared.sql),
             frame(b'B', &[&[0, 0], &self.binding[..]].concat()),
             frame(b'D', b"P\0"),
             frame(b'E', &[&[0], limit].concat()),
@@ -138,6 +145,24 @@ fn format_of(codes: &[u16], index: usize) -> Format {
 }
 
 impl Frontend {
+    /// Returns the text of each statement that the client has prepared under a name.
+    pub(crate) fn named_statements(&self) -> impl Iterator<Item = &str> {
+        let named = self.statements.iter().filter(|(name, _)| !name.is_empty());
+        named.map(|(_, prepared)| &*prepared.sql)
+    }
+
+    /// Returns the message that prepares a statement of the client again, with the text that `replace`
+    /// may return for it.
+    pub(crate) fn parse_message(
+        &self,
+        name: &str,
+        replace: impl Fn(&str) -> Option<String>,
+    ) -> Option<Vec<u8>> {
+        let prepared = self.statements.get(name)?;
+        let sql = replace(&prepared.sql);
+        Some(prepared.parse_message(name, sql.as_deref().unwrap_or(&prepared.sql)))
+    }
+
     /// Removes the next complete item from the buffer. The previous request must have completed.
     pub(crate) fn next(&mut self) -> Option<Incoming> {
         if !self.has_started {

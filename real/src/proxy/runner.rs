@@ -280,6 +280,8 @@ pub(crate) struct Runner {
     skipped: Vec<(Edge, usize)>,
     /// Whether any edge was, even if the program has caught up since.
     pub(crate) has_reused: bool,
+    /// Whether it has started the program.
+    pub(crate) has_started: bool,
     /// Its inputs and reactions in this run.
     pub(crate) history: Vec<Exchange>,
 }
@@ -349,6 +351,7 @@ impl Runner {
             node: group.map(|group| histories.root(group)),
             skipped: Vec::new(),
             has_reused: false,
+            has_started: false,
             history: Vec::new(),
         }
     }
@@ -514,6 +517,7 @@ impl Runner {
                 self.program
                     .start_supervised(self.environment, self.allows_network, &self.files);
             self.instance = Some(instance.map_err(program_error)?);
+            self.has_started = true;
         }
         for (edge, at) in std::mem::take(&mut self.skipped) {
             let reaction = self.react(&edge, Some(&histories.nodes[at].reaction), interrupt)?;

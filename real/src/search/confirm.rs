@@ -23,7 +23,7 @@ use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 use super::checks::{Breach, Checks, OBSERVABLE};
 use super::differences::{Differences, OtherValues, shape};
-use super::outcome::{Baseline, SerialRuns};
+use super::outcome::{Baseline, Probe, SerialRuns};
 use super::serializable;
 use crate::harness::cached::cacheable_parts;
 use crate::harness::delete_triggers::{DeleteTriggers, STORED_PROGRAMS, may_replace};
@@ -300,6 +300,7 @@ fn serial_runs<'a>(
         case: counterexample.case,
         policy: policy(counterexample, Mode::Forced(NO_DEADLOCK_CHECK)),
         histories: None,
+        monitor: None,
         interrupt,
     }
 }
@@ -315,7 +316,8 @@ fn baseline(
     if !is_race && violation.property != Property::Failed {
         return Ok(Baseline::default());
     }
-    match serial_runs(database, counterexample, interrupt).baseline(is_race) {
+    let probe = is_race.then_some(Probe::Now);
+    match serial_runs(database, counterexample, interrupt).baseline(probe) {
         Ok(Baseline {
             endless: Some(label),
             ..

@@ -5,6 +5,7 @@
 //! with one preemption, with two, and with any number. A *preemption* is a switch away from a
 //! connection that could have continued.
 
+mod driver;
 mod findings;
 
 use std::collections::BTreeSet;
@@ -13,29 +14,29 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_model::finding::FindingKind;
-use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
-use rowlock_model::note::Note;
+use rowlock_model::Outcome;
+use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::schedule::{Event, Loss};
 use rowlock_model::verdict::{Counts, Exploration, Verdict, Violation};
-use rowlock_model::{ErrorClass, Guarantee, Outcome, Property};
 use rowlock_oracle::{KnownTurn, SearchFacts, SerialOutcomes, vacuity};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Process, StepAction, When};
 
-use self::findings::{Sighted, promising_orders};
+use self::findings::{Findings, promising_orders};
 use super::checks::{Breach, Checks, OBSERVABLE};
 use super::outcome::{Baseline, SerialRuns};
 use super::reduction::{Footprint, Options, Step, Trace, Tracker, Unfolding};
 use super::requests::rejected_request;
+use super::warm::{Inheritance, Monitor};
 use super::witness::Witness;
 use super::{Learned, Orders, SearchLimits, SearchOptions};
 use crate::proxy::connection::Unscheduled;
 use crate::proxy::database::Database;
-use crate::proxy::execution::{Execution, Policy, Purpose};
+use crate::proxy::execution::{Execution, Policy, Purpose, Startup};
 use crate::proxy::process::Phase;
 use crate::proxy::runner::{Histories, Reuse};
-use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError};
+use crate::proxy::{Errors, Halt, ProxyError};
 
 /// How long to wait before blocked statements that have no timeout count as stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,9 +55,6 @@ const MAX_BOUNDED_RUNS: u64 = 200;
 
 /// The number of consecutive runs without news after which the search gives up on an order.
 const MAX_FRUITLESS_RUNS: u32 = 50;
-
-/// The note of a search that passes although a statement was the victim of a deadlock.
-const DEADLOCK_NOTE: &str = "a deadlock can occur, and is retried or handled";
 
 /// A choice of the search. It holds the index of a connection, unless it says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -93,8 +91,10 @@ impl Execution<'_> {
     /// Returns the moves that make progress, each with its process.
     pub(super) fn work(&self) -> Vec<(usize, Move)> {
         let mut moves = Vec::new();
-        for (at, connection) in self.connections.iter().enumerate() {
-            if connection.held.is_some() {
+        let mut connections = Vec::from_iter(self.connections.iter().enumerate());
+        connections.sort_by_key(|(_, connection)| connection.number);
+        for (at, connection) in connections {
+            if connection.held.is_some() && !connection.is_parked {
                 moves.push((connection.process, Move::Release(at)));
             } else if connection.awaits_close {
                 moves.push((connection.process, Move::Disconnect(at)));
@@ -125,7 +125,7 @@ impl Execution<'_> {
     }
 }
 
-/// The findings of a search since it last started.
+/// What a search has done since it last started.
 #[derive(Debug, Default)]
 struct Progress {
     counts: Counts,
@@ -151,10 +151,8 @@ struct Progress {
     moves: Vec<(usize, Move)>,
     /// The index of the first event of each of them.
     first_events: Vec<usize>,
-    /// The findings after which the search has gone on. None covers another.
-    sighted: Vec<Sighted>,
-    /// A finding of the last run that may be an artifact of reused reactions.
-    doubtful: Option<Sighted>,
+    /// Whether an order has had other results than an earlier run predicted.
+    has_diverged: bool,
     /// Describes the first statement that could race with another process while it runs.
     inner_race: Option<String>,
     /// The largest number of steps in a run that has ended.
@@ -164,12 +162,14 @@ struct Progress {
 struct Explorer<'a> {
     case: &'a Case,
     options: &'a SearchOptions<'a>,
+    monitor: Option<&'a Monitor<'a>>,
     policy: Policy,
     progress: Progress,
+    findings: Findings,
     reduces: bool,
     /// The starts of the runs that remain of [`Orders::Promising`].
     promising: Vec<Vec<(usize, Move)>>,
-    /// The kind of the finding whose order is being repeated at the end of the search.
+    /// The kind of the finding whose order is being repeated.
     repeated: Option<FindingKind>,
     /// A description of the outcome of each run, if they are wanted.
     outcomes: Option<Vec<String>>,
@@ -179,18 +179,39 @@ struct Explorer<'a> {
     serial: Option<(SerialOutcomes, Errors)>,
 }
 
-pub(super) fn explore(
+/// What a survey leaves to the [trials](super::Trial) of fixes for its findings.
+#[derive(Debug)]
+pub struct Precedent {
+    baseline: Baseline,
+    /// Each finding, with the moves that have shown it.
+    orders: Vec<(Finding, Vec<(usize, Move)>)>,
+    pub(super) servers: Inheritance,
+}
+
+pub(super) fn explore<'a>(
     database: &mut Database,
-    case: &Case,
-    options: &SearchOptions<'_>,
+    case: &'a Case,
+    options: &'a SearchOptions<'a>,
+    monitor: Option<&'a Monitor<'a>>,
     on_run: &mut dyn FnMut(&Counts),
 ) -> Result<(Exploration, Learned), ProxyError> {
-    let mut explorer = Explorer::new(case, options);
-    let exploration = database.searching(|database| search(database, &mut explorer, on_run))?;
+    let mut explorer = Explorer::new(case, options, monitor);
+    let mut baseline = Baseline::default();
+    let exploration =
+        database.searching(|database| explorer.search(database, &mut baseline, on_run))?;
+    let servers = monitor.map(Monitor::inheritance).unwrap_or_default();
+    let orders = explorer.findings.orders();
+    let has_precedent = options.survey.is_some() && !orders.is_empty();
     let learned = Learned {
         errors: explorer.progress.errors,
         serial: explorer.serial,
         inner_race: explorer.progress.inner_race,
+        cold_reason: servers.cold_reason(),
+        precedent: has_precedent.then_some(Precedent {
+            baseline,
+            orders,
+            servers,
+        }),
     };
     Ok((exploration, learned))
 }
@@ -203,127 +224,15 @@ pub(super) fn outcomes(
 ) -> Result<Vec<String>, ProxyError> {
     let interrupt = || ControlFlow::Continue(());
     let options = SearchOptions::new(*limits, &interrupt);
-    let mut explorer = Explorer::new(case, &options);
+    let mut explorer = Explorer::new(case, &options, None);
     explorer.reduces = reduces;
     explorer.outcomes = Some(Vec::new());
-    let found = database.searching(|database| search(database, &mut explorer, &mut |_| {}))?;
+    let baseline = &mut Baseline::default();
+    let found = database.searching(|database| explorer.search(database, baseline, &mut |_| {}))?;
     match found.verdict {
         Verdict::Holds | Verdict::Vacuous(_) => Ok(explorer.outcomes.unwrap_or_default()),
         other => Err(ProxyError::Invalid(format!("{other:?}"))),
     }
-}
-
-fn search(
-    database: &mut Database,
-    explorer: &mut Explorer<'_>,
-    on_run: &mut dyn FnMut(&Counts),
-) -> Result<Exploration, ProxyError> {
-    let case = explorer.case;
-    let options = explorer.options;
-    let interrupt = options.interrupt;
-    let baseline = &mut Baseline::default();
-    check_supported(case).map_err(ProxyError::Unsupported)?;
-    let mut histories = Histories::default();
-    let has_oracle = case.guarantees.contains(&Guarantee::NoRace);
-    let mut serial = explorer.serial_runs(database, Some(&mut histories), interrupt);
-    let mut stop = None;
-    match has_oracle.then(|| serial.baseline(true)) {
-        None => {}
-        Some(Ok(learned)) => *baseline = learned,
-        Some(Err(halt)) => stop = Some(halt),
-    }
-    explorer.policy.known_turns.clear();
-    baseline.check_setup()?;
-    explorer.serial = (has_oracle && stop.is_none()).then(|| baseline.outcomes());
-    let mut verdict = loop {
-        if let Some(label) = &baseline.endless {
-            break Verdict::Vacuous(VacuousReason::NoSerialEnd(label.to_string()));
-        }
-        let prefix = stop
-            .take()
-            .map_or_else(|| explorer.next_prefix(interrupt), Err);
-        let result = match prefix {
-            Ok(Some(prefix)) => {
-                explorer.run_order(database, &mut histories, baseline, &prefix, interrupt)
-            }
-            Ok(None) => {
-                let doubt = histories.doubt().map(IncompleteReason::Program);
-                let shortfall = doubt
-                    .map(Verdict::Incomplete)
-                    .or_else(|| explorer.shortfall());
-                break shortfall.unwrap_or(Verdict::Holds);
-            }
-            Err(halt) => Err(halt),
-        };
-        on_run(&explorer.progress.counts);
-        if explorer.is_brisk() {
-            baseline.trust_data();
-        }
-        let mut serial = explorer.serial_runs(database, Some(&mut histories), interrupt);
-        match result {
-            _ if serial.reconsider(baseline) => {
-                explorer.serial = Some(baseline.outcomes());
-                explorer.restart();
-            }
-            Ok(Some(mut violation)) => {
-                explorer.observe(database, baseline, &mut violation, interrupt);
-                break Verdict::from(violation);
-            }
-            Ok(None) => {
-                if let Some(violation) = explorer.resolve_doubt(database, baseline) {
-                    break Verdict::from(violation);
-                }
-            }
-            Err(Halt::Restart) => explorer.restart(),
-            Err(Halt::Limit(reason)) => {
-                break explorer.stopped(reason, histories.doubt().is_some());
-            }
-            Err(Halt::Error(error)) => return Err(error),
-        }
-    };
-    let (passed, unrepeated) = explorer.confirm_all(database, baseline);
-    let is_partial = options.orders == Orders::Promising;
-    let partial = is_partial.then(|| "only the most promising orders were tried".to_owned());
-    let is_about_all_orders = matches!(
-        verdict,
-        Verdict::Holds
-            | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten)
-    );
-    if let Some(reason) = unrepeated.or(partial).filter(|_| is_about_all_orders) {
-        verdict = Verdict::stopped(reason);
-    }
-    let mut scope = Proxy::scope(case, &database.version());
-    if let Orders::Preemptions(count) = options.orders {
-        scope.switches = Some(count);
-    }
-    let progress = &explorer.progress;
-    let mut exploration = Exploration::new(verdict, scope);
-    exploration.counts = progress.counts.clone();
-    // It also passes if its author accepts what is for review.
-    if exploration.verdict == Verdict::Holds && passed.iter().all(Violation::is_for_review) {
-        exploration.counts.orders = Some(progress.unfolding.order_count());
-        let remarks = baseline.blind_spots().into_iter();
-        exploration.notes.extend(remarks.map(Note::coverage));
-        let mut errors = progress.errors.values();
-        if passed.is_empty() && errors.any(|class| *class == ErrorClass::Deadlock) {
-            exploration.notes.push(Note::coverage(DEADLOCK_NOTE));
-        }
-    }
-    exploration.add_violations(passed);
-    if let (Some(_), Some(text)) = (exploration.verdict.violation(), case.deployment()) {
-        exploration
-            .notes
-            .push(Note::hint(format!("found with {text}")));
-    }
-    let has_failed = exploration
-        .violations()
-        .any(|found| found.property == Property::Failed);
-    if has_failed && case.has_programs() && !has_oracle {
-        let mut serial = explorer.serial_runs(database, Some(&mut histories), interrupt);
-        // The failure stands if the serial runs cannot be completed.
-        serial.baseline(false).unwrap_or_default().check_setup()?;
-    }
-    Ok(exploration)
 }
 
 /// The longest sleep of a step, which takes that long in every run.
@@ -376,12 +285,12 @@ fn signature(events: &[Event]) -> u64 {
     events.iter().map(hash).fold(0, u64::wrapping_add)
 }
 
-/// Returns each process's moves. The index of a connection among those of its own process does
+/// Returns each process's moves. The position of a connection among those of its own process does
 /// not depend on the order in which the processes have connected.
 fn options(case: &Case, run: &Execution<'_>) -> Vec<Options> {
     let mut all = vec![Options::default(); run.members.len()];
     for (process, work) in run.work() {
-        let own = |at| run.connections_of(process).position(|other| other == at);
+        let own = |at| run.position_of(at);
         all[process].work.extend(work.map_connection(own));
         if let Move::Release(at) = work
             && !run.connections[at].is_orphan
@@ -463,17 +372,23 @@ pub(super) fn policy(case: &Case, options: &SearchOptions<'_>) -> Policy {
 }
 
 impl<'a> Explorer<'a> {
-    fn new(case: &'a Case, options: &'a SearchOptions<'a>) -> Explorer<'a> {
+    fn new(
+        case: &'a Case,
+        options: &'a SearchOptions<'a>,
+        monitor: Option<&'a Monitor<'a>>,
+    ) -> Explorer<'a> {
         let mut policy = policy(case, options);
-        if let Some(survey) = options.survey {
-            policy.purpose = Purpose::Survey;
-            policy.known_turns.clone_from(&survey.known_turns);
+        if options.survey.is_some() {
+            policy.startup = monitor.map_or(Startup::Beforehand, Monitor::startup);
+            policy.has_pools = monitor.is_some();
         }
         let mut explorer = Explorer {
             case,
             options,
+            monitor,
             policy,
             progress: Progress::default(),
+            findings: Findings::default(),
             reduces: true,
             promising: Vec::new(),
             repeated: None,
@@ -506,7 +421,6 @@ impl<'a> Explorer<'a> {
         &self,
         database: &'b mut Database,
         histories: Option<&'b mut Histories>,
-        interrupt: Interrupt<'b>,
     ) -> SerialRuns<'b>
     where
         'a: 'b,
@@ -515,8 +429,9 @@ impl<'a> Explorer<'a> {
             database,
             case: self.case,
             policy: self.policy.clone(),
-            histories: histories.filter(|_| self.policy.is_survey()),
-            interrupt,
+            histories: histories.filter(|_| self.options.survey.is_some()),
+            monitor: self.monitor,
+            interrupt: self.options.interrupt,
         }
     }
 
@@ -536,11 +451,20 @@ impl<'a> Explorer<'a> {
         };
     }
 
+    /// Returns the order of the finding that a fix is to remove, if that is to be run next.
+    fn failing_order(&self) -> Option<&'a [(usize, Move)]> {
+        let trial = self.options.trial.as_ref()?;
+        let mut orders = trial.precedent?.orders.iter();
+        let (_, moves) = orders.find(|(finding, _)| Some(finding) == trial.finding.as_ref())?;
+        (self.progress.counts.terminal_states == 0).then_some(moves)
+    }
+
     /// Returns the start of the next run, or `None` if the search is complete.
-    fn next_prefix(
-        &mut self,
-        interrupt: Interrupt<'_>,
-    ) -> Result<Option<Vec<(usize, Move)>>, Halt> {
+    fn next_prefix(&mut self) -> Result<Option<Vec<(usize, Move)>>, Halt> {
+        if let Some(moves) = self.failing_order() {
+            return Ok(Some(moves.to_vec()));
+        }
+        let interrupt = self.options.interrupt;
         let progress = &mut self.progress;
         if progress.fruitless_runs > MAX_FRUITLESS_RUNS {
             let reason = "the same order of statements keeps having different results";
@@ -584,17 +508,19 @@ impl<'a> Explorer<'a> {
     fn run_aside<T>(
         &mut self,
         database: &mut Database,
-        interrupt: Interrupt<'_>,
         work: impl FnOnce(&mut Self, &mut Execution<'_>) -> Result<T, Halt>,
     ) -> Result<T, Halt> {
-        database.restore(self.case, interrupt)?;
+        let interrupt = self.options.interrupt;
+        database.prepare_run(self.case, &self.policy, self.monitor, interrupt)?;
         let policy = self.policy.clone();
         let mut histories = Histories::default();
         let mut run = Execution::of_case(database, self.case, policy, &mut histories, interrupt)?;
         let progress = std::mem::take(&mut self.progress);
+        let findings = std::mem::take(&mut self.findings);
         self.restart();
         let result = work(self, &mut run);
         self.progress = progress;
+        self.findings = findings;
         result
     }
 
@@ -604,9 +530,8 @@ impl<'a> Explorer<'a> {
         database: &mut Database,
         baseline: &Baseline,
         moves: &[(usize, Move)],
-        interrupt: Interrupt<'_>,
     ) -> Option<Violation> {
-        let repeated = self.run_aside(database, interrupt, |explorer, run| {
+        let repeated = self.run_aside(database, |explorer, run| {
             if let Some(analysis) = run.database.analysis() {
                 run.start_witness(analysis, explorer.case.database);
             }
@@ -617,12 +542,8 @@ impl<'a> Explorer<'a> {
 
     /// Adds the trace and the cause to the violation that [`repeat`](Self::repeat) has returned. Returns
     /// `None` if that is not possible.
-    fn conclude(
-        &mut self,
-        database: &mut Database,
-        repeated: &mut Violation,
-        interrupt: Interrupt<'_>,
-    ) -> Option<()> {
+    fn conclude(&mut self, database: &mut Database, repeated: &mut Violation) -> Option<()> {
+        let interrupt = self.options.interrupt;
         let witness = self.witness.take()?;
         database.restore(self.case, interrupt).ok()?;
         let (trace, observed) = witness.conclude(database, &repeated.schedule.events, interrupt)?;
@@ -638,13 +559,12 @@ impl<'a> Explorer<'a> {
         database: &mut Database,
         baseline: &Baseline,
         violation: &mut Violation,
-        interrupt: Interrupt<'_>,
     ) -> Option<()> {
         if database.analysis().is_none() || self.policy.rewriter.is_some() {
             return None;
         }
         let moves = self.progress.moves.clone();
-        let mut repeated = self.repeat(database, baseline, &moves, interrupt)?;
+        let mut repeated = self.repeat(database, baseline, &moves)?;
         // Even a count of rows can differ, because the catalog lists the copies in `saved`.
         let course = |violation: &Violation| {
             let step = |e: &Event| (e.choice, e.outcome.as_ref().map(std::mem::discriminant));
@@ -655,7 +575,7 @@ impl<'a> Explorer<'a> {
             return None;
         }
         repeated.stacks.clone_from(&violation.stacks);
-        self.conclude(database, &mut repeated, interrupt)?;
+        self.conclude(database, &mut repeated)?;
         *violation = repeated;
         Some(())
     }
@@ -716,15 +636,15 @@ impl<'a> Explorer<'a> {
         histories: &mut Histories,
         baseline: &Baseline,
         prefix: &[(usize, Move)],
-        interrupt: Interrupt<'_>,
     ) -> Result<Option<Violation>, Halt> {
+        let interrupt = self.options.interrupt;
         if self.options.survey.is_some() {
             histories.reuse = Reuse::Always;
         }
         histories.exhausted.clear();
         let executions = self.progress.counts.executions;
         loop {
-            database.restore(self.case, interrupt)?;
+            database.prepare_run(self.case, &self.policy, self.monitor, interrupt)?;
             let policy = self.policy.clone();
             let exhausted = histories.exhausted.len();
             let result = Execution::of_case(database, self.case, policy, histories, interrupt)
@@ -754,6 +674,7 @@ impl<'a> Explorer<'a> {
         self.progress.counts.statements += sent.count() as u64;
         self.progress.counts.waits += run.waits;
         let breaches = breaches?;
+        self.monitor.map_or(Ok(()), |own| own.inspect(run))?;
         let is_lockstep = prefix.is_empty();
         if is_lockstep && self.options.orders == Orders::Promising {
             self.promising = promising_orders(&self.progress, run, self.cache());
@@ -815,6 +736,7 @@ impl<'a> Explorer<'a> {
         mut prefix: &[(usize, Move)],
     ) -> Result<Vec<Breach>, Halt> {
         let goes_on = self.options.goes_on;
+        let lacks_added_statements = self.failing_order().is_some();
         let progress = &mut self.progress;
         let is_lockstep = prefix.is_empty();
         let mut current = options(self.case, run);
@@ -872,14 +794,20 @@ impl<'a> Explorer<'a> {
                 let Options { work, faults, .. } = &current[*process];
                 work.contains(chosen) || faults.contains(chosen)
             };
+            let is_added = |(process, chosen): &(usize, Move)| {
+                let chosen = chosen.map_connection(|nth| run.connection_at(*process, nth));
+                matches!(chosen, Some(Move::Release(at))
+                    if run.connections[at].held.as_ref().is_some_and(|held| held.is_added))
+            };
             let choice;
             (choice, prefix) = match prefix {
+                [first, ..] if lacks_added_statements && is_added(first) => (*first, prefix),
                 [first, rest @ ..] if is_possible(first) => (*first, rest),
                 _ => (default, &[][..]),
             };
             let chosen = choice
                 .1
-                .map_connection(|nth| run.connections_of(choice.0).nth(nth));
+                .map_connection(|nth| run.connection_at(choice.0, nth));
             let chosen = chosen.expect("the options of a process name its own connections");
             let first_event = run.events.len();
             progress.counts.transitions += 1;
@@ -931,6 +859,7 @@ impl Progress {
         if !self.unfolding.add(trace) {
             let reason = "the same order of statements had different results in two runs";
             self.gap.get_or_insert(reason.to_owned());
+            self.has_diverged = true;
         }
         self.fruitless_runs = if size(&self.unfolding) == before {
             self.fruitless_runs + 1

@@ -8,12 +8,14 @@ mod commits;
 mod confirm;
 mod differences;
 mod explore;
+mod lazy;
 mod outcome;
 mod reduction;
 mod requests;
 mod serializable;
 mod start;
 mod transcript;
+mod warm;
 mod witness;
 
 use std::sync::Arc;
@@ -29,10 +31,15 @@ use rowlock_model::verdict::{Bounds, Counts, Exploration, Violation};
 use rowlock_oracle::{KnownTurn, SerialOutcomes};
 use rowlock_scenarios::Case;
 
+use crate::proxy::database::Database;
+use crate::proxy::warm::WarmServers;
 use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError};
 pub use confirm::ConfirmationRun;
 use confirm::Counterexample;
+pub use explore::Precedent;
+pub use lazy::LazyTable;
 pub use transcript::{RecordingOptions, Transcript};
+pub use warm::{Lessons, RecordedRequest, Recording, ServerCommand};
 
 /// The limits of [`Proxy::explore`]. Reaching one makes the verdict `incomplete`.
 #[derive(Clone, Copy, Debug)]
@@ -67,10 +74,14 @@ pub enum Orders {
 pub struct Survey {
     /// A script that inserts the initial rows. Foreign keys are not checked.
     pub rows: Arc<str>,
+    /// The tables whose rows are not in that script.
+    pub lazy_tables: Vec<Arc<LazyTable>>,
     /// The start of a serial order, as the test has run it.
     pub known_turns: Vec<KnownTurn>,
     /// The table that stands in for a cache. No process is interrupted just before it uses that.
     pub cache: &'static str,
+    /// Set if the processes are two instances of one command, which then keep running after the search.
+    pub command: Option<ServerCommand>,
 }
 
 /// A change to the case of the last [search](Proxy::explore), in order to try a fix.
@@ -83,6 +94,11 @@ pub struct Trial<'a> {
     /// The findings that may remain, with those that they cover. Any other ends the search, even if it is
     /// for review, and is not explained.
     pub tolerated: &'a [Finding],
+    /// The last search, if it has left one. The runs are then judged by its serial runs, and only a change
+    /// that passes gets its own.
+    pub precedent: Option<&'a Precedent>,
+    /// The finding of the precedent that the change is to remove. Its order is tried first.
+    pub finding: Option<Finding>,
 }
 
 /// The options of [`Proxy::explore`].
@@ -92,7 +108,7 @@ pub struct SearchOptions<'a> {
     /// The orders to cover.
     pub orders: Orders,
     /// Whether to go on after a violation that has a finding, as every search does after a run that is for
-    /// review. The order of each is repeated at the end, and it is reported only if it occurs again.
+    /// review. The order of each is repeated at once, and it is reported only if it occurs again.
     pub goes_on: bool,
     /// The rows and the requests of a test. The setup then runs only if it differs from the last one.
     pub survey: Option<&'a Survey>,
@@ -100,8 +116,9 @@ pub struct SearchOptions<'a> {
     pub trial: Option<Trial<'a>>,
     /// Stops the search.
     pub interrupt: Interrupt<'a>,
-    /// Stops the repetitions of the findings after which the search has [gone on](Self::goes_on).
-    pub last_interrupt: Interrupt<'a>,
+    /// Gets each violation after which the search [goes on](Self::goes_on), as soon as it has occurred
+    /// again. It is the verdict of the argument. A later one may take its place in the result.
+    pub on_finding: &'a dyn Fn(&Exploration),
     /// Derives the cause of a violation from what its repetition has shown.
     pub explain: fn(&mut Violation, &Observed),
 }
@@ -116,7 +133,7 @@ impl<'a> SearchOptions<'a> {
             survey: None,
             trial: None,
             interrupt,
-            last_interrupt: interrupt,
+            on_finding: &|_| {},
             explain: |_, _| {},
         }
     }
@@ -137,6 +154,11 @@ pub struct Learned {
     pub serial: Option<(SerialOutcomes, Errors)>,
     /// Describes a statement whose result may depend on the concurrent steps of another process.
     pub inner_race: Option<String>,
+    /// What the trials of fixes can build on, if it was a survey that has found something.
+    pub precedent: Option<Precedent>,
+    /// Why every run has had new processes, if they are those of a [command](Survey::command). It
+    /// completes a sentence that begins with "the server".
+    pub cold_reason: Option<String>,
 }
 
 impl Proxy {
@@ -234,11 +256,17 @@ impl Proxy {
             };
             if !keeps_setup {
                 database.forget_setup()?;
+                // They may have read the old schema.
+                *database.servers.get_mut() = WarmServers::default();
             }
-            database.rows = options.survey.map(|survey| Arc::clone(&survey.rows));
-            let result = explore::explore(database, case, options, on_run);
-            database.rows = None;
-            result
+            let Some(survey) = options.survey else {
+                return explore::explore(database, case, options, None, on_run);
+            };
+            let search = |database: &mut Database| match &survey.command {
+                Some(command) => warm::explore(database, case, options, command, on_run),
+                None => explore::explore(database, case, options, None, on_run),
+            };
+            lazy::with_rows(database, &survey.rows, &survey.lazy_tables, search)
         })
     }
 
@@ -259,9 +287,10 @@ impl Proxy {
                 case,
                 policy: explore::policy(case, options),
                 histories: None,
+                monitor: None,
                 interrupt: options.interrupt,
             };
-            serial.baseline(true)
+            serial.baseline(Some(outcome::Probe::Now))
         });
         Ok(baseline.map_err(Halt::into_error)?.outcomes())
     }

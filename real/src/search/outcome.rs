@@ -15,6 +15,7 @@ use rowlock_scenarios::Case;
 
 use super::commits::CommitLog;
 use super::explore::Move;
+use super::warm::Monitor;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::process::Phase;
@@ -75,7 +76,7 @@ pub(super) struct Start {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
     pub(super) process: usize,
-    request: Option<Arc<str>>,
+    pub(super) request: Option<Arc<str>>,
 }
 
 impl Execution<'_> {
@@ -362,7 +363,16 @@ pub(super) struct SerialRuns<'a> {
     pub(super) policy: Policy,
     /// Where a survey records the reactions of the programs.
     pub(super) histories: Option<&'a mut Histories>,
+    pub(super) monitor: Option<&'a Monitor<'a>>,
     pub(super) interrupt: Interrupt<'a>,
+}
+
+/// When the first serial order is repeated in order to learn which values are generated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Probe {
+    Now,
+    /// Once a run has differed from the serial ones. Until then, such values must be equal too.
+    Deferred,
 }
 
 /// The result of running one order.
@@ -377,10 +387,14 @@ struct Ordered {
 }
 
 /// What the processes of a case do when they run one after another.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Baseline {
     /// `None` unless `no race` applies and some order ends.
     oracle: Option<Oracle>,
+    /// The serial runs of the oracle, while the [probe](Probe) is deferred.
+    unprobed: Option<Vec<SerialRun>>,
+    /// An outcome that cannot be judged without the probe.
+    unjudged: RefCell<Option<Run>>,
     /// The label of a process that does not end, if no order does.
     pub(super) endless: Option<Arc<str>>,
     /// The groups of which a process fails in every order, each with an explanation.
@@ -403,7 +417,7 @@ pub(super) struct Baseline {
 }
 
 /// An outcome that may differ from the serial ones only in values that vary.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Suspect {
     run: Run,
     finding: Finding,
@@ -421,11 +435,12 @@ impl SerialRuns<'_> {
         let case = self.case;
         // They concern only this run.
         let known_turns = std::mem::take(&mut self.policy.known_turns);
-        self.database.restore(case, self.interrupt)?;
         let policy = Policy {
             is_serial: true,
             ..self.policy.clone()
         };
+        self.database
+            .prepare_run(case, &policy, self.monitor, self.interrupt)?;
         let mut unused = Histories::default();
         let histories = self.histories.as_deref_mut().map_or(&mut unused, |kept| {
             kept.reuse = Reuse::Never;
@@ -446,7 +461,10 @@ impl SerialRuns<'_> {
             if let Some(turn) = prefix.last() {
                 let has_ended = run.take_turn(turn)?;
                 if let Some(known) = known_turns.get(length - 1) {
-                    run.check_turn(case, known)?;
+                    match self.monitor {
+                        Some(monitor) => monitor.check_turn(&mut run, case, known, length - 1)?,
+                        None => run.check_turn(case, known)?,
+                    };
                 }
                 if !has_ended {
                     waiter = Some(turn.process);
@@ -460,6 +478,7 @@ impl SerialRuns<'_> {
                 run: run.outcome(case, &start, has_run)?,
             });
         }
+        self.monitor.map_or(Ok(()), |own| own.inspect(&run))?;
         for (process, spec) in case.processes.iter().enumerate() {
             let failure = run.describe_failure(process, &spec.group)?;
             failures.extend(failure.map(|text| (Arc::clone(&spec.group), text)));
@@ -481,6 +500,26 @@ impl SerialRuns<'_> {
     fn repeat(&mut self, order: &[Turn]) -> Result<Run, Halt> {
         let repeated = self.complete(order, false)?.map(|serial| serial.run);
         repeated.ok_or_else(|| unstable("only one of them ended"))
+    }
+
+    /// Repeats the first order, and returns the outcome if there is such an order. Fails if the monitor
+    /// finds that it has changed.
+    pub(super) fn repeat_unchanged(&mut self, baseline: &Baseline) -> Result<Option<Run>, Halt> {
+        let (Some(monitor), Some(first)) = (self.monitor, baseline.runs.first()) else {
+            return Ok(None);
+        };
+        let later = self.repeat(&baseline.first_order)?;
+        monitor.compare(self.database, self.case, [first, &later])?;
+        Ok(Some(later))
+    }
+
+    /// Makes the probe of `baseline`, if it has been deferred.
+    pub(super) fn probe(&mut self, baseline: &mut Baseline) -> Result<(), Halt> {
+        if let Some(serial) = &baseline.unprobed {
+            baseline.oracle = Some(self.learn(serial, &baseline.first_order)?);
+            baseline.unprobed = None;
+        }
+        Ok(())
     }
 
     /// Makes more serial runs if the outcome that `baseline` has just rejected may differ only in values
@@ -567,8 +606,10 @@ impl SerialRuns<'_> {
         oracle(&repetitions)
     }
 
-    /// Runs every order. Without `has_oracle`, it stops at the first in which no process fails.
-    pub(super) fn baseline(&mut self, has_oracle: bool) -> Result<Baseline, Halt> {
+    /// Runs every order. Without a `probe`, it makes no oracle, and stops at the first order in which no
+    /// process fails.
+    pub(super) fn baseline(&mut self, probe: Option<Probe>) -> Result<Baseline, Halt> {
+        let has_oracle = probe.is_some();
         let mut baseline = Baseline::default();
         let mut serial = Vec::new();
         let mut first = None;
@@ -617,7 +658,12 @@ impl SerialRuns<'_> {
             .map(|(group, text)| (&**group, text));
         baseline.setup_error = setup_error(&serial, failures).cloned();
         if let Some(order) = first.filter(|_| has_oracle) {
-            baseline.oracle = Some(self.learn(&serial, &order)?);
+            baseline.oracle = Some(if probe == Some(Probe::Deferred) {
+                baseline.unprobed = Some(serial.clone());
+                Oracle::new(&serial, &[], &self.case.ignore).map_err(Halt::invalid)?
+            } else {
+                self.learn(&serial, &order)?
+            });
             baseline.endless = None;
             let mut unseen = BTreeSet::from_iter(
                 serial
@@ -658,6 +704,35 @@ impl Baseline {
             log.watched.extend(oracle.watches().cloned());
         }
         Ok(Some(start))
+    }
+
+    /// Returns the outcome of the last run if [`judge`](Self::judge) has let it pass only because the probe
+    /// is still to be made.
+    pub(super) fn take_unjudged(&mut self) -> Option<Run> {
+        self.unjudged.take()
+    }
+
+    /// Returns whether the judge needs more of a run than its outcome.
+    pub(super) fn has_watches(&self) -> bool {
+        let mut watches = self.oracle.iter().flat_map(Oracle::watches);
+        watches.next().is_some()
+    }
+
+    /// Returns the kind of the finding that an outcome has, if any. That may then be
+    /// [reconsidered](SerialRuns::reconsider).
+    pub(super) fn objection(&self, outcome: Run, case: &Case) -> Option<FindingKind> {
+        let finding = judge(self.oracle.as_ref()?, &outcome, &[], case.database)?.finding;
+        let kind = finding.kind;
+        self.suspect.replace(Some(Suspect {
+            run: outcome,
+            finding,
+        }));
+        Some(kind)
+    }
+
+    /// Lets the last finding stand without further serial runs.
+    pub(super) fn uphold(&mut self) {
+        self.suspect.take();
     }
 
     /// Returns the outcomes, and the errors that the processes have got.
@@ -745,6 +820,10 @@ impl Baseline {
         let Some(judgment) = judge(oracle, &outcome, accesses, case.database) else {
             return Ok(None);
         };
+        if self.unprobed.is_some() {
+            self.unjudged.replace(Some(outcome));
+            return Ok(None);
+        }
         let kind = judgment.finding.kind;
         // Their data is that of a serial run, so no value that varies can have caused them.
         if matches!(kind, FindingKind::Overwrite | FindingKind::Error) {

@@ -13,8 +13,9 @@ use crate::proxy::Halt;
 use crate::proxy::execution::Execution;
 
 impl Execution<'_> {
-    /// Fails with an explanation unless a server has done what it did in a test.
-    pub(super) fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<(), Halt> {
+    /// Returns whether a server has done all that it did in a test. Fails with an explanation if it has
+    /// departed so far that a race would mean nothing.
+    pub(super) fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<bool, Halt> {
         const DETAIL_CHARS_MAX: usize = 200;
         let process = turn.process;
         let known = turn.status;
@@ -36,13 +37,13 @@ impl Execution<'_> {
         let statements = self.events.iter().filter_map(|e| e.statement.as_ref());
         let statements = statements.map(|statement| &*statement.sql);
         match turn.departure(&[result], statements, self.dialect()) {
-            None => return Ok(()),
+            None => return Ok(true),
             Some(Departure::Unwritten(table)) => {
                 self.histories.doubt_with(describe_unwritten(title, &table));
-                return Ok(());
+                return Ok(false);
             }
             Some(Departure::NoWrite) => {
-                return Err(Halt::invalid(format!(
+                return Err(Halt::departed(format!(
                     "{title} wrote in the test, but committed nothing when it was sent again"
                 )));
             }
@@ -67,7 +68,7 @@ impl Execution<'_> {
                 .take(DETAIL_CHARS_MAX),
         );
         let separator = if detail.is_empty() { "" } else { ": " };
-        Err(Halt::invalid(format!(
+        Err(Halt::departed(format!(
             "{title} got status {known} in the test, but {outcome} when it was sent \
              again{separator}{detail}"
         )))

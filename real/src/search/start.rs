@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use rowlock_model::schedule::Choice;
 use rowlock_scenarios::Case;
 
 use super::reduction::Analysis;
+use super::warm::Monitor;
 use crate::proxy::activity::Activity;
 use crate::proxy::database::Database;
-use crate::proxy::execution::{Execution, Observation, Policy};
+use crate::proxy::execution::{Execution, Observation, Policy, Startup};
 use crate::proxy::restore::SavedRows;
 use crate::proxy::runner::Histories;
 use crate::proxy::{Halt, Interrupt};
@@ -19,6 +21,20 @@ impl Database {
             |session, case| Some(Arc::new(Analysis::new(session, case)?)),
             work,
         )
+    }
+
+    /// Gets the rows ready for a run, and its servers too if they have a monitor.
+    pub(super) fn prepare_run(
+        &mut self,
+        case: &Case,
+        policy: &Policy,
+        monitor: Option<&Monitor<'_>>,
+        interrupt: Interrupt<'_>,
+    ) -> Result<(), Halt> {
+        if let Some(monitor) = monitor {
+            monitor.prepare(self, case, policy, interrupt)?;
+        }
+        self.restore(case, interrupt)
     }
 
     /// Returns the catalog of the current search, unless no steps are known to commute.
@@ -37,9 +53,10 @@ impl<'a> Execution<'a> {
         interrupt: Interrupt<'a>,
     ) -> Result<Execution<'a>, Halt> {
         let mut run = Execution::new(database, policy, histories, interrupt)?;
+        run.watch_omitted_tables()?;
         // If the run stops before it is tracked, nothing is known about what it has written.
         let mut saved = database.saved.take();
-        if run.policy.is_survey() {
+        if run.policy.startup != Startup::InRun {
             run.start_servers(case, &mut saved)?;
         }
         if let Some(analysis) = database.analysis().filter(|_| run.policy.is_search()) {
@@ -48,12 +65,31 @@ impl<'a> Execution<'a> {
         Ok(run)
     }
 
+    /// Remembers the statements on tables that warm servers have sent before their requests.
+    fn note_background_statements(&self) {
+        let Some(analysis) = self.database.analysis() else {
+            return;
+        };
+        for event in &self.events {
+            if let (Choice::Step(process, _), Some(statement)) = (event.choice, &event.statement)
+                && self.members[usize::from(process.0)].server.is_warm
+                && !analysis.reach(&statement.sql).read.is_empty()
+            {
+                let background = &mut self.database.servers.borrow_mut().background;
+                background.insert(&statement.sql, self.dialect());
+            }
+        }
+    }
+
     /// Starts the servers one after another, and forgets what they have done until they listen. The
-    /// initial rows already include its effects, so they are restored.
+    /// initial rows already include its effects, so they are restored. The same goes for what the timers
+    /// of a warm server have done since its last run.
     fn start_servers(&mut self, case: &Case, saved: &mut Option<SavedRows>) -> Result<(), Halt> {
         self.holds_requests = true;
         self.start_serial_run(case)?;
         self.holds_requests = false;
+        self.note_background_statements();
+        self.advance_pooled_sequences();
         let events = std::mem::take(&mut self.events);
         let statements = events.into_iter().filter_map(|event| event.statement);
         if let (Some(rows), Some(analysis)) = (&mut *saved, self.database.analysis()) {
@@ -65,13 +101,18 @@ impl<'a> Execution<'a> {
             }
         }
         saved.take_if(|rows| !rows.written.is_empty() && rows.restore().is_none());
+        if self.keeps_servers() {
+            self.begin_warm_run();
+        }
         self.origins.clear();
         self.observations
             .retain(|seen| matches!(seen, Observation::Failed(..)));
         self.activity = Activity::default();
         self.waits = 0;
         self.has_locked_table = false;
-        self.connections.iter_mut().for_each(|c| c.label = None);
+        for connection in &mut self.connections {
+            connection.begin_run(connection.process);
+        }
         for member in &mut self.members {
             member.requests = 0;
             member.reports.effects.clear();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::call_stack::CallStack;
+use rowlock_model::http::Request;
 use rowlock_supervisor::{Config, Environment, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
@@ -14,6 +15,7 @@ use crate::database_use::{DatabaseUse, SqliteFile, is_sqlite};
 use crate::files::PrivateView;
 use crate::http::{Client, ServerState};
 use crate::idle::{Change, Detector, LONG_GRACE, QUIET_PERIOD, SHORT_GRACE};
+use crate::output::Log;
 use crate::process::{Addresses, Process};
 use crate::procfs::{self, ThreadId, Wait};
 use crate::service::Relay;
@@ -21,8 +23,8 @@ use crate::sockets::{Backlog, Sockets};
 use crate::stack_logger::StackLogger;
 use crate::task::Task;
 use crate::{
-    Activity, Call, CallResponse, ConnectionId, Denial, Endpoint, Exit, Files, Kind, Program,
-    ProgramError, Scanning, StackLogging, network,
+    Activity, Call, CallResponse, ConnectionId, Credential, Denial, Endpoint, Exit, Files, Kind,
+    Program, ProgramError, Scanning, StackLogging, network,
 };
 
 /// How long the connections of a program that has ended may stay open without traffic. They do so
@@ -117,9 +119,12 @@ impl Instance {
         let runner = match kind {
             Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint, *stack_logging)?),
             kind => {
-                let network = allows_network.and_then(|all| {
+                let mut network = allows_network.and_then(|all| {
                     network::restriction(endpoint.address(), services, routes, all)
                 });
+                if let (Some(network), Kind::Command { ports, .. }) = (&mut network, kind) {
+                    ports.apply(network, endpoint, http.as_ref().map(Client::port));
+                }
                 if network.is_none() {
                     // Without a supervisor, there is no telling whether it uses them.
                     let relevant = services.iter().filter(|service| !service.is_ignored);
@@ -159,6 +164,18 @@ impl Instance {
     /// Returns the address that the program was given.
     pub fn endpoint(&self) -> Endpoint {
         self.sockets.endpoint()
+    }
+
+    /// Returns the port of the program's end of an open connection.
+    pub fn client_port(&self, connection: ConnectionId) -> Option<u16> {
+        self.sockets.client_port(connection)
+    }
+
+    /// Returns the fixed TCP ports that a server of a scan has asked for, in ascending order, each with
+    /// the one that it has got instead.
+    pub fn moved_ports(&self) -> Vec<(u16, u16)> {
+        let supervisor = self.supervisor().into_iter();
+        supervisor.flat_map(|s| s.usage().moved_ports).collect()
     }
 
     /// Returns the place from which the idle program sent `sql` on a connection, where it still waits
@@ -336,6 +353,17 @@ impl Instance {
         std::mem::take(&mut self.activities)
     }
 
+    /// Returns the connections that the next [`Instance::poll`] would report as opened or used. Does not
+    /// wait, and leaves an error to that call.
+    pub fn connections_with_news(&mut self) -> Vec<ConnectionId> {
+        let _ = self.advance();
+        let connection = |activity: &Activity| match activity {
+            Activity::Connected(id) | Activity::Data(id, _) => Some(*id),
+            _ => None,
+        };
+        self.activities.iter().filter_map(connection).collect()
+    }
+
     /// Waits up to `timeout` for a reason to call [`Instance::is_idle`] again: the program has sent
     /// something, or its supervisor has seen a thread begin to wait. Returns whether it was the
     /// latter. Not every wait is seen, and the thread may take a moment to fall asleep.
@@ -482,6 +510,24 @@ impl Instance {
                 .extend(client.send(title, &mut self.sockets, &output));
         }
         self.note_traffic();
+    }
+
+    /// Gives an HTTP server that has no request in progress new ones, as if it had just started.
+    pub fn serve_next(&mut self, requests: &[Request]) {
+        if let (Some(client), Runner::Process(process)) = (&mut self.http, &mut self.runner) {
+            client.begin(requests);
+            *process.output.log() = Log::default();
+        }
+    }
+
+    /// Returns the credentials in the last response of an HTTP server.
+    pub fn credentials(&self) -> Vec<Credential> {
+        self.http.as_ref().map_or(Vec::new(), Client::credentials)
+    }
+
+    /// Returns whether the program has yet to exit. Does not wait.
+    pub fn is_running(&mut self) -> bool {
+        self.advance().is_ok() && !self.has_exited
     }
 
     /// Kills an HTTP server that has responded to its requests. The next activity is its

@@ -66,7 +66,9 @@ pub use endpoint::{Endpoint, WireProtocol};
 pub use files::{Files, is_confined};
 pub use http::ServerState;
 pub use http::call::{Call, CallResponse};
-pub use http::proxy::{Exchange, HttpProxy};
+pub use http::credential::Credential;
+pub use http::journal::{Entry as JournalEntry, Worker};
+pub use http::proxy::{Exchange, HttpProxy, Reply};
 pub use instance::Instance;
 pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;
@@ -95,6 +97,7 @@ enum Kind {
         argv: Vec<String>,
         directory: Option<PathBuf>,
         variables: Vec<(&'static str, OsString)>,
+        ports: network::Ports,
     },
     Forked {
         socket: PathBuf,
@@ -130,6 +133,7 @@ impl Program {
             argv,
             directory,
             variables: Vec::new(),
+            ports: network::Ports::default(),
         })
     }
 
@@ -138,6 +142,26 @@ impl Program {
     pub fn with_variable(mut self, name: &'static str, value: impl Into<OsString>) -> Program {
         if let Kind::Command { variables, .. } = &mut self.0 {
             variables.push((name, value.into()));
+        }
+        self
+    }
+
+    /// Declares that a [command](Self::command) of a scan is a server that has been told to listen at
+    /// `port`. See [`Instance::moved_ports`].
+    #[must_use]
+    pub fn listening_at(mut self, port: u16) -> Program {
+        if let Kind::Command { ports, .. } = &mut self.0 {
+            ports.reserved = Some(port);
+        }
+        self
+    }
+
+    /// Leads the connections of a [command](Self::command) of a scan to the local port `alias` to `port`
+    /// instead, at which this process must listen.
+    #[must_use]
+    pub fn with_alias(mut self, alias: u16, port: u16) -> Program {
+        if let Kind::Command { ports, .. } = &mut self.0 {
+            ports.aliases.push((alias, port));
         }
         self
     }

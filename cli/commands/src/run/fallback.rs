@@ -75,7 +75,9 @@ impl Checker<'_> {
                 Err(ProxyError::Unsupported(cause)) => {
                     reason += &format!("; its result cannot be imported, because {cause}");
                 }
-                Err(ProxyError::Invalid(cause)) => obstacle = Some(Failure::Usage(cause)),
+                Err(ProxyError::Invalid(cause) | ProxyError::Departed(cause)) => {
+                    obstacle = Some(Failure::Usage(cause));
+                }
                 Err(ProxyError::Server(cause)) => obstacle = Some(Failure::Environment(cause)),
             }
             if obstacle.is_none() {

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rowlock_model::redact::Secrets;
+use rowlock_real::search::Recording;
+use rowlock_reports::scan::Reason;
 
 use super::state::State;
-use crate::run::HttpRequest;
 
 /// The requests that one test has sent, one after another.
 #[derive(Debug)]
@@ -45,7 +46,7 @@ pub(crate) struct Captured {
     /// concurrent.
     pub(crate) environment: String,
     /// How to send it again, or why that is impossible.
-    pub(crate) replay: Result<Replay, String>,
+    pub(crate) replay: Result<Replay, Reason>,
 }
 
 impl Captured {
@@ -74,7 +75,7 @@ pub(crate) enum Handler {
     /// The function [`PausedFork::FUNCTION`], which handles its own request whatever it receives.
     Fork(PausedFork),
     /// The application's command, with its arguments, and the request to send to it.
-    Command(Arc<[String]>, HttpRequest),
+    Command(Arc<[String]>, Recording),
 }
 
 /// A copy of the test process that was made just before a request, and is a fork server. It exits

@@ -1,18 +1,23 @@
 //! Races two requests, on a temporary server or on the simulator.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::http::Request;
-use rowlock_model::inconclusive::VacuousReason;
+use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::{DatabaseName, Dialect, Guarantee, sql_text};
 use rowlock_oracle::KnownTurn;
 use rowlock_real::proxy::Proxy;
-use rowlock_real::search::Survey;
+use rowlock_real::search::{Lessons, ServerCommand, Survey};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::policy::Policy;
-use rowlock_reports::scan::{Coverage, Race, RaceReport, Sighting};
+use rowlock_reports::real::ConfirmationReport;
+use rowlock_reports::scan::{Cost, Coverage, Race, RaceReport, Reason, Sighting};
+use rowlock_scenarios::replay::Confirmation;
+use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::scenario::{
     Body, CommandLine, External, Launch, Process, default_isolation,
 };
@@ -31,14 +36,14 @@ use crate::run::{
     Case, CaseOutcome, CheckOptions, Failure, Origin, RealServer, Scenario, Setup, Source,
     Supervision,
 };
-use crate::{Exploration, Granularity, Verdict, supervise};
+use crate::{Exploration, Granularity, Note, Verdict, Violation, supervise};
 
-/// The time limit of a race on a server. A request that hangs is noticed much earlier, and the number
-/// of runs has a limit too.
+/// The time limit of a race, as a last resort. A request that hangs is noticed much earlier, and the
+/// number of runs or states has a limit too.
 const RACE_TIME: Duration = Duration::from_secs(300);
 
-/// The time limit of a race on the simulator.
-const SIMULATION_TIME: Duration = Duration::from_secs(60);
+/// The number of states after which a race is cut short. Unlike a time, it does not depend on the load.
+const STATES_MAX: u64 = 100_000;
 
 /// The time limit for the fixes of one sighting: a constant, and a multiple of the time of its race.
 const FIX_TIME: (Duration, u32) = (Duration::from_secs(10), 3);
@@ -67,13 +72,15 @@ pub(crate) struct Effort {
     pub(crate) deadline: Option<Instant>,
 }
 
-/// Runs one race after another on one thread, and keeps its server between them.
+/// Runs one race after another on one thread, and keeps its servers between them.
 pub(crate) struct Racer<'a> {
     options: &'a ScanOptions,
     /// The server of each database that has been needed, or `None` if the simulator takes its place.
     servers: BTreeMap<&'static str, Option<Proxy>>,
     forks: WarmForks,
-    /// Why the simulator has taken the place of a server without being asked for.
+    lessons: Rc<RefCell<Lessons>>,
+    /// Why the simulator has taken the place of a server without being asked for, and why races have
+    /// needed new processes for every run.
     pub(crate) notes: Vec<String>,
 }
 
@@ -82,9 +89,63 @@ struct Racing<'a> {
     job: &'a Job,
     effort: Effort,
     wants_fixes: &'a dyn Fn(&Sighting) -> bool,
+    on_finding: &'a dyn Fn(&RaceReport),
     config: &'a CheckOptions,
     policy: &'a Policy,
+    lessons: Rc<RefCell<Lessons>>,
+    notes: &'a mut Vec<String>,
     report: RaceReport,
+}
+
+/// Turns the violations of one race into sightings.
+struct Reporter<'a> {
+    checker: &'a Checker<'a>,
+    selected: &'a SelectedCase<'a>,
+    policy: &'a Policy,
+    /// The report of the race before any run.
+    empty: RaceReport,
+    /// Whether they come from a server, which has shown each of them twice.
+    are_confirmed: bool,
+    on_finding: &'a dyn Fn(&RaceReport),
+    start: Instant,
+}
+
+impl Reporter<'_> {
+    /// Returns the sighting of a violation that a search has `found`, and passes it on unless it is accepted.
+    fn report(&self, violation: &Violation, found: &Exploration, notes: &[Note]) -> Sighting {
+        let mut sighting = Sighting::new(violation);
+        let routes = &self.empty.race.routes;
+        if self.policy.accepts(&sighting.finding, routes) {
+            return sighting;
+        }
+        let alone = Exploration {
+            counts: found.counts.clone(),
+            ..Exploration::new(Verdict::from(violation.clone()), found.scope.clone())
+        };
+        let outcome = CaseOutcome::Done(alone, notes.to_vec());
+        let case = &self.selected.named;
+        let report = sighting.report.insert(CaseReport::new(case.clone()));
+        report.is_explored = true;
+        let elapsed = self.start.elapsed();
+        self.checker
+            .add_outcome(self.selected, outcome, None, elapsed, report);
+        let server = self.empty.server.clone().filter(|_| self.are_confirmed);
+        report.confirmation = server.map(|server| ConfirmationReport {
+            case: case.clone(),
+            server,
+            has_programs: true,
+            compares_steps: false,
+            is_for_review: violation.is_for_review(),
+            confirmation: Confirmation::Confirmed(Evidence::Property),
+            ignored: Vec::new(),
+        });
+        (self.on_finding)(&RaceReport {
+            sightings: vec![sighting.clone()],
+            runs: found.counts.runs(),
+            ..self.empty.clone()
+        });
+        sighting
+    }
 }
 
 impl<'a> Racer<'a> {
@@ -93,11 +154,13 @@ impl<'a> Racer<'a> {
             options,
             servers: BTreeMap::new(),
             forks: WarmForks::default(),
+            lessons: Rc::default(),
             notes: Vec::new(),
         }
     }
 
     /// Runs a race. `wants_fixes` is called once for each violation that is not accepted.
+    /// `on_finding` gets the report so far whenever a sighting has been confirmed.
     ///
     /// # Errors
     /// Fails only if no race can run, as when the server that the user has named cannot start.
@@ -106,34 +169,39 @@ impl<'a> Racer<'a> {
         job: &Job,
         effort: Effort,
         wants_fixes: &dyn Fn(&Sighting) -> bool,
+        on_finding: &dyn Fn(&RaceReport),
     ) -> Result<RaceReport, Failure> {
         let config = self.config();
-        let mut racing = Racing {
-            job,
-            effort,
-            wants_fixes,
-            config: &config,
-            policy: &self.options.check.policy,
-            report: RaceReport {
-                race: job.race.clone(),
-                sightings: Vec::new(),
-                coverage: Coverage::Complete,
-                server: None,
-                runs: 0,
-            },
-        };
         let case = self.case(job)?;
         let name = job.state.database.name();
         if !self.servers.contains_key(name) {
             let server = self.open(&case)?;
             self.servers.insert(name, server);
         }
+        let mut racing = Racing {
+            job,
+            effort,
+            wants_fixes,
+            on_finding,
+            config: &config,
+            policy: &self.options.check.policy,
+            lessons: Rc::clone(&self.lessons),
+            notes: &mut self.notes,
+            report: RaceReport {
+                race: job.race.clone(),
+                sightings: Vec::new(),
+                coverage: Coverage::Complete,
+                server: None,
+                runs: 0,
+                cost: Cost::default(),
+            },
+        };
         let server = self.servers.get_mut(name).and_then(Option::as_mut);
         let result = supervise::catch(|| racing.run(case, server));
         if let Err(failure) = result.flatten() {
             // The next race gets a server in a known state.
             self.servers.remove(name);
-            racing.stop(failure.to_string());
+            racing.stop(Reason::Other(failure.to_string()));
         }
         Ok(racing.report)
     }
@@ -141,6 +209,7 @@ impl<'a> Racer<'a> {
     fn config(&self) -> CheckOptions {
         let mut explore = self.options.check.explore.clone();
         explore.allow_programs = true;
+        explore.limits.states = STATES_MAX;
         explore.granularity = Some(Granularity::Statement);
         CheckOptions {
             explore,
@@ -222,7 +291,7 @@ fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Reques
     let replay = captured
         .replay
         .as_ref()
-        .map_err(|reason| supervise::internal_error(reason))?;
+        .map_err(|reason| supervise::internal_error(&reason.as_str()))?;
     let mut request = Request {
         title: format!("{} {}", captured.method, captured.path).into(),
         method: "GET".to_owned(),
@@ -236,11 +305,8 @@ fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Reques
             function: PausedFork::FUNCTION.to_owned(),
             span: 0..0,
         },
-        Handler::Command(argv, sent) => {
-            request.method = sent.method.clone();
-            request.path = sent.path.clone();
-            request.headers = sent.headers.clone();
-            request.body = sent.body.clone();
+        Handler::Command(argv, recording) => {
+            request = recording.own.request.clone();
             Launch::Command(CommandLine {
                 argv: argv.to_vec(),
                 directory: None,
@@ -261,11 +327,9 @@ fn statements(script: &str, dialect: Dialect) -> Vec<&str> {
 /// refer to tables that were created earlier, which are filled earlier too.
 fn script_for_simulator(state: &State) -> String {
     let State {
-        database,
-        schema,
-        rows,
-        ..
+        database, schema, ..
     } = state;
+    let rows = &state.all_rows();
     if *database != Dialect::Postgres {
         let settings = "foreign_key_checks = 0, sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
         return format!("{schema}\nSET {settings};\n{rows}");
@@ -293,7 +357,7 @@ fn script_for_simulator(state: &State) -> String {
         .join(";\n")
 }
 
-impl Racing<'_> {
+impl<'a> Racing<'a> {
     /// Returns the scenario of a case whose setup is `script`.
     fn scenario(&self, mut case: Case, script: &str) -> Scenario {
         case.setup = Setup::from_files(&[Source::new("the schema", script)], case.database);
@@ -308,20 +372,61 @@ impl Racing<'_> {
     }
 
     /// Records why the search has not been completed.
-    fn stop(&mut self, reason: String) {
-        let is_late = self.effort.deadline.is_some_and(|at| Instant::now() > at);
-        let has_raced = self.report.runs > 0 || !self.report.sightings.is_empty();
-        self.report.coverage = if has_raced || is_late || supervise::is_interrupted() {
-            Coverage::CutShort(reason.into())
+    fn stop(&mut self, reason: Reason) {
+        // Stopping a run makes it fail in some way, which is not the cause.
+        let reason = if supervise::is_interrupted() {
+            Reason::Interrupted
+        } else if self.effort.deadline.is_some_and(|at| Instant::now() > at) {
+            Reason::OutOfTime
         } else {
-            Coverage::Skipped(reason.into())
+            reason
         };
+        let has_raced = self.report.runs > 0 || !self.report.sightings.is_empty();
+        self.report.coverage = if has_raced || reason.is_external() {
+            Coverage::CutShort(reason)
+        } else {
+            Coverage::Skipped(reason)
+        };
+    }
+
+    /// Returns what is known about the server, if it is a command.
+    fn command(&self) -> Option<ServerCommand> {
+        let recording =
+            |captured: Option<&Arc<Captured>>| match &captured?.replay.as_ref().ok()?.handler {
+                Handler::Command(_, recording) => Some(recording.clone()),
+                Handler::Fork(_) => None,
+            };
+        let requests = &self.job.requests;
+        Some(ServerCommand {
+            recordings: vec![recording(requests.first())?, recording(requests.last())?],
+            lessons: Rc::clone(&self.lessons),
+        })
+    }
+
+    fn reporter<'b>(
+        &self,
+        checker: &'b Checker<'b>,
+        selected: &'b SelectedCase<'b>,
+        are_confirmed: bool,
+    ) -> Reporter<'b>
+    where
+        'a: 'b,
+    {
+        Reporter {
+            checker,
+            selected,
+            policy: self.policy,
+            empty: self.report.clone(),
+            are_confirmed,
+            on_finding: self.on_finding,
+            start: Instant::now(),
+        }
     }
 
     /// Runs the race on `server`, or on the simulator if there is none.
     fn run(&mut self, case: Case, server: Option<&mut Proxy>) -> Result<(), Failure> {
         let job = self.job;
-        let mut checker = Checker::new(self.config, &(), 1);
+        let checker = Checker::new(self.config, &(), 1);
         let _core = self.config.explore.threads.occupy();
         let Some(proxy) = server else {
             let scenario = self.scenario(case, &script_for_simulator(&job.state));
@@ -331,31 +436,58 @@ impl Racing<'_> {
                 ..SelectedCase::new(&scenario, &scenario.cases[0])
             };
             let mut backend = Simulator::new(checker.subject(&selected), &job.known_turns);
-            return self.check(&mut checker, &mut backend, &selected, SIMULATION_TIME);
+            self.report.server = Some(backend.name());
+            let reporter = self.reporter(&checker, &selected, false);
+            let result = self.check(&mut backend, &reporter);
+            // Each program runs on its own, against the replies that the simulator has computed.
+            let runs = backend.program_runs();
+            self.report.cost = Cost {
+                all_runs: runs,
+                server_starts: self.command().map_or(0, |_| runs),
+            };
+            return result;
         };
         let scenario = self.scenario(case, &job.state.schema);
         let selected = SelectedCase::new(&scenario, &scenario.cases[0]);
         let searched = ServerCase {
             survey: Some(Survey {
                 rows: job.state.rows.as_str().into(),
+                lazy_tables: job.state.lazy_tables(),
                 known_turns: job.known_turns.clone(),
                 cache: CACHE_TABLE,
+                command: self.command(),
             }),
             ..ServerCase::new(selected.case.clone())
         };
+        let has_command = searched.survey.iter().any(|own| own.command.is_some());
+        self.report.server = Some(proxy.version());
+        let reporter = self.reporter(&checker, &selected, true);
+        let on_finding = |found: &Exploration| {
+            for violation in found.violations() {
+                reporter.report(violation, found, &[]);
+            }
+        };
+        let before = proxy.totals();
         let mut backend = Server::new(proxy, checker.subject(&selected), searched);
-        self.check(&mut checker, &mut backend, &selected, RACE_TIME)
+        backend.on_finding = &on_finding;
+        let result = self.check(&mut backend, &reporter);
+        if let Some(reason) = backend.cold_reason {
+            let routes = job.race.routes.join("` with `");
+            self.notes.push(format!(
+                "Slow: the server was started again for every run of `{routes}`, because it seems \
+                 to keep state in memory. When it kept running, it {reason}."
+            ));
+        }
+        let after = proxy.totals();
+        self.report.cost = Cost {
+            all_runs: after.runs - before.runs,
+            server_starts: u64::from(has_command) * (after.starts - before.starts),
+        };
+        result
     }
 
     /// Checks the case with a search that goes on after a violation, and reports on each of them.
-    fn check(
-        &mut self,
-        checker: &mut Checker<'_>,
-        backend: &mut dyn Backend,
-        selected: &SelectedCase<'_>,
-        time_limit: Duration,
-    ) -> Result<(), Failure> {
-        self.report.server = Some(backend.name());
+    fn check(&mut self, backend: &mut dyn Backend, reporter: &Reporter<'_>) -> Result<(), Failure> {
         let mut options = SearchOptions {
             orders: if self.effort.is_brief {
                 Orders::Promising
@@ -363,7 +495,7 @@ impl Racing<'_> {
                 Orders::Preemptions(1)
             },
             goes_on: true,
-            time_limit,
+            time_limit: RACE_TIME,
             deadline: self.effort.deadline,
         };
         let start = Instant::now();
@@ -372,7 +504,7 @@ impl Racing<'_> {
             CaseOutcome::Unsupported(problem)
             | CaseOutcome::Invalid(problem)
             | CaseOutcome::Internal(problem) => {
-                self.stop(backend.describe(&problem));
+                self.stop(backend.reason(&problem));
                 return Ok(());
             }
         };
@@ -381,32 +513,15 @@ impl Racing<'_> {
         self.report.runs = found.counts.runs();
         let findings = Vec::from_iter(found.violations().filter_map(|v| v.finding.clone()));
         for violation in found.violations() {
-            let mut sighting = Sighting::new(violation);
-            let is_new = !self
-                .policy
-                .accepts(&sighting.finding, &self.job.race.routes);
-            if is_new {
-                let verdict = Verdict::from(violation.clone());
-                let alone = Exploration {
-                    counts: found.counts.clone(),
-                    ..Exploration::new(verdict, found.scope.clone())
-                };
-                let outcome = CaseOutcome::Done(alone, notes.clone());
-                let report = sighting
-                    .report
-                    .insert(CaseReport::new(selected.named.clone()));
-                report.is_explored = true;
-                checker.add_outcome(selected, outcome, None, elapsed, report);
-                checker.add_confirmation(backend, elapsed, report);
-            }
-            if is_new
+            let mut sighting = reporter.report(violation, &found, &notes);
+            if sighting.report.is_some()
                 && !violation.is_for_review()
                 && (self.wants_fixes)(&sighting)
                 && let Some(report) = &mut sighting.report
             {
-                let fixed = checker.add_fixes(
+                let fixed = reporter.checker.add_fixes(
                     backend,
-                    selected,
+                    reporter.selected,
                     &findings,
                     &options,
                     Duration::ZERO,
@@ -419,13 +534,19 @@ impl Racing<'_> {
             }
             self.report.sightings.push(sighting);
         }
-        match found.verdict_without_violations() {
+        let reason = match found.verdict_without_violations() {
             Verdict::Holds
-            | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten) => {}
-            Verdict::Incomplete(reason) => self.stop(reason.cause().to_string()),
-            Verdict::Vacuous(reason) => self.stop(reason.to_string()),
-            other => self.stop(other.to_string()),
-        }
+            | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten) => {
+                return Ok(());
+            }
+            Verdict::Incomplete(reason) => match reason.cause() {
+                IncompleteReason::Program(cause) => Reason::Other(cause.clone()),
+                limit => Reason::Unfinished(limit.to_string()),
+            },
+            Verdict::Vacuous(reason) => Reason::Other(reason.to_string()),
+            other => Reason::Other(other.to_string()),
+        };
+        self.stop(reason);
         Ok(())
     }
 }

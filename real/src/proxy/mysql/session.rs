@@ -5,12 +5,15 @@ use std::sync::Arc;
 
 use rowlock_codec::command::tokens;
 use rowlock_model::schedule::{ProtocolStep, Statement};
-use rowlock_model::{DbError, Dialect, TransactionStatus, sql_text};
+use rowlock_model::{DbError, Dialect, Isolation, TransactionStatus, sql_text};
 use rowlock_mysql_packets::{
     ANONYMOUS_CONNECTION_ID, Command, Inbox, Login, Outbox, Parameters, kills_anonymous_connection,
 };
 
-use crate::client::mysql::{COM_INIT_DB, COM_QUERY, COM_RESET_CONNECTION, command, interpolate};
+use crate::client::Backend;
+use crate::client::mysql::{
+    COM_INIT_DB, COM_QUERY, COM_RESET_CONNECTION, COM_STMT_CLOSE, command, interpolate,
+};
 use crate::mysql::decode::Format;
 use crate::mysql::reply::{Form, Reply};
 use crate::proxy::connection::{Connection, Unscheduled};
@@ -18,6 +21,13 @@ use crate::proxy::request::{Incoming, Request, RequestEnd};
 
 /// The length of a chunk that is continued by the next one.
 const MAX_CHUNK_BYTES: usize = 0xff_ffff;
+
+/// The place of the statement's ID in the packet of a command that has one.
+const STATEMENT_ID: std::ops::Range<usize> = 5..9;
+
+/// MariaDB has had the first name only since 11.1, and MySQL 8 lacks the second.
+const ISOLATION_QUERY: &str =
+    "SHOW VARIABLES WHERE Variable_name IN ('transaction_isolation', 'tx_isolation')";
 
 /// Returns whether `sql` may contain `LOCK TABLES`.
 pub(super) fn mentions_lock(sql: &str) -> bool {
@@ -32,10 +42,14 @@ pub(crate) struct Session {
     /// `None` until the client has answered the greeting.
     pub(crate) login: Option<Login>,
     /// The name of the server's database, which the one in the handshake stands for.
-    database: String,
+    pub(super) database: String,
     /// The statement that sets the process's isolation level, which a reset undoes.
     pub(super) isolation_sql: String,
+    /// Whether the client is known to have set a level of its own.
+    has_own_isolation: bool,
     statements: BTreeMap<u32, (Arc<str>, Parameters)>,
+    /// The server's ID for each statement that has been prepared again, by the ID that the client knows.
+    substitutes: BTreeMap<u32, u32>,
     /// The reply to the held or running request, if it has one.
     reply: Option<Reply>,
     /// The reply to a statement that a fix has added before that request.
@@ -106,7 +120,18 @@ impl Session {
         }
         let mut request = request(bytes, None);
         let text = |bytes: &[u8]| Arc::<str>::from(String::from_utf8_lossy(bytes));
-        let form = match Command::parse(&packet.body) {
+        let parsed = Command::parse(&packet.body);
+        if let Ok(
+            Command::Execute(id, _)
+            | Command::SendLongData(id, ..)
+            | Command::CloseStatement(id)
+            | Command::ResetStatement(id),
+        ) = parsed
+            && let Some(substitute) = self.substitutes.get(&id)
+        {
+            request.bytes[STATEMENT_ID].copy_from_slice(&substitute.to_le_bytes());
+        }
+        let form = match parsed {
             Ok(Command::Quit) => return Some(Incoming::End),
             Ok(Command::Unsupported(feature)) => return Some(Incoming::Unsupported(feature)),
             Ok(Command::Query(sql)) if kills_anonymous_connection(&text(sql)) => {
@@ -128,6 +153,7 @@ impl Session {
             // The user stays the same, as it is not the client's anyway.
             Ok(Command::ResetConnection | Command::ChangeUser(_)) => {
                 self.statements.clear();
+                self.substitutes.clear();
                 request.bytes = command(COM_RESET_CONNECTION, "");
                 request.statement = Some(Statement {
                     batch: true,
@@ -155,6 +181,7 @@ impl Session {
             }
             Ok(Command::CloseStatement(id)) => {
                 self.statements.remove(&id);
+                self.substitutes.remove(&id);
                 None
             }
             Ok(Command::ResetStatement(id)) => {
@@ -170,6 +197,40 @@ impl Session {
         }
         self.reply = form.map(Reply::new);
         Some(Incoming::Request(request))
+    }
+
+    /// Prepares those statements of an idle session again for which `replace` returns a text.
+    pub(crate) fn prepare_again(
+        &mut self,
+        backend: &mut Backend,
+        replace: impl Fn(&str) -> Option<String>,
+    ) -> Result<(), DbError> {
+        for (id, (sql, _)) in &self.statements {
+            if let Some(text) = replace(sql) {
+                // No statement has the ID 0, so the client gets an error for an invalid text.
+                let new = backend.prepare_mysql(&text)?.unwrap_or(0);
+                let old = self.substitutes.insert(*id, new).unwrap_or(*id);
+                backend.send(&command(COM_STMT_CLOSE, &old.to_le_bytes()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes the level of an idle session's process from `last`. One that the client has set remains.
+    pub(crate) fn change_isolation(
+        &mut self,
+        backend: &mut Backend,
+        last: Isolation,
+        new: Isolation,
+    ) -> Result<(), DbError> {
+        let rows = backend.query(ISOLATION_QUERY, &[])?.rows;
+        let current = rows.first().map(|row| row[1].to_string().replace('-', " "));
+        self.has_own_isolation |= current.is_some_and(|own| !own.eq_ignore_ascii_case(last.name()));
+        self.isolation_sql = format!("SET SESSION TRANSACTION ISOLATION LEVEL {}", new.name());
+        if !self.has_own_isolation {
+            backend.query(&self.isolation_sql, &[])?;
+        }
+        Ok(())
     }
 
     /// Keeps the next reply from the client.

@@ -1,7 +1,7 @@
 //! Keeps the findings of a search, and chooses the statement to blame for each.
 //!
 //! A search goes on after a run that is for review, and if it is told to, after any other finding. It
-//! keeps one order for each [`Finding`] that no other covers. At the end it runs each of those again,
+//! keeps one order for each [`Finding`] that no other covers. It runs each of those again at once,
 //! which confirms and explains it.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::schedule::{Choice, Schedule, Statement, StatementKind};
 use rowlock_model::sql_text::{Verb, is_named};
-use rowlock_model::verdict::Violation;
+use rowlock_model::verdict::{Verdict, Violation};
 use rowlock_model::{DbError, ErrorClass, Guarantee, Outcome, Property};
 
 use super::{Explorer, Move, Progress};
@@ -19,10 +19,43 @@ use crate::proxy::execution::Execution;
 use crate::proxy::process::Member;
 use crate::search::checks::{Breach, Checks};
 use crate::search::outcome::Baseline;
+use crate::search::warm::{Monitor, Symptom};
+
+/// The violations after which a search has gone on.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// None of them supersedes another.
+    sighted: Vec<Sighted>,
+    /// Those among them whose orders have yet to be repeated.
+    pending: Vec<Sighted>,
+    /// Those whose repetitions had a violation, each with that.
+    confirmed: Vec<(Sighted, Violation)>,
+    /// A finding of the last run that may be an artifact of reused reactions.
+    doubtful: Option<Sighted>,
+    /// The reason if a repetition has not been as severe as its sighting.
+    pub(super) unrepeated: Option<String>,
+}
+
+impl Findings {
+    /// Returns what the repetitions have shown, the most severe first.
+    pub(super) fn violations(&self) -> Vec<Violation> {
+        let mut all = Vec::from_iter(&self.confirmed);
+        all.sort_by_key(|(sighted, _)| &sighted.finding);
+        all.into_iter().map(|(_, found)| found.clone()).collect()
+    }
+
+    /// Returns the finding of each of those, with the moves that lead to it.
+    pub(super) fn orders(&self) -> Vec<(Finding, Vec<(usize, Move)>)> {
+        let order = |(sighted, found): &(Sighted, Violation)| {
+            Some((found.finding.clone()?, sighted.moves.clone()))
+        };
+        self.confirmed.iter().filter_map(order).collect()
+    }
+}
 
 /// A violation after which the search has gone on, and an order that has shown it.
-#[derive(Debug)]
-pub(super) struct Sighted {
+#[derive(Clone, Debug)]
+struct Sighted {
     /// It has no schedule yet.
     violation: Violation,
     finding: Finding,
@@ -32,6 +65,11 @@ pub(super) struct Sighted {
 }
 
 impl Sighted {
+    /// Returns whether a repetition has a finding that is at least as severe.
+    fn is_borne_out_by(&self, repeated: &Violation) -> bool {
+        repeated.finding.as_ref().map(|found| found.kind) <= Some(self.finding.kind)
+    }
+
     /// Returns whether there is no reason to report `other` beside it.
     fn supersedes(&self, other: &Sighted) -> bool {
         if self.finding == other.finding {
@@ -234,7 +272,7 @@ pub(super) fn promising_orders(
 
 impl Explorer<'_> {
     /// Returns the violation of a run, without its schedule, if it ends the search. The others are kept for
-    /// the end.
+    /// their confirmation.
     pub(super) fn triage(
         &mut self,
         run: &Execution<'_>,
@@ -266,7 +304,7 @@ impl Explorer<'_> {
                 continue;
             }
             if has_reused && sighted.finding.kind == FindingKind::Answer {
-                self.progress.doubtful = Some(sighted);
+                self.findings.doubtful = Some(sighted);
             } else if let Some(violation) = self.keep(sighted) {
                 return Some(violation);
             }
@@ -276,33 +314,34 @@ impl Explorer<'_> {
 
     /// Returns whether a finding is neither known nor tolerated.
     fn is_new(&self, sighted: &Sighted) -> bool {
-        let mut known = self.progress.sighted.iter();
+        let mut known = self.findings.sighted.iter();
         let mut tolerated = self.options.trial.iter().flat_map(|trial| trial.tolerated);
         !known.any(|known| known.supersedes(sighted))
             && !tolerated.any(|finding| finding.covers(&sighted.finding))
     }
 
-    /// Keeps a new finding for the end. Returns its violation instead if it refutes a fix.
+    /// Keeps a new finding. Returns its violation instead if it refutes a fix.
     fn keep(&mut self, sighted: Sighted) -> Option<Violation> {
         if self.options.trial.is_some() {
             return Some(sighted.violation);
         }
-        let all = &mut self.progress.sighted;
-        all.retain(|known| !sighted.supersedes(known));
-        all.push(sighted);
+        for all in [&mut self.findings.sighted, &mut self.findings.pending] {
+            all.retain(|known| !sighted.supersedes(known));
+            all.push(sighted.clone());
+        }
         None
     }
 
     /// Runs the last order again if only an answer was wrong in it, and that may have been the text of an
-    /// earlier run. It cannot wait for the end, because it would hide a true finding with the same
-    /// subjects. Returns a violation that ends the search.
+    /// earlier run. If it were kept, it would hide a true finding with the same subjects.
+    /// Returns a violation that ends the search.
     pub(super) fn resolve_doubt(
         &mut self,
         database: &mut Database,
         baseline: &Baseline,
     ) -> Option<Violation> {
-        let sighted = self.progress.doubtful.take()?;
-        let is_artifact = self.run_aside(database, self.options.interrupt, |explorer, run| {
+        let sighted = self.findings.doubtful.take()?;
+        let is_artifact = self.run_aside(database, |explorer, run| {
             let mut checks = Checks::new(explorer.case, None, baseline, run)?;
             run.start_processes(explorer.case)?;
             let breaches = explorer.follow(run, &mut checks, &sighted.moves)?;
@@ -331,61 +370,101 @@ impl Explorer<'_> {
         }
     }
 
-    /// Repeats the violations after which the search has gone on, the most severe first. Returns what the
-    /// repetitions have shown, and the reason if any has not been as severe.
-    pub(super) fn confirm_all(
+    /// Repeats the orders of the findings that are new, and passes on those that occur again. Returns true
+    /// if the oracle has learned something that voids the search so far.
+    pub(super) fn confirm_new_findings(
         &mut self,
         database: &mut Database,
         baseline: &mut Baseline,
-    ) -> (Vec<Violation>, Option<String>) {
-        let mut all = std::mem::take(&mut self.progress.sighted);
-        all.sort_by(|a, b| a.finding.cmp(&b.finding));
-        let interrupt = self.options.last_interrupt;
-        let mut confirmed = Vec::new();
-        let mut are_all_repeated = true;
-        for sighted in all {
-            let mut repeated = self.confirm(database, baseline, &sighted);
-            // A value that follows the clock may have been the same in all runs of a short search.
-            let has_changed = |found: &Violation| found.finding.as_ref() != Some(&sighted.finding);
-            if repeated.as_ref().is_some_and(has_changed)
-                && self
-                    .serial_runs(database, None, interrupt)
-                    .reconsider(baseline)
-            {
-                repeated = self.confirm(database, baseline, &sighted);
+    ) -> bool {
+        for sighted in std::mem::take(&mut self.findings.pending) {
+            let monitor = self.monitor.filter(|monitor| monitor.is_warm());
+            let repeated = match monitor {
+                Some(monitor) if monitor.check().is_err() => return false,
+                Some(monitor) => self.repeat_on_second_pair(database, baseline, monitor, &sighted),
+                // If it does not occur with a stack logger, that may be the reason.
+                None => [true, false].into_iter().find_map(|logs_stacks| {
+                    self.repeat_sighted(database, baseline, &sighted, logs_stacks)
+                }),
+            };
+            let witness = self.witness.take();
+            // A value that follows the clock may have been the same in all runs so far.
+            let finding = repeated.as_ref().and_then(|found| found.finding.as_ref());
+            if finding == Some(&sighted.finding) {
+                baseline.uphold();
+            } else if self.serial_runs(database, None).reconsider(baseline) {
+                return true;
             }
-            are_all_repeated &= repeated.as_ref().is_some_and(|found| {
-                let kind = found.finding.as_ref().map(|finding| finding.kind);
-                kind <= Some(sighted.finding.kind)
-            });
-            confirmed.extend(repeated);
+            if !repeated.iter().any(|found| sighted.is_borne_out_by(found)) {
+                let reason = "an order had a wrong outcome, but not when it was repeated";
+                let interruption = (self.options.interrupt)().break_value();
+                if let (Some(monitor), None) = (monitor, &interruption) {
+                    monitor.raise(Symptom::Unconfirmed);
+                }
+                self.findings.unrepeated = interruption.or_else(|| Some(reason.to_owned()));
+            }
+            if let Some(mut violation) = repeated {
+                self.witness = witness;
+                self.conclude(database, &mut violation);
+                let verdict = Verdict::from(violation.clone());
+                (self.options.on_finding)(&self.exploration(database, verdict));
+                let confirmed = &mut self.findings.confirmed;
+                confirmed.retain(|(known, _)| !sighted.supersedes(known));
+                confirmed.push((sighted, violation));
+            }
         }
-        let unrepeated = (!are_all_repeated).then(|| {
-            let reason = "an order had a wrong outcome, but not when it was repeated";
-            let interruption = interrupt().break_value();
-            interruption.unwrap_or_else(|| reason.to_owned())
-        });
-        (confirmed, unrepeated)
+        false
     }
 
-    /// Runs the order of a finding again, and explains it. Returns `None` if nothing is wrong then.
-    fn confirm(
+    /// Runs the order of a finding again. Returns `None` if nothing is wrong then.
+    fn repeat_sighted(
         &mut self,
         database: &mut Database,
         baseline: &Baseline,
         sighted: &Sighted,
+        logs_stacks: bool,
     ) -> Option<Violation> {
-        let interrupt = self.options.last_interrupt;
         self.repeated = Some(sighted.finding.kind);
-        // If it does not occur with a stack logger, that may be the reason.
-        let repeated = [true, false].into_iter().find_map(|logs_stacks| {
-            self.policy.logs_stacks = logs_stacks;
-            self.repeat(database, baseline, &sighted.moves, interrupt)
-        });
+        self.policy.logs_stacks = logs_stacks;
+        let repeated = self.repeat(database, baseline, &sighted.moves);
         self.repeated = None;
         self.policy.logs_stacks = false;
-        let mut violation = repeated?;
-        self.conclude(database, &mut violation, interrupt);
-        Some(violation)
+        repeated
+    }
+
+    /// Runs the order of a finding on the other pair of warm servers, between two serial runs that show
+    /// that neither pair remembers anything that matters. If that fails, a new pair gets one more try.
+    fn repeat_on_second_pair(
+        &mut self,
+        database: &mut Database,
+        baseline: &Baseline,
+        monitor: &Monitor<'_>,
+        sighted: &Sighted,
+    ) -> Option<Violation> {
+        let passes_control = |explorer: &Self, database: &mut Database| {
+            let mut serial = explorer.serial_runs(database, None);
+            serial.policy.logs_stacks = true;
+            let Ok(Some(outcome)) = serial.repeat_unchanged(baseline) else {
+                return false;
+            };
+            // A body may name its instance, which cannot explain wrong data.
+            baseline
+                .objection(outcome, explorer.case)
+                .is_none_or(|kind| kind == FindingKind::Answer && sighted.finding.kind != kind)
+        };
+        loop {
+            let is_new = !database.servers.get_mut().pair(true).is_running();
+            if passes_control(self, database)
+                && let Some(repeated) = self.repeat_sighted(database, baseline, sighted, true)
+                && sighted.is_borne_out_by(&repeated)
+                && passes_control(self, database)
+            {
+                return Some(repeated);
+            }
+            monitor.replace_second_pair(database);
+            if is_new || (self.options.interrupt)().is_break() {
+                return None;
+            }
+        }
     }
 }

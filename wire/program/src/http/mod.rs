@@ -1,7 +1,10 @@
 //! The client of a program that is an HTTP server. The caller decides when each request is sent.
 
 pub(crate) mod call;
+pub(crate) mod credential;
+pub(crate) mod journal;
 mod log;
+mod markup;
 mod port;
 pub(crate) mod proxy;
 mod response;
@@ -13,6 +16,7 @@ use std::sync::Arc;
 use rowlock_model::http::{Request, Response};
 use rowlock_model::redact;
 
+use self::credential::Credential;
 use self::port::Port;
 use crate::sockets::Sockets;
 use crate::{Activity, ConnectionId, Exit};
@@ -77,10 +81,29 @@ pub(crate) struct Client {
     /// The length of the server's output when the first request was sent.
     banner_bytes: usize,
     has_exited_unsuccessfully: bool,
+    /// The last response, as it has arrived.
+    last_response: Vec<u8>,
 }
 
 impl Client {
     pub(crate) fn new(requests: &[Request]) -> io::Result<Client> {
+        let mut client = Client {
+            port: Port::reserve()?,
+            is_listening: false,
+            unsent: Vec::new(),
+            in_progress: BTreeMap::new(),
+            sent: 0,
+            failures: Vec::new(),
+            banner_bytes: 0,
+            has_exited_unsuccessfully: false,
+            last_response: Vec::new(),
+        };
+        client.begin(requests);
+        Ok(client)
+    }
+
+    /// Forgets the earlier requests, and makes these the unsent ones.
+    pub(crate) fn begin(&mut self, requests: &[Request]) {
         redact::remember(|secrets| {
             for request in requests {
                 secrets.add_request(&request.path, &request.body);
@@ -89,16 +112,17 @@ impl Client {
                 }
             }
         });
-        Ok(Client {
-            port: Port::reserve()?,
-            is_listening: false,
-            unsent: requests.to_vec(),
-            in_progress: BTreeMap::new(),
-            sent: 0,
-            failures: Vec::new(),
-            banner_bytes: 0,
-            has_exited_unsuccessfully: false,
-        })
+        self.unsent = requests.to_vec();
+        self.sent = 0;
+        self.failures.clear();
+        self.banner_bytes = 0;
+        self.last_response.clear();
+    }
+
+    /// Returns the credentials in the last response.
+    pub(crate) fn credentials(&self) -> Vec<Credential> {
+        let message = response::message(&self.last_response, false, true);
+        message.map_or(Vec::new(), |message| message.credentials())
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -185,6 +209,7 @@ impl Client {
         let (request, received) = self.in_progress.get_mut(&id)?;
         received.extend(bytes);
         let response = response::parse(request, received, is_closed)?;
+        self.last_response = std::mem::take(received);
         self.in_progress.remove(&id);
         Some(self.complete(response))
     }

@@ -15,6 +15,7 @@ use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::Errors;
 pub(crate) use rowlock_real::search::Orders;
 use rowlock_reports::real::ConfirmationReport;
+use rowlock_reports::scan::Reason;
 
 pub(crate) use self::server::{Server, ServerCase};
 pub(crate) use self::simulator::Simulator;
@@ -36,7 +37,7 @@ pub(crate) trait Backend {
     fn search(&mut self, options: &SearchOptions) -> Result<Attempt, Failure>;
 
     /// Returns the reason to give for a case that has been skipped because of a problem in its outcome.
-    fn describe(&self, problem: &Diagnostic) -> String;
+    fn reason(&self, problem: &Diagnostic) -> Reason;
 
     /// Returns whether a real server agrees with a violation of the last search, which has `spent` this
     /// time. Returns `None` if that is not wanted.

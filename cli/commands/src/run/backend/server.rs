@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock::internals::run::vacuous_hint;
+use rowlock_model::finding::Finding;
 use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::{Errors, Interrupt, Proxy, ProxyError};
-use rowlock_real::search::{self, SearchLimits, Survey};
+use rowlock_real::search::{self, Precedent, SearchLimits, Survey};
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::Reason;
-use rowlock_scenarios::replay::Confirmation;
-use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::scenario::{Process, Step, StepAction};
 
 use super::{Backend, Orders, SearchOptions, Subject, Trial, TrialLimits, Trials};
@@ -20,9 +19,6 @@ use crate::report::Diagnostic;
 use crate::run::real::{self, Servers};
 use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
 use crate::{Counts, Exploration, Granularity, Note, Progress, Verdict, Violation, supervise};
-
-/// The time that remains after a limit to confirm what a search has found before it.
-const CONFIRMATION_TIME: Duration = Duration::from_secs(15);
 
 /// The number of runs that the search of one change may have: a constant, and a multiple of the runs
 /// of the finding. All searches together may have `SEARCHES` times as many.
@@ -62,6 +58,14 @@ pub(crate) struct Server<'a> {
     last: SearchOptions,
     /// Its serial outcomes if it has needed them, and the errors that occur without any change.
     serial: Option<(SerialOutcomes, Errors)>,
+    /// Whether the last search was given up because a request departed from its test.
+    has_departed: bool,
+    /// What it has left to the trials of fixes.
+    precedent: Option<Precedent>,
+    /// See [`Learned::cold_reason`](search::Learned::cold_reason).
+    pub(crate) cold_reason: Option<String>,
+    /// See [`SearchOptions::on_finding`](search::SearchOptions::on_finding).
+    pub(crate) on_finding: &'a dyn Fn(&Exploration),
 }
 
 /// Says what a search on a real server has left out, if anything.
@@ -104,6 +108,10 @@ impl<'a> Server<'a> {
             searched,
             last: SearchOptions::of_check(subject.config, subject.selected.case),
             serial: None,
+            has_departed: false,
+            precedent: None,
+            cold_reason: None,
+            on_finding: &|_| {},
         }
     }
 
@@ -193,6 +201,7 @@ impl Backend for Server<'_> {
 
     fn search(&mut self, options: &SearchOptions) -> Result<Attempt, Failure> {
         self.last = *options;
+        self.has_departed = false;
         let Subject {
             selected,
             progress: observer,
@@ -209,16 +218,8 @@ impl Backend for Server<'_> {
             observer.update(&selected.named, &progress, start.elapsed());
         };
         let stop = interruption(options.time_limit, options.deadline);
-        let last_limit = match options.time_limit {
-            Duration::ZERO => Duration::ZERO,
-            limit => limit.saturating_add(CONFIRMATION_TIME),
-        };
-        let last_stop = interruption(
-            last_limit,
-            options.deadline.map(|at| at + CONFIRMATION_TIME),
-        );
         let proxy_options = search::SearchOptions {
-            last_interrupt: &last_stop,
+            on_finding: self.on_finding,
             ..proxy_options(self.subject, &self.searched, options, &stop)
         };
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
@@ -228,6 +229,8 @@ impl Backend for Server<'_> {
         {
             Ok((mut found, learned)) => {
                 self.serial = learned.serial;
+                self.precedent = learned.precedent;
+                self.cold_reason = learned.cold_reason;
                 // A fix need not remove the errors that belong to other violations.
                 if let Some((_, errors)) = self.serial.as_mut().filter(|_| options.goes_on) {
                     errors.extend(learned.errors);
@@ -239,32 +242,31 @@ impl Backend for Server<'_> {
             }
             Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
             Err(ProxyError::Invalid(message)) => CaseOutcome::Invalid(diagnostic(message)),
+            Err(ProxyError::Departed(message)) => {
+                self.has_departed = true;
+                CaseOutcome::Invalid(diagnostic(message))
+            }
             Err(ProxyError::Unsupported(message)) => CaseOutcome::Unsupported(diagnostic(message)),
         };
         Ok(Rejected::Nothing.with(outcome))
     }
 
-    fn describe(&self, problem: &Diagnostic) -> String {
-        problem.title.clone()
+    fn reason(&self, problem: &Diagnostic) -> Reason {
+        if self.has_departed {
+            Reason::Departed(problem.title.clone())
+        } else {
+            Reason::Other(problem.title.clone())
+        }
     }
 
     fn confirm(
         &mut self,
-        violation: &Violation,
+        _: &Violation,
         _: Duration,
         _: &mut Servers,
     ) -> Result<Option<ConfirmationReport>, Failure> {
-        // A scan tells the findings that a server has repeated from those of the simulator.
-        let is_scan = self.searched.survey.is_some();
-        Ok(is_scan.then(|| ConfirmationReport {
-            case: self.subject.selected.named.clone(),
-            server: self.name(),
-            has_programs: self.searched.case.has_programs(),
-            compares_steps: false,
-            is_for_review: violation.is_for_review(),
-            confirmation: Confirmation::Confirmed(Evidence::Property),
-            ignored: Vec::new(),
-        }))
+        // It is the real server.
+        Ok(None)
     }
 
     fn trials(&mut self, found: &Exploration, limits: &TrialLimits) -> Box<dyn Trials + '_> {
@@ -287,6 +289,11 @@ impl Backend for Server<'_> {
             runs_max,
             runs_left: runs_max * SEARCHES,
             serial: self.serial.clone(),
+            precedent: self.precedent.as_ref(),
+            finding: found
+                .verdict
+                .violation()
+                .and_then(|own| own.finding.clone()),
         })
     }
 }
@@ -302,6 +309,9 @@ struct ServerTrials<'a> {
     runs_left: u64,
     /// The serial outcomes and errors of the last search, if it has needed them.
     serial: Option<(SerialOutcomes, Errors)>,
+    precedent: Option<&'a Precedent>,
+    /// The finding to remove.
+    finding: Option<Finding>,
 }
 
 impl<'a> ServerTrials<'a> {
@@ -318,6 +328,8 @@ impl<'a> ServerTrials<'a> {
                 rewriter: Arc::clone(&trial.rewriter),
                 setup: trial.setup,
                 tolerated: trial.tolerated,
+                precedent: self.precedent,
+                finding: self.finding.clone(),
             }),
             ..proxy_options(self.subject, self.searched, &self.options, interrupt)
         }

@@ -1,0 +1,201 @@
+//! Recognizes, in the runs of one race, that a server has remembered something from an earlier run.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use rowlock_oracle::{Run, Table, compared_columns};
+
+/// The length from which a word counts as a token or a time, and not as an amount or a state.
+const LONG_WORD_CHARS: usize = 8;
+
+/// The same for the digits before the point of a number. Seconds since 1970 have ten.
+const LONG_NUMBER: f64 = 1e9;
+
+/// A table and one of its columns.
+pub(super) type Column = (Arc<str>, Arc<str>);
+
+/// A sign of state in the memory of a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::search) enum Symptom {
+    /// A request has not done what it did in its test.
+    Departure {
+        process: usize,
+        /// Whether it started from the same rows as there.
+        has_own_rows: bool,
+        /// Whether it was in the first run of the race.
+        is_first_run: bool,
+    },
+    /// A request no longer uses this table, although the database has told it nothing new.
+    Skipped(Arc<str>),
+    /// The first serial order now leaves other values in this column.
+    Drift(Column),
+    /// It now has other answers, other effects or another number of rows.
+    OtherOutcome,
+    /// Other instances have not shown a finding again.
+    Unconfirmed,
+}
+
+impl fmt::Display for Symptom {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Symptom::Departure { .. } => write!(f, "did not repeat what it did in the test"),
+            Symptom::Skipped(table) => write!(f, "no longer used the table `{table}`"),
+            Symptom::Drift((table, column)) => {
+                write!(f, "wrote other values to `{table}.{column}` each time")
+            }
+            Symptom::OtherOutcome => write!(f, "gave the same requests another result"),
+            Symptom::Unconfirmed => write!(f, "gave a result that other processes did not"),
+        }
+    }
+}
+
+/// The tables that a statement uses, by their folded names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Access {
+    pub(super) tables: BTreeSet<Arc<str>>,
+    /// The table that it names in order to write it, if it is a write.
+    pub(super) target: Option<Arc<str>>,
+}
+
+/// The statements of one request in one run, each with a hash of its result.
+pub(super) type Sample = Vec<(Arc<Access>, u64)>;
+
+/// Returns a table among `written` that a request has used in an `earlier` run, and should have used in a
+/// `later` one too, because it has had the same results up to that statement. A server may well cache
+/// the other tables.
+pub(super) fn skipped_table(
+    earlier: &Sample,
+    later: &Sample,
+    written: &BTreeSet<Arc<str>>,
+) -> Option<Arc<str>> {
+    let mut unmatched = Vec::from_iter(later);
+    for (access, result) in earlier {
+        // The locking clause of a fix can make a statement reach more tables.
+        let is_counterpart = |other: &Access| {
+            other.target == access.target && other.tables.is_superset(&access.tables)
+        };
+        match unmatched
+            .iter()
+            .position(|(other, _)| is_counterpart(other))
+        {
+            Some(at) if unmatched.remove(at).1 == *result => {}
+            Some(_) => return None,
+            None => {
+                let read = || access.tables.intersection(written).next();
+                if let Some(table) = access.target.as_ref().or_else(read) {
+                    return Some(Arc::clone(table));
+                }
+            }
+        }
+    }
+    None
+}
+
+/// Returns the tables among `written` that some statements read without being writes.
+pub(super) fn tables_read<'a>(
+    accesses: impl IntoIterator<Item = &'a Arc<Access>>,
+    written: &BTreeSet<Arc<str>>,
+) -> BTreeSet<Arc<str>> {
+    let reads = accesses.into_iter().filter(|own| own.target.is_none());
+    reads.flat_map(|read| &read.tables & written).collect()
+}
+
+/// Returns the words of a value that are too short for a token or a time.
+fn short_words(text: &str) -> Vec<&str> {
+    let is_short = |word: &&str| match word.parse::<f64>() {
+        Ok(number) if !word.contains(char::is_alphabetic) => number.abs() < LONG_NUMBER,
+        _ => word.len() < LONG_WORD_CHARS,
+    };
+    let words = text.split(|c: char| c.is_whitespace() || "\"',;{}[]()".contains(c));
+    words.filter(is_short).collect()
+}
+
+/// Returns the short words of each value in a column, in sorted order.
+fn column_words(table: &Table, column: usize) -> Vec<String> {
+    let words = |row: &rowlock_model::Row| short_words(&row[column].to_string()).join(" ");
+    let mut all = Vec::from_iter(table.rows.iter().map(words));
+    all.sort();
+    all
+}
+
+/// Returns how two runs of the same serial order with the same keys differ, apart from tokens and times.
+///
+/// The oracle cannot tell: it would take a balance that drifts for a generated value.
+pub(super) fn differences(first: &Run, later: &Run, ignore: &[String]) -> Vec<Symptom> {
+    let answers = |run: &Run| Vec::from_iter(run.answers().map(|(_, own)| Arc::clone(&own.text)));
+    if answers(first) != answers(later) || first.events.len() != later.events.len() {
+        return vec![Symptom::OtherOutcome];
+    }
+    let mut symptoms = Vec::new();
+    for (ours, theirs) in first.tables.iter().zip(&later.tables) {
+        let compared = compared_columns(ours, ignore);
+        if compared.is_empty() || ours == theirs {
+            continue;
+        }
+        if ours.columns != theirs.columns || ours.rows.len() != theirs.rows.len() {
+            return vec![Symptom::OtherOutcome];
+        }
+        for (at, column) in ours.columns.iter().enumerate() {
+            if compared.contains(column) && column_words(ours, at) != column_words(theirs, at) {
+                symptoms.push(Symptom::Drift((Arc::clone(&ours.name), Arc::clone(column))));
+            }
+        }
+    }
+    symptoms
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::Value;
+
+    use super::*;
+
+    /// Each statement is a table, with `!` before it for a write, and its result.
+    fn sample(statements: &[(&str, u64)]) -> Sample {
+        let convert = |&(name, result): &(&str, u64)| {
+            let access = Access {
+                tables: [name.trim_start_matches('!').into()].into(),
+                target: name.strip_prefix('!').map(Arc::from),
+            };
+            (Arc::new(access), result)
+        };
+        statements.iter().map(convert).collect()
+    }
+
+    #[test]
+    fn a_statement_is_missed_only_if_the_results_before_it_are_the_same() {
+        let earlier = sample(&[("setting", 1), ("user", 2), ("seat", 3), ("!seat", 4)]);
+        let written = ["seat".into()].into();
+        let is_skipped = |later: &[_]| skipped_table(&earlier, &sample(later), &written).is_some();
+        assert!(!is_skipped(&[("user", 2), ("seat", 3), ("!seat", 4)]));
+        assert!(!is_skipped(&[("user", 2), ("seat", 9)]));
+        assert!(!is_skipped(&[("user", 9)]));
+        assert!(is_skipped(&[("user", 2), ("!seat", 9)]));
+        assert!(is_skipped(&[("user", 2), ("seat", 3)]));
+        assert!(is_skipped(&[]));
+    }
+
+    #[test]
+    fn tokens_and_times_may_vary_but_amounts_may_not() {
+        let run = |text: &str| Run {
+            initial: Arc::default(),
+            tables: vec![Table {
+                name: "t".into(),
+                columns: ["c".into()].into(),
+                rows: vec![[Value::text(text)].into()],
+            }],
+            events: Vec::new(),
+            processes: Vec::new(),
+            start_micros: 0,
+            end_micros: 0,
+        };
+        let drifts = |a, b| !differences(&run(a), &run(b), &[]).is_empty();
+        assert!(!drifts("2026-01-01 10:00:00.5", "2026-01-01 10:00:01.25"));
+        assert!(!drifts("token a8f3k2l9x0", "token 9d8c7b6a5f"));
+        assert!(!drifts("1767261600", "1767261601"));
+        assert!(drifts("100000.00", "100010.00"));
+        assert!(drifts(r#"{"visits": 3}"#, r#"{"visits": 4}"#));
+        assert!(differences(&run("1"), &run("2"), &["t.c".to_owned()]).is_empty());
+    }
+}
