@@ -18,9 +18,10 @@ pub(super) fn add_attributes(secrets: &mut Secrets, mut page: &str) {
             chosen.map(|(_, value)| *value)
         };
         let held = values_of(&NAMING).flat_map(|name| values_of(&HOLDING).map(move |v| (name, v)));
-        // A text with spaces is a label or a message.
+        // Apart from JSON, a text with spaces is a label or a message.
+        let is_label = |value: &str| value.contains(' ') && !value.starts_with('{');
         let fields = held.chain(attributes.iter().copied());
-        for (name, value) in fields.filter(|(_, value)| !value.contains(' ')) {
+        for (name, value) in fields.filter(|(_, value)| !is_label(value)) {
             secrets.add_field(name, value);
         }
     }
@@ -35,8 +36,8 @@ fn attributes(mut text: &str) -> (Vec<(&str, &str)>, &str) {
         .find(['=', '>', '<'])
         .filter(|at| text[*at..].starts_with('='))
     {
-        let before = text[..at].split_whitespace();
-        let name = before.last().unwrap_or_default();
+        let mut before = text[..at].split_whitespace();
+        let name = before.next_back().unwrap_or_default();
         let rest = text[at + 1..].trim_start();
         let value;
         (value, text) = match rest.chars().next() {
@@ -69,7 +70,7 @@ mod tests {
             r#"a < b <meta content='VALUE' NAME = 'csrf-token' />"#,
             "<input required name=authenticity_token value=VALUE>",
             r#"<body title="a > b" data-csrf-token="VALUE">"#,
-            r#"<body hx-headers='{"X-CSRFToken":"VALUE"}'>"#,
+            r#"<body hx-headers='{"X-CSRFToken": "VALUE"}'>"#,
         ] {
             assert!(is_masked(page, "Zk3pQ9vTx81LmWq0"), "{page}");
         }
