@@ -107,6 +107,7 @@ fn run_tests(address: &str, database_port: &str) {
         expect_success(client);
     };
     test("/transaction", "bank", "BEGIN");
+    test("/altered", "bank", "BEGIN; ALTER TABLE account ADD n int");
     let in_schema = format!(r#"CREATE SCHEMA "Worker"; SET search_path = "Worker"; {SCHEMA}"#);
     test("/schema", "bank", &in_schema);
     let session = Session::open(database_port, "bank");
@@ -151,6 +152,8 @@ fn every_race_is_found() -> Result<(), Failed> {
         let finding = format!("(lost update), in POST {path} ");
         assert!(words.contains(&finding), "{path}: {text}");
     }
+    // A dump would have waited for the lock until the test timed out.
+    assert!(words.contains("has altered or locked `account`"), "{text}");
     for listener in [own_server, own_database] {
         listener.set_nonblocking(true)?;
         let error = listener.accept().expect_err("nothing has connected");

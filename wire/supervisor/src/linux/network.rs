@@ -75,7 +75,8 @@ enum Access {
 
 /// Makes a `connect` lead to `to`, by overwriting its address until it returns.
 fn redirect(call: &Call, to: SocketAddr) -> nix::Result<Answer> {
-    let (memory, pointer) = (call.memory(), call.args[1]);
+    let memory = call.memory();
+    let pointer = call.args[1];
     let is_ipv6 = i32::from(u16::from_ne_bytes(memory.read(pointer)?)) == libc::AF_INET6;
     let mut original = [0; 24];
     let length = if is_ipv6 { 24 } else { 8 };
