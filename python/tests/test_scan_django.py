@@ -10,6 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
+import django
 import psutil
 import pytest
 from test_scan_sqlalchemy import postgres  # noqa: F401
@@ -26,6 +27,9 @@ def scan(tmp_path, real_server):
     def run(tests, *options, **variables):
         command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-q", "-Werror"]
         command += ["suite.py", "-k", tests, "--rowlock-scan", "--rowlock-on=postgres"]
+        if django.VERSION < (4, 2):
+            # It uses modules that Python has since deprecated.
+            command.append("-Wignore::DeprecationWarning")
         command += ["--rowlock-format=json", f"--rowlock-output={report}", *options]
         variables = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
         report.write_text("")
@@ -65,7 +69,8 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
     }
     assert source_of(found["POST /items/{key}/buy"]).endswith("# lost update")
     assert source_of(found["POST /items/{key}/restock"]).endswith("# lost asynchronous update")
-    assert found["POST /items/{key}/buy"]["command"].startswith(
+    command = found["POST /items/{key}/buy"]["command"]
+    assert command.replace(" -Wignore::DeprecationWarning", "").startswith(
         "pytest suite.py::Shop::test_buy -prowlock.pytest_plugin -q -Werror --rowlock-scan "
     )
     skipped = {route: each["reason"] for route, each in by_route(objects, "skipped").items()}

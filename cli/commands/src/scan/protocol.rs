@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use rowlock_model::redact::{self, Secrets};
 use rowlock_program::{Supervisor, is_confined, is_supervision_available};
-use rowlock_reports::scan::ScanReport;
+use rowlock_reports::scan::{Reason, ScanReport};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +67,8 @@ enum Message {
         #[serde(flatten)]
         additions: Additions,
     },
-    /// Follows a test that has passed. The reply comes when the tests may go on.
+    /// Follows a test that has passed. The reply comes when the tests may go on, and tells whether the
+    /// time budget is spent, so that no more of them are to be recorded.
     Test {
         name: String,
         /// The command line that scans this test.
@@ -79,11 +80,15 @@ enum Message {
         selector: Option<String>,
         /// Whether its races must be over before the tests go on.
         waits: bool,
+        /// The share of all tests that has now run, from 0 to 1, if it is known.
+        share: Option<f64>,
         requests: Vec<Request>,
         /// Remarks for the summary.
         #[serde(default)]
         notes: Vec<String>,
     },
+    /// Gives the number of tests that a process has run after it stopped recording.
+    Unrecorded { tests: usize },
     /// Asks for a version of each line that is safe to print.
     Sanitize { lines: Vec<String> },
     /// Follows the last test of all processes.
@@ -104,6 +109,8 @@ struct Request {
     socket: Option<PathBuf>,
     /// The reason for which it cannot be raced.
     skip: Option<String>,
+    /// What the user can do about that.
+    remedy: Option<String>,
     #[serde(default)]
     contents: Contents,
 }
@@ -218,11 +225,15 @@ impl Client {
                     arguments,
                     selector,
                     waits,
+                    share,
                     requests,
                     notes,
                 } => {
                     redact::remember(|secrets| secrets.add_arguments(&arguments));
                     scan.note(notes);
+                    if let Some(share) = share {
+                        scan.set_share_of_tests(share);
+                    }
                     let states = std::mem::take(&mut states);
                     let test = Test {
                         origin: Origin {
@@ -234,6 +245,10 @@ impl Client {
                         requests: requests.into_iter().map(|r| r.capture(&states)).collect(),
                     };
                     scan.add(test, if waits { Pace::Now } else { Pace::Soon });
+                    self.send(&Reply::Ok(scan.is_spent()))?;
+                }
+                Message::Unrecorded { tests } => {
+                    scan.add_unrecorded(tests);
                     self.send(&Reply::Ok(()))?;
                 }
                 Message::Sanitize { lines } => {
@@ -283,7 +298,10 @@ impl Request {
             environment: self.environment,
             replay: match (self.skip, state.zip(fork.map(Handler::Fork))) {
                 (None, Some((state, handler))) => Ok(Replay { state, handler }),
-                (reason, _) => Err(reason.unwrap_or_else(|| "it was not recorded".to_owned())),
+                (reason, _) => Err(Reason::Obstacle {
+                    cause: reason.unwrap_or_else(|| "it was not recorded".to_owned()),
+                    remedy: self.remedy,
+                }),
             },
         }
     }
@@ -322,7 +340,10 @@ pub fn capture(
         };
         let report = supervise::catch(|| run(options, progress, recorder));
         is_done.store(true, Relaxed);
-        report.flatten()
+        Ok(ScanReport {
+            option_prefix: "rowlock-",
+            ..report??
+        })
     })
 }
 

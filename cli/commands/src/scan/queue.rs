@@ -15,7 +15,7 @@ use super::capture::{Handler, Test};
 use super::plan::Planner;
 use super::race::{Effort, Job, Racer};
 use super::state::States;
-use super::{ScanObserver, ScanOptions, ScanProgress, aging};
+use super::{ScanObserver, ScanOptions, ScanProgress};
 use crate::run::Failure;
 use crate::{Threads, supervise};
 
@@ -385,7 +385,6 @@ impl Scan<'_> {
         let mut racer = Racer::new(self.options);
         while let Some((at, job, effort)) = self.next() {
             let start = Instant::now();
-            let mut cost = Cost::default();
             let skipped = |reason: Reason| Ok(RaceReport::skipped(job.race.clone(), reason));
             let result = if supervise::is_interrupted() {
                 skipped(Reason::Interrupted)
@@ -397,13 +396,9 @@ impl Scan<'_> {
                     !effort.is_brief && self.wants_fixes(at, &job, sighting)
                 };
                 let found = |report: &RaceReport| self.announce(at, report);
-                let run = |job: &Job| {
-                    let report = racer.run(job, effort, &wants_fixes, &found)?;
-                    cost += report.cost;
-                    Ok(report)
-                };
-                supervise::catch(|| aging::race(&job, run)).flatten()
+                supervise::catch(|| racer.run(&job, effort, &wants_fixes, &found)).flatten()
             };
+            let cost = result.as_ref().map_or(Cost::default(), |own| own.cost);
             self.update(|queue| {
                 queue.charge();
                 queue.running.remove(&at);

@@ -22,11 +22,11 @@ use rowlock_scenarios::scenario::{
     Body, CommandLine, External, Launch, Process, default_isolation,
 };
 
-use super::ScanOptions;
 use super::capture::{Captured, Handler, PausedFork};
 use super::shape::names;
 use super::state::State;
 use super::warm::WarmForks;
+use super::{ScanOptions, aging};
 use crate::run::backend::{Backend, Orders, SearchOptions, Server, ServerCase, Simulator};
 use crate::run::check::Checker;
 use crate::run::fixes::CACHE_TABLE;
@@ -171,13 +171,34 @@ impl<'a> Racer<'a> {
         wants_fixes: &dyn Fn(&Sighting) -> bool,
         on_finding: &dyn Fn(&RaceReport),
     ) -> Result<RaceReport, Failure> {
-        let config = self.config();
+        // The rows must not age while the server starts.
+        self.prepare(job)?;
+        aging::race(job, |job| {
+            self.run_once(job, effort, wants_fixes, on_finding)
+        })
+    }
+
+    /// Returns the case of a race, and starts its database server unless that is running.
+    fn prepare(&mut self, job: &Job) -> Result<Case, Failure> {
         let case = self.case(job)?;
         let name = job.state.database.name();
         if !self.servers.contains_key(name) {
             let server = self.open(&case)?;
             self.servers.insert(name, server);
         }
+        Ok(case)
+    }
+
+    fn run_once(
+        &mut self,
+        job: &Job,
+        effort: Effort,
+        wants_fixes: &dyn Fn(&Sighting) -> bool,
+        on_finding: &dyn Fn(&RaceReport),
+    ) -> Result<RaceReport, Failure> {
+        let config = self.config();
+        let case = self.prepare(job)?;
+        let name = job.state.database.name();
         let mut racing = Racing {
             job,
             effort,
@@ -541,6 +562,8 @@ impl<'a> Racing<'a> {
             }
             Verdict::Incomplete(reason) => match reason.cause() {
                 IncompleteReason::Program(cause) => Reason::Other(cause.clone()),
+                // No limit is so low that it stops a search before its first run.
+                cause if self.report.runs == 0 => Reason::Other(cause.to_string()),
                 limit => Reason::Unfinished(limit.to_string()),
             },
             Verdict::Vacuous(reason) => Reason::Other(reason.to_string()),

@@ -1,34 +1,92 @@
 //! The database before a request, as scripts that create it on another server.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
 
 use rowlock_model::redact;
-use rowlock_real::proxy::Catalog;
+use rowlock_real::proxy::{Catalog, CatalogTable};
+use rowlock_real::search::LazyTable;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::aging::Delay;
+use super::extensions;
 use super::shape::{Vocabulary, names};
 use crate::Dialect;
 
+/// The number of versions of a large table that are kept, so that a rollback returns to a known one.
+const VERSIONS_KEPT: usize = 3;
+
 /// The contents of a database.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct State {
     /// The dialect of the scripts, which is never SQLite.
     pub(crate) database: Dialect,
     /// The script that creates the empty tables. Equal schemas share it.
     pub(crate) schema: Arc<str>,
-    /// The script that fills them, and sets the sequences. It must run with foreign keys and triggers
-    /// turned off.
+    /// The script that fills the small ones, and sets the sequences. It must run with foreign keys and
+    /// triggers turned off.
     pub(crate) rows: String,
+    /// The other tables, which states share while their rows are the same.
+    pub(super) large: Vec<Arc<LargeTable>>,
+    pub(super) read_at: SystemTime,
+    /// How far the times in `rows` have been moved, and those in `large` have yet to be.
+    pub(super) delay: Delay,
     /// A hash of the schema and the rows. It omits the sequences, which a rollback does not restore.
     pub(super) fingerprint: u64,
     pub(super) vocabulary: Arc<Vocabulary>,
+}
+
+impl State {
+    /// Returns whether both have the same tables, rows and sequences.
+    pub(crate) fn is_same(&self, other: &State) -> bool {
+        self.fingerprint == other.fingerprint && self.rows == other.rows
+    }
+
+    /// Returns the tables that `rows` leaves empty.
+    pub(crate) fn lazy_tables(&self) -> Vec<Arc<LazyTable>> {
+        let lazy = |large: &Arc<LargeTable>| {
+            let script = Arc::clone(&large.script);
+            let delay = self.delay;
+            Arc::new(LazyTable::new(large.table.name(), move || {
+                delay.apply(&script)
+            }))
+        };
+        self.large.iter().map(lazy).collect()
+    }
+
+    /// Returns the script that fills all tables.
+    pub(crate) fn all_rows(&self) -> String {
+        let tables = self.lazy_tables();
+        String::from_iter(tables.iter().map(|table| table.script())) + &self.rows
+    }
+}
+
+/// The rows of a table that is too large to be read before every request.
+#[derive(Debug)]
+pub(super) struct LargeTable {
+    table: CatalogTable,
+    /// A hash of the version that the database has reported.
+    version: u64,
+    script: Arc<str>,
+    /// A hash of the script.
+    fingerprint: u64,
 }
 
 /// A connection to the database that the tests use. Each error is a sentence for the user.
 pub(crate) trait Source {
     /// Runs a query, and returns its rows as text.
     fn query(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String>;
+
+    /// Returns the tables whose rows are read.
+    fn catalog(&mut self, dialect: Dialect) -> Result<Catalog, String> {
+        Catalog::read(dialect, &mut |sql| self.query(sql))
+    }
+
+    /// Fails if the schema cannot be dumped now, although it may be later.
+    fn check_unlocked(&mut self) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Returns a dump of the schema, if the database is PostgreSQL.
     fn dump_schema(&mut self) -> Result<String, String>;
@@ -67,6 +125,8 @@ pub(crate) struct States {
     target: Option<Dialect>,
     ignore: Vec<String>,
     known: Mutex<Vec<Known>>,
+    /// The latest versions of the large tables, most recently used first.
+    large: Mutex<VecDeque<Arc<LargeTable>>>,
 }
 
 impl States {
@@ -75,6 +135,7 @@ impl States {
             target,
             ignore,
             known: Mutex::default(),
+            large: Mutex::default(),
         }
     }
 
@@ -89,7 +150,7 @@ impl States {
         additions: Additions,
     ) -> Result<Arc<State>, String> {
         let unreadable = |error| format!("the rows of the test cannot be read: {error}");
-        let catalog = Catalog::read(dialect, &mut |sql| source.query(sql)).map_err(unreadable)?;
+        let catalog = source.catalog(dialect).map_err(unreadable)?;
         let database = match (catalog.dialect(), self.target) {
             (Dialect::Sqlite, target) => target.unwrap_or(Dialect::Postgres),
             (own, None) => own,
@@ -106,16 +167,62 @@ impl States {
             database,
             &mut |sql| source.query(sql),
         );
-        let (rows, sequences) = rows.map_err(unreadable)?;
-        let rows = rows + additions.rows.as_deref().unwrap_or_default();
+        let read = rows.map_err(unreadable)?;
+        let mut seed = schema.fingerprint;
+        let mut large = Vec::new();
+        for (table, version) in read.large {
+            let script = || catalog.inserts(table, database, &mut |sql| source.query(sql));
+            let table = self.large_table(table, &version, database, script);
+            let table = table.map_err(unreadable)?;
+            seed = xxh3_64_with_seed(&table.fingerprint.to_le_bytes(), seed);
+            large.push(table);
+        }
+        let rows = read.script + additions.rows.as_deref().unwrap_or_default();
         redact::remember(|secrets| secrets.add_sql(&rows, &[], database));
         Ok(Arc::new(State {
             database,
             schema: Arc::clone(&schema.script),
-            fingerprint: xxh3_64_with_seed(rows.as_bytes(), schema.fingerprint),
-            rows: rows + &sequences,
+            fingerprint: xxh3_64_with_seed(rows.as_bytes(), seed),
+            rows: rows + &read.sequences,
+            large,
+            read_at: SystemTime::now(),
+            delay: Delay::default(),
             vocabulary: Arc::clone(&schema.vocabulary),
         }))
+    }
+
+    /// Returns a version of a large table, and calls `script` for its rows unless they are known.
+    fn large_table(
+        &self,
+        table: &CatalogTable,
+        version: &str,
+        database: Dialect,
+        script: impl FnOnce() -> Result<String, String>,
+    ) -> Result<Arc<LargeTable>, String> {
+        let version = xxh3_64(version.as_bytes());
+        let mut known = self.large.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_current = |old: &Arc<LargeTable>| old.version == version && old.table == *table;
+        let position = known.iter().position(is_current);
+        let current = match position.and_then(|at| known.remove(at)) {
+            Some(current) => current,
+            None => {
+                let script = script()?;
+                redact::remember(|secrets| secrets.add_sql(&script, &[], database));
+                Arc::new(LargeTable {
+                    table: table.clone(),
+                    version,
+                    fingerprint: xxh3_64(script.as_bytes()),
+                    script: script.into(),
+                })
+            }
+        };
+        known.push_front(Arc::clone(&current));
+        let mut versions = 0;
+        known.retain(|old| {
+            versions += usize::from(old.table == *table);
+            old.table != *table || versions <= VERSIONS_KEPT
+        });
+        Ok(current)
     }
 
     /// Returns the entries of `--ignore` that name nothing in any schema that has been read.
@@ -155,6 +262,7 @@ impl States {
         if let Some((.., schema)) = known.iter().find(|k| (&k.0, &k.1) == (catalog, &setup)) {
             return schema.clone();
         }
+        source.check_unlocked()?;
         let schema = read_schema(catalog, target, source).map(|script| {
             // A dump ends with an empty search path.
             let added = setup.iter().map(|setup| format!("{setup}\n;\n"));
@@ -184,6 +292,10 @@ fn read_schema(
     source: &mut dyn Source,
 ) -> Result<String, String> {
     match catalog.dialect() {
+        Dialect::Sqlite if target == Dialect::Postgres => {
+            let script = source.model_schema(target)?;
+            Ok(extensions::for_models(&script) + &script)
+        }
         Dialect::Sqlite => source.model_schema(target),
         Dialect::MySql | Dialect::MariaDb => Catalog::mysql_schema(&mut |sql| source.query(sql)),
         Dialect::Postgres => {
@@ -195,7 +307,10 @@ fn read_schema(
                     Err("the test has not committed its tables".to_owned())
                 }
             });
-            dump.or_else(|error| source.model_schema(target).map_err(|_| error))
+            dump.or_else(|error| {
+                let script = source.model_schema(target).map_err(|_| error)?;
+                Ok(extensions::installed(source)? + &script)
+            })
         }
     }
 }

@@ -13,7 +13,7 @@ use rowlock_model::DbError;
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Source};
 
-pub use snapshot::{Catalog, CatalogTable};
+pub use snapshot::{Catalog, CatalogTable, Rows};
 
 use super::database::Database;
 use super::{Halt, Interrupt};
@@ -21,6 +21,9 @@ use crate::client::Backend;
 
 /// Runs a query, and returns its rows as text or the message of its error.
 pub type Query<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Vec<String>>, String>;
+
+/// The number of rows above which a table counts as large, and that one `INSERT` then has.
+const BATCH_ROWS: usize = 1_000;
 
 /// A checksum of the rows of each table and materialized view, by its name.
 type Checksums = BTreeMap<String, String>;
@@ -70,7 +73,10 @@ fn dump(database: &Database) -> Result<String, String> {
     let mut session = database.connect_observer().map_err(unreadable)?;
     match database.mysql() {
         Some(_) => mysql::dump(&mut session, database),
-        None => postgres::dump(&mut session, database.postgres(), true),
+        None => {
+            let harness = database.postgres();
+            postgres::dump(&mut session, harness, harness.target().database(), true)
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Dumps a MySQL or MariaDB database with `SHOW CREATE`, because a server is often installed without
 //! `mysqldump`.
 
-use super::{Checksums, Query, reject_omissions, text_rows, unreadable};
+use super::{BATCH_ROWS, Checksums, Query, reject_omissions, text_rows, unreadable};
 use crate::client::Backend;
 use crate::harness::restore::mysql_checksum;
 use crate::proxy::database::Database;
@@ -163,11 +163,16 @@ pub(super) fn inserts(
     let literals = Vec::from_iter(literals).join(", ");
     let rows = query(&format!("SELECT {literals} FROM {table} USE INDEX ()"))?;
     let names = names.join(", ");
-    let insert = |row: &Vec<String>| {
-        format!(
-            "INSERT INTO {table} ({names}) VALUES ({});\n",
-            row.join(", ")
-        )
+    let insert = |batch: &[Vec<String>]| {
+        let tuples = Vec::from_iter(batch.iter().map(|row| row.join(", ")));
+        let tuples = tuples.join("),\n(");
+        format!("INSERT INTO {table} ({names}) VALUES ({tuples});\n")
     };
-    Ok(rows.iter().map(insert).collect())
+    // Each statement is a transaction, which makes single rows slow to load.
+    let size = if rows.len() > BATCH_ROWS {
+        BATCH_ROWS
+    } else {
+        1
+    };
+    Ok(rows.chunks(size).map(insert).collect())
 }

@@ -1,16 +1,16 @@
 //! Reads the rows of a database through a connection that belongs to someone else. It sees the
 //! uncommitted rows of that connection, and sends nothing but queries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::Dialect;
 use rowlock_oracle::Table;
 
-use super::{Query, mysql};
+use super::{BATCH_ROWS, Query, mysql};
 
 /// The number of rows of one table above which a database is not copied.
-const MAX_ROWS: usize = 50_000;
+const MAX_ROWS: usize = 1_000_000;
 
 /// The number of expressions in one query. SQLite allows 500 terms in a compound one.
 const EXPRESSIONS_PER_QUERY: usize = 200;
@@ -48,12 +48,35 @@ FROM sqlite_master m, pragma_table_info(m.name) c WHERE m.type = 'table' ORDER B
 const SQLITE_SEQUENCES: &str = "sqlite_sequence";
 
 /// The tables of a database, and its other objects that show whether the schema has changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Catalog {
     dialect: Dialect,
     tables: Vec<CatalogTable>,
     /// The kind and the name of each.
     objects: Vec<Vec<String>>,
+    /// The qualified names of the tables and sequences whose contents are read from others, with the
+    /// names of those.
+    origins: BTreeMap<String, String>,
+}
+
+/// Catalogs are equal if they have the same objects, wherever their contents are read from.
+impl PartialEq for Catalog {
+    fn eq(&self, other: &Catalog) -> bool {
+        (self.dialect, &self.tables, &self.objects)
+            == (other.dialect, &other.tables, &other.objects)
+    }
+}
+
+/// The contents of a database, as [`Catalog::rows`] reads them.
+#[derive(Debug, Default)]
+pub struct Rows<'a> {
+    /// A script that inserts the rows of the tables that have at most 1,000. It must run with foreign
+    /// keys and triggers turned off.
+    pub script: String,
+    /// The other tables, each with a text that changes when its rows do.
+    pub large: Vec<(&'a CatalogTable, String)>,
+    /// A script that sets the sequences.
+    pub sequences: String,
 }
 
 /// A table in a [`Catalog`].
@@ -95,6 +118,13 @@ fn quote(name: &str, dialect: Dialect) -> String {
         Dialect::MySql | Dialect::MariaDb => mysql::quote(name),
         Dialect::Postgres | Dialect::Sqlite => format!("\"{}\"", name.replace('"', "\"\"")),
     }
+}
+
+/// Returns the last part of a qualified name of PostgreSQL, if the first is `schema`.
+fn name_in<'a>(qualified: &'a str, schema: &str) -> Option<&'a str> {
+    let quoted = || qualified.strip_prefix(&quote(schema, Dialect::Postgres));
+    let rest = qualified.strip_prefix(schema).or_else(quoted)?;
+    rest.strip_prefix('.')
 }
 
 fn literal(text: &str) -> String {
@@ -155,7 +185,52 @@ impl Catalog {
             dialect,
             tables: tables.collect(),
             objects,
+            origins: BTreeMap::new(),
         })
+    }
+
+    /// Returns this catalog of PostgreSQL with the contents of a copy of its tables, if the first of
+    /// `schemas` that has tables in the `current` catalog is new and holds such a copy. Tests make one for
+    /// each worker.
+    pub fn copied_to(&self, current: &Catalog, schemas: &[String]) -> Option<Catalog> {
+        let has_tables = |catalog: &Catalog, schema: &str| {
+            let mut names = catalog.tables.iter().filter_map(|t| t.columns[0].get(3));
+            names.any(|name| name_in(name, schema).is_some())
+        };
+        let schema = schemas.iter().find(|schema| has_tables(current, schema))?;
+        if has_tables(self, schema) {
+            return None;
+        }
+        let mut origins = BTreeMap::new();
+        for copy in current.relations() {
+            let Some(name) = name_in(copy, schema) else {
+                continue;
+            };
+            let suffix = format!(".{name}");
+            let originals = self.relations().filter(|own| own.ends_with(&suffix));
+            origins.extend(
+                originals
+                    .take(1)
+                    .map(|own| (own.to_owned(), copy.to_owned())),
+            );
+        }
+        (!origins.is_empty()).then(|| Catalog {
+            origins,
+            ..self.clone()
+        })
+    }
+
+    /// Returns the qualified names of the tables and sequences of PostgreSQL.
+    fn relations(&self) -> impl Iterator<Item = &str> {
+        let tables = self.tables.iter().filter_map(|t| t.columns[0].get(3));
+        tables
+            .map(String::as_str)
+            .chain(self.objects_of("SEQUENCE"))
+    }
+
+    /// Returns the qualified name from which the contents of a table or sequence are read.
+    fn origin<'a>(&'a self, name: &'a str) -> &'a str {
+        self.origins.get(name).map_or(name, String::as_str)
     }
 
     /// Returns the kind of the database.
@@ -187,18 +262,17 @@ impl Catalog {
         mysql::objects(query, &[])
     }
 
-    /// Returns a script that inserts the current rows of the `wanted` tables into empty ones, and one
-    /// that sets the sequences. The first must run with foreign keys and triggers turned off. `target` is
-    /// their dialect, which is that of the database unless that is SQLite.
+    /// Reads the current rows of the `wanted` tables. `target` is the dialect of the scripts, which is
+    /// that of the database unless that is SQLite.
     ///
     /// # Errors
-    /// Returns the message of a query that has failed, or names a table with more than 50,000 rows.
+    /// Returns the message of a query that has failed, or names a table with more than a million rows.
     pub fn rows(
         &self,
         wanted: &dyn Fn(&CatalogTable) -> bool,
         target: Dialect,
         query: Query<'_>,
-    ) -> Result<(String, String), String> {
+    ) -> Result<Rows<'_>, String> {
         let tables = Vec::from_iter(self.tables.iter().filter(|table| wanted(table)));
         let count = |table: &&CatalogTable| {
             let item = self.item(table);
@@ -206,19 +280,20 @@ impl Catalog {
             format!("(SELECT count(*) FROM (SELECT 1 FROM {item} LIMIT {limit}) AS t)")
         };
         let counts = evaluate(query, &Vec::from_iter(tables.iter().map(count)))?;
-        let mut script = String::new();
-        for (table, count) in tables.iter().zip(counts) {
-            script += &match (count.parse::<usize>(), self.dialect) {
-                (Ok(0), _) => continue,
-                (Ok(1..=MAX_ROWS), Dialect::MySql | Dialect::MariaDb) => {
-                    mysql::inserts(query, &self.item(table), &Vec::from_iter(&table.columns))?
-                }
-                (Ok(1..=MAX_ROWS), _) => self.insert(table, target, query)?,
-                _ => return Err(format!("`{}` has more than 50,000 rows", table.name())),
-            };
+        let mut rows = Rows::default();
+        for (&table, count) in tables.iter().zip(counts) {
+            match count.parse::<usize>() {
+                Ok(0) => {}
+                Ok(..=BATCH_ROWS) => rows.script += &self.inserts(table, target, query)?,
+                Ok(..=MAX_ROWS) => rows.large.push((table, self.version(table, query)?)),
+                _ => return Err(format!("`{}` has more than a million rows", table.name())),
+            }
         }
         let sequences = match (self.dialect, target) {
-            (Dialect::Postgres, _) => Vec::from_iter(self.objects_of("SEQUENCE").map(set_sequence)),
+            (Dialect::Postgres, _) => {
+                let restore = |name| set_sequence(name, self.origin(name));
+                Vec::from_iter(self.objects_of("SEQUENCE").map(restore))
+            }
             (Dialect::Sqlite, Dialect::Postgres) => {
                 Vec::from_iter(tables.iter().filter_map(|table| self.set_serial(table)))
             }
@@ -227,18 +302,61 @@ impl Catalog {
         let sequences = evaluate(query, &sequences)?;
         let chunks = sequences.chunks(EXPRESSIONS_PER_QUERY);
         let calls = chunks.map(|chunk| format!("SELECT {};\n", chunk.join(", ")));
-        Ok((script, calls.collect()))
+        rows.sequences = calls.collect();
+        Ok(rows)
+    }
+
+    /// Returns a script that inserts the current rows of a table, as for [`rows`](Self::rows).
+    ///
+    /// # Errors
+    /// Returns the message of a query that has failed.
+    pub fn inserts(
+        &self,
+        table: &CatalogTable,
+        target: Dialect,
+        query: Query<'_>,
+    ) -> Result<String, String> {
+        match self.dialect {
+            Dialect::MySql | Dialect::MariaDb => {
+                mysql::inserts(query, &self.item(table), &Vec::from_iter(&table.columns))
+            }
+            Dialect::Postgres | Dialect::Sqlite => self.insert(table, target, query),
+        }
+    }
+
+    /// Returns a text that changes when the rows of a table do, and is faster to get than they are.
+    fn version(&self, table: &CatalogTable, query: Query<'_>) -> Result<String, String> {
+        let literals = |separator| {
+            let literal = |name| format!("quote({})", quote(name, self.dialect));
+            Vec::from_iter(table.columns().map(literal)).join(separator)
+        };
+        let values = match self.dialect {
+            // A write makes a row version with another address or transaction, and `TRUNCATE` makes
+            // another file (PostgreSQL manual, "System Columns").
+            Dialect::Postgres => format!(
+                "sum(hashtext(xmin::text || ctid::text))::text, pg_relation_filenode({})::text",
+                literal(self.origin(&table.columns[0][3]))
+            ),
+            Dialect::MySql | Dialect::MariaDb => {
+                let row = literals(" AS BINARY), CAST(");
+                format!("sum(crc32(concat_ws(',', CAST({row} AS BINARY))))")
+            }
+            // It has no hash function.
+            Dialect::Sqlite => format!("group_concat({})", literals(" || ',' || ")),
+        };
+        let sql = format!("SELECT count(*), {values} FROM {}", self.item(table));
+        Ok(query(&sql)?.concat().join(" "))
     }
 
     /// Returns the `FROM` item of a table.
     fn item(&self, table: &CatalogTable) -> String {
         match self.dialect {
-            Dialect::Postgres => format!("ONLY {}", table.columns[0][3]),
+            Dialect::Postgres => format!("ONLY {}", self.origin(&table.columns[0][3])),
             dialect => quote(table.name(), dialect),
         }
     }
 
-    /// Returns the statement that inserts the rows of a table of PostgreSQL or SQLite. Every value is
+    /// Returns the statements that insert the rows of a table of PostgreSQL or SQLite. Every value is
     /// a string, which the server converts to the type of its column.
     fn insert(
         &self,
@@ -260,9 +378,6 @@ impl Catalog {
         };
         let values = Vec::from_iter(table.columns().map(value)).join(", ");
         let rows = query(&format!("SELECT {values} FROM {}", self.item(table)))?;
-        if rows.is_empty() {
-            return Ok(String::new());
-        }
         let rows = Vec::from_iter(rows.iter().map(|row| format!("({})", row.join(", "))));
         let columns = Vec::from_iter(table.columns().map(|name| quote(name, target))).join(", ");
         let (name, clause) = match (self.dialect, table.flagged().next()) {
@@ -270,10 +385,11 @@ impl Catalog {
             (Dialect::Postgres, _) => (table.columns[0][3].clone(), " OVERRIDING SYSTEM VALUE"),
             _ => (quote(table.name(), target), ""),
         };
-        Ok(format!(
-            "INSERT INTO {name} ({columns}){clause} VALUES\n{};\n",
-            rows.join(",\n")
-        ))
+        let insert = |batch: &[String]| {
+            let batch = batch.join(",\n");
+            format!("INSERT INTO {name} ({columns}){clause} VALUES\n{batch};\n")
+        };
+        Ok(rows.chunks(BATCH_ROWS).map(insert).collect())
     }
 
     /// Returns an expression of SQLite whose value is a call that makes PostgreSQL generate the same
@@ -308,8 +424,9 @@ impl Catalog {
     }
 }
 
-/// Returns an expression of PostgreSQL whose value is a call that restores a sequence.
-fn set_sequence(name: &str) -> String {
+/// Returns an expression of PostgreSQL whose value is a call that gives the sequence `name` the state
+/// of `origin`.
+fn set_sequence(name: &str, origin: &str) -> String {
     let start = literal(&format!("setval({}, ", literal(name)));
-    format!("(SELECT {start} || last_value || ', ' || is_called || ')' FROM {name})")
+    format!("(SELECT {start} || last_value || ', ' || is_called || ')' FROM {origin})")
 }

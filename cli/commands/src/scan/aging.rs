@@ -1,0 +1,165 @@
+//! Keeps rows from aging between their test and their race.
+//!
+//! The application and the database both compare times with the real clock, and a server's clock
+//! cannot be set back. So the times in the rows move forward by as long as the rows have waited.
+
+use std::sync::{Arc, LazyLock};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use regex::{Captures, Regex};
+use rowlock_oracle::tokens::{SECOND, Token, replace_in_text};
+use rowlock_reports::scan::{Coverage, RaceReport, Reason};
+
+use super::race::Job;
+use super::state::State;
+use crate::run::Failure;
+
+/// The distance from the recording up to which a time moves. It covers a local time without a zone.
+const HORIZON_MICROS: u64 = 24 * 3600 * SECOND.unsigned_abs();
+
+/// A time that is a multiple of this was chosen, as that of an appointment is, or names a period, as
+/// the key of a daily total does. A request computes the same value again, so it must not move.
+const ROUND_MICROS: i64 = 5 * 60 * SECOND;
+
+/// A number that could count seconds, milliseconds or microseconds since 1970.
+static UNIX_TIME: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r"(?-u)(?<whole>\b\d{10}(?:\d{3}){0,2})(?<fraction>\.\d+)?\b|\.\d+";
+    Regex::new(pattern).expect("the pattern is valid")
+});
+
+/// How far the times of some rows move.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Delay {
+    /// When the rows were read, in microseconds since 1970-01-01 UTC.
+    origin_micros: i64,
+    seconds: i64,
+}
+
+impl Delay {
+    fn since(origin: SystemTime) -> Delay {
+        let since_epoch = origin.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Delay {
+            origin_micros: since_epoch.as_micros() as i64,
+            seconds: origin.elapsed().unwrap_or_default().as_secs() as i64,
+        }
+    }
+
+    /// Returns whether a time has presumably been computed from the clock, and could pass in a scan.
+    fn moves(self, micros: i64) -> bool {
+        micros.abs_diff(self.origin_micros) <= HORIZON_MICROS && micros % ROUND_MICROS != 0
+    }
+
+    /// Moves the timestamps and the Unix times in a script, also those inside JSON or other text.
+    pub(super) fn apply(self, script: &Arc<str>) -> Arc<str> {
+        if self.seconds == 0 {
+            return Arc::clone(script);
+        }
+        let script = replace_in_text(script, &mut |token| match token {
+            Token::Timestamp(micros) if self.moves(micros) => {
+                Token::Timestamp(micros + self.seconds * SECOND)
+            }
+            other => other,
+        });
+        let replace = |found: &Captures<'_>| {
+            let moved = self.move_number(found);
+            moved.unwrap_or_else(|| found[0].to_owned())
+        };
+        UNIX_TIME.replace_all(&script, replace).into()
+    }
+
+    fn move_number(self, found: &Captures<'_>) -> Option<String> {
+        let digits = found.name("whole")?.as_str();
+        let fraction = found.name("fraction").map_or("", |part| part.as_str());
+        let per_second = 10_i64.pow(digits.len() as u32 - 10);
+        let number: i64 = digits.parse().ok()?;
+        self.moves(number * (SECOND / per_second))
+            .then(|| format!("{}{fraction}", number + self.seconds * per_second))
+    }
+}
+
+/// Runs a race from rows that are as old as they were in the test. If the requests then behave
+/// differently, as when one carries a signature of such a time, it runs from the recorded rows.
+pub(super) fn race(
+    job: &Job,
+    mut run: impl FnMut(&Job) -> Result<RaceReport, Failure>,
+) -> Result<RaceReport, Failure> {
+    let delay = Delay::since(job.state.read_at);
+    let state = job.state.delayed(delay);
+    let has_moved = state.rows != job.state.rows || (delay.seconds > 0 && !state.large.is_empty());
+    let delayed = Job {
+        state: Arc::new(state),
+        ..job.clone()
+    };
+    let report = run(&delayed)?;
+    if !(has_moved && may_blame_rows(&report)) {
+        return Ok(report);
+    }
+    let mut second = run(job)?;
+    second.cost += report.cost;
+    Ok(second)
+}
+
+/// Returns whether a race has failed in a way that other rows could prevent. That includes a
+/// constraint that rejects them, and a request that is refused in every run.
+fn may_blame_rows(report: &RaceReport) -> bool {
+    let (Coverage::Skipped(reason) | Coverage::CutShort(reason)) = &report.coverage else {
+        return false;
+    };
+    let is_possible = matches!(
+        reason,
+        Reason::Departed(_) | Reason::Simulator(_) | Reason::Other(_)
+    );
+    is_possible && report.sightings.is_empty()
+}
+
+impl State {
+    fn delayed(&self, delay: Delay) -> State {
+        State {
+            rows: delay.apply(&self.rows.as_str().into()).to_string(),
+            delay,
+            ..self.clone()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn moved(script: &str) -> String {
+        // 2026-03-01 12:00:07 UTC
+        let delay = Delay {
+            origin_micros: 1_772_366_407 * SECOND,
+            seconds: 90,
+        };
+        delay.apply(&script.into()).to_string()
+    }
+
+    #[test]
+    fn times_near_the_recording_move_in_any_notation() {
+        for (old, new) in [
+            (
+                "('2026-03-01 12:01:07.250000+00')",
+                "('2026-03-01 12:02:37.250000+00')",
+            ),
+            (
+                r#"('{"until": "2026-03-01T04:01:07.000001-08:00"}')"#,
+                r#"('{"until": "2026-03-01T04:02:37.000001-08:00"}')"#,
+            ),
+            (
+                "(1772366467, '1772366467.5')",
+                "(1772366557, '1772366557.5')",
+            ),
+            ("('1772366467123')", "('1772366557123')"),
+        ] {
+            assert_eq!(moved(old), new);
+        }
+    }
+
+    #[test]
+    fn other_values_stay() {
+        let script = "('2026-03-01 14:30:00', '2026-03-01', '1990-03-01 12:01:07', 1772366400, \
+                      'a1772366467', 0.1772366467, 17723664671, 4155550123)";
+        assert_eq!(moved(script), script);
+    }
+}
