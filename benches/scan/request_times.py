@@ -20,9 +20,12 @@ def _time_django():
     original = BaseHandler.get_response
 
     def get_response(self, request):
+        # A view may change the request.
+        method = request.method
+        path = request.path
         start = time.process_time()
         response = original(self, request)
-        _note(request.method, request.path, response.status_code, start)
+        _note(method, path, response.status_code, start)
         return response
 
     BaseHandler.get_response = get_response

@@ -232,10 +232,10 @@ def parse_arguments(names: list[str]) -> argparse.Namespace:
     return options
 
 
-def store(results: dict[str, Counts]) -> None:
+def store(name: str, counts: Counts) -> None:
     file = HERE / "counts.json"
     stored = json.loads(file.read_text()) if file.exists() else {}
-    stored.update((name, counts) for name, counts in results.items() if "failure" not in counts)
+    stored[name] = counts
     file.write_text(json.dumps(dict(sorted(stored.items())), indent=2) + "\n")
 
 
@@ -254,12 +254,12 @@ def main() -> int:
         except (Failure, OSError, subprocess.CalledProcessError) as error:
             results[name] = {"failure": str(error)}
         print_row(name, results[name])
+        if options.store and "failure" not in results[name]:
+            store(name, results[name])
     if ratios := [
         each["ratio_to_limit"] for each in results.values() if each.get("ratio_to_limit")
     ]:
         print(f"The median Python project costs {statistics.median(ratios):.1f} times its limit.")
-    if options.store:
-        store(results)
     missed = [f"{name}: {text}" for name, counts in results.items() for text in shortfalls(counts)]
     for line in missed:
         print(line)
