@@ -83,7 +83,8 @@ impl Reason {
                 format!("race on a real server, by installing one or naming it with --{prefix}on")
             }
             Reason::Unfinished(_) => {
-                "check these requests with `rowlock run`, whose limits can be raised".to_owned()
+                "if a limit stopped it, check these requests with `rowlock run`, whose limits can be \
+                 raised".to_owned()
             }
             Reason::Obstacle { remedy: None, .. } | Reason::Other(_) => {
                 format!("remove that cause, or leave the route out with --{prefix}ignore-route")
