@@ -22,6 +22,7 @@ mod races;
 mod sandbox;
 mod traffic;
 mod unforced;
+mod warm;
 
 use libtest_mimic::Arguments;
 use rowlock::internals::real::server;
@@ -46,6 +47,7 @@ fn main() {
     isolation::play_role();
     traffic::play_role();
     races::play_role();
+    warm::play_role();
     let arguments = Arguments::from_args();
     let installed = server::installed();
     // The slowest tests come first, so that the short ones fill the remaining threads.
@@ -60,6 +62,7 @@ fn main() {
     trials.extend(isolation::trials(&installed));
     trials.extend(traffic::trials(&installed));
     trials.extend(races::trials(&installed));
+    trials.extend(warm::trials(&installed));
     trials.extend(findings::trials(&installed));
     trials.extend(mysql_proxy::trials(&installed));
     trials.extend(mysqltest::trials(&arguments));

@@ -1,0 +1,144 @@
+//! Tests the servers that a scan keeps running. The application and its traffic are this test binary,
+//! which [plays a role](play_role) if it is asked to.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::{env, fs, process};
+
+use libtest_mimic::{Failed, Trial};
+use rowlock::Dialect;
+use rowlock::live::Installed;
+use tokio_postgres::{Client, NoTls, Statement};
+
+const SCHEMA: &str = "CREATE TABLE account (id int PRIMARY KEY, balance int); \
+                      INSERT INTO account VALUES (1, 100)";
+
+pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
+    let is_installed = installed.iter().any(|s| s.dialect == Dialect::Postgres);
+    let can_confine = cfg!(all(target_os = "linux", target_arch = "x86_64"));
+    let is_ignored = !can_confine || !(is_installed || crate::is_live_required());
+    let trials = [
+        Trial::test("warm::five_starts_suffice", five_starts_suffice),
+        Trial::test("warm::a_cache_hides_no_race", a_cache_hides_no_race),
+    ];
+    trials.map(|own| own.with_ignored_flag(is_ignored)).into()
+}
+
+/// Runs the application or its traffic and exits, if the first argument names one.
+pub(crate) fn play_role() {
+    let arguments = Vec::from_iter(env::args().skip(1));
+    let address = format!("127.0.0.1:{}", env::var("PORT").unwrap_or_default());
+    match arguments.first().map(String::as_str) {
+        Some("--warm-application") => serve(&address),
+        Some("--warm-traffic") => {
+            let login = send(&address, "/login", "");
+            let mut lines = login.lines();
+            let cookie = lines.find_map(|line| line.strip_prefix("Set-Cookie: "));
+            send(&address, &arguments[1], cookie.unwrap());
+            process::exit(0);
+        }
+        _ => {}
+    }
+}
+
+fn send(address: &str, path: &str, cookie: &str) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    write!(stream, "POST {path} HTTP/1.1\r\nCookie: {cookie}\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+/// One instance of the application.
+struct Bank {
+    client: Client,
+    /// It is prepared once, so a fix has to change it afterward.
+    read: Statement,
+    /// The only valid one, which differs between instances.
+    cookie: String,
+    cached_balance: Option<i32>,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn serve(address: &str) {
+    let url = env::var("DATABASE_URL").unwrap();
+    let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+    tokio::spawn(connection);
+    let read = client.prepare("SELECT balance FROM account WHERE id = 1");
+    let mut bank = Bank {
+        read: read.await.unwrap(),
+        client,
+        cookie: format!("session=issued-by-{}", process::id()),
+        cached_balance: None,
+    };
+    for stream in TcpListener::bind(address).unwrap().incoming() {
+        let mut stream = stream.unwrap();
+        let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+        let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+        if let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) {
+            let status = bank.handle(path, &head).await;
+            write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n").unwrap();
+        }
+    }
+}
+
+impl Bank {
+    /// Returns the status of the response, and its headers if it has any.
+    async fn handle(&mut self, path: &str, head: &[String]) -> String {
+        if path == "/login" {
+            return format!("200 OK\r\nSet-Cookie: {}", self.cookie);
+        }
+        if !head.iter().any(|line| line.ends_with(&self.cookie)) {
+            return "401 Unauthorized".to_owned();
+        }
+        if path == "/receipted" {
+            let receipt = fs::File::create_new(format!("receipt-{}", process::id()));
+            if receipt.is_err_and(|error| error.kind() == std::io::ErrorKind::AlreadyExists) {
+                return "409 Conflict".to_owned();
+            }
+        }
+        let balance = match self.cached_balance.filter(|_| path == "/cached") {
+            Some(balance) => balance,
+            None => self.client.query_one(&self.read, &[]).await.unwrap().get(0),
+        };
+        self.cached_balance = Some(balance + 10);
+        let update = format!("UPDATE account SET balance = {} WHERE id = 1", balance + 10);
+        self.client.batch_execute(&update).await.unwrap();
+        "200 OK".to_owned()
+    }
+}
+
+/// Scans a login and a deposit at `path`, and checks that the report has each of the `expected` texts.
+fn scan(path: &str, fixes: &str, expected: &[&str]) -> Result<(), Failed> {
+    let directory = tempfile::tempdir()?;
+    fs::write(directory.path().join("schema.sql"), SCHEMA)?;
+    let program = env::current_exe()?;
+    let server = format!("exec '{}' --warm-application", program.display());
+    let output = crate::rowlock_command()
+        .args(["scan", "--jobs", "1", "--on", "postgres"])
+        .args(["--setup", "schema.sql", "--server", &server, "--"])
+        .arg(&program)
+        .args(["--warm-traffic", path])
+        .env("ROWLOCK_FIXES", fixes)
+        .env_remove("ROWLOCK_POSTGRES_URL")
+        .current_dir(&directory)
+        .output()?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(words.contains("is 110 instead of 120"), "{text}");
+    assert!(expected.iter().all(|part| words.contains(part)), "{text}");
+    assert_eq!(fs::read_dir(&directory)?.count(), 1);
+    Ok(())
+}
+
+/// The request needs a login, leaves a file that refuses its repetition, and gets a fix.
+fn five_starts_suffice() -> Result<(), Failed> {
+    let expected = ["5 starts of the server", "fix: with FOR UPDATE"];
+    scan("/receipted", "auto", &expected)
+}
+
+fn a_cache_hides_no_race() -> Result<(), Failed> {
+    let expected = ["started again for every run", "no longer used the table"];
+    scan("/cached", "never", &expected)
+}
