@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 import pytest
+import sqlalchemy as sa
 from scan_sqlalchemy.counters import Counter
 from sqlalchemy import create_engine
 from sqlalchemy.exc import OperationalError
@@ -140,6 +141,27 @@ def test_an_outer_transaction_with_unflushed_rows(assert_finds_the_lost_update, 
 
 def test_mysql(assert_finds_the_lost_update, mysql):
     assert_finds_the_lost_update("transaction_suite.py", mysql, on="mysql")
+
+
+@pytest.mark.parametrize("is_unique", [True, False])
+def test_the_schema_comes_from_the_models_of_the_running_test(is_unique):
+    def models(key, unique):
+        metadata = sa.MetaData()
+        sa.Table("owner", metadata, sa.Column(key, sa.Integer, primary_key=True))
+        owner = sa.Column("owner", sa.ForeignKey(f"owner.{key}"), unique=unique)
+        sa.Table("pet", metadata, owner)
+        return metadata
+
+    variants = [models("number", is_unique), models("id", not is_unique), models("id", is_unique)]
+    engine = create_engine("sqlite://")
+    variants[-1].create_all(engine)
+    reader = adapter._Adapter()
+    with contextlib.closing(engine.raw_connection()) as reader._proxy:
+        reader._engine = engine
+        script = reader.schema("postgres")
+    engine.dispose()
+    assert "REFERENCES owner (id)" in script
+    assert ("UNIQUE" in script) == is_unique
 
 
 @pytest.mark.parametrize("commits", [True, False])

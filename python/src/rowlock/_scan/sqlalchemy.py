@@ -193,9 +193,15 @@ class _Adapter(Database):
         for name, column in self.query(sql):
             columns.setdefault(name, set()).add(column)
 
-        def fit(table: Any) -> tuple[bool, bool]:
-            # Migrations and reflection make further tables of the same name.
-            return {each.name for each in table.columns} == columns[table.name], table in mapped
+        def fit(table: Any) -> tuple[bool, ...]:
+            # Migrations, reflection and the models of other tests have tables of the same name.
+            targets = (key.target_fullname.split(".")[-2:] for key in table.foreign_keys)
+            return (
+                {each.name for each in table.columns} == columns[table.name],
+                all(target[-1] in columns.get(target[0], ()) for target in targets),
+                len(candidates[table.name]) > 1 and self._has_created(table),
+                table in mapped,
+            )
 
         copy = import_module("sqlalchemy").MetaData()
         for name in sorted(candidates.keys() & columns.keys()):
@@ -205,6 +211,18 @@ class _Adapter(Database):
         if not copy.tables:
             raise LookupError("no model describes the tables of the first database that it uses")
         return copy
+
+    def _has_created(self, table: Any) -> bool:
+        """Returns whether SQLite has a table with just this definition, such as its constraints."""
+        if self.vendor() != "sqlite":
+            return False
+        try:
+            create = import_module("sqlalchemy.schema").CreateTable(table)
+            words = str(create.compile(dialect=self._engine.dialect)).split()
+        except Exception:
+            return False
+        rows = self.query("SELECT sql FROM sqlite_master WHERE type = 'table'")
+        return any(str(sql).split() == words for (sql,) in rows)
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
         self._request, self._unflushed = None, {}
