@@ -162,7 +162,7 @@ class Project:
         settings = self.settings
         scan = [self.environment["ROWLOCK_BIN"], "scan", "--jobs=1", "--format=json"]
         scan += ["--setup-command", settings["setup"], "--server", settings["server"]]
-        scan += settings.get("options", [])
+        scan += [f"--max-time={self.options.max_time}", *settings.get("options", [])]
         traffic = ["--", sys.executable, "requests.py"]
         output = f"--output={self.results / 'plain.json'}"
         plain_seconds = self.run("plain", *scan, output, "--only=/nothing", *traffic)
@@ -224,6 +224,7 @@ def parse_arguments(names: list[str]) -> argparse.Namespace:
     add("--package", type=Path, default=ROOT / "python/src", help="Rowlock's Python package")
     add("--cache", type=Path, default=ROOT / "target/scan-benchmark", help="where to install")
     add("--fixes", choices=["never", "auto"], default="never", help="whether to check fixes")
+    add("--max-time", default="3min", help="the budget of the races in a project outside Python")
     add("--timeout", type=int, default=900, metavar="SECONDS", help="the limit of each command")
     add("--store", action="store_true", help="write the counts to counts.json")
     options = parser.parse_args()
