@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_budget_every_pair_waits_even_if_there_are_many() {
+    fn with_a_budget_no_pair_comes_first_even_if_it_cannot_wait() {
         let mut queue = queue(Some(MINUTE));
         let (_, pair) = queue.deferred[0].clone();
         for _ in 0..MAX_DEFERRED {
@@ -481,7 +481,9 @@ mod tests {
             .iter()
             .map(|(_, job)| job.race.routes.join(", "));
         assert_eq!(Vec::from_iter(first), ["POST /a", "POST /b", "POST /c"]);
-        assert_eq!(queue.deferred.len(), MAX_DEFERRED + 2);
+        assert_eq!(queue.deferred.len(), MAX_DEFERRED);
+        let skipped = Vec::from_iter(queue.reports.into_values().map(|report| report.coverage));
+        assert_eq!(skipped, vec![Coverage::Skipped(Reason::CrowdedOut); 2]);
     }
 
     #[test]
