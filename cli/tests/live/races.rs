@@ -122,9 +122,9 @@ pub(crate) fn play_role() {
                 .for_each(|sql| assert_eq!(execute(sql), 200));
             let starts = fs::File::options().append(true).create(true).open("starts");
             starts.unwrap().write_all(b".").unwrap();
-            let mut is_warm = false;
+            let is_recorded = fs::metadata("starts").unwrap().len() == 1;
             for stream in TcpListener::bind(address).unwrap().incoming() {
-                is_warm |= handle(stream.unwrap(), is_warm).is_some();
+                handle(stream.unwrap(), is_recorded);
             }
         }
         Some("--racing-traffic") => {
@@ -177,20 +177,20 @@ async fn execute(script: &str) -> u16 {
     200
 }
 
-/// Unless the process has had an earlier request, `/warm` is refused, `/away` redirects and `/login`
+/// Unless this is the instance of the recording, `/warm` is refused, `/away` redirects and `/login`
 /// only reads.
-fn handle(mut stream: TcpStream, is_warm: bool) -> Option<()> {
+fn handle(mut stream: TcpStream, is_recorded: bool) -> Option<()> {
     let lines = BufReader::new(&stream).lines().map_while(Result::ok);
     let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
     let path = head.first()?.split(' ').nth(1)?;
     let (_, script) = HANDLERS.iter().find(|(own, _)| *own == path)?;
     let status = match path {
-        "/warm" if !is_warm => 401,
-        "/away" if !is_warm => {
+        "/warm" if !is_recorded => 401,
+        "/away" if !is_recorded => {
             execute("SELECT id FROM team");
             302
         }
-        "/login" if !is_warm => execute("SELECT n FROM counter"),
+        "/login" if !is_recorded => execute("SELECT n FROM counter"),
         _ => execute(script),
     };
     write!(
@@ -248,7 +248,7 @@ fn scan_with_status(
 
 fn on_a_server() -> Result<(), Failed> {
     let expected = [
-        "Raced: 2 requests sent twice",
+        "Raced: 2 of 4 distinct requests",
         "fails even without concurrency (POST /broken: status 500)",
         // The start of the servers has not changed the rows.
         "counter.n is 101 instead of 102",
@@ -271,7 +271,7 @@ fn on_a_server() -> Result<(), Failed> {
 /// write is not lost, so the author must decide.
 fn refusals() -> Result<(), Failed> {
     let expected = [
-        "Raced: 4 requests sent twice",
+        "Raced: 4 of 4 distinct requests",
         "in POST /pay",
         "in POST /bill",
         "2 findings: 2 for review",

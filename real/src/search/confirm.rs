@@ -23,7 +23,7 @@ use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 use super::checks::{Breach, Checks, OBSERVABLE};
 use super::differences::{Differences, OtherValues, shape};
-use super::outcome::{Baseline, Probe, SerialRuns};
+use super::outcome::{Baseline, Perturbation, SerialRuns};
 use super::serializable;
 use crate::harness::cached::cacheable_parts;
 use crate::harness::delete_triggers::{DeleteTriggers, STORED_PROGRAMS, may_replace};
@@ -316,8 +316,8 @@ fn baseline(
     if !is_race && violation.property != Property::Failed {
         return Ok(Baseline::default());
     }
-    let probe = is_race.then_some(Probe::Now);
-    match serial_runs(database, counterexample, interrupt).baseline(probe) {
+    let perturbation = is_race.then_some(Perturbation::Now);
+    match serial_runs(database, counterexample, interrupt).baseline(perturbation) {
         Ok(Baseline {
             endless: Some(label),
             ..

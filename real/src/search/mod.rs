@@ -290,7 +290,7 @@ impl Proxy {
                 monitor: None,
                 interrupt: options.interrupt,
             };
-            serial.baseline(Some(outcome::Probe::Now))
+            serial.baseline(Some(outcome::Perturbation::Now))
         });
         Ok(baseline.map_err(Halt::into_error)?.outcomes())
     }

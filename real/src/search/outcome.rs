@@ -367,9 +367,9 @@ pub(super) struct SerialRuns<'a> {
     pub(super) interrupt: Interrupt<'a>,
 }
 
-/// When the first serial order is repeated in order to learn which values are generated.
+/// When the first serial order is repeated with other keys, in order to learn which values are generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Probe {
+pub(super) enum Perturbation {
     Now,
     /// Once a run has differed from the serial ones. Until then, such values must be equal too.
     Deferred,
@@ -391,9 +391,9 @@ struct Ordered {
 pub(super) struct Baseline {
     /// `None` unless `no race` applies and some order ends.
     oracle: Option<Oracle>,
-    /// The serial runs of the oracle, while the [probe](Probe) is deferred.
-    unprobed: Option<Vec<SerialRun>>,
-    /// An outcome that cannot be judged without the probe.
+    /// The serial runs of the oracle, while the [perturbed run](Perturbation) is deferred.
+    unperturbed: Option<Vec<SerialRun>>,
+    /// An outcome that cannot be judged without that run.
     unjudged: RefCell<Option<Run>>,
     /// The label of a process that does not end, if no order does.
     pub(super) endless: Option<Arc<str>>,
@@ -513,11 +513,11 @@ impl SerialRuns<'_> {
         Ok(Some(later))
     }
 
-    /// Makes the probe of `baseline`, if it has been deferred.
-    pub(super) fn probe(&mut self, baseline: &mut Baseline) -> Result<(), Halt> {
-        if let Some(serial) = &baseline.unprobed {
+    /// Makes the perturbed run of `baseline`, if it has been deferred.
+    pub(super) fn perturb(&mut self, baseline: &mut Baseline) -> Result<(), Halt> {
+        if let Some(serial) = &baseline.unperturbed {
             baseline.oracle = Some(self.learn(serial, &baseline.first_order)?);
-            baseline.unprobed = None;
+            baseline.unperturbed = None;
         }
         Ok(())
     }
@@ -608,10 +608,13 @@ impl SerialRuns<'_> {
         oracle(&repetitions)
     }
 
-    /// Runs every order. Without a `probe`, it makes no oracle, and stops at the first order in which no
-    /// process fails.
-    pub(super) fn baseline(&mut self, probe: Option<Probe>) -> Result<Baseline, Halt> {
-        let has_oracle = probe.is_some();
+    /// Runs every order. Without a `perturbation`, it makes no oracle, and stops at the first order in
+    /// which no process fails.
+    pub(super) fn baseline(
+        &mut self,
+        perturbation: Option<Perturbation>,
+    ) -> Result<Baseline, Halt> {
+        let has_oracle = perturbation.is_some();
         let mut baseline = Baseline::default();
         let mut serial = Vec::new();
         let mut first = None;
@@ -660,8 +663,8 @@ impl SerialRuns<'_> {
             .map(|(group, text)| (&**group, text));
         baseline.setup_error = setup_error(&serial, failures).cloned();
         if let Some(order) = first.filter(|_| has_oracle) {
-            baseline.oracle = Some(if probe == Some(Probe::Deferred) {
-                baseline.unprobed = Some(serial.clone());
+            baseline.oracle = Some(if perturbation == Some(Perturbation::Deferred) {
+                baseline.unperturbed = Some(serial.clone());
                 Oracle::new(&serial, &[], &self.case.ignore).map_err(Halt::invalid)?
             } else {
                 self.learn(&serial, &order)?
@@ -708,8 +711,8 @@ impl Baseline {
         Ok(Some(start))
     }
 
-    /// Returns the outcome of the last run if [`judge`](Self::judge) has let it pass only because the probe
-    /// is still to be made.
+    /// Returns the outcome of the last run if [`judge`](Self::judge) has let it pass only because the
+    /// perturbed run is still to be made.
     pub(super) fn take_unjudged(&mut self) -> Option<Run> {
         self.unjudged.take()
     }
@@ -822,7 +825,7 @@ impl Baseline {
         let Some(judgment) = judge(oracle, &outcome, accesses, case.database) else {
             return Ok(None);
         };
-        if self.unprobed.is_some() {
+        if self.unperturbed.is_some() {
             self.unjudged.replace(Some(outcome));
             return Ok(None);
         }

@@ -12,7 +12,7 @@ use crate::proxy::execution::Startup;
 use crate::proxy::runner::Histories;
 use crate::proxy::{Halt, Proxy, ProxyError};
 use crate::search::Orders;
-use crate::search::outcome::{Baseline, Probe};
+use crate::search::outcome::{Baseline, Perturbation};
 
 /// The note of a search that passes although a statement was the victim of a deadlock.
 const DEADLOCK_NOTE: &str = "a deadlock can occur, and is retried or handled";
@@ -57,14 +57,14 @@ impl Explorer<'_> {
         &mut self,
         database: &mut Database,
         histories: &mut Histories,
-        probe: Probe,
+        perturbation: Perturbation,
     ) -> Result<Baseline, Halt> {
         if !self.has_oracle() {
             return Ok(Baseline::default());
         }
         let mut serial = self.serial_runs(database, Some(histories));
         serial.policy.known_turns = self.known_turns().to_vec();
-        let baseline = serial.baseline(Some(probe))?;
+        let baseline = serial.baseline(Some(perturbation))?;
         baseline.check_setup().map_err(Halt::Error)?;
         self.serial = Some(baseline.outcomes());
         Ok(baseline)
@@ -83,8 +83,8 @@ impl Explorer<'_> {
         *baseline = match (precedent, self.options.survey) {
             // A fix must keep the serial outcomes, and most are refuted by one concurrent run.
             (Some(precedent), _) => precedent.baseline.clone(),
-            (None, Some(_)) => self.learn(database, histories, Probe::Deferred)?,
-            (None, None) => self.learn(database, histories, Probe::Now)?,
+            (None, Some(_)) => self.learn(database, histories, Perturbation::Deferred)?,
+            (None, None) => self.learn(database, histories, Perturbation::Now)?,
         };
         if let Some(label) = &baseline.endless {
             return Ok(Verdict::Vacuous(VacuousReason::NoSerialEnd(
@@ -99,7 +99,7 @@ impl Explorer<'_> {
             return Ok(Verdict::from(violation));
         }
         if precedent.is_some() {
-            self.learn(database, histories, Probe::Now)?;
+            self.learn(database, histories, Perturbation::Now)?;
         } else if self.monitor.is_some_and(|own| own.wants_repetition()) {
             let mut serial = self.serial_runs(database, None);
             // Otherwise what only the second request of an order leaves in memory might never show.
@@ -157,7 +157,7 @@ impl Explorer<'_> {
         Ok(None)
     }
 
-    /// Runs an order. If its outcome is the first that no serial run had, this makes the deferred probe.
+    /// Runs an order. The first outcome that no serial run had is the time for a deferred perturbed run.
     fn judge_order(
         &mut self,
         database: &mut Database,
@@ -170,7 +170,7 @@ impl Explorer<'_> {
             return result;
         };
         self.serial_runs(database, Some(histories))
-            .probe(baseline)?;
+            .perturb(baseline)?;
         if baseline.has_watches() {
             // The earlier runs have not recorded what the judge needs for those.
             Err(Halt::Restart)
