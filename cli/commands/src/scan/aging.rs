@@ -3,8 +3,9 @@
 //! The application and the database both compare times with the real clock, and a server's clock
 //! cannot be set back. So the times in the rows move forward by as long as the rows have waited.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use regex::{Captures, Regex};
 use rowlock_oracle::tokens::{SECOND, Token, replace_in_text};
@@ -28,29 +29,59 @@ static UNIX_TIME: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 /// How far the times of some rows move.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Delay {
     /// When the rows were read, in microseconds since 1970-01-01 UTC.
     origin_micros: i64,
     seconds: i64,
+    /// The times that the requests refer to, in the same unit as `origin_micros`. The requests do not
+    /// change, so neither may these. One may be a part of a name, as in `sku-1772366467123`.
+    quoted: Arc<BTreeSet<i64>>,
+}
+
+/// Returns the whole number in a match of [`UNIX_TIME`], and how many of its units a second has.
+fn unix_time(found: &Captures<'_>) -> Option<(i64, i64)> {
+    let digits = found.name("whole")?.as_str();
+    Some((digits.parse().ok()?, 10_i64.pow(digits.len() as u32 - 10)))
+}
+
+/// Returns the timestamps and the Unix times in a text, in microseconds.
+fn times_in(text: &str) -> Vec<i64> {
+    let numbers = UNIX_TIME
+        .captures_iter(text)
+        .filter_map(|found| unix_time(&found));
+    let mut times = Vec::from_iter(numbers.map(|(number, unit)| number * (SECOND / unit)));
+    replace_in_text(&text.into(), &mut |token| {
+        if let Token::Timestamp(micros) = token {
+            times.push(micros);
+        }
+        token
+    });
+    times
 }
 
 impl Delay {
-    fn since(origin: SystemTime) -> Delay {
+    fn of(job: &Job) -> Delay {
+        let origin = job.state.read_at;
+        let requests = job.requests.iter();
+        let texts = requests.flat_map(|request| request.statements.iter().chain([&request.input]));
         let since_epoch = origin.duration_since(UNIX_EPOCH).unwrap_or_default();
         Delay {
             origin_micros: since_epoch.as_micros() as i64,
             seconds: origin.elapsed().unwrap_or_default().as_secs() as i64,
+            quoted: Arc::new(texts.flat_map(|text| times_in(text)).collect()),
         }
     }
 
     /// Returns whether a time has presumably been computed from the clock, and could pass in a scan.
-    fn moves(self, micros: i64) -> bool {
-        micros.abs_diff(self.origin_micros) <= HORIZON_MICROS && micros % ROUND_MICROS != 0
+    fn moves(&self, micros: i64) -> bool {
+        micros.abs_diff(self.origin_micros) <= HORIZON_MICROS
+            && micros % ROUND_MICROS != 0
+            && !self.quoted.contains(&micros)
     }
 
     /// Moves the timestamps and the Unix times in a script, also those inside JSON or other text.
-    pub(super) fn apply(self, script: &Arc<str>) -> Arc<str> {
+    pub(super) fn apply(&self, script: &Arc<str>) -> Arc<str> {
         if self.seconds == 0 {
             return Arc::clone(script);
         }
@@ -67,11 +98,9 @@ impl Delay {
         UNIX_TIME.replace_all(&script, replace).into()
     }
 
-    fn move_number(self, found: &Captures<'_>) -> Option<String> {
-        let digits = found.name("whole")?.as_str();
+    fn move_number(&self, found: &Captures<'_>) -> Option<String> {
+        let (number, per_second) = unix_time(found)?;
         let fraction = found.name("fraction").map_or("", |part| part.as_str());
-        let per_second = 10_i64.pow(digits.len() as u32 - 10);
-        let number: i64 = digits.parse().ok()?;
         self.moves(number * (SECOND / per_second))
             .then(|| format!("{}{fraction}", number + self.seconds * per_second))
     }
@@ -83,8 +112,8 @@ pub(super) fn race(
     job: &Job,
     mut run: impl FnMut(&Job) -> Result<RaceReport, Failure>,
 ) -> Result<RaceReport, Failure> {
-    let delay = Delay::since(job.state.read_at);
-    let state = job.state.delayed(delay);
+    let delay = Delay::of(job);
+    let state = job.state.delayed(delay.clone());
     let has_moved = state.rows != job.state.rows || (delay.seconds > 0 && !state.large.is_empty());
     let delayed = Job {
         state: Arc::new(state),
@@ -107,7 +136,7 @@ fn may_blame_rows(report: &RaceReport) -> bool {
     };
     let is_possible = matches!(
         reason,
-        Reason::Departed(_) | Reason::Simulator(_) | Reason::Other(_)
+        Reason::Departed(_) | Reason::Simulator(_) | Reason::Failed(_) | Reason::Other(_)
     );
     is_possible && report.sightings.is_empty()
 }
@@ -131,6 +160,11 @@ mod tests {
         let delay = Delay {
             origin_micros: 1_772_366_407 * SECOND,
             seconds: 90,
+            quoted: Arc::new(
+                times_in("/sku-1772366401123?at=2026-03-01T12:00:02Z")
+                    .into_iter()
+                    .collect(),
+            ),
         };
         delay.apply(&script.into()).to_string()
     }
@@ -154,6 +188,12 @@ mod tests {
         ] {
             assert_eq!(moved(old), new);
         }
+    }
+
+    #[test]
+    fn a_time_that_a_request_refers_to_stays() {
+        let script = "('sku-1772366401123', '2026-03-01 12:00:02+00')";
+        assert_eq!(moved(script), script);
     }
 
     #[test]

@@ -36,6 +36,8 @@ pub(crate) struct Captured {
     pub(crate) path: String,
     /// The path with a placeholder for each parameter, such as `/orders/{id}/refund`.
     pub(crate) route: String,
+    /// The values that it carries, in no particular form: its path, its query and its body.
+    pub(crate) input: String,
     /// The status of its response.
     pub(crate) status: u16,
     /// The text of its statements, in which only names and keywords matter.

@@ -288,7 +288,10 @@ impl Request {
         redact::remember(|secrets| self.contents.add_to(secrets));
         let fork = self.socket.map(|socket| PausedFork { socket });
         let state = self.state.and_then(|at| states.get(at)).cloned();
+        let mut input = vec![self.path.clone(), self.contents.query];
+        input.extend(self.contents.bodies);
         Captured {
+            input: input.join("\n"),
             method: self.method,
             path: self.path,
             route: self.route,

@@ -47,7 +47,7 @@ impl State {
     pub(crate) fn lazy_tables(&self) -> Vec<Arc<LazyTable>> {
         let lazy = |large: &Arc<LargeTable>| {
             let script = Arc::clone(&large.script);
-            let delay = self.delay;
+            let delay = self.delay.clone();
             Arc::new(LazyTable::new(large.table.name(), move || {
                 delay.apply(&script)
             }))

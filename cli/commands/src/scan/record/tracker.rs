@@ -435,6 +435,7 @@ impl<'a> Tracker<'a> {
             method: request.method.clone(),
             path: without_tokens(path),
             route: route(path),
+            input: format!("{}\n{}", request.path, request.body),
             status,
             statements,
             was_denied,
