@@ -140,6 +140,13 @@ impl ScanDisplay {
         }
     }
 
+    fn plain(&self) -> RenderOptions {
+        RenderOptions {
+            palette: Palette::plain(),
+            ..self.output.render_options
+        }
+    }
+
     fn print(&self, text: &str) {
         if !self.output.show_progress && !self.output.log_progress {
             return;
@@ -178,11 +185,11 @@ impl ScanObserver for ScanDisplay {
     }
 
     fn found(&self, race: &RaceReport, sighting: &Sighting) {
-        let plain = RenderOptions {
-            palette: Palette::plain(),
-            ..self.output.render_options
-        };
-        self.print(&text::notice(race, sighting, &plain));
+        self.print(&text::notice(race, sighting, &self.plain()));
+    }
+
+    fn withdrawn(&self, race: &RaceReport, sighting: &Sighting) {
+        self.print(&text::retraction(race, sighting, &self.plain()));
     }
 
     fn recorded(&self) {

@@ -299,6 +299,19 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
 }
 
 #[test]
+fn a_pass_names_the_routes_that_never_succeeded() {
+    let scan = ScanReport {
+        failed_routes: vec!["POST /orders".to_owned()],
+        ..scan_of(vec![race(&["POST /login"], Vec::new())])
+    };
+    let json = formats::json(&Findings::new(&scan, &policy(Vec::new())), 0);
+    assert!(
+        json.contains("because no request succeeded: POST /orders."),
+        "{json}"
+    );
+}
+
+#[test]
 fn the_worst_finding_that_fails_decides_the_status() {
     for (kind, fail_on, expected) in [
         (FindingKind::Lost, FailOn::Violated, Status::Fail),
@@ -384,7 +397,7 @@ fn the_formats_for_tools_point_at_the_source_line() {
         {"all_runs":0,"routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"cause":"other","reason":"it hangs","remedy":"remove that cause, or leave the route out with --ignore-route","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
         {"all_runs":0,"cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
-        {"accepted":0,"all_runs":48,"cut_short":1,"distinct":5,"distinct_raced":4,"exit_code":1,"failed":0,"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"server_starts":5,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unrecorded":0,"writing":9}
+        {"accepted":0,"all_runs":48,"cut_short":1,"distinct":5,"distinct_raced":4,"exit_code":1,"failed":0,"failed_routes":[],"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"server_starts":5,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unrecorded":0,"writing":9}
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));

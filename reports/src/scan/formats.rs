@@ -219,6 +219,7 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
         "unrecorded": scan.unrecorded,
         "requests": scan.requests,
         "failed": scan.failed,
+        "failed_routes": scan.failed_routes,
         "writing": scan.writing,
         "distinct": scan.distinct,
         "distinct_raced": findings.raced_requests().0,

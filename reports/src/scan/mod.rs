@@ -38,6 +38,11 @@ pub struct ScanReport {
     pub distinct: usize,
     /// The number of those that were not raced against themselves because an earlier one is like them.
     pub alike: usize,
+    /// The routes of actions, such as `POST /orders`, whose every request got an error status or no
+    /// response. Pages and ignored routes are left out.
+    pub failed_routes: Vec<String>,
+    /// Whether it covers only one shard.
+    pub is_shard: bool,
     /// The races, in the order of the tests. Those of other shards and of ignored routes are left out.
     pub races: Vec<RaceReport>,
     /// The cost of the recording and of all races, even those that have no report.

@@ -23,6 +23,8 @@ pub enum Reason {
     Simulator(String),
     /// The search reached one of its limits, as described.
     Unfinished(String),
+    /// An error of Rowlock or of the database server ended the search, as described.
+    Failed(String),
     /// As described.
     Other(String),
 }
@@ -38,6 +40,7 @@ impl Reason {
             | Reason::Departed(text)
             | Reason::Simulator(text)
             | Reason::Unfinished(text)
+            | Reason::Failed(text)
             | Reason::Other(text) => text,
         }
     }
@@ -51,7 +54,7 @@ impl Reason {
             Reason::Departed(_) => "not-repeatable",
             Reason::Simulator(_) => "simulator",
             Reason::Unfinished(_) => "unfinished",
-            Reason::Other(_) => "other",
+            Reason::Failed(_) | Reason::Other(_) => "other",
         }
     }
 
@@ -86,7 +89,7 @@ impl Reason {
                 "if a limit stopped it, check these requests with `rowlock run`, whose limits can be \
                  raised".to_owned()
             }
-            Reason::Obstacle { remedy: None, .. } | Reason::Other(_) => {
+            Reason::Obstacle { remedy: None, .. } | Reason::Failed(_) | Reason::Other(_) => {
                 format!("remove that cause, or leave the route out with --{prefix}ignore-route")
             }
         }

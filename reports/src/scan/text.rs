@@ -52,12 +52,7 @@ pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
 
 /// Renders the notice of a sighting that is printed at once, while the scan goes on.
 pub fn notice(race: &RaceReport, sighting: &Sighting, options: &RenderOptions) -> String {
-    let finding = Finding {
-        race,
-        sighting,
-        others: Vec::new(),
-        status: FailOn::Error.status(Some(&sighting.finding)),
-    };
+    let finding = alone(race, sighting);
     let headline = match finding.status {
         Status::Review => format!("Found, for review: {}", finding.headline()),
         _ => format!("Found: {}", finding.headline()),
@@ -68,6 +63,22 @@ pub fn notice(race: &RaceReport, sighting: &Sighting, options: &RenderOptions) -
         format!("  test: {}", race.race.test),
     ];
     lines.join("\n")
+}
+
+/// Renders the line that takes back a [`notice`].
+pub fn retraction(race: &RaceReport, sighting: &Sighting, options: &RenderOptions) -> String {
+    let headline = alone(race, sighting).headline();
+    let line = format!("Withdrawn, because further runs have explained it: {headline}");
+    paragraph(&line, Style::new(), options)
+}
+
+fn alone<'a>(race: &'a RaceReport, sighting: &'a Sighting) -> Finding<'a> {
+    Finding {
+        race,
+        sighting,
+        others: Vec::new(),
+        status: FailOn::Error.status(Some(&sighting.finding)),
+    }
 }
 
 /// Renders the counts and the verdict. Each line ends with a newline.
@@ -194,7 +205,7 @@ fn raced(findings: &Findings<'_>) -> String {
         1 => "request that writes",
         _ => "requests that write",
     };
-    let is_shard = all < findings.scan.distinct;
+    let is_shard = findings.scan.is_shard;
     let shard = if is_shard { " in this shard" } else { "" };
     format!(
         "Raced: {} of {} distinct {requests}{shard}, and {}",
@@ -233,6 +244,11 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     if let Some(problem) = &scan.problem {
         let text = format!("Requests may be missing: {problem}");
         lines.extend(text.lines().map(str::to_owned));
+    }
+    if !scan.failed_routes.is_empty() {
+        let routes = some_of(&scan.failed_routes, is_verbose);
+        lines.push(format!("Never succeeded: {routes}"));
+        lines.push("    remedy: add a test in which such a request succeeds".to_owned());
     }
     if scan.unrecorded > 0 {
         lines.push(format!(
@@ -380,6 +396,13 @@ fn bound(findings: &Findings<'_>) -> String {
         0 => String::new(),
         count => format!(" Not recorded: {}.", pluralize(count as u64, "test")),
     };
+    let failed = match &findings.scan.failed_routes[..] {
+        [] => String::new(),
+        routes => format!(
+            " Not covered, because no request succeeded: {}.",
+            some_of(routes, false)
+        ),
+    };
     let races = &findings.scan.races;
     let gaps = races.iter().filter_map(|race| skip(race).or(cut(race)));
     let gaps = match gaps.count() {
@@ -400,7 +423,7 @@ fn bound(findings: &Findings<'_>) -> String {
     };
     format!(
         "{requests}{servers}with two requests at a time, one of which is interrupted once. Races \
-         between two users need a test in which both act.{gaps}{unrecorded}{alike}"
+         between two users need a test in which both act.{failed}{gaps}{unrecorded}{alike}"
     )
 }
 

@@ -88,8 +88,11 @@ pub trait ScanObserver: Sync {
     fn update(&self, _progress: ScanProgress) {}
 
     /// Is called once for each new finding, as soon as a race has confirmed it. The report of the scan
-    /// will contain it too.
+    /// will contain it too, unless it is withdrawn.
     fn found(&self, _race: &RaceReport, _sighting: &Sighting) {}
+
+    /// Is called if further runs of its race have explained such a finding.
+    fn withdrawn(&self, _race: &RaceReport, _sighting: &Sighting) {}
 
     /// Is called when the tests have ended, after which nothing else writes to the terminal.
     fn recorded(&self) {}

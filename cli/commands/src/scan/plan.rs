@@ -37,6 +37,8 @@ pub(super) struct Planner<'a> {
     vocabularies: BTreeMap<String, Arc<Vocabulary>>,
     /// Those of the last request to any endpoint.
     last_vocabulary: Arc<Vocabulary>,
+    /// Whether a request has succeeded, for the endpoint of each action.
+    successes: BTreeMap<String, bool>,
     /// The number of pairs with each identity.
     pairs: BTreeMap<String, usize>,
     /// The routes of the pages that have made each write.
@@ -167,6 +169,7 @@ impl<'a> Planner<'a> {
             unrepeatable: BTreeMap::new(),
             vocabularies: BTreeMap::new(),
             last_vocabulary: Arc::new(Vocabulary::of_tables(&[], &[])),
+            successes: BTreeMap::new(),
             pairs: BTreeMap::new(),
             page_writes: BTreeMap::new(),
             edits: Vec::new(),
@@ -190,8 +193,14 @@ impl<'a> Planner<'a> {
                 races.push(RaceReport::skipped(race, reason.clone()));
             }
         }
+        let failed = self
+            .successes
+            .iter()
+            .filter(|(_, has_succeeded)| !**has_succeeded);
         ScanReport {
             distinct: distinct.len(),
+            failed_routes: failed.map(|(route, _)| route.clone()).collect(),
+            is_shard: self.options.shard.is_some(),
             races,
             notes: self
                 .unpaired()
@@ -282,6 +291,9 @@ impl<'a> Planner<'a> {
                 || !(options.only.is_empty() || is_named(&options.only, request))
             {
                 continue;
+            }
+            if !candidate.is_page() {
+                *self.successes.entry(request.endpoint()).or_default() |= !has_failed;
             }
             jobs.extend(self.against_itself(&origin, &candidate));
             if request.replay.is_ok() {
@@ -478,6 +490,7 @@ pub(super) mod tests {
             let handler = Handler::Fork(PausedFork { socket: "".into() });
             Captured {
                 was_denied: false,
+                input: String::new(),
                 method: method.to_owned(),
                 path: route.to_owned(),
                 route: route.to_owned(),
@@ -628,6 +641,23 @@ pub(super) mod tests {
         assert_eq!(counts(planner.report()), (3, 3));
         planner.plan(test(&[("POST", "/graphql", BUY)]));
         assert_eq!(counts(planner.report()), (2, 3));
+    }
+
+    #[test]
+    fn an_action_that_never_succeeds_is_named_although_it_writes_nothing() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let mut test = test(&[
+            ("POST", "/login", BUY),
+            ("POST", "/login", LOOK),
+            ("POST", "/orders", LOOK),
+            ("GET", "/missing", LOOK),
+        ]);
+        for request in &mut test.requests[1..] {
+            request.status = 403;
+        }
+        planner.plan(test);
+        assert_eq!(planner.report().failed_routes, ["POST /orders"]);
     }
 
     #[test]

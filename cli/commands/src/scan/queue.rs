@@ -69,6 +69,8 @@ struct Queue {
     fixers: BTreeMap<Group, usize>,
     /// The findings that the observer has been told of.
     announced: BTreeSet<Group>,
+    /// What each running race has confirmed so far.
+    provisional: BTreeMap<usize, RaceReport>,
     cost: Cost,
     /// The number of tests that were not recorded.
     unrecorded: usize,
@@ -128,7 +130,9 @@ impl Queue {
     fn push(&mut self, job: Job, pace: Pace) {
         let at = self.planned;
         self.planned += 1;
-        if self.budget.is_none() || job.requests.len() == 1 || pace == Pace::Now {
+        if self.failure.is_some() {
+            self.store(at, RaceReport::skipped(job.race, Reason::Interrupted));
+        } else if self.budget.is_none() || job.requests.len() == 1 || pace == Pace::Now {
             self.waiting.push_back((at, job));
         } else if self.has_room_for(&job) {
             self.deferred.push_back((at, job));
@@ -165,8 +169,22 @@ impl Queue {
         self.reports.insert(at, report);
     }
 
-    /// Takes note of a race that has run, and defers it if there is more to do.
-    fn finish(&mut self, (at, job): (usize, Job), effort: Effort, report: RaceReport) {
+    /// Takes note of a race that has run, and defers it if there is more to do. Returns the announced
+    /// sightings that have turned out to be no findings.
+    fn finish(
+        &mut self,
+        (at, job): (usize, Job),
+        effort: Effort,
+        report: RaceReport,
+    ) -> Option<RaceReport> {
+        // A search that was left to finish has the last word on its sightings.
+        let was_stopped = matches!(&report.coverage,
+            Coverage::Skipped(reason) | Coverage::CutShort(reason)
+                if reason.is_external() || matches!(reason, Reason::Failed(_)));
+        let provisional = self.provisional.remove(&at);
+        if let Some(confirmed) = provisional.clone().filter(|_| was_stopped) {
+            self.store(at, confirmed);
+        }
         let is_open = effort.is_brief && matches!(report.coverage, Coverage::CutShort(_));
         let has_sightings = report.sightings.iter().any(|s| s.report.is_some());
         match &report.coverage {
@@ -186,12 +204,32 @@ impl Queue {
                 self.deferred.push_back((at, job));
             }
         }
+        provisional.map(|report| self.retract(report))
     }
 
+    /// Returns a report with only its announced findings that no race has anymore, and forgets those.
+    fn retract(&mut self, mut report: RaceReport) -> RaceReport {
+        let all = self.reports.values().chain(self.provisional.values());
+        let standing = BTreeSet::from_iter(
+            all.flat_map(|own| own.sightings.iter().map(|s| s.group(&own.race))),
+        );
+        report.sightings.retain(|sighting| {
+            let group = sighting.group(&report.race);
+            !standing.contains(&group) && self.announced.remove(&group)
+        });
+        report
+    }
+
+    /// Ends the scan. Its report is shown only if it was also interrupted.
     fn fail(&mut self, failure: Failure) {
         self.failure.get_or_insert(failure);
-        self.waiting.clear();
-        self.deferred.clear();
+        let waiting = std::mem::take(&mut self.waiting);
+        for (at, job) in waiting
+            .into_iter()
+            .chain(std::mem::take(&mut self.deferred))
+        {
+            self.store(at, RaceReport::skipped(job.race, Reason::Interrupted));
+        }
     }
 }
 
@@ -321,8 +359,8 @@ impl Scan<'_> {
         let jobs = lock(&self.planner).plan(test);
         let own = self.update(|queue| {
             let first = queue.planned;
-            if queue.failure.is_none() {
-                jobs.into_iter().for_each(|job| queue.push(job, pace));
+            for job in jobs {
+                queue.push(job, pace);
             }
             first..queue.planned
         });
@@ -405,16 +443,21 @@ impl Scan<'_> {
                 queue.cost += cost;
                 queue.finished.0 += 1;
                 queue.finished.1 += start.elapsed();
-                match self.check_services().and(result) {
-                    Ok(report) => queue.finish((at, job), effort, report),
-                    Err(failure) => queue.fail(failure),
+                let report = self.check_services().and(result).unwrap_or_else(|failure| {
+                    queue.fail(failure);
+                    RaceReport::skipped(job.race.clone(), Reason::Interrupted)
+                });
+                if let Some(retracted) = queue.finish((at, job), effort, report) {
+                    for sighting in &retracted.sightings {
+                        self.progress.withdrawn(&retracted, sighting);
+                    }
                 }
             });
         }
         self.note(racer.notes);
     }
 
-    /// Passes on the new findings of a race that is still running, and keeps them whatever becomes of it.
+    /// Passes on the new findings of a race that is still running, and keeps them in case it is stopped.
     fn announce(&self, at: usize, report: &RaceReport) {
         let mut queue = lock(&self.queue);
         for sighting in report.sightings.iter().filter(|s| s.report.is_some()) {
@@ -422,11 +465,15 @@ impl Scan<'_> {
                 self.progress.found(report, sighting);
             }
         }
-        let unfinished = RaceReport {
-            coverage: Coverage::CutShort(Reason::Interrupted),
-            ..report.clone()
-        };
-        queue.store(at, unfinished);
+        let mut latest = report.clone();
+        let earlier = queue.provisional.remove(&at);
+        let group = |sighting: &Sighting| sighting.group(&report.race);
+        let groups = BTreeSet::from_iter(report.sightings.iter().map(group));
+        let others = earlier.into_iter().flat_map(|earlier| earlier.sightings);
+        latest
+            .sightings
+            .extend(others.filter(|sighting| !groups.contains(&group(sighting))));
+        queue.provisional.insert(at, latest);
     }
 
     /// Returns whether a sighting may be the one that is shown for its finding. Whichever thread is
@@ -497,29 +544,53 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_confirmed_sighting_outlives_the_interruption_of_its_race() {
+    /// Ends a race that has announced a sighting with a report that lacks it. Returns the numbers of the
+    /// sightings that are kept and that are retracted.
+    fn end_after_a_sighting(coverage: Coverage) -> (usize, usize) {
         let mut queue = queue(None);
         let (at, job) = queue.waiting.pop_front().unwrap();
-        let interrupted = RaceReport::skipped(job.race.clone(), Reason::Interrupted);
-        let confirmed = RaceReport {
-            sightings: vec![Sighting {
-                finding: rowlock_model::finding::Finding::of(FindingKind::Lost),
-                place: None,
-                detail: String::new(),
-                answers: Vec::new(),
-                report: None,
-            }],
-            ..interrupted.clone()
+        let last = RaceReport {
+            coverage,
+            ..RaceReport::skipped(job.race.clone(), Reason::Interrupted)
         };
-        queue.store(at, confirmed);
+        let sighting = Sighting {
+            finding: rowlock_model::finding::Finding::of(FindingKind::Lost),
+            place: None,
+            detail: String::new(),
+            answers: Vec::new(),
+            report: None,
+        };
+        queue.announced.insert(sighting.group(&job.race));
+        let confirmed = RaceReport {
+            sightings: vec![sighting],
+            coverage: Coverage::Complete,
+            ..last.clone()
+        };
+        queue.provisional.insert(at, confirmed);
         let effort = Effort {
             is_brief: false,
             deadline: None,
         };
-        queue.finish((at, job), effort, interrupted);
-        let report = &queue.reports[&at];
-        assert_eq!(report.sightings.len(), 1);
-        assert_eq!(report.coverage, Coverage::CutShort(Reason::Interrupted));
+        let retracted = queue.finish((at, job), effort, last).unwrap();
+        (
+            queue.reports[&at].sightings.len(),
+            retracted.sightings.len(),
+        )
+    }
+
+    #[test]
+    fn a_sighting_outlives_the_interruption_of_its_race_but_not_its_verdict() {
+        let interrupted = Coverage::Skipped(Reason::Interrupted);
+        assert_eq!(end_after_a_sighting(interrupted), (1, 0));
+        let failed = Coverage::CutShort(Reason::Failed(String::new()));
+        assert_eq!(end_after_a_sighting(failed), (1, 0));
+        assert_eq!(end_after_a_sighting(Coverage::Complete), (0, 1));
+    }
+
+    #[test]
+    fn races_that_a_failure_cancels_are_still_counted() {
+        let mut queue = queue(Some(MINUTE));
+        queue.fail(Failure::BrokenPipe);
+        assert_eq!(queue.reports.len(), queue.planned);
     }
 }

@@ -222,7 +222,7 @@ impl<'a> Racer<'a> {
         if let Err(failure) = result.flatten() {
             // The next race gets a server in a known state.
             self.servers.remove(name);
-            racing.stop(Reason::Other(failure.to_string()));
+            racing.stop(Reason::Failed(failure.to_string()));
         }
         Ok(racing.report)
     }
