@@ -1,6 +1,7 @@
 """Scans the ordinary tests in ``scan_sqlalchemy``. ``examples/test`` does so for FastAPI."""
 
 import contextlib
+import importlib.util
 import json
 import os
 import re
@@ -12,10 +13,12 @@ import time
 from pathlib import Path
 
 import pytest
+import sqlalchemy as sa
 from scan_sqlalchemy.counters import Counter
-from sqlalchemy import NullPool, create_engine
+from sqlalchemy import create_engine
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
+from sqlalchemy.pool import NullPool
 
 from rowlock import find_binary
 from rowlock._scan import sqlalchemy as adapter
@@ -58,7 +61,8 @@ def postgres():
     directory = programs("postgres")
     initialize = [directory / "initdb", "--no-sync", "-Atrust", "-Uapp", "-EUTF8", "--locale=C"]
     start = [directory / "postgres", "-D", "{}/data", "-F", "-k", "{}", "-h", "", "-p", "5432"]
-    url = "postgresql+psycopg://app@/postgres?host={}&port=5432"
+    driver = "psycopg" if importlib.util.find_spec("psycopg") else "psycopg2"
+    url = f"postgresql+{driver}://app@/postgres?host={{}}&port=5432"
     with serving([*initialize, "{}/data"], start, url) as engine:
         yield engine.url
 
@@ -88,7 +92,8 @@ def assert_finds_the_lost_update(tmp_path):
         ).stdout
         print(output)
         assert re.search(r"= 4 passed\b", output) and " error" not in output.splitlines()[-1]
-        *findings, summary = map(json.loads, report.read_text().splitlines())
+        *objects, summary = map(json.loads, report.read_text().splitlines())
+        findings = [each for each in objects if each["type"] != "raced"]
         finding, unflushed = sorted(findings, key=lambda each: each["routes"])
         assert unflushed["routes"] == ["POST /counters/{key}/assign"]
         assert "7 instead of 9" in unflushed["detail"]
@@ -136,6 +141,27 @@ def test_an_outer_transaction_with_unflushed_rows(assert_finds_the_lost_update, 
 
 def test_mysql(assert_finds_the_lost_update, mysql):
     assert_finds_the_lost_update("transaction_suite.py", mysql, on="mysql")
+
+
+@pytest.mark.parametrize("is_unique", [True, False])
+def test_the_schema_comes_from_the_models_of_the_running_test(is_unique):
+    def models(key, unique):
+        metadata = sa.MetaData()
+        sa.Table("owner", metadata, sa.Column(key, sa.Integer, primary_key=True))
+        owner = sa.Column("owner", sa.ForeignKey(f"owner.{key}"), unique=unique)
+        sa.Table("pet", metadata, owner)
+        return metadata
+
+    variants = [models("number", is_unique), models("id", not is_unique), models("id", is_unique)]
+    engine = create_engine("sqlite://")
+    variants[-1].create_all(engine)
+    reader = adapter._Adapter()
+    with contextlib.closing(engine.raw_connection()) as reader._proxy:
+        reader._engine = engine
+        script = reader.schema("postgres")
+    engine.dispose()
+    assert "REFERENCES owner (id)" in script
+    assert ("UNIQUE" in script) == is_unique
 
 
 @pytest.mark.parametrize("commits", [True, False])

@@ -20,7 +20,7 @@ use super::run::addresses;
 use crate::args::{self, CheckFormat};
 use crate::exit::Exit;
 use crate::output::{Output, repository_path};
-use crate::progress::ScanProgress;
+use crate::progress::ScanDisplay;
 use crate::{config, interrupt};
 
 /// Find race conditions from the requests that your tests send
@@ -42,8 +42,8 @@ Examples:
   rowlock scan --setup-command 'npm run migrate' --server 'npm start' -- sh smoke.sh"
 )]
 pub(crate) struct Args {
-    /// Shell command that starts the application. It must listen on the port in PORT, and connect to
-    /// DATABASE_URL
+    /// Shell command that starts the application. It gets its port in PORT and its database in
+    /// DATABASE_URL. On Linux, fixed ports of localhost work too
     #[arg(long, value_name = "COMMAND", required_unless_present = "capture")]
     server: Option<String>,
     /// The command that sends the requests, such as end-to-end tests, and its arguments. It gets their
@@ -60,7 +60,8 @@ pub(crate) struct Args {
     /// Shell command that runs once before --setup, such as the application's migrations
     #[arg(long, value_name = "COMMAND")]
     setup_command: Option<String>,
-    /// Port to which the traffic command sends its requests, if it cannot be told another one
+    /// Port to which the traffic command sends its requests, if it cannot be told another one. It also
+    /// selects among several fixed ports of the application
     #[arg(long, value_name = "N")]
     port: Option<u16>,
     /// Receive the requests from the pytest plugin on this socket
@@ -164,7 +165,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     output.with_html(&html, is_human, || {
         interrupt::install_handler();
         interrupt::stop_on_termination();
-        let progress = ScanProgress::new(output);
+        let progress = ScanDisplay::new(output, args.capture.is_some());
         let scan = match &args.capture {
             Some(socket) => scan::capture(socket, &options, &progress),
             None => scan::record(&traffic(&args), &options, &progress),

@@ -13,6 +13,7 @@ mod cross_check;
 mod differential;
 mod fallback;
 mod findings;
+mod isolation;
 mod language;
 mod mysql_proxy;
 mod mysqltest;
@@ -21,6 +22,7 @@ mod races;
 mod sandbox;
 mod traffic;
 mod unforced;
+mod warm;
 
 use libtest_mimic::Arguments;
 use rowlock::internals::real::server;
@@ -42,8 +44,10 @@ fn rowlock_command() -> std::process::Command {
 }
 
 fn main() {
+    isolation::play_role();
     traffic::play_role();
     races::play_role();
+    warm::play_role();
     let arguments = Arguments::from_args();
     let installed = server::installed();
     // The slowest tests come first, so that the short ones fill the remaining threads.
@@ -55,8 +59,10 @@ fn main() {
     trials.extend(cross_check::trials(&installed));
     trials.extend(proxy::trials(&installed));
     trials.extend(fallback::trials(&installed));
+    trials.extend(isolation::trials(&installed));
     trials.extend(traffic::trials(&installed));
     trials.extend(races::trials(&installed));
+    trials.extend(warm::trials(&installed));
     trials.extend(findings::trials(&installed));
     trials.extend(mysql_proxy::trials(&installed));
     trials.extend(mysqltest::trials(&arguments));
