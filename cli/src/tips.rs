@@ -24,12 +24,7 @@ const KEYS: [(&[&str], &str); 9] = [
         "set `bounds = { KEY = ... }`",
     ),
     (
-        &[
-            "allow-network",
-            "count",
-            "may-fail",
-            "single-server",
-        ],
+        &["allow-network", "count", "may-fail", "single-server"],
         "set `KEY` in a `[[process]]`",
     ),
     (

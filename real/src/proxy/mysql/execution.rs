@@ -12,8 +12,8 @@ use crate::client::Backend;
 use crate::harness::mysql::MySqlHarness;
 use crate::proxy::Halt;
 use crate::proxy::connection::Connection;
-use crate::proxy::others::mysql_target;
 use crate::proxy::execution::Execution;
+use crate::proxy::others::mysql_target;
 
 /// Stands for a blocker that the server does not name.
 const UNKNOWN_BLOCKER: i32 = 0;
