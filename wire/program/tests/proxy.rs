@@ -88,7 +88,7 @@ fn a_chunked_request_is_continued_and_joined() {
     assert_eq!((&*request.path, &*request.body), ("/a?b", "xy"));
     assert_eq!(request.headers, [("Cookie".to_owned(), "c".to_owned())]);
     server.send("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 204 X\r\nConnection: keep-alive\r\n\r\n");
-    assert_eq!(eventually(|| exchange.ending()), Ok(204));
+    assert_eq!(eventually(|| exchange.ending()).unwrap().status, 204);
     drop(exchange);
     client.expect("HTTP/1.1 204 X\r\nConnection: close\r\n\r\n");
     client.expect_end();
@@ -105,9 +105,9 @@ fn the_end_of_a_response_is_withheld_and_silent_clients_delay_nobody() {
     server.send("HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n");
     client.expect("HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n");
     client.expect("1\r\nx\r\n0\r\n");
-    assert_eq!(exchange.ending(), None);
+    assert!(exchange.ending().is_none());
     server.send("\r\n");
-    assert_eq!(eventually(|| exchange.ending()), Ok(200));
+    assert_eq!(eventually(|| exchange.ending()).unwrap().status, 200);
     client.expect_silence();
     drop(exchange);
     client.expect("\r\n");
