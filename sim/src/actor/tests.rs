@@ -79,6 +79,7 @@ fn emit<M: Monitor>(
         choice: Choice::Step(ProcessId(process), RequestId(0)),
         process: Some(ProcessId(process)),
         name: "worker",
+        follows_timeout: false,
         kind: ObservationKind::Emitted {
             name,
             values: &values,
@@ -95,6 +96,7 @@ fn crash<M: Monitor>(monitor: &M, state: &mut M::State, process: u8) {
         choice: Choice::Crash(ProcessId(process)),
         process: Some(ProcessId(process)),
         name: "worker",
+        follows_timeout: false,
         kind: ObservationKind::Other,
     };
     assert_eq!(observe(monitor, state, &observation), MonitorResult::Ok);

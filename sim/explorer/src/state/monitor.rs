@@ -21,6 +21,9 @@ pub struct Observation<'a> {
     pub process: Option<ProcessId>,
     /// The process name, or an empty string if there is no process.
     pub name: &'a str,
+    /// Whether the clock has advanced to a server timeout that a script has set, outside the clock
+    /// budget. A process is not blamed for giving up then.
+    pub follows_timeout: bool,
     /// The kind of event and its data.
     pub kind: ObservationKind<'a>,
 }

@@ -37,6 +37,7 @@ impl GlobalState {
             choice,
             process,
             name: &name,
+            follows_timeout: self.has_timed_out(),
             kind: ObservationKind::Other,
         };
         let kind = match effects.session {
@@ -81,6 +82,7 @@ impl GlobalState {
             choice,
             process: process.map(|process| ProcessId(process as u8)),
             name: process.map_or("", |process| &self.config.actors[process].name),
+            follows_timeout: self.has_timed_out(),
             kind: ObservationKind::Other,
         };
         self.monitors.iter().all(|m| m.ignores(&observation))
