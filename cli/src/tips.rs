@@ -42,6 +42,9 @@ const KEYS: [(&[&str], &str); 9] = [
     (
         &[
             "allow-no-contention",
+            "enqueue",
+            "enqueue-command",
+            "episodes",
             "ignore",
             "pooler",
             "setup-command",
