@@ -42,6 +42,8 @@ pub enum Origin {
     Parameter(usize),
     /// A string constant.
     Text(Arc<str>),
+    /// A timestamp constant.
+    FixedTime,
     /// Any other constant, except NULL.
     Constant,
     /// A newly generated UUID.
@@ -61,6 +63,7 @@ impl Origin {
             Value::Text(text) => vec![Origin::Text(Arc::clone(text))],
             Value::Bytes(bytes) => vec![Origin::Text(String::from_utf8_lossy(bytes).into())],
             Value::Array(items) => items.iter().flat_map(Origin::of_constant).collect(),
+            Value::Timestamp(_) | Value::TimestampTz(_) => vec![Origin::FixedTime],
             _ => vec![Origin::Constant],
         }
     }
@@ -117,6 +120,8 @@ pub struct StatementFlow {
     guards: Vec<(Range<usize>, Guard)>,
     /// The ranges of `uses` whose assignments all go to the same row.
     rows: Vec<Range<usize>>,
+    /// The ranges of `uses` that only serve to store values, each with the assignments that it amounts to.
+    storage: Vec<(Range<usize>, Vec<Use>)>,
     pub(super) observes_everything: bool,
     pub(super) reads_session_sequences: bool,
     pub(super) digest: u128,
@@ -128,6 +133,17 @@ impl StatementFlow {
     /// Returns whether the statement may depend on the time at which it starts.
     pub fn reads_clock(&self) -> bool {
         self.reads_clock
+    }
+
+    /// Returns the uses as if values were stored without being converted or indexed.
+    pub(super) fn essential_uses(&self) -> impl Iterator<Item = &Use> {
+        let mut is_essential = vec![true; self.uses.len()];
+        for (range, _) in &self.storage {
+            is_essential[range.clone()].fill(false);
+        }
+        let uses = self.uses.iter().zip(is_essential);
+        let essential = uses.filter_map(|(each, is_essential)| is_essential.then_some(each));
+        essential.chain(self.storage.iter().flat_map(|(_, assignments)| assignments))
     }
 
     /// Returns the guard of the use at position `at`, which is empty if it has none.
@@ -175,6 +191,7 @@ pub struct FlowBuilder {
     uses: Vec<Use>,
     guards: Vec<(Range<usize>, Guard)>,
     rows: Vec<Range<usize>>,
+    storage: Vec<(Range<usize>, Vec<Use>)>,
     observes_everything: bool,
     reads_session_sequences: bool,
     depends_on_arguments: bool,
@@ -267,6 +284,14 @@ impl FlowBuilder {
         self.rows.push(start..self.position());
     }
 
+    /// Records that the uses from [position](Self::position) `start` on only convert `value` to the type
+    /// of `column` and store it there. Without a value, they keep the column in an index that is not unique.
+    pub fn storage_since(&mut self, start: usize, column: &Origin, value: Origins) {
+        let assign = |value| Use::Assign(column.clone(), value);
+        let assignments = value.into_iter().map(assign).collect();
+        self.storage.push((start..self.position(), assignments));
+    }
+
     /// Records the result columns of the statement.
     pub fn output(&mut self, columns: Vec<Origins>) {
         for (at, origins) in columns.into_iter().enumerate() {
@@ -295,7 +320,7 @@ impl FlowBuilder {
     /// Returns the finished flow.
     pub fn finish(self) -> StatementFlow {
         let mut digest = Digest::new(300);
-        (&self.uses, self.observes_everything).hash(&mut digest);
+        (&self.uses, &self.storage, self.observes_everything).hash(&mut digest);
         (&self.guards, &self.rows, self.reads_session_sequences).hash(&mut digest);
         StatementFlow {
             digest: digest.finish128(),
@@ -303,6 +328,7 @@ impl FlowBuilder {
             uses: self.uses,
             guards: self.guards,
             rows: self.rows,
+            storage: self.storage,
             observes_everything: self.observes_everything,
             reads_session_sequences: self.reads_session_sequences,
             depends_on_arguments: self.depends_on_arguments,

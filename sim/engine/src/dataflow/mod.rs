@@ -15,6 +15,7 @@
 mod flow;
 mod guard;
 mod projection;
+mod time_uses;
 mod usage;
 
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use rowlock_model::schedule::SessionId;
 pub use self::flow::{ColumnId, FlowBuilder, FlowCache, Guard, Origin, Origins, StatementFlow};
 pub use self::guard::{Conjunct, guards};
 pub use self::projection::{Projection, View, ViewBuilder, project_row, view_stamp};
-pub use self::usage::{ColumnUsage, ResultUse, TimeUses, UsageOptions, UsageSummary};
+pub use self::time_uses::TimeUses;
+pub use self::usage::{ColumnUsage, ResultUse, UsageOptions, UsageSummary};
 use crate::world::Renaming;
 
 /// A server whose state can be hashed without the details that no statement observes.

@@ -11,6 +11,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use super::flow::{ColumnId, Origin, StatementFlow, Use};
 use super::guard::{GuardFacts, LiveRows, may_be_equal};
 use super::projection::{Projection, Role};
+use super::time_uses::{TimeFacts, TimeUses, has_timestamp};
 
 /// Selects what a [`Projection`] may omit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,20 +65,6 @@ pub struct UsageSummary {
     pub time_uses: TimeUses,
 }
 
-/// The uses of times through which the length of a pause can matter, although no deadline shows it.
-/// Storing, returning and sorting a timestamp are not among them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TimeUses {
-    /// Whether a statement computes with a stored timestamp or compares it with a value, such as a time
-    /// that a client has sent.
-    pub inspects_timestamps: bool,
-    /// Whether a statement does so with a reading of the server's clock, or returns one.
-    pub inspects_clock: bool,
-    /// Whether a statement that does so also stores a computed value that is no timestamp, such as
-    /// the tokens that a bucket has gained.
-    pub stores_measurement: bool,
-}
-
 /// The known uses of one column. Every field only grows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ColumnFacts {
@@ -129,8 +116,7 @@ struct Facts {
     observes_absolute_time: bool,
     /// Whether a statement observes a timestamp column, which may hold a reading of the clock.
     observes_timestamps: bool,
-    /// The uses so far, without the stored timestamps that may be readings of the clock.
-    time_uses: TimeUses,
+    times: TimeFacts,
     exchanges_times: bool,
     has_unknown_deadlines: bool,
     observes_identifiers: bool,
@@ -147,6 +133,8 @@ pub struct ColumnUsage {
     flows: FxHashSet<(u128, ResultUse)>,
     /// The places of each flow at which an identifier has been seen.
     identifier_sites: FxHashSet<(u128, Site)>,
+    /// The parameters of each flow that have had a timestamp.
+    time_parameters: FxHashSet<(u128, usize)>,
     uuids: FxHashMap<Box<[u8]>, Arc<str>>,
     projection: Rc<Projection>,
     summary: UsageSummary,
@@ -177,6 +165,7 @@ impl ColumnUsage {
             facts: Facts::default(),
             flows: FxHashSet::default(),
             identifier_sites: FxHashSet::default(),
+            time_parameters: FxHashSet::default(),
             uuids: FxHashMap::default(),
             projection: Rc::default(),
             summary: UsageSummary::default(),
@@ -190,7 +179,7 @@ impl ColumnUsage {
                 && rows.flatten().any(|value| usage.spells_name(value)));
         usage.record(schema, &[], ResultUse::Ignored);
         usage.facts.observes_timestamps = false;
-        usage.facts.time_uses = TimeUses::default();
+        usage.facts.times = TimeFacts::of_schema(schema);
         usage.resolve();
         usage
     }
@@ -245,6 +234,10 @@ impl ColumnUsage {
         }
         for (at, value) in args.iter().enumerate() {
             self.inspect(flow, Site::Parameter(at), value);
+            if has_timestamp(value) && self.time_parameters.insert((flow.digest, at)) {
+                let is_time = |origin: &Origin| *origin == Origin::Parameter(at);
+                self.update(|usage| usage.facts.times.trace_sent_time(flow, is_time));
+            }
         }
     }
 
@@ -358,7 +351,7 @@ impl ColumnUsage {
         self.facts.observes_everything |= flow.observes_everything;
         self.facts.reads_session_sequences |= flow.reads_session_sequences;
         self.facts.guards.add_flow(flow);
-        self.facts.time_uses.add_flow(flow, result);
+        self.facts.times.add_flow(flow, result);
         for each in &flow.uses {
             let facts = &mut self.facts;
             let (first, second) = match each {
@@ -482,8 +475,9 @@ impl ColumnUsage {
             std::mem::replace(&mut summary.exchanges_no_times, new.3),
             std::mem::replace(&mut summary.sorts_stored_times, new.4),
         );
-        let mut time_uses = facts.time_uses;
-        time_uses.inspects_clock |= facts.reads_clock && time_uses.inspects_timestamps;
+        let time_uses = facts
+            .times
+            .uses(facts.reads_clock, facts.observes_everything);
         let old_uses = std::mem::replace(&mut summary.time_uses, time_uses);
         self.deadline_version += u64::from(old != new || old_uses != time_uses);
     }
@@ -511,38 +505,6 @@ impl ColumnUsage {
             () if renames_identifiers && column.meets_identifiers => Role::Identifier,
             () => Role::Unmarked,
         }
-    }
-}
-
-impl TimeUses {
-    fn add_flow(&mut self, flow: &StatementFlow, result: ResultUse) {
-        use Origin::{Clock, Column, Computed, Timestamp};
-        let mut inspected = Vec::new();
-        let mut stores_number = false;
-        for each in &flow.uses {
-            match each {
-                Use::Observe(origin) => inspected.push(origin),
-                Use::Return(_, origin @ Clock { .. }) if result != ResultUse::Ignored => {
-                    inspected.push(origin);
-                }
-                // The first comparison sorts rows, and the others have derived deadlines.
-                Use::Equate(a, b) | Use::Order(a, b) => match (a, b) {
-                    _ if a == b => {}
-                    (Timestamp { .. }, Clock { .. }) | (Clock { .. }, Timestamp { .. }) => {}
-                    _ => inspected.extend([a, b]),
-                },
-                Use::Assign(Column(_), origin @ (Computed | Clock { .. } | Timestamp { .. })) => {
-                    stores_number = true;
-                    inspected.push(origin);
-                }
-                Use::Assign(..) | Use::Return(..) | Use::TestNull(_) => {}
-            }
-        }
-        let inspects_clock = inspected.iter().any(|o| matches!(o, Clock { .. }));
-        self.inspects_clock |= inspects_clock;
-        self.stores_measurement |= inspects_clock && stores_number;
-        self.inspects_timestamps |=
-            flow.observes_everything || inspected.iter().any(|o| matches!(o, Timestamp { .. }));
     }
 }
 
@@ -673,7 +635,11 @@ impl Facts {
             Origin::Computed | Origin::Clock { .. } | Origin::Timestamp { .. } => {
                 self.observes_identifiers = true;
             }
-            Origin::Parameter(_) | Origin::Text(_) | Origin::Constant | Origin::NewUuid => {}
+            Origin::Parameter(_)
+            | Origin::Text(_)
+            | Origin::FixedTime
+            | Origin::Constant
+            | Origin::NewUuid => {}
         }
     }
 

@@ -149,10 +149,18 @@ impl<'a> Analyzer<'a> {
             expressions.extend(&column.generated);
         }
         // The keys of an index determine its gaps, and name objects in footprints.
-        for key in table.indexes.iter().flat_map(|index| &index.keys) {
-            match &key.part {
-                KeyPart::Column(at) => observed.push(*at),
-                KeyPart::Expr(expr) => expressions.push(expr),
+        for index in &table.indexes {
+            for key in &index.keys {
+                match &key.part {
+                    KeyPart::Column(at) if index.unique || index.primary => observed.push(*at),
+                    KeyPart::Column(at) => {
+                        let start = self.flow.position();
+                        self.flow.observe(row[*at].clone());
+                        let column = column_origin(table, *at);
+                        self.flow.storage_since(start, &column, Origins::new());
+                    }
+                    KeyPart::Expr(expr) => expressions.push(expr),
+                }
             }
         }
         // No statement assigns these, but they change with other columns.
@@ -389,15 +397,18 @@ impl<'a> Analyzer<'a> {
             }
             _ => is_string,
         };
-        let (mut value, converted): (Origins, Origins) = value.into_iter().partition(is_unchanged);
+        let start = self.flow.position();
+        let (mut stored, converted): (Origins, Origins) =
+            value.iter().cloned().partition(is_unchanged);
         if !converted.is_empty() {
-            value.extend(self.flow.observe(converted));
+            stored.extend(self.flow.observe(converted));
         }
         let column = [column_origin(table, at)];
+        self.flow.assign(&column[0], stored.clone());
+        self.flow.storage_since(start, &column[0], value);
         if compares {
-            self.flow.compare(&column, &value, true);
+            self.flow.compare(&column, &stored, true);
         }
-        self.flow.assign(&column[0], value);
     }
 
     fn returning(&mut self, returning: &mut Option<Vec<Expr>>) -> RowOrigins {

@@ -71,6 +71,16 @@ fn is_timestamp(ty: Type) -> bool {
     matches!(ty, Type::Timestamp | Type::TimestampTz)
 }
 
+/// Returns whether an expression is a constant or a parameter, apart from casts to timestamps.
+fn is_from_client(mut operand: &Expr) -> bool {
+    while let Expr::Cast { expr, to, .. } = operand
+        && is_timestamp(*to)
+    {
+        operand = expr;
+    }
+    matches!(operand, Expr::Const(_) | Expr::Param(_))
+}
+
 fn column_origin(table: &Table, column: usize) -> Origin {
     let id = ColumnId {
         table: table.id.0,
@@ -505,6 +515,10 @@ impl<'a> Analyzer<'a> {
         modifier: Option<Modifier>,
         is_explicit: bool,
     ) -> Option<Origins> {
+        // Whatever the cast does, the time still comes from the client.
+        if is_timestamp(to) && is_from_client(operand) {
+            return Some(self.expr(operand));
+        }
         if is_timestamp(from) && is_timestamp(to) {
             let keeps_precision = matches!(modifier, None | Some(Modifier::Fraction(6)));
             let keeps_value = keeps_precision && (from == to || zone::current().is_utc());
