@@ -237,3 +237,19 @@ fn a_timeout_that_a_script_sets_expires_without_a_clock_budget() {
     let by_default = check(&SERVERS[1], "SELECT 1", handled);
     assert!(matches!(by_default.verdict, Verdict::Holds) && !by_default.scope.has_timeouts);
 }
+
+#[test]
+fn a_timeout_excuses_only_a_failure_on_its_own_error() {
+    let update = "UPDATE job SET unit = 2 WHERE id = 1";
+    let waiter = [
+        sql("SET lock_timeout = 5000"),
+        format!("{{ name = 'wait', sql = '{update}', on_error = 'continue' }}"),
+        "{ when = \"wait.error != ''\", sql = 'INSERT INTO job (id) VALUES (1)' }".to_owned(),
+        sql("UPDATE job SET n = 1"),
+    ];
+    let holder = ["BEGIN", update, "COMMIT"].map(sql);
+    let unfinished = "[[at_end]]\nname = 'finished'\nsql = 'SELECT id FROM job WHERE n = 0'\n";
+    let toml = process("p", &waiter) + &process("q", &holder) + unfinished;
+    let found = explorer(&SERVERS[0], "", 0, &toml).run().unwrap();
+    assert_advance(&found, 4_990..5_010, "a duplicate key after the timeout");
+}

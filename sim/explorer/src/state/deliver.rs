@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::Property;
+use rowlock_model::{ErrorClass, Property};
 
 use super::global::{
     ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState, Timer, open_session,
@@ -17,21 +17,24 @@ use crate::runtime::{Completion, HostResponse, ProcessInput};
 /// be spinning.
 const EMPTY_ROUNDS_MAX: u32 = 1_000;
 
-/// Returns whether an input is the error of a statement.
-fn is_error(input: &ProcessInput) -> bool {
+/// Returns the class of the error, if an input is the error of a statement.
+fn error_class(input: &ProcessInput) -> Option<ErrorClass> {
     match input {
-        ProcessInput::Response(_, HostResponse::Exec(result)) => result.is_err(),
-        ProcessInput::Response(_, HostResponse::Batch(result)) => {
-            !result.as_ref().is_ok_and(|batch| batch.error.is_none())
+        ProcessInput::Response(
+            _,
+            HostResponse::Exec(Err(error)) | HostResponse::Batch(Err(error)),
+        ) => Some(error.class),
+        ProcessInput::Response(_, HostResponse::Batch(Ok(batch))) => {
+            batch.error.as_ref().map(|error| error.class)
         }
-        _ => false,
+        _ => None,
     }
 }
 
 impl GlobalState {
     /// Delivers an event to a process and advances it to its next trie node.
     pub(crate) fn deliver(&mut self, process: usize, event: ProcessInput) -> Result<(), PathAbort> {
-        let may_give_up = self.has_timed_out() && is_error(&event);
+        let is_error = error_class(&event).is_some();
         let GlobalState {
             db,
             tries,
@@ -52,10 +55,25 @@ impl GlobalState {
         self.record_observations(trie, next);
         self.enter(process, next)?;
         // A script stops at an error that it does not handle, and reports no failure.
-        if may_give_up && self.state.processes[process].phase == Phase::Done {
+        if is_error
+            && self.state.processes[process].phase == Phase::Done
+            && self.is_after_own_timeout(trie, next)
+        {
             self.give_up();
         }
         Ok(())
+    }
+
+    /// Returns whether the run has reached a server timeout, and the last error of the process at `node`
+    /// is of a kind that timeouts cause. Any other failure is the process's own fault.
+    fn is_after_own_timeout(&self, trie: usize, node: NodeId) -> bool {
+        use ErrorClass::{Cancelled, ConnectionLost, Contention, TransactionAborted};
+        let mut errors = self.tries[trie].events_before(node).filter_map(error_class);
+        self.has_timed_out()
+            && matches!(
+                errors.find(|class| *class != TransactionAborted),
+                Some(Contention | Cancelled | ConnectionLost)
+            )
     }
 
     /// Records whether the process read its clock or its name on the way to `node`, and applies
@@ -212,7 +230,7 @@ impl GlobalState {
                 format!("{}: {detail}", self.config.actors[process].name),
             )
         };
-        if self.has_timed_out() && self.tries[trie].node(id).failure().is_some() {
+        if self.tries[trie].node(id).failure().is_some() && self.is_after_own_timeout(trie, id) {
             self.give_up();
             self.end_process(process, Phase::Crashed);
             self.close_connections(process);

@@ -14,8 +14,8 @@
 //! sleep is treated as a timeout. The timers of external programs follow the rules in `delays`.
 //!
 //! Whoever sets a timeout on the server expects it to expire at times. So without a clock budget, one
-//! advance per run may reach such a timeout. A process that then fails or stops has given up. Any process
-//! can be made to do that, so the end of such a run is not checked.
+//! advance per run may reach such a timeout. A process that fails or stops on its error has given up. Any
+//! process can be made to do that, so the end of such a run is not checked.
 
 use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::Choice;

@@ -312,6 +312,15 @@ impl Trie {
         }
     }
 
+    /// Returns the events that have led to a node in its round, the latest first.
+    pub(super) fn events_before(&self, node: NodeId) -> impl Iterator<Item = &ProcessInput> {
+        self.ancestors(node)
+            .filter_map(|node| match &node.origin.parent {
+                Parent::Start(_) => None,
+                Parent::After(_, event) => Some(event),
+            })
+    }
+
     /// Returns a node and those before it in its round, the latest first.
     pub(super) fn ancestors(&self, node: NodeId) -> impl Iterator<Item = &Node> {
         std::iter::successors(Some(self.node(node)), |node| match node.origin.parent {
