@@ -24,6 +24,10 @@ use super::trie::{Action, NodeId};
 use crate::error::ExploreError;
 use crate::runtime::{HostResponse, ProcessInput};
 
+/// The number of sessions that processes may open. A simulated PostgreSQL server has room for 192, and
+/// the checks need some of their own.
+const CONNECTIONS_MAX: usize = 180;
+
 impl GlobalState {
     /// Applies a choice returned by [`choices`](GlobalState::choices).
     #[inline]
@@ -331,7 +335,7 @@ impl GlobalState {
     #[cold]
     fn connect(&mut self, process: usize, request: u32) -> Result<(), PathAbort> {
         let local = self.node(process).sessions;
-        if self.state.connections.len() >= 200 {
+        if self.state.connections.len() >= CONNECTIONS_MAX {
             return Err(PathAbort::Error(ExploreError::TooMany(format!(
                 "process `{}` opens too many sessions; bound its number of rounds",
                 self.config.actors[process].name

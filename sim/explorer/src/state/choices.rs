@@ -237,7 +237,7 @@ impl GlobalState {
     }
 
     /// Returns whether a statement is still in flight on a session that its process has closed.
-    fn has_orphan(&self, process: usize, conn: usize) -> bool {
+    pub(super) fn has_orphan(&self, process: usize, conn: usize) -> bool {
         self.state.processes[process].phase == Phase::Running
             && self.state.connections[conn].client == ClientState::Closed
             && self.node(process).pending.iter().any(|pending| {

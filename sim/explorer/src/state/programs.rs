@@ -152,6 +152,10 @@ impl GlobalState {
             && let Some(conn) = self.oldest_closed_connection(process)
         {
             let session = self.server_id(conn);
+            // The program has closed it so long ago that the server has noticed by now.
+            if !self.db.is_terminated(session) {
+                self.db.terminate(session);
+            }
             let actor = &self.config.actors[process];
             reopen_session(&mut self.db, actor, local, session)?;
             self.touch(ExplorerObject::Sessions);
@@ -160,16 +164,18 @@ impl GlobalState {
         Ok(find(&self.state.connections).inspect(|conn| self.set_connection(*conn, open)))
     }
 
-    /// Returns the first connection that a process has opened and closed, if the server has noticed.
+    /// Returns the first connection that a process has opened and closed, and on which nothing runs.
     fn oldest_closed_connection(&self, process: usize) -> Option<usize> {
-        let is_closed = |(_, conn): &(usize, &Connection)| {
-            usize::from(conn.process) == process && conn.client == ClientState::Closed
+        let is_closed = |(at, conn): &(usize, &Connection)| {
+            usize::from(conn.process) == process
+                && conn.client == ClientState::Closed
+                && conn.late.is_none()
+                && !self.db.is_busy(self.server_id(*at))
+                && !self.has_orphan(process, *at)
         };
         let closed = self.state.connections.iter().enumerate().filter(is_closed);
         let (oldest, _) = closed.min_by_key(|(_, conn)| conn.local)?;
-        self.db
-            .is_terminated(self.server_id(oldest))
-            .then_some(oldest)
+        Some(oldest)
     }
 
     /// Returns whether the server has notifications for an idle session of a program.
