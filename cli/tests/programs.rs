@@ -20,8 +20,8 @@ INSERT INTO counter VALUES (0);
 const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = :last + 1; COMMIT";
 
 /// Sends the statements of the variable `STATEMENTS` one by one. `:last` stands for the last value
-/// received, `:uuid` for a new UUID, and `:due` for the time in a minute. `:random` is a long
-/// random number, `:pick` one from 1 to 8, `:epoch` the time as a number, and `:seconds+N` that time
+/// received, `:uuid` for a new UUID, `:now` for the time, and `:due` for the time in a minute. `:random`
+/// is a long random number, `:pick` one from 1 to 8, `:epoch` the time as a number, and `:seconds+N` that time
 /// plus N in whole seconds. `:wall` and `:monotonic` are the seconds since the start on either clock.
 /// These are not sent:
 ///
@@ -32,7 +32,8 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 /// * `after SECONDS STATEMENT`, which is skipped unless the program has run for longer;
 /// * `above NUMBER STATEMENT`, which is skipped unless the last value received is greater;
 /// * `within SECONDS SQL`, which sends a statement with a timeout in the client, and
-///   `retry-after SECONDS SQL`, which then sends it again on another connection;
+///   `retry-after SECONDS SQL`, which then sends it again on another connection, but fails if the program has
+///   run for 30 seconds;
 /// * `await`, which waits for a notification, and `reconnect`, which replaces the connection;
 /// * `again`, which starts over, and `poll SECONDS`, which sleeps and starts over unless the last
 ///   statement returned a row.
@@ -51,8 +52,8 @@ async fn program() {
     let wall_start = wall_clock();
     while let Some(statement) = remaining.next() {
         // A reading changes how the program is explored.
-        let reads_clock =
-            [":due", ":uuid", ":epoch", ":wall", ":seconds"].map(|name| statement.contains(name));
+        let reads_clock = [":now", ":due", ":uuid", ":epoch", ":wall", ":seconds"]
+            .map(|name| statement.contains(name));
         let now = if reads_clock.contains(&true) {
             wall_clock()
         } else {
@@ -69,6 +70,10 @@ async fn program() {
             .replace(":last", &last)
             .replace(":wall", &seconds(now.saturating_sub(wall_start)))
             .replace(":monotonic", &seconds(start.elapsed()))
+            .replace(
+                ":now",
+                &format!("'{}+00'", civil::timestamp(now.as_micros() as i64)),
+            )
             .replace(":due", &format!("'{due}+00'"))
             .replace(":uuid", &format!("'{uuid}'"));
         let sql = sql
@@ -114,6 +119,7 @@ async fn program() {
                 let limit = Duration::from_secs(seconds.parse().unwrap());
                 let reply = tokio::time::timeout(limit, client.simple_query(sql)).await;
                 if reply.is_err() {
+                    assert!(start.elapsed() < Duration::from_secs(30));
                     connect().await.0.simple_query(sql).await.unwrap();
                 }
             }

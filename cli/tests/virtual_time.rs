@@ -135,6 +135,8 @@ fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {
     };
     let stamps = check("UPDATE counter SET due = now(), owner = :uuid");
     assert_reports(&stamps, 0, &["pauses only for", " 3 program runs"]);
+    let own_stamps = check("UPDATE counter SET due = :now::timestamptz");
+    assert_reports(&own_stamps, 0, &["pauses only for"]);
     let lease_in_sql = check(
         "UPDATE counter SET due = now() + interval '30 s', n = :seconds+0 \
          WHERE due IS NULL OR due < now() RETURNING n; exit-unless-row; report leased",
@@ -145,6 +147,74 @@ fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {
          report leased",
     );
     assert_reports(&leases, 1, &["`--max-delay` below"]);
+}
+
+#[test]
+fn a_pause_is_explored_wherever_the_server_inspects_a_time() {
+    let check = |setup: &str, statement: &str| {
+        let directory = directory();
+        fs::write(directory.path().join("schema.sql"), setup).unwrap();
+        let worker = shell_command(&format!("{statement}; exit-unless-row; report taken"));
+        run(directory.path(), &["--at-most-once=taken"], &worker)
+    };
+    let lease_as_text = check(
+        "CREATE TABLE job (lease text); INSERT INTO job VALUES ('2000-01-01');",
+        "UPDATE job SET lease = :due WHERE lease::timestamptz < :now RETURNING 1",
+    );
+    assert_reports(&lease_as_text, 1, &["`--max-delay` below"]);
+    let key = check(
+        "CREATE TABLE job (hour timestamptz PRIMARY KEY);",
+        "INSERT INTO job VALUES (date_trunc('hour', :now::timestamptz)) \
+         ON CONFLICT DO NOTHING RETURNING 1",
+    );
+    assert_reports(&key, 1, &["`--max-delay` below"]);
+    let routine = check(
+        "CREATE TABLE job (at timestamptz); INSERT INTO job VALUES ('2000-01-01');
+         CREATE FUNCTION claim(p timestamptz) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
+             UPDATE job SET at = p WHERE at < p - interval '30 s'; RETURN FOUND;
+         END $$;",
+        "SELECT 1 WHERE claim(:now)",
+    );
+    assert_reports(&routine, 1, &["`--max-delay` below"]);
+}
+
+#[test]
+fn a_long_job_outlasts_its_lease_without_a_pause() {
+    for has_expired in [
+        "due < now() - interval '140 s'",
+        "extract(epoch FROM now() - due) > 140",
+    ] {
+        let worker = shell_command(&format!(
+            "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR {has_expired}) \
+             RETURNING n; poll 50; report acknowledged; sleep 200; UPDATE counter SET n = 1"
+        ));
+        let options = [&ACKNOWLEDGED_ONCE[..], &["--delays=0"]].concat();
+        let found = run(directory().path(), &options, &worker);
+        assert_reports(&found, 1, &["violated: acknowledged"]);
+        assert!(!found.1.contains("pauses for"), "{}", found.1);
+    }
+}
+
+#[test]
+fn a_paused_program_resumes_although_the_others_only_repeat_themselves() {
+    let process = |name: &str, statements: &str| {
+        let command = shell_command(statements);
+        format!("[[process]]\nname = '{name}'\ncommand = ['sh', '-c', '''{command}''']\n")
+    };
+    let counter = "UPDATE counter SET n = n + 1; sleep 20; ".repeat(5) + "SELECT 1";
+    let reader = "sleep 50; SELECT n FROM counter WHERE n > 2; exit-unless-row; \
+                  SELECT n FROM counter WHERE n <> :last; exit-unless-row; report changed";
+    let file = format!(
+        "title = 't'\ndatabases = ['postgres']\nsetup_file = 'schema.sql'\n\
+         never = [{{ name = 'unchanged', report = 'changed' }}]\n{}{}",
+        process("counter", &counter),
+        process("reader", reader)
+    );
+    let directory = directory();
+    fs::write(directory.path().join("case.toml"), file).unwrap();
+    let arguments = ["check", "--allow-programs", "case.toml"];
+    let checked = rowlock(directory.path(), &arguments);
+    assert_reports(&checked, 1, &["violated: unchanged", "pauses for"]);
 }
 
 #[test]
@@ -165,6 +235,9 @@ fn a_timeout_in_the_client_fires_although_the_statement_takes_effect() {
     };
     let retries = check("SELECT 1; retry-after 5 UPDATE counter SET n = n + 1");
     assert_reports(&retries, 1, &["1 row: (2)"]);
+    // A pause in an earlier step would use up the time that it has for retries.
+    let retries_later = check("SELECT 1; SELECT 2; retry-after 5 UPDATE counter SET n = n + 1");
+    assert_reports(&retries_later, 1, &["1 row: (2)"]);
     let is_idempotent = check("SELECT 1; retry-after 5 UPDATE counter SET n = 1");
     assert_reports(&is_idempotent, 0, &[" holds "]);
     let gives_up = check("SELECT 1; within 0.5 UPDATE counter SET n = 1; SELECT 2");
@@ -205,6 +278,11 @@ fn a_program_may_connect_anew_for_every_statement() {
     let worker = shell_command(&(round.repeat(42) + "SELECT 2"));
     let checked = check_alone(&worker, "end", &["--delays=0"]);
     assert_reports(&checked, 0, &[" holds "]);
+    // Without a sleep, the server may notice the closed connections in too many orders to exhaust.
+    let rounds = (0..210).map(|n| format!("SELECT {n}; reconnect; "));
+    let worker = shell_command(&(String::from_iter(rounds) + "SELECT 2"));
+    let checked = check_alone(&worker, "end", &["--delays=0", "--max-states=1500"]);
+    assert_reports(&checked, 3, &["211 statements"]);
 }
 
 #[test]

@@ -102,7 +102,9 @@ pub(super) fn check_case(
 /// Returns why the live mode takes over from a search that is incomplete for `reason`, if it does.
 fn cause_of_live_mode(case: &Case, reason: &IncompleteReason, seeds: &Seeds) -> Option<String> {
     if let IncompleteReason::KeepsPolling(name) = reason.cause() {
-        return Some(format!("`{name}` does not exit"));
+        return Some(format!(
+            "`{name}` did not exit within the limits of an exhaustive search"
+        ));
     }
     let name = seeds.unrepeatable_worker()?;
     (!case.properties.is_empty()).then(|| format!("`{name}` is nondeterministic"))

@@ -84,7 +84,7 @@ enum Departure {
 struct Trial<'a> {
     path: &'a [NodeId],
     compares_values: bool,
-    /// Whether the overdue timers fire before each reply, unless they are known to be timeouts.
+    /// Whether the timers fire while each reply is late, unless they are known to be timeouts.
     has_slow_replies: bool,
 }
 
@@ -247,7 +247,7 @@ impl Recording {
         (!new.is_empty() && !self.limits.must_stop()).then_some(path)
     }
 
-    /// Returns whether a late run should fire the overdue timers before the input of a node.
+    /// Returns whether a late run should fire the timers before the input of a node.
     fn has_unknown_timer(&self, id: NodeId) -> bool {
         let wait = self.wait_before(id);
         self.has_timer_before(id)
@@ -268,11 +268,12 @@ impl Recording {
             };
             let is_late = |id: &&NodeId| !self.time.punctual.contains(&self.wait_before(**id));
             let shift = |at: usize| pause * path[..=at].iter().filter(is_late).count() as i64;
-            let has_learned = match self.departure(trial, shift) {
-                Departure::None => false,
-                Departure::Timeout(at) => {
-                    let wait = self.wait_before(path[at]);
-                    self.time.timeouts.insert(wait) || self.time.punctual.insert(wait)
+            let shifts = Vec::from_iter((0..path.len()).map(shift));
+            let has_learned = match self.departure(trial, |at| shifts[at]) {
+                Departure::None => return,
+                Departure::Timeout(at) => self.learn_timeout(path[at]),
+                Departure::GivesUp(at) if self.goes_on_if_only_late_at(trial, &shifts[..=at]) => {
+                    self.learn_timeout(path[at])
                 }
                 // That is like a crash, so the search need not fire the timer.
                 Departure::GivesUp(at) => {
@@ -280,22 +281,49 @@ impl Recording {
                     let wait = self.wait_before(path[at]);
                     self.time.punctual.insert(wait)
                 }
-                Departure::At(..) | Departure::Lost if trial.compares_values => {
-                    self.time.measures_time = true;
-                    true
-                }
-                // The later timers of a run that has departed are unknown.
-                Departure::At(..) | Departure::Lost => {
-                    let unknown = path.iter().filter(|id| self.has_unknown_timer(**id));
-                    let waits = Vec::from_iter(unknown.map(|id| self.wait_before(*id)));
-                    self.time.timeouts.extend(waits);
-                    false
-                }
+                Departure::At(..) | Departure::Lost => false,
             };
-            if !has_learned {
+            if has_learned {
+                continue;
+            }
+            // No timer explains the difference, so the program has noticed the time itself.
+            self.time.measures_time = true;
+            if !trial.compares_values {
+                // The later timers of a run that has departed are unknown.
+                let unknown = path.iter().filter(|id| self.has_unknown_timer(**id));
+                let waits = Vec::from_iter(unknown.map(|id| self.wait_before(*id)));
+                self.time.timeouts.extend(waits);
                 return;
             }
         }
+    }
+
+    /// Records that the program acts on a timer before the input of a node. Returns whether the next late
+    /// run can get further.
+    fn learn_timeout(&mut self, id: NodeId) -> bool {
+        let wait = self.wait_before(id);
+        self.time.timeouts.insert(wait) || self.time.punctual.insert(wait)
+    }
+
+    /// Returns whether a program that has given up in the last step of a run with these `shifts` does not
+    /// if only that step is late. The earlier pauses may have used up the time that it has for retries.
+    fn goes_on_if_only_late_at(&self, trial: Trial<'_>, shifts: &[i64]) -> bool {
+        let [first, .., previous, last] = *shifts else {
+            return false;
+        };
+        let late = shifts.len() - 1;
+        let trial = Trial {
+            path: &trial.path[..=late],
+            ..trial
+        };
+        let shift = |at: usize| {
+            if at < late {
+                first
+            } else {
+                first + last - previous
+            }
+        };
+        previous != first && self.departure(trial, shift) != Departure::GivesUp(late)
     }
 
     /// Makes a late run, in which the time of each step is shifted by what `shift` returns for its index.
@@ -316,9 +344,9 @@ impl Recording {
                 let time = node.time.checked_add(shifts[at])?;
                 let has_timer = self.has_timer_before(*id);
                 if trial.has_slow_replies && self.has_unknown_timer(*id) {
-                    run.set_time(time);
-                    match run.expire_overdue(&self.limits) {
-                        Ok(reaction) if reaction.iter().all(|b| effects(b, false).is_empty()) => {}
+                    let has_effect = |reaction: &Behavior| !effects(reaction, false).is_empty();
+                    match run.expire_until(time, &self.limits, has_effect) {
+                        Ok(None) => {}
                         Ok(Some(reaction)) if only_fails(&reaction) => {
                             return Some(Departure::GivesUp(at));
                         }

@@ -5,6 +5,8 @@
 
 use std::time::{Duration, Instant};
 
+use rowlock_model::program::TIME_GRID;
+
 use super::{Behavior, Run};
 use crate::explore::virtual_clock::coarse_duration;
 use crate::explore::{ProgramLimits, Stop};
@@ -123,22 +125,43 @@ impl Run {
         self.look_ahead(behavior, limits)
     }
 
-    /// Expires the timers that are overdue, and returns the program's reaction if there were any.
-    pub(in crate::explore) fn expire_overdue(
+    /// Expires the timers that are due until the time `end` on the grid, each at its own time, and returns
+    /// the first reaction that `matters`.
+    ///
+    /// Once many have had no effect, the clock moves by at least a quarter of the time so far, so that a
+    /// timer that ticks does not have to fire thousands of times.
+    pub(in crate::explore) fn expire_until(
         &mut self,
+        end: i64,
         limits: &ProgramLimits,
+        matters: impl Fn(&Behavior) -> bool,
     ) -> Result<Option<Behavior>, Stop> {
-        let mut expired = 0;
-        while expired < SILENT_TIMERS.0 && self.exit.is_none() && self.next_timer() == Some(0) {
+        let Some(start) = self.clock.as_ref().map(|clock| clock.time) else {
+            return Ok(None);
+        };
+        let mut now = start;
+        for expired in 0..SILENT_TIMERS.0 {
+            let is_due = |wait: &i64| self.exit.is_none() && *wait <= end - now;
+            let Some(mut wait) = self.next_timer().filter(is_due) else {
+                break;
+            };
+            if wait > 0 && expired >= FAST_TICKS {
+                wait = wait.max((now - start) / 4 / TIME_GRID * TIME_GRID);
+            }
+            now = end.min(now + wait);
+            self.set_time(now);
             self.instance.expire_timer();
             self.wait_until_idle(limits)?;
-            expired += 1;
+            let reaction = Behavior {
+                // A step shows an exit only once the outstanding requests have been answered.
+                exit: self.exit.clone(),
+                ..self.take_behavior(Duration::ZERO)
+            };
+            if matters(&reaction) {
+                return Ok(Some(reaction));
+            }
         }
-        Ok((expired > 0).then(|| Behavior {
-            // A step shows an exit only once the outstanding requests have been answered.
-            exit: self.exit.clone(),
-            ..self.take_behavior(Duration::ZERO)
-        }))
+        Ok(None)
     }
 
     /// Expires timers until the program does something.
