@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use rowlock_engine::interrupt;
 use rowlock_model::Guarantee;
 
 use crate::state::history::{HistoryState, Scan, TransactionStatus, Version};
@@ -294,6 +295,11 @@ fn shortest_cycle(
     rest: &dyn Fn(&Edge) -> bool,
 ) -> Option<Vec<Edge>> {
     let mut best: Option<Vec<Edge>> = None;
+    // A run of the live mode has thousands of transactions.
+    let mut outgoing = vec![Vec::new(); count];
+    for edge in edges.iter().filter(|edge| rest(edge)) {
+        outgoing[edge.from].push(edge);
+    }
     for start in edges.iter().filter(|edge| first(edge)) {
         let mut reached: Vec<Option<Edge>> = vec![None; count];
         let mut queue = VecDeque::from([start.to]);
@@ -301,7 +307,9 @@ fn shortest_cycle(
             if at == start.from {
                 break;
             }
-            for edge in edges.iter().filter(|edge| edge.from == at && rest(edge)) {
+            // An interrupt is sticky, so no caller takes this for the absence of a cycle.
+            interrupt::check().ok()?;
+            for &edge in &outgoing[at] {
                 if reached[edge.to].is_none() && edge.to != start.to {
                     reached[edge.to] = Some(*edge);
                     queue.push_back(edge.to);
