@@ -2,8 +2,10 @@
 //!
 //! * `history` drives the runs, and keeps the one line of inputs that each has had.
 //! * `process` presents a worker, and the command that adds jobs, to the explorer.
+//! * `excuse` decides whether the exit of a worker is due to a fault.
 //! * `setup` runs the setup command under virtual time, so that a seed means the same every time.
 
+mod excuse;
 mod history;
 mod process;
 mod setup;

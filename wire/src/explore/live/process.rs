@@ -14,19 +14,16 @@ use rowlock_explorer::runtime::{RequestOrigin, SimHost, SimSession};
 use rowlock_explorer::{Worker, output_tail};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::{CALL_STEP, WAKE_STEP};
-use rowlock_model::{ErrorClass, Host, Session, Value};
+use rowlock_model::{Host, Session, Value};
 use rowlock_program::{Exit, Program};
 
+use super::excuse::Excuse;
 use super::history::{Histories, Input, StepId};
 use crate::explore::calls::RecordedCall;
 use crate::explore::listens;
 use crate::explore::process::{Ended, report, send};
 use crate::explore::seeds::instance_number;
-use crate::explore::tokens::SECOND;
 use crate::explore::waiting::{cut_off, notification};
-
-/// The shortest wait for a reply after which a program may give up, in microseconds.
-const SHORTEST_TIMEOUT: i64 = SECOND;
 
 /// The time that passes in a step that reads the wall clock, in microseconds. The readings of a step
 /// ascend by less, so no clock is ever behind a time that it could have seen.
@@ -48,7 +45,7 @@ enum Arrival {
 /// How a run has ended.
 struct Ending {
     exit: Exit,
-    /// Whether it has lost a connection or waited long for a reply. Exiting then is like a crash.
+    /// Whether it has just lost a connection or timed out. Exiting then is like a crash.
     is_excused: bool,
     /// What it printed last.
     output: String,
@@ -129,7 +126,7 @@ async fn follow(
     let mut holds_next = false;
     let mut calls = Vec::<RecordedCall>::new();
     let mut listening = BTreeSet::new();
-    let mut is_excused = false;
+    let mut excuse = Excuse::default();
     let mut output = String::new();
     loop {
         let Some(id) = next else {
@@ -152,7 +149,7 @@ async fn follow(
         if let Some(exit) = behavior.exit.clone() {
             return Ending {
                 exit,
-                is_excused,
+                is_excused: excuse.applies(),
                 output,
             };
         }
@@ -196,7 +193,9 @@ async fn follow(
             let arrival = select_all(waits).await.0;
 
             let now = host.tick(0);
-            is_excused |= sent_at.values().any(|at| now - at >= SHORTEST_TIMEOUT);
+            if let Some(oldest) = sent_at.values().min() {
+                excuse.note_wait(*oldest, step.timer_due, now);
+            }
             let (at, session, reply) = match arrival {
                 Arrival::Hold => {
                     holds_next = true;
@@ -220,9 +219,8 @@ async fn follow(
                 Arrival::Timer => break (Input::Timer, None),
             };
             idle.insert(at, session);
-            sent_at.remove(&at);
-            let error = reply.response.error();
-            is_excused |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
+            let error = reply.response.error().map(|error| error.class);
+            excuse.note_reply(sent_at.remove(&at).unwrap_or(now), error, now);
             break (Input::Reply(at, reply), None);
         };
         next = histories

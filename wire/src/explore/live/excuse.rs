@@ -1,0 +1,87 @@
+//! Decides whether a worker that exits may be giving up because of a fault, which is like a crash.
+
+use rowlock_model::ErrorClass;
+
+use crate::explore::tokens::SECOND;
+
+/// The shortest wait for a reply after which a program may give up, in microseconds.
+const SHORTEST_TIMEOUT: i64 = SECOND;
+
+/// The time that a program has for shutting down, in microseconds. One that still sends statements
+/// afterward has gone on. Process managers allow 10 to 90 seconds.
+const SHUTDOWN_PERIOD: i64 = 90 * SECOND;
+
+/// The faults from which a run has not recovered. All times are in microseconds since 1970.
+#[derive(Debug, Default)]
+pub(super) struct Excuse {
+    timed_out_at: Option<i64>,
+    disconnected_at: Option<i64>,
+}
+
+impl Excuse {
+    pub(super) fn applies(&self) -> bool {
+        self.timed_out_at.is_some() || self.disconnected_at.is_some()
+    }
+
+    /// Notes that a request is outstanding at `now`. Only a program whose timer is due can have
+    /// given it up.
+    pub(super) fn note_wait(&mut self, sent_at: i64, timer_due: Option<i64>, now: i64) {
+        if now - sent_at >= SHORTEST_TIMEOUT && timer_due.is_some_and(|due| due <= now) {
+            self.timed_out_at = Some(now);
+        }
+    }
+
+    /// Notes the reply to a request, with the class of its error.
+    pub(super) fn note_reply(&mut self, sent_at: i64, error: Option<ErrorClass>, now: i64) {
+        match error {
+            None => {
+                let is_recent = |at: &i64| sent_at - at < SHUTDOWN_PERIOD;
+                self.timed_out_at = self.timed_out_at.filter(is_recent);
+                self.disconnected_at = self.disconnected_at.filter(is_recent);
+            }
+            Some(ErrorClass::ConnectionLost) => self.disconnected_at = Some(now),
+            // This only repeats an earlier error.
+            Some(ErrorClass::TransactionAborted) => {}
+            Some(ErrorClass::Contention | ErrorClass::Cancelled)
+                if now - sent_at >= SHORTEST_TIMEOUT =>
+            {
+                self.timed_out_at = Some(now);
+            }
+            Some(_) => self.timed_out_at = None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_wait_excuses_only_a_program_whose_timer_is_due() {
+        let mut excuse = Excuse::default();
+        excuse.note_wait(0, None, 5 * SECOND);
+        excuse.note_wait(0, Some(6 * SECOND), 5 * SECOND);
+        assert!(!excuse.applies());
+        excuse.note_wait(0, Some(2 * SECOND), 5 * SECOND);
+        assert!(excuse.applies());
+    }
+
+    #[test]
+    fn an_error_that_is_no_timeout_ends_the_excuse() {
+        let mut excuse = Excuse::default();
+        excuse.note_reply(0, Some(ErrorClass::Cancelled), 5 * SECOND);
+        assert!(excuse.applies());
+        excuse.note_reply(0, Some(ErrorClass::Serialization), 5 * SECOND);
+        assert!(!excuse.applies());
+    }
+
+    #[test]
+    fn a_program_that_goes_on_loses_its_excuse() {
+        let mut excuse = Excuse::default();
+        excuse.note_reply(0, Some(ErrorClass::ConnectionLost), 0);
+        excuse.note_reply(SECOND, None, SECOND);
+        assert!(excuse.applies());
+        excuse.note_reply(SHUTDOWN_PERIOD, None, SHUTDOWN_PERIOD);
+        assert!(!excuse.applies());
+    }
+}
