@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rowlock_engine::protocol::ClientReply;
 use rowlock_engine::splitmix;
@@ -22,6 +23,9 @@ use crate::explore::tokens::Tokens;
 use crate::explore::virtual_clock::VirtualClock;
 use crate::explore::{Client, ProgramLimits, Stop, sql_of};
 use crate::{Greeting, protocol_of};
+
+/// For how long a program may be run for its call stacks once the time limit has been reached.
+const STACKS_GRACE: Duration = Duration::from_secs(5);
 
 /// The index of a step among those of all runs of a program.
 pub(super) type StepId = usize;
@@ -225,9 +229,13 @@ impl Histories {
     pub(super) fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
         let wanted = BTreeSet::from_iter(origins.iter().map(|origin| origin.step));
         let mut logged = BTreeMap::new();
+        let mut limits = self.client.limits.clone();
+        limits.deadline = limits
+            .deadline
+            .map(|at| at.max(Instant::now() + STACKS_GRACE));
         for history in &self.histories {
             if let Some(last) = history.steps.iter().rposition(|id| wanted.contains(id)) {
-                self.log_stacks(history, &history.steps[..=last], &mut logged);
+                self.log_stacks(history, &history.steps[..=last], &limits, &mut logged);
             }
         }
         let stack = |origin: &RequestOrigin| {
@@ -246,20 +254,16 @@ impl Histories {
         &self,
         history: &History,
         steps: &[StepId],
+        limits: &ProgramLimits,
         logged: &mut BTreeMap<(StepId, usize), CallStack>,
     ) -> Option<()> {
-        // The search may have used up the time.
-        let limits = ProgramLimits {
-            deadline: None,
-            ..self.client.limits.clone()
-        };
         let program = history.program.clone().with_stack_logger();
         let run = self.launch(&program, history.key, Denials::default());
         let mut run = run.ok()?;
         for &id in steps {
             let step = &self.steps[id].0;
             let input = (&step.input, step.exchange.as_ref());
-            let behavior = deliver(&mut run, input, step.time, &limits).ok()?;
+            let behavior = deliver(&mut run, input, step.time, limits).ok()?;
             are_alike(&behavior, &step.behavior).then_some(())?;
             let stacks = behavior.stacks.into_iter();
             logged.extend(stacks.map(|(session, stack)| ((id, session), stack)));
