@@ -140,15 +140,14 @@ pub(crate) struct CheckOptions {
         help_heading = "Search"
     )]
     pub(crate) reduce: String,
-    /// Seed for all random decisions
+    /// Seed for all random decisions [default: 1]
     #[arg(
         long,
         value_name = "N",
-        default_value_t = 1,
         env = "ROWLOCK_SEED",
         help_heading = "Random search"
     )]
-    pub(crate) seed: u64,
+    pub(crate) seed: Option<u64>,
     /// For workers that never exit, run only this series of 20 episodes, to repeat a finding
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Random search")]
     pub(crate) series: Option<u32>,

@@ -17,6 +17,9 @@ use rowlock_commands::settings::Settings;
 
 use crate::args;
 
+/// The seed if neither `--seed` nor a scenario gives one.
+const DEFAULT_SEED: u64 = 1;
+
 /// The configuration of `rowlock check` and `rowlock run`.
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
@@ -98,7 +101,8 @@ impl Check {
         let explore = ExploreOptions {
             limits,
             programs,
-            program_seed: args.seed,
+            program_seed: args.seed.unwrap_or(DEFAULT_SEED),
+            live_seed: args.seed,
             series: args.series,
             allow_programs,
             reductions: parse_reductions(&args.reduce)?,
@@ -143,7 +147,7 @@ impl Check {
         };
         Ok(Check {
             options,
-            seed: args.seed,
+            seed: args.seed.unwrap_or(DEFAULT_SEED),
             draw: args.draw,
             report: args.report,
             baseline,
@@ -180,7 +184,7 @@ fn parse_search(args: &args::CheckOptions) -> Result<SearchMode, Failure> {
     let strategy = parse_strategy(&args.strategy)?;
     Ok(match args.random {
         Some(executions) => SearchMode::Random(Random {
-            seed: args.seed,
+            seed: args.seed.unwrap_or(DEFAULT_SEED),
             executions,
             strategy,
             coverage: !args.no_coverage,

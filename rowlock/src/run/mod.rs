@@ -126,6 +126,8 @@ pub struct ExploreOptions {
     pub allow_programs: bool,
     /// Selects the seeds of external programs.
     pub program_seed: u64,
+    /// The seed for workers that never exit, in place of the one that their case names.
+    pub live_seed: Option<u64>,
     /// The only series of episodes to run for workers that never exit, counted from 1.
     pub series: Option<u32>,
     /// When to stop following an external program.
@@ -134,14 +136,12 @@ pub struct ExploreOptions {
 }
 
 impl ExploreOptions {
-    /// Returns the seed of a case in the live mode. That of its file applies unless
-    /// [`program_seed`](Self::program_seed) is another than the command's default.
+    /// Returns the seed of a case in the live mode. It is [`live_seed`](Self::live_seed), or else
+    /// that of its file, or else [`program_seed`](Self::program_seed).
     pub fn seed(&self, case: &Case) -> u64 {
-        const DEFAULT_SEED: u64 = 1;
-        match (self.program_seed, case.live.seed) {
-            (DEFAULT_SEED, Some(own)) => own,
-            (seed, _) => seed,
-        }
+        self.live_seed
+            .or(case.live.seed)
+            .unwrap_or(self.program_seed)
     }
 }
 

@@ -264,6 +264,7 @@ pub(super) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> Explor
     options.may_cross_check |= config.real_server != super::RealServer::Never;
     if let Some(seed) = selected.named.seed {
         options.program_seed = seed;
+        options.live_seed = Some(seed);
         if let SearchMode::Random(random) = &mut options.search {
             random.seed = seed;
         }
