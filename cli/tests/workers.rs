@@ -1,6 +1,6 @@
 //! Tests the live mode, which checks workers that never exit.
 
-use crate::programs::{assert_reports, directory, run, shell_command};
+use crate::programs::{assert_reports, directory, rowlock, run, shell_command};
 
 const JOBS: [&str; 4] = [
     "--rows=DELETE FROM counter",
@@ -29,9 +29,52 @@ fn a_job_that_is_deleted_before_its_work_is_lost_in_a_crash() {
          RETURNING n; poll 3000; report job :last handled; again",
     );
     let found = check(&["--crashes=1"], &worker);
-    let expected = ["never happened for job", "crashes in step", "--series=1"];
+    let expected = [
+        "handled` was never reported",
+        "crashes in step",
+        "--series=1",
+    ];
     assert_reports(&found, 1, &expected);
     assert!(found.1.lines().count() <= 40, "{}", found.1);
+}
+
+#[test]
+fn a_lost_job_is_shown_until_it_is_given_up() {
+    let worker = shell_command(
+        "UPDATE counter SET due = now() WHERE due IS NULL RETURNING n; poll 3000; \
+         DELETE FROM counter WHERE n = :last; again",
+    );
+    let expected = [
+        "`job 1 handled` was never reported",
+        "(add job 1)",
+        "UPDATE counter SET due",
+        "DELETE FROM counter WHERE n = 1",
+    ];
+    assert_reports(&check(&["--episodes=2"], &worker), 1, &expected);
+}
+
+#[test]
+fn a_finding_shows_the_history_of_its_job_and_of_no_other() {
+    // Job 3 is reported but never deleted, so it is handled again when its lease has expired.
+    let worker = leasing_worker("10 minutes").replace("n = :last", "n = :last AND n <> 3");
+    let options = ["--at-most-once=job {n} handled", "--max-delay=1min"];
+    let found = check(&options, &worker);
+    let expected = ["`job 3 handled` was reported twice", "(add job 3)"];
+    assert_reports(&found, 1, &expected);
+    for other in ["job 1", "job 2", "job 4", "clock advance"] {
+        assert!(!found.1.contains(other), "{}", found.1);
+    }
+}
+
+#[test]
+fn a_finding_shows_the_write_that_came_too_late() {
+    let worker = shell_command(
+        "SELECT n FROM counter ORDER BY n LIMIT 1; poll 30; DELETE FROM counter WHERE n = :last; \
+         report job :last handled; again",
+    );
+    let found = check(&["--at-most-once=job * handled"], &worker);
+    assert_reports(&found, 1, &["→ 1 affected", "→ 0 affected"]);
+    assert_eq!(found.1.matches("LIMIT 1 → 1 row").count(), 2, "{}", found.1);
 }
 
 #[test]
@@ -55,11 +98,7 @@ fn a_handler_that_never_runs_does_not_pass() {
 fn a_program_that_keeps_polling_is_run_in_episodes() {
     let options = ["--at-most-once=job * handled", "--threads=1"];
     let found = run(directory().path(), &options, &leasing_worker("1 minute"));
-    assert_reports(
-        &found,
-        1,
-        &["does not exit", "pauses for", "happened twice"],
-    );
+    assert_reports(&found, 1, &["did not exit", "pauses for", "happened twice"]);
 }
 
 #[test]
@@ -71,4 +110,66 @@ fn a_finding_does_not_depend_on_the_number_of_threads() {
         text.replace(threads, "")
     };
     assert_eq!(report("--threads=1"), report("--threads=2"));
+}
+
+#[test]
+fn a_job_that_is_never_acknowledged_runs_again_without_a_fault() {
+    let worker = leasing_worker("24 hours").replace("DELETE FROM counter WHERE n = :last; ", "");
+    let found = check(&["--at-most-once=job * handled", "--episodes=4"], &worker);
+    assert_reports(&found, 1, &["happened twice", "this run has no fault"]);
+}
+
+#[test]
+fn a_pass_says_which_deadlines_were_not_reached() {
+    let worker = leasing_worker("1 minute");
+    let checked = check(&["--episodes=4", "--count=1"], &worker);
+    assert_reports(&checked, 0, &["deadlines more than 24 h after"]);
+    let hurried = check(&["--episodes=4", "--count=1", "--max-delay=1s"], &worker);
+    assert_reports(&hurried, 0, &["lets time pass faster", "--max-delay"]);
+}
+
+#[test]
+fn an_event_at_the_start_of_a_worker_is_not_work() {
+    let idle = shell_command("report ready; SELECT n FROM counter WHERE n < 0; poll 3000");
+    let never = "--never=SELECT 1 FROM counter WHERE n < 0";
+    let options = [JOBS[1], never, "--episodes=2", "--count=1"];
+    let checked = run(directory().path(), &options, &idle);
+    assert_reports(&checked, 3, &["nothing shows that a job was handled"]);
+}
+
+#[test]
+fn a_worker_starts_again_while_another_is_active() {
+    let worker = leasing_worker("1 minute").replace("poll 30", "exit-unless-row");
+    let checked = check(&["--crashes=1", "--episodes=8"], &worker);
+    assert_reports(&checked, 0, &["no violation in 8 episodes"]);
+}
+
+#[test]
+fn a_worker_that_is_nondeterministic_is_run_in_episodes() {
+    // This file has the real ID of the process, which differs each time.
+    let varying = "sleep 1; SELECT 1 AS t$(cut -d' ' -f1 /proc/self/stat); UPDATE";
+    let worker = leasing_worker("1 minute").replacen("UPDATE", varying, 1);
+    let options = ["--at-most-once=job * handled", "--threads=1"];
+    let found = run(directory().path(), &options, &worker);
+    let expected = ["is nondeterministic, so it was run in", "happened twice"];
+    assert_reports(&found, 1, &expected);
+}
+
+#[test]
+fn the_seed_of_the_command_line_replaces_that_of_the_file() {
+    let directory = directory();
+    let scenario = "title = 'seed'\ndatabases = ['postgres']\nepisodes = 1\nseed = 5\n\
+                    [[process]]\nname = 'worker'\ncommand = ['true']\n";
+    std::fs::write(directory.path().join("seed.toml"), scenario).unwrap();
+    let check = |options: &[&str]| {
+        let command = ["check", "seed.toml", "--allow-programs", "--format=json"];
+        rowlock(directory.path(), &[&command, options].concat()).1
+    };
+    for (options, seed) in [(&[][..], 5), (&["--seed=1"], 1)] {
+        let text = check(options);
+        assert!(
+            text.contains(&format!("\"live\":{{\"seed\":{seed},")),
+            "{text}"
+        );
+    }
 }

@@ -17,11 +17,10 @@ use rowlock_model::Outcome;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::cause::Fact;
 use rowlock_model::inspection::{RowVersion, Trace};
-use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Choice, Event, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
 
-use crate::explain::{Explanation, is_same_version, process};
+use crate::explain::{Explanation, is_of_workers, is_same_version, process};
 use crate::frame::{EventKind, Frame, Tone};
 use crate::layout::{padding, pluralize, truncate, truncate_start, width, wrap};
 use crate::shorten::{
@@ -105,7 +104,7 @@ pub(crate) fn counterexample(
     let mut marked = BTreeSet::from_iter(violation.relevant_events.iter().copied());
     marked.extend(settings(events, &marked));
     // A step can matter in a way that is not derived, so none is folded without need.
-    let is_unfolded = (is_quiet || shown.len() == events.len())
+    let is_unfolded = ((is_quiet && !is_of_workers(&frames)) || shown.len() == events.len())
         && (1..events.len()).contains(&marked.len())
         && events.len() + everything.extra_lines(&ranked, Form::Full) <= room;
     let mut lines = if is_unfolded {
@@ -196,7 +195,8 @@ fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<us
     let mut shown: BTreeSet<usize> = relevant.filter(|at| *at < events.len()).collect();
     let cause = violation.trace.as_ref().map(|trace| &trace.cause);
     let is_unexplained = cause.is_none_or(|cause| cause.pattern.is_none() || cause.is_partial);
-    if is_unexplained && (shown.is_empty() || !is_of_workers(events)) {
+    // The relevant steps of workers include the history of their job, and nearly all others are polls.
+    if is_unexplained && (shown.is_empty() || !is_of_workers(&Frame::from_events(events))) {
         shown.extend(notable);
         // A step with a name was written by the user, and is no greeting of a driver.
         let local = violation.trace.iter().flat_map(|trace| &trace.local_steps);
@@ -211,16 +211,6 @@ fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<us
     }
     shown.extend(settings(events, &shown));
     shown
-}
-
-/// Returns whether a run begins with the start of a program, as those of the live mode do. Nearly all of
-/// their steps are polls, and the relevant ones include the events and the writes.
-fn is_of_workers(events: &[Event]) -> bool {
-    let first = events
-        .iter()
-        .find(|e| !matches!(e.choice, Choice::Advance(_)));
-    first
-        .is_some_and(|event| event.statement.is_none() && event.step.as_deref() == Some(START_STEP))
 }
 
 /// Returns the steps that set the isolation level of one of `steps`, or that roll its transaction

@@ -134,19 +134,25 @@ impl EventMonitor {
 
     /// Returns whether the property has a bound for each enqueued job.
     pub fn is_per_job(&self) -> bool {
-        self.test.job_word.is_some()
+        self.test.job_pattern.is_some()
+    }
+
+    /// Returns the word of the pattern that names the job.
+    fn job_word(&self) -> Option<&str> {
+        let mut words = self.test.job_pattern.as_ref()?.split_whitespace();
+        words.find(|word| word.contains(JOB_PLACEHOLDER))
     }
 
     /// Records that the job with this number has been enqueued, so that it counts even without an event.
     pub fn expect_job(&self, state: &mut EventState, job: &str) {
-        if let Some(word) = &self.test.job_word {
+        if let Some(word) = self.job_word() {
             state.count(&Value::text(word.replace(JOB_PLACEHOLDER, job)));
         }
     }
 
     /// Returns whether an event has a word where the pattern has `{n}`, but not with a number.
     fn names_no_job(&self, event: &PropertyEvent) -> bool {
-        let word = self.test.job_word.as_ref();
+        let word = self.job_word();
         let (Some((start, end)), Some(Value::Text(own))) = (
             word.and_then(|word| word.split_once(JOB_PLACEHOLDER)),
             &event.per,
@@ -177,22 +183,37 @@ impl EventMonitor {
                 "never happened, expected at least {least} times"
             ));
         }
-        for (value, count) in &state.counts {
-            if *count > most {
-                return MonitorResult::Violated(self.too_many(value, *count, most));
-            }
-            if *count == 0 && least > 0 {
-                return MonitorResult::Violated(format!("never happened for job `{value}`"));
-            }
-            if *count < least {
-                return MonitorResult::Violated(format!(
-                    "happened {}{}, expected at least {least} times",
-                    times(*count),
-                    value_suffix(value)
-                ));
-            }
-        }
-        MonitorResult::Ok
+        let Some((value, count)) = self.out_of_bounds(state) else {
+            return MonitorResult::Ok;
+        };
+        MonitorResult::Violated(match *count {
+            count if count > most => self.too_many(value, count, most),
+            0 => self.frequency(value, 0),
+            count => format!(
+                "{}, expected at least {least} times",
+                self.frequency(value, count)
+            ),
+        })
+    }
+
+    /// Returns the first count that violates the property if the run ends in `state`.
+    fn out_of_bounds<'a>(&self, state: &'a EventState) -> Option<&'a (Value, u32)> {
+        let bounds = self.test.at_least.unwrap_or(0)..=self.test.at_most.unwrap_or(u32::MAX);
+        let mut counts = state.counts.iter();
+        counts.find(|(_, count)| !bounds.contains(count))
+    }
+
+    /// Returns whether the change from `before` to `after` has a part in the violation of a run that
+    /// ends in the state `last`. The events for other values of `per` have none.
+    pub fn contributes(&self, before: &EventState, after: &EventState, last: &EventState) -> bool {
+        let Some((value, _)) = self.out_of_bounds(last) else {
+            return before != after;
+        };
+        let count = |state: &EventState| {
+            let found = state.counts.iter().find(|(own, _)| own == value);
+            found.map(|(_, count)| *count)
+        };
+        count(before) != count(after)
     }
 
     fn enter(&self, state: &mut EventState, process: usize) -> MonitorResult {
@@ -217,12 +238,20 @@ impl EventMonitor {
     }
 
     fn too_many(&self, value: &Value, count: u32, most: u32) -> String {
-        format!(
-            "happened {}{}, expected at most {}",
-            times(count),
-            value_suffix(value),
-            times(most)
-        )
+        let frequency = self.frequency(value, count);
+        format!("{frequency}, expected at most {}", times(most))
+    }
+
+    /// Says how often the event has happened for `value`.
+    fn frequency(&self, value: &Value, count: u32) -> String {
+        let Some((pattern, word)) = self.test.job_pattern.as_ref().zip(self.job_word()) else {
+            return format!("happened {}{}", times(count), value_suffix(value));
+        };
+        let line = pattern.replacen(word, &value.to_string(), 1);
+        match count {
+            0 => format!("`{line}` was never reported"),
+            _ => format!("`{line}` was reported {}", times(count)),
+        }
     }
 
     fn label(&self, process: usize) -> &str {

@@ -576,6 +576,10 @@ impl Monitor for MonitorAdapter {
         }
     }
 
+    fn contributes(&self, before: &EventState, after: &EventState, last: &EventState) -> bool {
+        self.monitor.contributes(before, after, last)
+    }
+
     fn end(&self, state: &EventState) -> MonitorResult {
         convert_result(self.monitor.at_end(state))
     }

@@ -9,6 +9,8 @@ mod sentence;
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, LockFate, Pattern};
 use rowlock_model::finding::Finding;
 use rowlock_model::inspection::{RowVersion, Trace};
+use rowlock_model::live::rough_duration_text;
+use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Loss, SessionId};
 use rowlock_model::verdict::Violation;
 
@@ -111,6 +113,14 @@ pub(crate) fn label(trace: &Trace, id: SessionId) -> Option<&str> {
 /// Returns the label of the process that owns a session, such as `worker` for `worker/2`.
 pub(crate) fn process(label: &str) -> &str {
     label.split('/').next().unwrap_or(label)
+}
+
+/// Returns whether a run begins with the start of a program, as those of the live mode do.
+pub(crate) fn is_of_workers<'a>(frames: impl IntoIterator<Item = &'a Frame>) -> bool {
+    let mut frames = frames.into_iter();
+    let first = frames.find(|frame| !matches!(frame.kind, EventKind::Advance(_)));
+    first
+        .is_some_and(|frame| frame.statement.is_none() && frame.step.as_deref() == Some(START_STEP))
 }
 
 /// Returns whether two entries of different states describe the same row version.
@@ -321,6 +331,18 @@ impl Narrator<'_> {
                 phrase!["The ", self.noun, " occurred after ", list(steps)]
             }
             Fact::Waits { .. } => self.wait(fact)?,
+            // The clock advances between all the polls of workers, so no one advance is the cause.
+            Fact::Expired {
+                claim, takeover, ..
+            } if is_of_workers(self.frames.iter().copied()) => phrase![
+                by_author(claim),
+                ". Its deadline passed, and ",
+                self.actor(*takeover),
+                " took over the row ",
+                self.time_between(claim.step, *takeover).as_str(),
+                " later, ",
+                step(*takeover)
+            ],
             Fact::Expired {
                 claim,
                 advance,
@@ -546,6 +568,17 @@ impl Narrator<'_> {
         };
         let holder = phrase![", which ", blocker, " had locked ", step(taken), remark];
         Some(phrase![waited, purpose, object, holder])
+    }
+
+    /// Returns roughly by how much the clock advanced between two steps.
+    fn time_between(&self, first: usize, last: usize) -> String {
+        let advances = self.frames[first..last]
+            .iter()
+            .map(|frame| match frame.kind {
+                EventKind::Advance(micros) => micros.unsigned_abs(),
+                _ => 0,
+            });
+        rough_duration_text(advances.sum::<u64>() / 1_000)
     }
 
     /// Lists the faults and the clock advances.

@@ -401,7 +401,7 @@ pub(super) fn combine(
 
 /// Returns a note if a property demands some events of all jobs together, as the first jobs satisfy it.
 fn shared_minimum(case: &Case) -> Option<Note> {
-    let is_shared = |property: &&Property| matches!(&property.test, Test::Event(test) if test.at_least.is_some() && test.job_word.is_none());
+    let is_shared = |property: &&Property| matches!(&property.test, Test::Event(test) if test.at_least.is_some() && test.job_pattern.is_none());
     let name = &case.properties.iter().find(is_shared)?.name;
     Some(Note::coverage(format!(
         "`{name}` does not notice a job without any event; write {JOB_PLACEHOLDER} for its number"

@@ -339,10 +339,16 @@ impl ProgramProperty {
                 text: per.into(),
                 ..event.clone()
             });
-            let (job_word, job) = external::job_word(text).unzip();
+            let (job_pattern, job) = external::job_pattern(text).unzip();
             let counts = (at_least, at_most);
-            property::count_events(event, job.or(per), counts, index, database, groups, reader)
-                .map(|test| Test::Event(EventTest { job_word, ..test }))
+            property::count_events(event, job.or(per), counts, index, database, groups, reader).map(
+                |test| {
+                    Test::Event(EventTest {
+                        job_pattern,
+                        ..test
+                    })
+                },
+            )
         };
         let test = match self {
             ProgramProperty::NeverReports(_) => reports(None, Some(0), None),

@@ -175,7 +175,7 @@ fn fork(
 }
 
 /// Parses the key `report` of a property, a pattern in which `*` stands for any word, and returns
-/// the equivalent `event` and its [`job_word`].
+/// the equivalent `event` and its [`job_pattern`].
 pub(super) fn report_pattern(
     table: &mut Table<'_>,
     reader: &mut Reader,
@@ -186,19 +186,19 @@ pub(super) fn report_pattern(
         reader.problem(pattern.span, message);
         return None;
     }
-    Some((report_event(&pattern, reader), job_word(&pattern)))
+    Some((report_event(&pattern, reader), job_pattern(&pattern)))
 }
 
-/// Returns the word of a pattern that contains `{n}`, and the expression for that word of a report.
-pub(super) fn job_word(pattern: &Text) -> Option<(Arc<str>, Text)> {
+/// Returns a pattern if it contains `{n}`, and the expression for the word of a report in that place.
+pub(super) fn job_pattern(pattern: &Text) -> Option<(Arc<str>, Text)> {
     let mut words = (1..).zip(pattern.text.split_whitespace());
-    let (number, word) = words.find(|(_, word)| word.contains(JOB_PLACEHOLDER))?;
+    let (number, _) = words.find(|(_, word)| word.contains(JOB_PLACEHOLDER))?;
     let expression = Text {
         text: format!("{REPORT_STEP}.word{number}").into(),
         span: pattern.span.clone(),
         verbatim: None,
     };
-    Some((word.into(), expression))
+    Some((Arc::clone(&pattern.text), expression))
 }
 
 /// Returns the `event` that is equivalent to the pattern of a `report`.

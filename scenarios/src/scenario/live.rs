@@ -75,7 +75,7 @@ impl Live {
         }
         for property in properties {
             let message = match &property.test {
-                Test::Event(test) if test.job_word.is_some() && self.enqueue.is_none() => {
+                Test::Event(test) if test.job_pattern.is_some() && self.enqueue.is_none() => {
                     "`{n}` stands for the number of an enqueued job, but no job is enqueued"
                 }
                 Test::Sql(sql) if self.enqueue.is_some() && sql.text.contains(JOB_PLACEHOLDER) => {

@@ -443,9 +443,9 @@ pub struct EventTest {
     /// Whether the property has an `until` event. If so, it counts the processes that are in the
     /// critical section between the two events.
     pub has_end: bool,
-    /// The word of a reported event that names its job, in which `{n}` stands for the number. The events
-    /// are then counted by that word, and the bounds apply to each enqueued job.
-    pub job_word: Option<Arc<str>>,
+    /// The pattern of a reported event, if it has a word in which `{n}` stands for the number of a job. The
+    /// events are then counted by that word, and the bounds apply to each enqueued job.
+    pub job_pattern: Option<Arc<str>>,
     /// The minimum number of occurrences per run.
     pub at_least: Option<u32>,
     /// The maximum number of occurrences per run.

@@ -187,7 +187,7 @@ pub(super) fn count_events(
     Some(EventTest {
         query: compile(&texts, index, database, groups, &mut reader.problems)?,
         has_end: false,
-        job_word: None,
+        job_pattern: None,
         at_least,
         at_most,
     })
@@ -213,7 +213,7 @@ fn event_test(
     let mut at_least = None;
     let mut until = None;
     let mut per = None;
-    let (job_word, job) = job.unzip();
+    let (job_pattern, job) = job.unzip();
     if when != When::Sometimes {
         at_most = table.integer(reader, "at_most", counts.clone());
         per = table.text(reader, "per");
@@ -251,7 +251,7 @@ fn event_test(
     Some(EventTest {
         query,
         has_end: texts.until.is_some(),
-        job_word,
+        job_pattern,
         at_least: count(at_least),
         at_most: count(at_most),
     })

@@ -270,7 +270,7 @@ fn error_properties(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
             name: name.into(),
             when: When::Never,
             test: Test::Event(EventTest {
-                job_word: None,
+                job_pattern: None,
                 query: None,
                 has_end: false,
                 at_least: None,

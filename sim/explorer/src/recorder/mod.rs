@@ -134,9 +134,12 @@ impl Recorder {
             .zip(self.initial.as_ref())
             .map(|((subject, mut rerun), initial)| {
                 let server = Server::Simulated([initial, &last]);
-                let log = Accesses::new(rerun.events, history, &tables, &self.times, server);
+                let mut log = Accesses::new(rerun.events, history, &tables, &self.times, server);
+                let steps_of_jobs = cause::focus(&subject, &trace, &mut log);
                 let simulated = Some((&mut rerun, &self.side_effects));
-                cause::derive(&subject, &trace, &log, simulated)
+                let mut found = cause::derive(&subject, &trace, &log, simulated);
+                found.steps.extend(steps_of_jobs);
+                found
             });
         let involved = found.as_ref().map(|found| &found.tables);
         trace.cycle = cycle::describe(history, self.anomaly, &trace.sessions, &tables, involved);

@@ -274,11 +274,17 @@ impl GlobalState {
             return Vec::new();
         };
         let events = histories.len() - 1;
+        let is_counted = |at: usize| {
+            let [before, after, last] = [at, at + 1, events].map(|at| histories[at][monitor]);
+            // Most events of the live mode belong to other jobs.
+            if self.config.is_live {
+                self.monitors[monitor].contributes(before, after, last)
+            } else {
+                before != after
+            }
+        };
         (0..events)
-            .filter(|at| {
-                histories[*at][monitor] != histories[at + 1][monitor]
-                    || (was_aborted && at + 1 == events)
-            })
+            .filter(|at| is_counted(*at) || (was_aborted && at + 1 == events))
             .collect()
     }
 

@@ -140,6 +140,14 @@ pub trait Monitor {
         MonitorResult::Ok
     }
 
+    /// Returns whether the change from the state `before` to `after` has a part in the violation of a run
+    /// that ends in the state `last`.
+    #[doc(hidden)]
+    fn contributes(&self, before: &Self::State, after: &Self::State, last: &Self::State) -> bool {
+        let _ = last;
+        before != after
+    }
+
     /// Returns whether [`end`](Self::end) checks anything. If so, an exploration in which no
     /// execution finishes is vacuous.
     fn checks_end(&self) -> bool {
@@ -173,6 +181,7 @@ pub(crate) trait DynMonitor {
     fn ignores(&self, observation: &Observation<'_>) -> bool;
     fn is_symmetric(&self) -> bool;
     fn end(&self, state: u32) -> MonitorResult;
+    fn contributes(&self, before: u32, after: u32, last: u32) -> bool;
     fn on_plans(&self, plans: &[PlanChoice]);
     fn digests(&self) -> &Digests;
 }
@@ -234,6 +243,11 @@ impl<M: Monitor> DynMonitor for InternedMonitor<M> {
 
     fn end(&self, state: u32) -> MonitorResult {
         self.monitor.end(&self.states[state as usize])
+    }
+
+    fn contributes(&self, before: u32, after: u32, last: u32) -> bool {
+        let [before, after, last] = [before, after, last].map(|id| &self.states[id as usize]);
+        self.monitor.contributes(before, after, last)
     }
 
     fn observe(

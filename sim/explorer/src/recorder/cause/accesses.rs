@@ -209,11 +209,14 @@ impl<'a> Accesses<'a> {
         Some((last?, db.inspect().locks))
     }
 
+    /// Returns the result and the accesses of a query at the end of the run, once the sessions have ended.
+    pub(super) fn run_at_end(&self, sql: &str) -> Option<(QueryResult, Vec<TraceEvent>)> {
+        trace_statement(&mut self.simulators()?[1].clone(), sql, &[])
+    }
+
     /// Returns whether a query finds nothing at the end of the run, once the sessions have ended.
     pub(super) fn is_empty_without_sessions(&self, sql: &str) -> bool {
-        let traced = self
-            .simulators()
-            .and_then(|[_, db]| trace_statement(&mut db.clone(), sql, &[]));
+        let traced = self.run_at_end(sql);
         traced.is_some_and(|(result, _)| result.rows.is_empty())
     }
 
@@ -273,9 +276,7 @@ impl<'a> Accesses<'a> {
 
     /// Returns the reads and scans of a query on the rows that are committed at the end of the run.
     pub(super) fn query_at_end(&self, sql: &str) -> Vec<TraceEvent> {
-        let traced = self
-            .simulators()
-            .and_then(|[_, db]| trace_statement(&mut db.clone(), sql, &[]));
+        let traced = self.run_at_end(sql);
         traced.map(|(_, events)| events).unwrap_or_default()
     }
 

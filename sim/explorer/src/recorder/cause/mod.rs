@@ -6,9 +6,11 @@
 //! property did not look at the row of such a read, other orders are tried to see which read matters
 //! (`reorder`). If the run still allows several explanations, it gives none. Without a pattern, it
 //! looks for the reason why the statement at which the property failed got its result (`results`, `locks`).
+//! In the live mode, it considers only the job concerned (`jobs`).
 
 mod accesses;
 mod faults;
+mod jobs;
 mod locks;
 mod races;
 mod results;
@@ -26,6 +28,7 @@ use rowlock_oracle::Differences;
 
 use self::accesses::Write;
 pub(super) use self::accesses::{Accesses, Server};
+pub(super) use self::jobs::focus;
 use super::reorder::Rerun;
 
 /// What the violated property looked at.

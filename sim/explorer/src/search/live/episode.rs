@@ -11,6 +11,7 @@ use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Property};
 
+use super::evidence::Evidence;
 use super::places::{self, Place};
 use super::plan::{Arrival, Dice, Fault, FaultKind, MILLISECOND, Plan, SECOND, SETTLING, Wakener};
 use super::waiting::{Quiet, Waiting};
@@ -105,6 +106,10 @@ pub(super) struct Deployment {
     pub(super) lateness: i64,
     /// Whether timers have been later than the bounds allow, in order to reach a distant time.
     pub(super) exceeds_bounds: bool,
+    /// The time from the last job, event or fault to the first timer that the last episode did not
+    /// wait for, in microseconds. `None` if no timer was left.
+    pub(super) idle_micros: Option<i64>,
+    evidence: Evidence,
 }
 
 /// What the episodes of a series learn and count.
@@ -113,6 +118,8 @@ pub(super) struct Tally {
     pub(super) counts: LiveCounts,
     pub(super) places: BTreeSet<Place>,
     pub(super) steps: u64,
+    /// The [`Deployment::idle_micros`] of the episode that waits the longest.
+    pub(super) idle_micros: Option<i64>,
     /// A property whose violation was not reported, because the run had exceeded the bounds.
     pub(super) discarded: Option<Property>,
     /// The first error of invalid SQL, with the label of the worker that got it.
@@ -168,6 +175,7 @@ impl<'a> Episode<'a> {
         plan: &'a Plan,
     ) -> Episode<'a> {
         let now = global.db.now_micros();
+        deployment.evidence.has_jobs |= deployment.producer.is_none();
         Episode {
             waiting: Waiting::new(now),
             global,
@@ -355,6 +363,7 @@ impl<'a> Episode<'a> {
         let mut next = job_step(self.global, producer);
         self.arrivals.pop_front();
         self.tally.counts.jobs += 1;
+        self.deployment.evidence.has_jobs = true;
         while let Some(choice) = next {
             self.apply(choice)?;
             self.check_end()?;
@@ -381,6 +390,11 @@ impl<'a> Episode<'a> {
             let previous = self.deployment.last_sites.insert(at, site);
             previous.filter(|_| self.global.db.has_transaction(self.global.server_id(at)))
         });
+        if connection.is_some() {
+            self.waiting
+                .last_statements
+                .insert(process, (site, previous));
+        }
         let has_work =
             self.arrivals.len() < self.plan.arrivals.len() || self.plan.arrivals.is_empty();
         let is_aimed = self.fault.is_some_and(|fault| fault.place.site == site);
@@ -392,7 +406,13 @@ impl<'a> Episode<'a> {
             previous,
             kind: places::kind(self.global, choice),
         };
-        if self.plan.fault.is_none() {
+        // Without a producer, nothing else tells the start of a worker from its work. A fault
+        // after the read that finds the first job is like one before the next write or event.
+        let is_starting = self.deployment.producer.is_none()
+            && self.deployment.commits.is_empty()
+            && self.deployment.events.is_empty()
+            && !place.is_work();
+        if self.plan.fault.is_none() && !is_starting {
             self.tally.places.insert(place);
         }
         let is_possible = match self.fault?.kind {
@@ -501,7 +521,7 @@ impl<'a> Episode<'a> {
         let process = self.global.process_of(choice);
         let event = match self.global.action_of(choice) {
             Some(Action::Local(ClientAction::Report(line) | ClientAction::Call(line))) => {
-                Some(Arc::clone(line))
+                places::site(self.global, choice).map(|site| (Arc::clone(line), site))
             }
             _ => None,
         };
@@ -533,14 +553,21 @@ impl<'a> Episode<'a> {
                 .commits
                 .insert(self.global.state.path.len() - 1);
             self.tally.counts.overlaps += u64::from(has_rival);
+            self.deployment.evidence.note_commit();
             self.waiting.has_worked = true;
+            self.waiting.note_commit(process);
             self.may_end_delay(process, Wakener::Write, 1);
         }
-        if let Some(line) = event {
-            let is_counted = monitor_states != self.global.state.monitor_states;
-            self.tally.counts.counted_events += u64::from(is_counted);
+        if let Some((line, site)) = event {
+            if monitor_states == self.global.state.monitor_states {
+                self.deployment.evidence.note_event(process, &line, site);
+            } else {
+                self.tally.counts.counted_events += 1;
+                self.tally.counts.events += 1;
+            }
             self.note_event(process, line);
         }
+        self.tally.counts.events += self.deployment.evidence.take_events();
         Ok(())
     }
 
@@ -557,7 +584,6 @@ impl<'a> Episode<'a> {
     }
 
     fn note_event(&mut self, process: usize, line: Arc<str>) {
-        self.tally.counts.events += 1;
         let count = self.deployment.events.entry(line).or_default();
         *count += 1;
         let count = *count;
@@ -598,6 +624,7 @@ impl<'a> Episode<'a> {
         }
         if restarts {
             self.deployment.starts.insert(process, now + RESTART_DELAY);
+            self.deployment.evidence.restarted.insert(process);
             self.waiting.note_restart();
             if self.delay.is_some_and(|delay| delay.process == process) {
                 self.end_delay();

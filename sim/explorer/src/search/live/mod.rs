@@ -5,9 +5,11 @@
 //!
 //! * `plan` draws the jobs and the fault of an episode, aimed at one of the `places`.
 //! * `episode` schedules its steps, and `waiting` lets time pass and ends it.
+//! * `evidence` decides which events show that jobs are handled.
 //! * `story` says what happened in a counterexample.
 
 mod episode;
+mod evidence;
 mod places;
 mod plan;
 mod story;
@@ -16,13 +18,14 @@ mod waiting;
 use rowlock_engine::interrupt;
 use rowlock_model::Property;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
-use rowlock_model::live::LiveScope;
+use rowlock_model::live::{LiveScope, rough_duration_text};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
 use self::episode::{Deployment, Episode, Outcome, Tally};
-use self::plan::{Arrival, Dice, LONG_SETTLING, MILLISECOND, Plan};
+use self::plan::{Arrival, Dice, FINAL_SETTLING, MILLISECOND, Plan, SECOND};
+use self::story::KeySteps;
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::program::LiveProgram;
@@ -65,7 +68,7 @@ impl Explorer {
         series: Series,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        let mut key_steps = Vec::new();
+        let mut key_steps = KeySteps::default();
         let mut found = self.run_limited(|run, limits| {
             let (found, steps) = SeriesRun::new(run, limits).run(series, progress)?;
             key_steps = steps;
@@ -93,6 +96,8 @@ struct Failure {
     end_micros: i64,
     /// For how long the workers then went on in vain, if a job was lost.
     wait_micros: Option<i64>,
+    /// Whether the property held when the last episode was run without a fault.
+    needs_fault: bool,
 }
 
 /// Why an episode does not pass.
@@ -110,6 +115,8 @@ struct SeriesRun<'a> {
     limits: &'a Limits,
     /// The state before any program has started, and the size of each trie there.
     initial: (GlobalMark, Vec<usize>),
+    /// The server's time in that state.
+    start_micros: i64,
     /// The number of times that the workers have started from that state.
     deployments: i64,
     deployment: Deployment,
@@ -121,6 +128,7 @@ impl<'a> SeriesRun<'a> {
         let sizes = run.global.tries.iter().map(|trie| trie.len()).collect();
         SeriesRun {
             initial: (run.global.mark(), sizes),
+            start_micros: run.global.db.now_micros(),
             deployments: 0,
             deployment: Deployment::new(&run.global),
             tally: Tally::default(),
@@ -139,7 +147,7 @@ impl<'a> SeriesRun<'a> {
         mut self,
         series: Series,
         progress: &mut OnProgress<'_>,
-    ) -> Result<(Exploration, Vec<usize>), ExploreError> {
+    ) -> Result<(Exploration, KeySteps), ExploreError> {
         self.run.global.config.recording = true;
         let mut plans = Vec::new();
         let halt = self.run_episodes(series, &mut plans, progress).err();
@@ -152,7 +160,7 @@ impl<'a> SeriesRun<'a> {
             );
             Note::assumption(text).setting(Setting::MaxDelay, " to reach their end")
         }));
-        let mut key_steps = Vec::new();
+        let mut key_steps = KeySteps::default();
         let invalid_sql = tally.invalid_sql.as_ref().map(|(label, error)| {
             format!(
                 "`{label}` went on after an error in its SQL: {}",
@@ -191,6 +199,9 @@ impl<'a> SeriesRun<'a> {
                 }),
             },
         };
+        if verdict.is_clean_sample() {
+            notes.extend(tally.idle_micros.map(later_deadlines));
+        }
         self.run.global.undo_to(self.initial.0);
         let mut live = tally.counts;
         live.places = tally.places.iter().map(|place| place.digest()).collect();
@@ -236,9 +247,16 @@ impl<'a> SeriesRun<'a> {
             // These see a job to its end, which shows its places and the last effects of faults.
             let thorough = if has_producer { series.episodes } else { 1 };
             if number == thorough {
-                plan.settling = LONG_SETTLING;
+                plan.settling = FINAL_SETTLING;
             }
             let result = self.episode(&plan);
+            if number == thorough {
+                // A discarded episode has shown nothing about any deadline.
+                self.tally.idle_micros = match result {
+                    Ok(()) => self.deployment.idle_micros,
+                    Err(_) => Some(0),
+                };
+            }
             plans.push(plan);
             let has_ended = matches!(result, Ok(()) | Err(Halt::Failed(_)));
             self.tally.counts.episodes += u64::from(has_ended);
@@ -326,6 +344,7 @@ impl<'a> SeriesRun<'a> {
             deployment: std::mem::take(&mut self.deployment),
             end_micros: self.run.global.db.now_micros(),
             wait_micros: None,
+            needs_fault: false,
         })
     }
 
@@ -349,11 +368,30 @@ impl<'a> SeriesRun<'a> {
         mut found: Failure,
         mut plans: Vec<Plan>,
     ) -> Result<Failure, ExploreError> {
+        // Pauses and earlier episodes may have done no more than let time pass.
+        let elapsed = (2 * (found.end_micros - self.start_micros)).min(FINAL_SETTLING);
+        let mut needs_fault = false;
+        if let Some(last) = plans
+            .last()
+            .filter(|_| !found.deployment.injuries.is_empty())
+        {
+            let faultless = vec![Plan {
+                fault: None,
+                settling: last.settling.max(elapsed),
+                ..last.clone()
+            }];
+            match self.rerun(&faultless) {
+                Ok(()) => needs_fault = true,
+                Err(Halt::Failed(other)) if other.property == found.property => return Ok(*other),
+                Err(Halt::Error(error @ ExploreError::Internal(_))) => return Err(error),
+                Err(_) => {}
+            }
+        }
         let injury = found.deployment.injuries.last();
         // The effect of a fault can show in a later episode.
-        let settling = injury.map_or(0, |injury| 2 * (found.end_micros - injury.period.0));
+        let settling = injury.map_or(elapsed, |injury| 2 * (found.end_micros - injury.period.0));
         let fault = injury.map(|injury| injury.fault);
-        for tried in simpler_runs(&plans, fault, settling.min(LONG_SETTLING)) {
+        for tried in simpler_runs(&plans, fault, settling.min(FINAL_SETTLING)) {
             let other = self.failure_of(&tried, &found.property)?;
             if let Some(other) =
                 other.filter(|o| plans.len() == 1 || o.path.len() < found.path.len())
@@ -369,7 +407,19 @@ impl<'a> SeriesRun<'a> {
             fault.length = length;
             found = self.failure_of(&plans, &found.property)?.unwrap_or(found);
         }
+        found.needs_fault = needs_fault;
         Ok(found)
+    }
+
+    /// Runs some episodes from the setup.
+    fn rerun(&mut self, plans: &[Plan]) -> Result<(), Halt> {
+        // The time may have run out while a program was running.
+        if interrupt::poll_now().is_err() {
+            let limit = interrupt::description().unwrap_or_default();
+            return Err(Halt::Inconclusive(Verdict::stopped(limit)));
+        }
+        self.deploy()?;
+        plans.iter().try_for_each(|plan| self.episode(plan))
     }
 
     /// Runs some episodes from the setup, and returns the run if it violates `property`.
@@ -378,15 +428,31 @@ impl<'a> SeriesRun<'a> {
         plans: &[Plan],
         property: &Property,
     ) -> Result<Option<Failure>, ExploreError> {
-        if interrupt::is_pending() {
-            return Ok(None);
-        }
-        let deployed = self.deploy();
-        match deployed.and_then(|()| plans.iter().try_for_each(|plan| self.episode(plan))) {
+        match self.rerun(plans) {
             Err(Halt::Failed(found)) if found.property == *property => Ok(Some(*found)),
             Err(Halt::Error(error @ ExploreError::Internal(_))) => Err(error),
             _ => Ok(None),
         }
+    }
+}
+
+/// Returns the note on the deadlines that a series has not reached, if its workers went on for
+/// `idle_micros` after the last job.
+fn later_deadlines(idle_micros: i64) -> Note {
+    // With few distinct values, the series of a check share their note.
+    const SECONDS: [i64; 6] = [86_400, 21_600, 3_600, 600, 60, 0];
+    let mut periods = SECONDS.into_iter();
+    let reached = periods.find(|seconds| seconds * SECOND <= idle_micros);
+    let reached = reached.unwrap_or_default();
+    let text = format!(
+        "deadlines more than {} after the last job, such as the end of a longer lease, may not have \
+         been reached",
+        rough_duration_text(reached.unsigned_abs() * 1_000)
+    );
+    if reached == SECONDS[0] {
+        Note::coverage(text)
+    } else {
+        Note::coverage(text + "; a greater ").setting(Setting::MaxDelay, " lets time pass faster")
     }
 }
 
@@ -402,12 +468,6 @@ fn simpler_runs(plans: &[Plan], fault: Option<plan::Fault>, settling: i64) -> Ve
         ..last.clone()
     };
     let mut runs = Vec::new();
-    if fault.is_some() {
-        runs.push(vec![Plan {
-            fault: None,
-            ..alone.clone()
-        }]);
-    }
     let orderly = Plan {
         is_disorderly: false,
         arrivals: Vec::from_iter(last.arrivals.first().map(|_| Arrival::After(0))),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rowlock_model::Outcome;
 use rowlock_model::cause::Fact;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::live::rough_duration_text;
+use rowlock_model::live::{ENQUEUE, rough_duration_text};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
@@ -28,7 +28,17 @@ const STEPS_BEFORE_FAULT: usize = 2;
 /// The notes on a counterexample, and the steps that they are about.
 pub(super) struct Story {
     pub(super) notes: Vec<Note>,
-    pub(super) steps: Vec<usize>,
+    pub(super) steps: KeySteps,
+}
+
+/// The steps of a counterexample that a reader must see.
+#[derive(Default)]
+pub(super) struct KeySteps {
+    /// Those that the notes refer to.
+    named: Vec<usize>,
+    /// The last work of the run and of the victim of its fault. It takes the place of the history of the
+    /// job concerned if that is not known, as when the setup has added the jobs.
+    recent: Vec<usize>,
 }
 
 fn duration(micros: i64) -> String {
@@ -101,6 +111,7 @@ pub(super) fn tell(
     let events = &violation.schedule.events;
     let mut notes = Vec::new();
     let is_work = |at: &usize| is_work(&events[*at], failure.deployment.commits.contains(at));
+    let mut named = Vec::new();
     let mut steps = Vec::from_iter((0..events.len()).rev().filter(is_work).take(LAST_STEPS));
     let is_event = |at: &usize| matches!(events[*at].action(), Some(ClientAction::Report(_)));
     steps.extend((0..events.len()).rev().filter(is_event).take(LAST_STEPS));
@@ -118,15 +129,17 @@ pub(super) fn tell(
         steps.extend(next.filter(|_| is_pause).map(|at| before.len() + at));
         let previous = before.iter().rposition(|e| is_action_of(e, injury.process));
         injury.after = injury.after.or(previous);
-        steps.extend(injury.after);
-        steps.extend((!injury.fault.kind.is_delay()).then_some(injury.step));
-        text += &format!(
-            "in this run {}",
-            describe(global, &injury, failure.end_micros)
-        );
-        if !earlier.is_empty() {
-            text += &format!(", the last of {} faults", injuries.len());
-        }
+        named.extend(injury.after);
+        named.extend((!injury.fault.kind.is_delay()).then_some(injury.step));
+        let fault = describe(global, &injury, failure.end_micros);
+        text += &if !earlier.is_empty() {
+            let count = injuries.len();
+            format!("this run has {count} faults, which may not matter; in the last, {fault}")
+        } else if failure.needs_fault {
+            format!("in this run {fault}")
+        } else {
+            format!("in this run {fault}, which may not matter")
+        };
     } else {
         text += "this run has no fault";
     }
@@ -151,22 +164,32 @@ pub(super) fn tell(
             ),
         })
     }));
+    let steps = KeySteps {
+        named,
+        recent: steps,
+    };
     Story { notes, steps }
 }
 
-/// Adds `steps` and the last job to the relevant events of a counterexample. The advances of the clock
-/// between polls are dropped from them, and from its cause.
-pub(super) fn highlight(violation: &mut Violation, steps: &[usize]) {
+/// Adds `steps` to the relevant events of a counterexample. The advances of the clock between polls are
+/// dropped from them, and from its cause.
+pub(super) fn highlight(violation: &mut Violation, steps: &KeySteps) {
     let events = &violation.schedule.events;
     let is_advance = |at: &usize| matches!(events[*at].choice, Choice::Advance(_));
-    let mut relevant = BTreeSet::from_iter(violation.relevant_events.iter().chain(steps).copied());
-    relevant.retain(|at| *at < events.len() && !is_advance(at));
+    let mut relevant = BTreeSet::from_iter(violation.relevant_events.iter().copied());
+    let writes_job = |at: &usize| {
+        let event = &events[*at];
+        event.action().is_none() && event.actor.split('/').next() == Some(ENQUEUE)
+    };
+    if !relevant.iter().any(writes_job) {
+        relevant.extend(&steps.recent);
+    }
+    relevant.extend(&steps.named);
     if let Some(trace) = &mut violation.trace {
         let facts = &mut trace.cause.facts;
         facts.retain(|fact| !matches!(fact, Fact::Fault(at) if is_advance(at)));
         relevant.extend(facts.iter().flat_map(Fact::steps));
     }
-    let is_job = |event: &Event| matches!(event.action(), Some(ClientAction::Enqueue(_)));
-    relevant.extend(events.iter().rposition(is_job));
+    relevant.retain(|at| *at < events.len() && !is_advance(at));
     violation.relevant_events = relevant.into_iter().collect();
 }

@@ -4,7 +4,7 @@
 //! are late, as they may be on a busy machine: the longer nothing has happened, the more. A day then
 //! takes about sixty rounds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::Property;
 use rowlock_model::program::TIME_GRID;
@@ -69,6 +69,8 @@ pub(super) struct Waiting {
     last_progress: i64,
     /// The time from which the episode settles.
     settling_since: i64,
+    /// The length of the path when the workers first waited after that.
+    settling_from: Option<usize>,
     events: u32,
     /// The most often that one event has been reported, among those of this episode.
     repetitions: u32,
@@ -76,6 +78,15 @@ pub(super) struct Waiting {
     pub(super) silent_timers: BTreeMap<usize, u32>,
     /// A change in what is unmet moves it too.
     quiet_from: Option<Quiet>,
+    /// The sites of the last statement of each worker, and of the one before in its transaction.
+    pub(super) last_statements: BTreeMap<usize, (u64, Option<u64>)>,
+    /// Those that have committed changes since the last progress.
+    writers: BTreeSet<(u64, Option<u64>)>,
+    /// Whether one of them has been added since the workers last waited.
+    has_new_writer: bool,
+    /// The point at which they first waited after that. A lost job can be claimed or given up without
+    /// any event, so its run is shown up to here. Heartbeats repeat their statements, and do not move it.
+    last_change: Option<Quiet>,
     /// The first condition for the end that is not met, with its description.
     unmet: Option<(Property, String)>,
     /// Whether the conditions have gone from unmet to met.
@@ -91,10 +102,15 @@ impl Waiting {
         Waiting {
             last_progress: now,
             settling_since: now,
+            settling_from: None,
             events: 0,
             repetitions: 0,
             silent_timers: BTreeMap::new(),
             quiet_from: None,
+            last_statements: BTreeMap::new(),
+            writers: BTreeSet::new(),
+            has_new_writer: false,
+            last_change: None,
             unmet: None,
             has_completed: false,
             has_worked: false,
@@ -105,6 +121,7 @@ impl Waiting {
     fn note_progress(&mut self, now: i64) {
         self.last_progress = now;
         self.silent_timers.clear();
+        self.writers.clear();
         self.quiet_from = None;
         self.gives_up_at = None;
     }
@@ -112,7 +129,12 @@ impl Waiting {
     /// Notes the arrival of a job, or the start or the end of a fault.
     pub(super) fn note_disturbance(&mut self, now: i64) {
         self.note_progress(now);
+        self.settle_anew(now);
+    }
+
+    fn settle_anew(&mut self, now: i64) {
         self.settling_since = now;
+        self.settling_from = None;
     }
 
     /// Notes an event that has now been reported `count` times.
@@ -122,7 +144,14 @@ impl Waiting {
         self.has_worked = true;
         self.events += 1;
         if self.events <= SETTLING_EVENTS_MAX {
-            self.settling_since = now;
+            self.settle_anew(now);
+        }
+    }
+
+    /// Notes that the last statement of a worker has committed changes.
+    pub(super) fn note_commit(&mut self, process: usize) {
+        if let Some(sites) = self.last_statements.get(&process) {
+            self.has_new_writer |= self.writers.insert(*sites);
         }
     }
 
@@ -179,12 +208,16 @@ impl Episode<'_> {
         }
         self.check_end()?;
         let steps = self.global.state.path.len();
-        let quiet_from = *self.waiting.quiet_from.get_or_insert(Quiet {
+        let here = Quiet {
             steps,
             micros: now,
             lateness: self.deployment.lateness,
             exceeds_bounds: self.deployment.exceeds_bounds,
-        });
+        };
+        let quiet_from = *self.waiting.quiet_from.get_or_insert(here);
+        if std::mem::take(&mut self.waiting.has_new_writer) && !here.exceeds_bounds {
+            self.waiting.last_change = Some(here);
+        }
         let is_long_quiet = steps - quiet_from.steps > QUIET_STEPS_MAX;
         let is_unmet = self.waiting.unmet.is_some();
         let is_beyond_bounds = is_long_quiet && is_unmet && self.delay.is_none();
@@ -243,7 +276,8 @@ impl Episode<'_> {
                 waiting.gives_up_at.get_or_insert(steps + PUNCTUAL_STEPS);
             }
             let is_lost = target.is_none() || waiting.gives_up_at.is_some_and(|at| steps >= at);
-            return is_lost.then(|| Outcome::Lost(quiet_from, property.clone()));
+            let change = waiting.last_change.filter(|at| at.steps > quiet_from.steps);
+            return is_lost.then(|| Outcome::Lost(change.unwrap_or(quiet_from), property.clone()));
         }
         let least = match (waiting.has_completed, waiting.has_worked) {
             (true, _) => 0,
@@ -251,11 +285,20 @@ impl Episode<'_> {
             (false, false) => LONG_SETTLING,
         };
         let mut settling = self.plan.settling.max(least);
-        if steps - quiet_from.steps > LONG_SETTLING_STEPS_MAX {
+        let steps_max = if settling > LONG_SETTLING {
+            QUIET_STEPS_MAX
+        } else {
+            LONG_SETTLING_STEPS_MAX
+        };
+        if steps - *waiting.settling_from.get_or_insert(steps) > steps_max {
             settling = settling.min(SETTLING);
         }
         let settled = waiting.settling_since + settling;
-        (is_long_quiet || target.is_none_or(|at| at > settled)).then_some(Outcome::Done)
+        if !is_long_quiet && target.is_some_and(|at| at <= settled) {
+            return None;
+        }
+        self.deployment.idle_micros = target.map(|at| at - waiting.settling_since);
+        Some(Outcome::Done)
     }
 
     fn allowed_lateness(&self) -> i64 {

@@ -1,0 +1,288 @@
+//! Finds the jobs that a violation of the live mode concerns, and their history.
+//!
+//! The *rows* of a job are those that were inserted to add it, or by a transaction that changed its rows
+//! and those of no other job. Its *history* consists of its arrival, the statements that returned, wrote
+//! or tried to write its rows, and the events of the workers that had it in hand.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowlock_engine::trace::TraceEvent;
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::inspection::Trace;
+use rowlock_model::live::ENQUEUE;
+use rowlock_model::schedule::Event;
+use rowlock_model::sql_text::Verb;
+use rowlock_model::{Outcome, Row};
+
+use super::accesses::{Accesses, Target};
+use super::{Subject, find_effects, process, start_of};
+
+/// The number of steps that are shown from each end of a longer history.
+const STEPS_PER_END: usize = 7;
+
+/// The number of a job.
+type Job = u32;
+
+/// A row version, with the index of its row's version chain.
+type Image<'a> = (usize, &'a Row);
+
+/// The jobs of a run.
+struct Jobs<'a> {
+    log: &'a Accesses<'a>,
+    /// The job of each version chain that belongs to one.
+    owners: BTreeMap<usize, Job>,
+    /// The steps of all histories, in order.
+    steps: Vec<(usize, Job)>,
+    /// The version of each of those rows that a process has last received or written, unless it has
+    /// deleted the row.
+    known: BTreeMap<(&'a str, usize), &'a Row>,
+}
+
+/// Returns the history of the jobs that a violation concerns, and removes the writes to the rows of all
+/// other jobs from `log`, so that no cause is sought in them. It has no effect if no job was added.
+pub(in crate::recorder) fn focus(
+    subject: &Subject,
+    trace: &Trace,
+    log: &mut Accesses<'_>,
+) -> Vec<usize> {
+    let owners = owners(log);
+    if owners.is_empty() {
+        return Vec::new();
+    }
+    let jobs = Jobs::follow(log, trace, owners);
+    let concerned = jobs.concerned(subject, trace);
+    let history = jobs.history(&concerned);
+    let owners = jobs.owners;
+    // An error or a cycle can be due to the work on any other job.
+    let is_own_cause = match subject {
+        Subject::Query(_) => true,
+        Subject::Steps(steps) => steps.iter().all(|at| log.events[*at].action().is_some()),
+        _ => false,
+    };
+    if is_own_cause && !concerned.is_empty() {
+        let is_other = |chain| owners.get(&chain).is_some_and(|j| !concerned.contains(j));
+        log.writes.retain(|write| !is_other(write.chain));
+    }
+    history
+}
+
+fn added_job(event: &Event) -> Option<Job> {
+    match event.action() {
+        Some(ClientAction::Enqueue(job)) => Some(*job),
+        _ => None,
+    }
+}
+
+/// Returns the job of each version chain that belongs to one.
+fn owners(log: &Accesses<'_>) -> BTreeMap<usize, Job> {
+    let mut owners = BTreeMap::new();
+    if log.events.iter().find_map(added_job).is_none() {
+        return owners;
+    }
+    for insert in log.writes.iter().filter(|write| write.old.is_none()) {
+        let job = if process(&log.events[insert.step]) == ENQUEUE {
+            log.events[..insert.step].iter().rev().find_map(added_job)
+        } else {
+            let writes = log.writes.iter();
+            let together = writes.filter(|write| write.transaction == insert.transaction);
+            let jobs = BTreeSet::from_iter(together.filter_map(|write| owners.get(&write.chain)));
+            jobs.first().filter(|_| jobs.len() == 1).map(|job| **job)
+        };
+        owners.extend(job.map(|job| (insert.chain, job)));
+    }
+    owners
+}
+
+/// Returns the versions among those `read` from which the `rows` of a result come. A query reads more
+/// than it returns, so these are the ones that share the most values with one of the rows.
+fn returned<'a>(read: &[Image<'a>], rows: &[Row]) -> Vec<Image<'a>> {
+    let mut found = Vec::new();
+    for row in rows {
+        let shared = |(_, image): &Image<'_>| row.iter().filter(|v| image.contains(v)).count();
+        let most = read.iter().map(shared).max().filter(|most| *most > 0);
+        found.extend(read.iter().filter(|image| Some(shared(image)) == most));
+    }
+    found
+}
+
+/// Returns the step in which a session ends the transaction that it has open after `step`.
+fn end_of_transaction(trace: &Trace, events: &[Event], step: usize) -> Option<usize> {
+    let actor = &events[step].actor;
+    let (session, _) = trace.sessions.iter().find(|(_, name)| **name == **actor)?;
+    let mut later = trace.states.iter().skip(step + 1);
+    let open = later.position(|state| state.transactions.iter().all(|t| t.session != *session))?;
+    Some(step + open).filter(|end| *end > step && events[*end].actor == *actor)
+}
+
+impl<'a> Jobs<'a> {
+    /// Assigns the steps of a run to its jobs.
+    fn follow(log: &'a Accesses<'a>, trace: &Trace, owners: BTreeMap<usize, Job>) -> Jobs<'a> {
+        let events = log.events;
+        let mut jobs = Jobs {
+            log,
+            owners,
+            steps: Vec::new(),
+            known: BTreeMap::new(),
+        };
+        // A statement that waits or is preempted takes several steps.
+        let mut parts: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        for step in 0..events.len() {
+            parts.entry(start_of(events, step)).or_default().push(step);
+        }
+        let mut ends = Vec::new();
+        for (step, event) in events.iter().enumerate() {
+            let parts = &parts[&start_of(events, step)];
+            match event.action() {
+                Some(ClientAction::Enqueue(job)) => jobs.steps.push((step, *job)),
+                Some(ClientAction::Report(_) | ClientAction::Call(_)) => {
+                    let job = jobs.in_hand(step);
+                    jobs.steps.extend(job.map(|job| (step, job)));
+                }
+                None if parts.last() == Some(&step) => {
+                    let is_lasting = process(event) != ENQUEUE && jobs.has_written(parts);
+                    let end = is_lasting.then(|| end_of_transaction(trace, events, step));
+                    for job in jobs.follow_statement(parts, step) {
+                        jobs.steps.extend([(parts[0], job), (step, job)]);
+                        ends.extend(end.flatten().map(|end| (end, job)));
+                    }
+                }
+                _ => {}
+            }
+        }
+        jobs.steps.extend(ends);
+        jobs.steps.sort_unstable();
+        jobs.steps.dedup();
+        jobs
+    }
+
+    fn has_written(&self, parts: &[usize]) -> bool {
+        self.log.writes.iter().any(|w| parts.contains(&w.step))
+    }
+
+    /// Returns the jobs whose rows a statement returns, writes or tries to write. It takes the steps
+    /// `parts`, of which `step` is the last.
+    fn follow_statement(&mut self, parts: &[usize], step: usize) -> BTreeSet<Job> {
+        let log = self.log;
+        let party = process(&log.events[step]);
+        let reads = Vec::from_iter(log.reads.iter().filter(|read| parts.contains(&read.step)));
+        let images = Vec::from_iter(reads.iter().filter_map(|read| match read.target {
+            Target::Version { chain, version } => {
+                let version = log.history.chains[chain].versions.get(version)?;
+                Some((chain, version.row.as_ref()?))
+            }
+            Target::Scan(_) => None,
+        }));
+        let mut chains = BTreeSet::new();
+        let mut is_attempt = matches!(log.events[step].outcome, Some(Outcome::Failed(_)));
+        if let Some(Outcome::Done(result)) = &log.events[step].outcome {
+            for (chain, image) in returned(&images, &result.rows) {
+                self.known.insert((party, chain), image);
+                chains.insert(chain);
+            }
+            is_attempt = Verb::of_tag(&result.tag).is_write();
+        }
+        // A poll writes nothing either, but it does not ask for the row as its worker last knew it.
+        if is_attempt && chains.is_empty() && !self.has_written(parts) {
+            let known = self.known.iter().filter(|((own, _), _)| *own == party);
+            for (&(_, chain), image) in known {
+                let table = log.history.chains[chain].table;
+                let scans = Vec::from_iter(parts.iter().flat_map(|at| log.scans(*at, table)));
+                let mut results = scans.iter().map(|scan| scan.condition.evaluate(image));
+                if !scans.is_empty() && results.all(|result| result.is_some()) {
+                    chains.insert(chain);
+                }
+            }
+        }
+        for write in log.writes.iter().filter(|w| parts.contains(&w.step)) {
+            match write.new {
+                Some(image) => self.known.insert((party, write.chain), image),
+                None => self.known.remove(&(party, write.chain)),
+            };
+            chains.insert(write.chain);
+        }
+        let jobs = chains.iter().filter_map(|chain| self.owners.get(chain));
+        jobs.copied().collect()
+    }
+
+    /// Returns the job that the process of a step has last dealt with until then. Since it can have
+    /// several in hand, one whose number is in the text of an event is preferred.
+    fn in_hand(&self, step: usize) -> Option<Job> {
+        let events = self.log.events;
+        let text = match events[step].action() {
+            Some(ClientAction::Report(text) | ClientAction::Call(text)) => &**text,
+            _ => "",
+        };
+        let words = text.split(|c: char| !c.is_alphanumeric());
+        let numbers = BTreeSet::from_iter(words.filter_map(|word| word.parse::<Job>().ok()));
+        let is_own = |at: usize| at <= step && process(&events[at]) == process(&events[step]);
+        let own = self.steps.iter().rev().filter(|(at, _)| is_own(*at));
+        let mut own = own.map(|(_, job)| *job);
+        let named = own.clone().find(|job| numbers.contains(job));
+        named.or_else(|| own.next())
+    }
+
+    /// Returns the jobs of the events or the rows that violate a property, or else that of the last step
+    /// on which it depends.
+    fn concerned(&self, subject: &Subject, trace: &Trace) -> BTreeSet<Job> {
+        let log = self.log;
+        let found = match subject {
+            Subject::Steps(steps) => {
+                let added = steps.iter().find_map(|at| added_job(&log.events[*at]));
+                match added {
+                    Some(job) => BTreeSet::from([job]),
+                    None => steps.iter().filter_map(|at| self.in_hand(*at)).collect(),
+                }
+            }
+            Subject::Query(sql) => self.returned_at_end(sql),
+            _ => BTreeSet::new(),
+        };
+        if !found.is_empty() {
+            return found;
+        }
+        let last = find_effects(subject, trace, log).steps.last().copied();
+        let last = last.or(log.events.len().checked_sub(1));
+        last.and_then(|at| self.in_hand(at)).into_iter().collect()
+    }
+
+    /// Returns the jobs whose rows a query returns at the end of the run.
+    fn returned_at_end(&self, sql: &str) -> BTreeSet<Job> {
+        let log = self.log;
+        let Some((result, accesses)) = log.run_at_end(sql) else {
+            return BTreeSet::new();
+        };
+        let images = Vec::from_iter(accesses.iter().filter_map(|access| match access {
+            TraceEvent::Read { row, .. } => {
+                let write = log.writes.iter().rfind(|w| log.is_version_of(w, row))?;
+                Some((write.chain, row))
+            }
+            _ => None,
+        }));
+        let returned = returned(&images, &result.rows).into_iter();
+        let jobs = returned.filter_map(|(chain, _)| self.owners.get(&chain));
+        jobs.copied().collect()
+    }
+
+    /// Returns the steps of some jobs, without the repetitions between two writes to their rows.
+    fn history(&self, jobs: &BTreeSet<Job>) -> Vec<usize> {
+        let events = self.log.events;
+        let own = self.steps.iter().filter(|(_, job)| jobs.contains(job));
+        let mut steps = Vec::new();
+        let mut unchanged_from = 0;
+        for step in BTreeSet::from_iter(own.map(|(step, _)| *step)) {
+            if self.has_written(&[step]) {
+                unchanged_from = steps.len();
+            }
+            let is_same = |earlier: &usize| {
+                let [a, b] = [&events[*earlier], &events[step]];
+                (&a.actor, &a.statement, &a.outcome) == (&b.actor, &b.statement, &b.outcome)
+            };
+            if !steps[unchanged_from..].iter().any(is_same) {
+                steps.push(step);
+            }
+        }
+        if steps.len() > 2 * STEPS_PER_END {
+            steps.drain(STEPS_PER_END..steps.len() - STEPS_PER_END);
+        }
+        steps
+    }
+}
