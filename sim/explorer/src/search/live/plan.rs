@@ -20,6 +20,10 @@ pub(super) const SETTLING: i64 = 90 * SECOND;
 /// For how long they go on in the episodes that wait for leases to expire and long jobs to end.
 pub(super) const LONG_SETTLING: i64 = 2 * 3_600 * SECOND;
 
+/// For how long they go on once in each series, to act on all that the jobs have left behind. It
+/// outlasts a lease of a day, even if timers are late.
+pub(super) const FINAL_SETTLING: i64 = 24 * 3_600 * SECOND + LONG_SETTLING;
+
 /// The source of all random decisions.
 pub(super) struct Dice(ChaCha8Rng);
 
