@@ -164,6 +164,8 @@ impl Queue {
                 let others = earlier.sightings.iter();
                 let others = others.filter(|sighting| !groups.contains(&group(sighting)));
                 report.sightings.extend(others.cloned());
+                // A search that has only just begun again does not undo the earlier runs.
+                report.runs = report.runs.max(earlier.runs);
             }
         }
         self.reports.insert(at, report);
@@ -201,7 +203,10 @@ impl Queue {
             if has_sightings {
                 self.deferred.push_front((at, job));
             } else {
-                self.deferred.push_back((at, job));
+                let is_pair = |(_, other): &(usize, Job)| other.requests.len() > 1;
+                let first_pair = self.deferred.iter().position(is_pair);
+                let place = first_pair.unwrap_or(self.deferred.len());
+                self.deferred.insert(place, (at, job));
             }
         }
         provisional.map(|report| self.retract(report))
@@ -585,6 +590,25 @@ mod tests {
         let failed = Coverage::CutShort(Reason::Failed(String::new()));
         assert_eq!(end_after_a_sighting(failed), (1, 0));
         assert_eq!(end_after_a_sighting(Coverage::Complete), (0, 1));
+    }
+
+    #[test]
+    fn a_brief_race_goes_on_before_the_pairs_and_keeps_its_runs() {
+        let mut queue = queue(Some(MINUTE));
+        let mut next = queue.waiting.pop_front();
+        for (is_brief, runs) in [(true, 3), (false, 0)] {
+            let (at, job) = next.unwrap();
+            assert_eq!(at, 0);
+            let report = RaceReport {
+                coverage: Coverage::CutShort(Reason::OutOfTime),
+                runs,
+                ..RaceReport::skipped(job.race.clone(), Reason::OutOfTime)
+            };
+            let deadline = None;
+            queue.finish((at, job), Effort { is_brief, deadline }, report);
+            next = queue.deferred.pop_front();
+        }
+        assert_eq!(queue.reports[&0].runs, 3);
     }
 
     #[test]
