@@ -94,8 +94,8 @@ pub struct Trial<'a> {
     /// The findings that may remain, with those that they cover. Any other ends the search, even if it is
     /// for review, and is not explained.
     pub tolerated: &'a [Finding],
-    /// The last search, if it has left one. The runs are then judged by its serial runs, and only a change
-    /// that passes gets its own.
+    /// The last search, if it has left one. The order of `finding` is then judged by its serial runs, and
+    /// only a change that passes gets its own, and a search.
     pub precedent: Option<&'a Precedent>,
     /// The finding of the precedent that the change is to remove. Its order is tried first.
     pub finding: Option<Finding>,

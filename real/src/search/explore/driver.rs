@@ -21,6 +21,14 @@ const DEADLOCK_NOTE: &str = "a deadlock can occur, and is retried or handled";
 /// load some things, and open some connections, only when a path first needs them.
 const WARM_UP_RESTARTS: u32 = 3;
 
+/// Which concurrent orders to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Extent {
+    All,
+    /// Only that of the finding which a fix is to remove.
+    FailingOrder,
+}
+
 impl Explorer<'_> {
     /// Searches the case, and leaves what the serial runs have shown in `baseline`.
     pub(super) fn search(
@@ -80,27 +88,36 @@ impl Explorer<'_> {
     ) -> Result<Verdict, Halt> {
         let trial = self.options.trial.as_ref();
         let precedent = trial.and_then(|trial| trial.precedent);
-        *baseline = match (precedent, self.options.survey) {
-            // A fix must keep the serial outcomes, and most are refuted by one concurrent run.
-            (Some(precedent), _) => precedent.baseline.clone(),
-            (None, Some(_)) => self.learn(database, histories, Perturbation::Deferred)?,
-            (None, None) => self.learn(database, histories, Perturbation::Now)?,
+        // Most fixes are refuted by one concurrent run. The precedent cannot accept one, because it lets
+        // times differ by as much as its runs were apart.
+        if let Some(precedent) = precedent {
+            *baseline = precedent.baseline.clone();
+            let extent = Extent::FailingOrder;
+            if let Some(violation) =
+                self.run_orders(database, histories, baseline, extent, on_run)?
+            {
+                return Ok(Verdict::from(violation));
+            }
+            self.restart();
+        }
+        let perturbation = match (precedent, self.options.survey) {
+            (None, Some(_)) => Perturbation::Deferred,
+            _ => Perturbation::Now,
         };
+        *baseline = self.learn(database, histories, perturbation)?;
         if let Some(label) = &baseline.endless {
             return Ok(Verdict::Vacuous(VacuousReason::NoSerialEnd(
                 label.to_string(),
             )));
         }
-        let ending = self.run_orders(database, histories, baseline, on_run);
-        if precedent.is_none() && self.serial.is_some() {
+        let ending = self.run_orders(database, histories, baseline, Extent::All, on_run);
+        if self.serial.is_some() {
             self.serial = Some(baseline.outcomes());
         }
         if let Some(violation) = ending? {
             return Ok(Verdict::from(violation));
         }
-        if precedent.is_some() {
-            self.learn(database, histories, Perturbation::Now)?;
-        } else if self.monitor.is_some_and(|own| own.wants_repetition()) {
+        if precedent.is_none() && self.monitor.is_some_and(|own| own.wants_repetition()) {
             let mut serial = self.serial_runs(database, None);
             // Otherwise what only the second request of an order leaves in memory might never show.
             if let Startup::Kept { is_exchanged } = &mut serial.policy.startup {
@@ -119,11 +136,14 @@ impl Explorer<'_> {
         database: &mut Database,
         histories: &mut Histories,
         baseline: &mut Baseline,
+        extent: Extent,
         on_run: &mut dyn FnMut(&Counts),
     ) -> Result<Option<Violation>, Halt> {
         let is_warm = self.monitor.is_some_and(|monitor| monitor.is_warm());
         let mut restarts_left = if is_warm { WARM_UP_RESTARTS } else { 0 };
-        while let Some(prefix) = self.next_prefix()? {
+        while (extent == Extent::All || self.failing_order().is_some())
+            && let Some(prefix) = self.next_prefix()?
+        {
             let result = self.judge_order(database, histories, baseline, &prefix);
             on_run(&self.progress.counts);
             if self.is_brisk() {
