@@ -4,6 +4,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::{env, fs, process};
 
 use libtest_mimic::{Failed, Trial};
@@ -16,7 +17,7 @@ const SETUP: &str = "
 CREATE TABLE team (id int PRIMARY KEY);
 CREATE TABLE counter (id int PRIMARY KEY, team int REFERENCES team, n int);
 CREATE TABLE member (id int PRIMARY KEY);
-CREATE TABLE token (id serial, value text);
+CREATE TABLE token (id serial, value text, nonce text);
 CREATE TABLE visit ();
 CREATE TABLE audit (id serial, what text);
 CREATE TABLE payment (id serial, state text);
@@ -38,7 +39,8 @@ const STARTUP: &str = "CREATE TABLE IF NOT EXISTS team (id int); UPDATE counter 
 const HANDLERS: [(&str, &str); 15] = [
     (
         "/sign",
-        "SELECT count(*) FROM token; INSERT INTO token (value) VALUES (':signature')",
+        "SELECT count(*) FROM token; \
+         INSERT INTO token (value, nonce) VALUES (':signature', ':token')",
     ),
     (
         "/invite",
@@ -139,6 +141,17 @@ pub(crate) fn play_role() {
     }
 }
 
+/// Like a signed time, it stays the same until the perturbed run is over. An instance that keeps running
+/// has then served a serial run, a concurrent one whose nonces call for the perturbed run, and that.
+fn signature() -> &'static str {
+    static SIGNED: AtomicU32 = AtomicU32::new(0);
+    let is_early = match env::var("EARLY_STARTS") {
+        Ok(count) => fs::metadata("starts").unwrap().len() <= count.parse().unwrap(),
+        Err(_) => SIGNED.fetch_add(1, Ordering::Relaxed) < 3,
+    };
+    if is_early { "a1b2c3" } else { "d4e5f6" }
+}
+
 /// Returns the status of the response.
 #[tokio::main(flavor = "current_thread")]
 async fn execute(script: &str) -> u16 {
@@ -161,10 +174,11 @@ async fn execute(script: &str) -> u16 {
             },
         };
         let sql = sql.replace(":last", &last).replace(":token", &token);
-        // Like a signed time, it stays the same until the first serial runs are over.
-        let early = env::var("EARLY_STARTS").map_or(5, |count| count.parse().unwrap());
-        let is_early = fs::metadata("starts").is_ok_and(|file| file.len() <= early);
-        let sql = sql.replace(":signature", if is_early { "a1b2c3" } else { "d4e5f6" });
+        let sql = if sql.contains(":signature") {
+            sql.replace(":signature", signature())
+        } else {
+            sql
+        };
         let Ok(messages) = client.simple_query(&sql).await else {
             return if sql.ends_with("NOWAIT") { 503 } else { 500 };
         };
