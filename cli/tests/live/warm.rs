@@ -3,7 +3,8 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::{env, fs, process};
+use std::time::Duration;
+use std::{env, fs, process, thread};
 
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
@@ -20,6 +21,8 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let trials = [
         Trial::test("warm::five_starts_suffice", five_starts_suffice),
         Trial::test("warm::a_cache_hides_no_race", a_cache_hides_no_race),
+        Trial::test("warm::a_limiter_hides_no_race", a_limiter_hides_no_race),
+        Trial::test("warm::a_timer_hides_no_race", a_timer_hides_no_race),
     ];
     trials.map(|own| own.with_ignored_flag(is_ignored)).into()
 }
@@ -49,7 +52,22 @@ fn send(address: &str, path: &str, cookie: &str) -> String {
     response
 }
 
-/// One instance of the application.
+/// Waits, and sends a statement that differs from that of a deposit only in its constants.
+#[tokio::main(flavor = "current_thread")]
+async fn run_timer() {
+    thread::sleep(Duration::from_millis(50));
+    let update = "UPDATE account SET balance = 0 WHERE id = 2";
+    connect().await.batch_execute(update).await.unwrap();
+}
+
+async fn connect() -> Client {
+    let url = env::var("DATABASE_URL").unwrap();
+    let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+    tokio::spawn(connection);
+    client
+}
+
+/// One instance of the application. Like one with a mutex, it handles one request at a time.
 struct Bank {
     client: Client,
     /// It is prepared once, so a fix has to change it afterward.
@@ -57,19 +75,22 @@ struct Bank {
     /// The only valid one, which differs between instances.
     cookie: String,
     cached_balance: Option<i32>,
+    deposits: u32,
+    /// A statement to send after the response.
+    deferred: Option<String>,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn serve(address: &str) {
-    let url = env::var("DATABASE_URL").unwrap();
-    let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
-    tokio::spawn(connection);
+    let client = connect().await;
     let read = client.prepare("SELECT balance FROM account WHERE id = 1");
     let mut bank = Bank {
         read: read.await.unwrap(),
         client,
         cookie: format!("session=issued-by-{}", process::id()),
         cached_balance: None,
+        deposits: 0,
+        deferred: None,
     };
     for stream in TcpListener::bind(address).unwrap().incoming() {
         let mut stream = stream.unwrap();
@@ -78,6 +99,9 @@ async fn serve(address: &str) {
         if let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) {
             let status = bank.handle(path, &head).await;
             write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n").unwrap();
+        }
+        if let Some(sql) = bank.deferred.take() {
+            bank.client.batch_execute(&sql).await.unwrap();
         }
     }
 }
@@ -91,6 +115,13 @@ impl Bank {
         if !head.iter().any(|line| line.ends_with(&self.cookie)) {
             return "401 Unauthorized".to_owned();
         }
+        self.deposits += 1;
+        if self.deposits == 1 && matches!(path, "/limited" | "/late") {
+            thread::spawn(run_timer);
+        }
+        if path == "/limited" && self.deposits > 1 {
+            return "429 Too Many Requests".to_owned();
+        }
         if path == "/receipted" {
             let receipt = fs::File::create_new(format!("receipt-{}", process::id()));
             if receipt.is_err_and(|error| error.kind() == std::io::ErrorKind::AlreadyExists) {
@@ -103,7 +134,11 @@ impl Bank {
         };
         self.cached_balance = Some(balance + 10);
         let update = format!("UPDATE account SET balance = {} WHERE id = 1", balance + 10);
-        self.client.batch_execute(&update).await.unwrap();
+        if path == "/late" {
+            self.deferred = Some(update);
+        } else {
+            self.client.batch_execute(&update).await.unwrap();
+        }
         "200 OK".to_owned()
     }
 }
@@ -125,7 +160,9 @@ fn scan(path: &str, fixes: &str, expected: &[&str]) -> Result<(), Failed> {
         .output()?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
-    assert_eq!(output.status.code(), Some(1), "{text}");
+    // What a request writes after its response is for review.
+    let status = if path == "/late" { 6 } else { 1 };
+    assert_eq!(output.status.code(), Some(status), "{text}");
     assert!(words.contains("is 110 instead of 120"), "{text}");
     assert!(expected.iter().all(|part| words.contains(part)), "{text}");
     assert_eq!(fs::read_dir(&directory)?.count(), 1);
@@ -141,4 +178,14 @@ fn five_starts_suffice() -> Result<(), Failed> {
 fn a_cache_hides_no_race() -> Result<(), Failed> {
     let expected = ["started again for every run", "no longer used the table"];
     scan("/cached", "never", &expected)
+}
+
+/// The discovery of the timer causes another attempt on instances that have reached their limit.
+fn a_limiter_hides_no_race() -> Result<(), Failed> {
+    scan("/limited", "never", &["started again for every run"])
+}
+
+/// The request writes after its response, with a statement that the timer sends too.
+fn a_timer_hides_no_race() -> Result<(), Failed> {
+    scan("/late", "never", &[])
 }

@@ -24,6 +24,8 @@ pub(crate) struct Server {
     pub(crate) is_warm: bool,
     /// The connections on which it has begun to send something without a cause in the run.
     pub(crate) unprompted: BTreeSet<ConnectionId>,
+    /// The statements that are parked, although it has sent them in reaction to an input.
+    pub(crate) withheld: Vec<String>,
     has_sole_request: bool,
     events: Arc<[Event]>,
     pub(crate) responses: Vec<Response>,

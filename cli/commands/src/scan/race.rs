@@ -173,9 +173,20 @@ impl<'a> Racer<'a> {
     ) -> Result<RaceReport, Failure> {
         // The rows must not age while the server starts.
         self.prepare(job)?;
-        aging::race(job, |job| {
-            self.run_once(job, effort, wants_fixes, on_finding)
-        })
+        // What one set of rows has caused must not be held against a request, in this race or a later one.
+        let known = self.lessons.borrow().clone();
+        let mut first_lessons: Option<Lessons> = None;
+        let report = aging::race(job, |job| {
+            let report = self.run_once(job, effort, wants_fixes, on_finding);
+            let learned = self.lessons.replace(known.clone());
+            match &mut first_lessons {
+                Some(first) => first.retain_confirmed(&learned),
+                None => first_lessons = Some(learned),
+            }
+            report
+        });
+        self.lessons.replace(first_lessons.unwrap_or(known));
+        report
     }
 
     /// Returns the case of a race, and starts its database server unless that is running.

@@ -3,6 +3,7 @@
 //! A statement is known to be one of those if the server has sent it without having been given anything
 //! to react to. From then on it is *parked* whenever it occurs in a run: it waits until the next run is
 //! prepared, which undoes its writes. If the guess is wrong, the handler runs out of work, and gets it back.
+//! A handler that does not wait for the statement has to [claim](Background::claimed) it.
 
 use std::collections::BTreeSet;
 
@@ -13,26 +14,35 @@ use crate::proxy::execution::{Execution, Startup};
 /// The statements of timers, each without its constants.
 #[derive(Debug, Default)]
 pub(crate) struct Background {
-    shapes: BTreeSet<String>,
+    shapes: BTreeSet<Shape>,
+    /// Those that the requests of the current race send too. They are parked only if they have no cause.
+    pub(crate) claimed: BTreeSet<Shape>,
     /// The first example of each.
     pub(crate) statements: Vec<String>,
 }
 
-fn shape(sql: &str, dialect: Dialect) -> String {
-    let is_constant = |token: &str| token.starts_with(|c: char| c == '\'' || c.is_ascii_digit());
-    let tokens = sql_text::tokens(sql, dialect);
-    tokens.filter(|token| !is_constant(token)).collect()
+/// A statement without its constants.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Shape(String);
+
+impl Shape {
+    pub(crate) fn of(sql: &str, dialect: Dialect) -> Shape {
+        let is_constant =
+            |token: &str| token.starts_with(|c: char| c == '\'' || c.is_ascii_digit());
+        let tokens = sql_text::tokens(sql, dialect);
+        Shape(tokens.filter(|token| !is_constant(token)).collect())
+    }
 }
 
 impl Background {
     pub(crate) fn insert(&mut self, sql: &str, dialect: Dialect) {
-        if self.shapes.insert(shape(sql, dialect)) {
+        if self.shapes.insert(Shape::of(sql, dialect)) {
             self.statements.push(sql.to_owned());
         }
     }
 
     pub(crate) fn contains(&self, sql: &str, dialect: Dialect) -> bool {
-        !self.shapes.is_empty() && self.shapes.contains(&shape(sql, dialect))
+        !self.shapes.is_empty() && self.shapes.contains(&Shape::of(sql, dialect))
     }
 }
 
@@ -68,8 +78,15 @@ impl Execution<'_> {
         let server = &mut self.members[connection.process].server;
         if server.unprompted.remove(&connection.peer) {
             background.insert(&statement.sql, dialect);
+            connection.is_parked = true;
+        } else if background.contains(&statement.sql, dialect)
+            && !background
+                .claimed
+                .contains(&Shape::of(&statement.sql, dialect))
+        {
+            server.withheld.push(statement.sql.to_string());
+            connection.is_parked = true;
         }
-        connection.is_parked = background.contains(&statement.sql, dialect);
     }
 
     /// Gives a server its parked requests back if it cannot respond without them: they are those of its
@@ -79,6 +96,7 @@ impl Execution<'_> {
         if state.is_none_or(|state| state.is_unoccupied()) || self.has_outstanding(process) {
             return false;
         }
+        self.members[process].server.withheld.clear();
         let mut has_unparked = false;
         for at in self.connections_of(process) {
             has_unparked |= std::mem::take(&mut self.connections[at].is_parked);

@@ -17,6 +17,7 @@ use rowlock_program::{Exit, Files, Instance};
 use rowlock_scenarios::Case;
 
 use self::background::Background;
+pub(crate) use self::background::Shape;
 pub(crate) use self::session::SessionState;
 use super::Halt;
 use super::connection::Connection;
@@ -68,6 +69,8 @@ pub(crate) struct Seat {
     /// The number of unscheduled services that it has used while it started.
     services: usize,
     pub(crate) logins: Logins,
+    /// Whether it has handled a request that may have used up an allowance, or filled a cache.
+    pub(crate) has_served: bool,
 }
 
 /// The requests that an instance has got in order to log in, and what it has issued in response.

@@ -9,8 +9,8 @@ mod login;
 mod monitor;
 mod symptoms;
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -26,10 +26,11 @@ pub(super) use self::symptoms::Symptom;
 use super::{LazyTable, Learned, SearchOptions, explore, lazy};
 use crate::proxy::ProxyError;
 use crate::proxy::database::Database;
-use crate::proxy::warm::{Logins, Pair};
+use crate::proxy::warm::{Logins, Pair, Shape};
 
 /// How often a race is attempted again because a timer has been discovered that may have disturbed it.
-const TIMER_RETRIES: u32 = 3;
+/// A server may have dozens that first fire soon after its start, and new instances would only repeat that.
+const TIMER_RETRIES: u32 = 20;
 
 /// A request as a test has sent it.
 #[derive(Clone, Debug)]
@@ -86,7 +87,7 @@ pub struct ServerCommand {
 }
 
 /// What earlier races have shown about a server.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Lessons {
     /// Which [set of requests](Recording::login) an instance needs first.
     login_depth: usize,
@@ -94,6 +95,32 @@ pub struct Lessons {
     irreproducible: BTreeSet<usize>,
     /// The columns whose values vary on new processes too.
     generated: BTreeSet<Column>,
+    /// The statements of timers that a request sends too, each with its number.
+    claims: BTreeSet<(usize, Shape)>,
+}
+
+impl Lessons {
+    /// Returns the statements of timers that some requests send too.
+    fn claimed_by(&self, recordings: &[Recording]) -> BTreeSet<Shape> {
+        let is_raced = |number: usize| recordings.iter().any(|each| each.own.number == number);
+        let claims = self.claims.iter().filter(|(number, _)| is_raced(*number));
+        claims.map(|(_, shape)| shape.clone()).collect()
+    }
+
+    /// Adds the statements of each request, by its number. Returns whether any is new.
+    fn add_claims(&mut self, claims: BTreeMap<usize, BTreeSet<Shape>>) -> bool {
+        let known = self.claims.len();
+        for (number, shapes) in claims {
+            self.claims
+                .extend(shapes.into_iter().map(|shape| (number, shape)));
+        }
+        self.claims.len() > known
+    }
+
+    /// Forgets that a request cannot be reproduced, unless the same race has shown it from `other` rows too.
+    pub fn retain_confirmed(&mut self, other: &Lessons) {
+        self.irreproducible = &self.irreproducible & &other.irreproducible;
+    }
 }
 
 /// Which processes serve the runs of a race.
@@ -180,11 +207,15 @@ pub(super) fn explore(
     loop {
         let monitor = attempts.monitor();
         let known_timers = timers(database);
+        database.servers.get_mut().background.claimed = lessons.borrow().claimed_by(recordings);
         let result = explore::explore(database, case, options, Some(&monitor), on_run);
         match monitor.symptom.take() {
             Some(_) if lazy::is_void(database) => return result,
             Some(_) if timers(database) > known_timers && retries.next().is_some() => {}
             Some(symptom) => attempts.treat(database, symptom),
+            // The runs have lacked those statements.
+            None if (options.interrupt)().is_continue()
+                && lessons.borrow_mut().add_claims(monitor.claims()) => {}
             None if monitor.is_warm() => return result,
             None => {
                 let servers = database.servers.get_mut();
@@ -206,7 +237,8 @@ impl<'a> Attempts<'a> {
             excused: self.excused.clone(),
             samples: RefCell::new(self.start.samples.clone()),
             symptom: RefCell::default(),
-            runs: Cell::default(),
+            constant: RefCell::default(),
+            withheld: RefCell::default(),
             accesses: RefCell::default(),
         }
     }
@@ -254,7 +286,7 @@ impl<'a> Attempts<'a> {
         if let Symptom::Departure {
             process,
             has_own_rows,
-            is_first_run,
+            is_instance_new,
         } = symptom
         {
             if !has_own_rows && self.is_reproducible(database, process) {
@@ -264,10 +296,12 @@ impl<'a> Attempts<'a> {
             if let Some(depth) = self.untried_depths.pop() {
                 return self.set_depth(database, depth);
             }
-            if !self.depths().is_empty() {
+            // New processes need the login with which this pair has served the request.
+            let has_logged_in = self.is_pair_new && !is_instance_new;
+            if !has_logged_in && !self.depths().is_empty() {
                 self.set_depth(database, self.usual_depth);
             }
-            if self.is_pair_new && is_first_run {
+            if self.is_pair_new && is_instance_new {
                 let number = self.recordings[process].own.number;
                 self.lessons.borrow_mut().irreproducible.insert(number);
                 self.excused.insert(process);
@@ -280,5 +314,21 @@ impl<'a> Attempts<'a> {
         } else {
             self.untried_depths = self.depths();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_irreproducible_only_if_it_is_from_both_sets_of_rows() {
+        let lessons = |numbers: [usize; 2]| Lessons {
+            irreproducible: numbers.into(),
+            ..Lessons::default()
+        };
+        let mut first = lessons([1, 2]);
+        first.retain_confirmed(&lessons([2, 3]));
+        assert_eq!(first.irreproducible, [2].into());
     }
 }

@@ -1,6 +1,6 @@
 //! Prepares the servers for each run of one attempt at a race, and looks for symptoms in those runs.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::symptoms::{Access, Column, Sample, Symptom, differences, skipped_tabl
 use super::{Lessons, Mode, Recording, login};
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Startup};
-use crate::proxy::warm::Pair;
+use crate::proxy::warm::{Pair, Shape};
 use crate::proxy::{Halt, Interrupt, check_interrupt};
 use crate::search::reduction::Analysis;
 
@@ -41,8 +41,11 @@ pub(in crate::search) struct Monitor<'a> {
     pub(super) samples: RefCell<Samples>,
     /// The first symptom. No run starts after it.
     pub(super) symptom: RefCell<Option<Symptom>>,
-    /// The number of runs that have been prepared.
-    pub(super) runs: Cell<u64>,
+    /// For the number of each request, the statements of its recording that it has sent in every run.
+    /// They are its own: a timer only sometimes fires just while its server reacts to an input.
+    pub(super) constant: RefCell<BTreeMap<usize, BTreeSet<Shape>>>,
+    /// The statements that were still parked at the end of some run, although they had a cause in it.
+    pub(super) withheld: RefCell<BTreeSet<Shape>>,
     /// The access of each statement that has been seen, unless it involves only its session.
     pub(super) accesses: RefCell<BTreeMap<String, Option<Arc<Access>>>>,
 }
@@ -115,7 +118,6 @@ impl Monitor<'_> {
     ) -> Result<(), Halt> {
         self.check()?;
         check_interrupt(interrupt)?;
-        self.runs.set(self.runs.get() + 1);
         if !self.is_warm() {
             *database.servers.get_mut().pair(policy.logs_stacks) = Pair::default();
         }
@@ -191,8 +193,13 @@ impl Monitor<'_> {
         let accesses = statements.filter_map(|sql| self.access(run, sql));
         let written = BTreeSet::from_iter(accesses.filter_map(|access| access.target.clone()));
         let mut turn = turn.clone();
+        let had_targets = !turn.targets.is_empty();
         turn.targets
             .retain(|table| !written.contains(&*fold(table)));
+        if had_targets && turn.targets.is_empty() {
+            let recorded = self.recorded(run, turn.process);
+            turn.writes &= recorded.iter().any(|access| access.target.is_some());
+        }
         turn
     }
 
@@ -210,20 +217,69 @@ impl Monitor<'_> {
         // A fix may be the cause.
         let is_excused = self.excused.contains(&process) || run.policy.rewriter.is_some();
         let is_as_recorded = matches!(checked, Ok(true)) && self.has_read_as_recorded(run, process);
+        let mut servers = run.database.servers.borrow_mut();
+        let seat = &mut servers.pair(run.policy.logs_stacks).seats[process];
+        seat.has_served |= is_as_recorded;
         if is_as_recorded || is_excused || !self.is_warm() {
             return checked;
         }
         Err(self.raise(Symptom::Departure {
             process,
             has_own_rows: position == 0 && turn.position != TurnPosition::AsListedOrFirst,
-            is_first_run: self.runs.get() == 1,
+            is_instance_new: !seat.has_served,
         }))
+    }
+
+    /// Notes what the requests have sent in a run, and what it has ended without.
+    fn note_statements(&self, run: &Execution<'_>) {
+        let shape = |sql: &str| Shape::of(sql, run.dialect());
+        let mut sent = BTreeMap::<usize, BTreeSet<Shape>>::new();
+        for (process, recording) in self.recordings.iter().enumerate() {
+            let server = &run.members[process].server;
+            let response = server.responses.first();
+            if !response.is_some_and(|response| response.status == Ok(recording.status)) {
+                continue;
+            }
+            let mut own = BTreeSet::from_iter(server.withheld.iter().map(|sql| shape(sql)));
+            self.withheld.borrow_mut().extend(own.iter().cloned());
+            // A statement is not parked until a timer has been seen to send it.
+            for event in &run.events {
+                if let (Choice::Step(owner, _), Some(statement)) = (event.choice, &event.statement)
+                    && usize::from(owner.0) == process
+                {
+                    own.insert(shape(&statement.sql));
+                }
+            }
+            let recorded = recording.statements.iter().map(|sql| shape(sql));
+            let shapes = sent.entry(recording.own.number).or_default();
+            shapes.extend(recorded.filter(|shape| own.contains(shape)));
+        }
+        let mut constant = self.constant.borrow_mut();
+        for (number, shapes) in sent {
+            let earlier = constant.entry(number).or_insert_with(|| shapes.clone());
+            earlier.retain(|shape| shapes.contains(shape));
+        }
+    }
+
+    /// Returns the statements of each request, by its number, that have been mistaken for a timer's.
+    pub(super) fn claims(&self) -> BTreeMap<usize, BTreeSet<Shape>> {
+        let withheld = self.withheld.borrow();
+        let constant = self.constant.borrow();
+        let requests = constant.iter();
+        requests
+            .map(|(number, shapes)| (*number, shapes & &*withheld))
+            .collect()
     }
 
     /// Compares the statements of a run that has ended with those of the earlier ones.
     pub(in crate::search) fn inspect(&self, run: &Execution<'_>) -> Result<(), Halt> {
+        self.note_statements(run);
         if !self.is_warm() {
             return Ok(());
+        }
+        let logs_stacks = run.policy.logs_stacks;
+        for seat in &mut run.database.servers.borrow_mut().pair(logs_stacks).seats {
+            seat.has_served = true;
         }
         let written = self.written(run);
         for (process, member) in run.members.iter().enumerate() {
@@ -234,8 +290,9 @@ impl Monitor<'_> {
             }
             let mut samples = self.samples.borrow_mut();
             let earlier = samples.0.entry(Arc::clone(&member.group)).or_default();
-            let mut all = earlier.iter();
-            if let Some(table) = all.find_map(|own| skipped_table(own, &sample, &written)) {
+            let recorded = self.recorded(run, process);
+            let skipped = |own: &Sample| skipped_table(own, &sample, &recorded, &written);
+            if let Some(table) = earlier.iter().find_map(skipped) {
                 return Err(self.raise(Symptom::Skipped(table)));
             }
             // A fix adds statements that later runs lack.

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use rowlock_oracle::tokens::{SECOND, rewrite_text};
 use rowlock_oracle::{Run, Table, compared_columns};
 
-/// The length from which a word counts as a token or a time, and not as an amount or a state.
-const LONG_WORD_CHARS: usize = 8;
+/// How far from a run a number that counts time since 1970 may be, in microseconds.
+const YEAR_MICROS: f64 = (366 * 24 * 3600 * SECOND) as f64;
 
-/// The same for the digits before the point of a number. Seconds since 1970 have ten.
-const LONG_NUMBER: f64 = 1e9;
+/// How often a random token changes between letters and digits, or to a capital, at least.
+const RANDOM_CHANGES: usize = 3;
 
 /// A table and one of its columns.
 pub(super) type Column = (Arc<str>, Arc<str>);
@@ -23,8 +24,8 @@ pub(in crate::search) enum Symptom {
         process: usize,
         /// Whether it started from the same rows as there.
         has_own_rows: bool,
-        /// Whether it was in the first run of the race.
-        is_first_run: bool,
+        /// Whether its instance has had no occasion to remember anything.
+        is_instance_new: bool,
     },
     /// A request no longer uses this table, although the database has told it nothing new.
     Skipped(Arc<str>),
@@ -63,10 +64,11 @@ pub(super) type Sample = Vec<(Arc<Access>, u64)>;
 
 /// Returns a table among `written` that a request has used in an `earlier` run, and should have used in a
 /// `later` one too, because it has had the same results up to that statement. A server may well cache
-/// the other tables.
+/// the other tables. Only the `recorded` accesses are missed: a timer may have made any other.
 pub(super) fn skipped_table(
     earlier: &Sample,
     later: &Sample,
+    recorded: &[Arc<Access>],
     written: &BTreeSet<Arc<str>>,
 ) -> Option<Arc<str>> {
     let mut unmatched = Vec::from_iter(later);
@@ -81,6 +83,7 @@ pub(super) fn skipped_table(
         {
             Some(at) if unmatched.remove(at).1 == *result => {}
             Some(_) => return None,
+            None if !recorded.contains(access) => {}
             None => {
                 let read = || access.tables.intersection(written).next();
                 if let Some(table) = access.target.as_ref().or_else(read) {
@@ -101,20 +104,35 @@ pub(super) fn tables_read<'a>(
     reads.flat_map(|read| &read.tables & written).collect()
 }
 
-/// Returns the words of a value that are too short for a token or a time.
-fn short_words(text: &str) -> Vec<&str> {
-    let is_short = |word: &&str| match word.parse::<f64>() {
-        Ok(number) if !word.contains(char::is_alphabetic) => number.abs() < LONG_NUMBER,
-        _ => word.len() < LONG_WORD_CHARS,
+/// Returns whether a word is a random token or a hash, unlike a state or a numbered name.
+fn looks_random(word: &str) -> bool {
+    let is_change = |pair: &&[u8]| {
+        pair.iter().all(u8::is_ascii_alphanumeric)
+            && (pair[0].is_ascii_digit() != pair[1].is_ascii_digit()
+                || (pair[0].is_ascii_lowercase() && pair[1].is_ascii_uppercase()))
     };
-    let words = text.split(|c: char| c.is_whitespace() || "\"',;{}[]()".contains(c));
-    words.filter(is_short).collect()
+    word.as_bytes().windows(2).filter(is_change).count() >= RANDOM_CHANGES
 }
 
-/// Returns the short words of each value in a column, in sorted order.
-fn column_words(table: &Table, column: usize) -> Vec<String> {
-    let words = |row: &rowlock_model::Row| short_words(&row[column].to_string()).join(" ");
-    let mut all = Vec::from_iter(table.rows.iter().map(words));
+/// Returns a value without its UUIDs, its random tokens and its times. What else varies has to be shown
+/// to vary on new processes too.
+fn stable_part(text: &str, now_micros: i64) -> String {
+    let text = rewrite_text(text, &|_| Some(String::new()));
+    let words = text.split(|c: char| c.is_whitespace() || "\"',;{}[]()".contains(c));
+    let text = Vec::from_iter(words.filter(|word| !looks_random(word))).join(" ");
+    let is_unix_time = |number: f64| {
+        let mut units = [1e6, 1e3, 1.0].into_iter();
+        units.any(|micros| (number * micros - now_micros as f64).abs() < YEAR_MICROS)
+    };
+    let numbers = text.split(|c: char| !c.is_ascii_digit() && c != '.');
+    let times = numbers.filter(|number| number.parse().is_ok_and(is_unix_time));
+    times.fold(text.clone(), |rest, time| rest.replacen(time, "", 1))
+}
+
+/// Returns the stable part of each value in a column, in sorted order.
+fn stable_parts(table: &Table, column: usize, now_micros: i64) -> Vec<String> {
+    let part = |row: &rowlock_model::Row| stable_part(&row[column].to_string(), now_micros);
+    let mut all = Vec::from_iter(table.rows.iter().map(part));
     all.sort();
     all
 }
@@ -137,7 +155,8 @@ pub(super) fn differences(first: &Run, later: &Run, ignore: &[String]) -> Vec<Sy
             return vec![Symptom::OtherOutcome];
         }
         for (at, column) in ours.columns.iter().enumerate() {
-            if compared.contains(column) && column_words(ours, at) != column_words(theirs, at) {
+            let parts = |table| stable_parts(table, at, first.start_micros);
+            if compared.contains(column) && parts(ours) != parts(theirs) {
                 symptoms.push(Symptom::Drift((Arc::clone(&ours.name), Arc::clone(column))));
             }
         }
@@ -167,13 +186,25 @@ mod tests {
     fn a_statement_is_missed_only_if_the_results_before_it_are_the_same() {
         let earlier = sample(&[("setting", 1), ("user", 2), ("seat", 3), ("!seat", 4)]);
         let written = ["seat".into()].into();
-        let is_skipped = |later: &[_]| skipped_table(&earlier, &sample(later), &written).is_some();
+        let recorded = Vec::from_iter(earlier.iter().map(|(access, _)| Arc::clone(access)));
+        let is_skipped =
+            |later: &[_]| skipped_table(&earlier, &sample(later), &recorded, &written).is_some();
         assert!(!is_skipped(&[("user", 2), ("seat", 3), ("!seat", 4)]));
         assert!(!is_skipped(&[("user", 2), ("seat", 9)]));
         assert!(!is_skipped(&[("user", 9)]));
         assert!(is_skipped(&[("user", 2), ("!seat", 9)]));
         assert!(is_skipped(&[("user", 2), ("seat", 3)]));
         assert!(is_skipped(&[]));
+    }
+
+    #[test]
+    fn the_statement_of_a_timer_is_not_missed() {
+        let earlier = sample(&[("!metric", 0), ("!seat", 1)]);
+        let recorded = [Arc::clone(&earlier[1].0)];
+        let written = ["metric".into(), "seat".into()].into();
+        let skipped = |later: &[_]| skipped_table(&earlier, &sample(later), &recorded, &written);
+        assert_eq!(skipped(&[("!seat", 1)]), None);
+        assert_eq!(skipped(&[]), Some("seat".into()));
     }
 
     #[test]
@@ -187,13 +218,17 @@ mod tests {
             }],
             events: Vec::new(),
             processes: Vec::new(),
-            start_micros: 0,
+            start_micros: 1_767_261_600 * SECOND,
             end_micros: 0,
         };
         let drifts = |a, b| !differences(&run(a), &run(b), &[]).is_empty();
         assert!(!drifts("2026-01-01 10:00:00.5", "2026-01-01 10:00:01.25"));
         assert!(!drifts("token a8f3k2l9x0", "token 9d8c7b6a5f"));
         assert!(!drifts("1767261600", "1767261601"));
+        assert!(!drifts("sku-1767261600123", "sku-1767261601456"));
+        assert!(drifts("approved", "rejected"));
+        assert!(drifts("INV-1001", "INV-1002"));
+        assert!(drifts("5000000000", "5000000010"));
         assert!(drifts("100000.00", "100010.00"));
         assert!(drifts(r#"{"visits": 3}"#, r#"{"visits": 4}"#));
         assert!(differences(&run("1"), &run("2"), &["t.c".to_owned()]).is_empty());
