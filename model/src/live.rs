@@ -40,7 +40,7 @@ pub struct LiveCounts {
     pub episodes: u64,
     /// The number of jobs that were enqueued.
     pub jobs: u64,
-    /// The number of events that the workers reported, and of their calls to services.
+    /// The number of events and calls to services that show work on a job.
     pub events: u64,
     /// The number of those that a property counted.
     pub counted_events: u64,

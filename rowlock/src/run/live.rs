@@ -262,7 +262,6 @@ fn load_repeatably(case: &Case, options: &ExploreOptions) -> Option<BoxedEngine>
         let program = Program::from(command).using(&case.setup_services());
         let supervision = Supervision {
             allow_network: case.setup_allows_network(),
-            ..Supervision::default()
         };
         db.set_loading(true);
         run_setup(&mut db, program, supervision, &options.programs)?;
@@ -334,7 +333,6 @@ fn command_producer(
         limits: options.programs.clone(),
         supervision: Supervision {
             allow_network: case.setup_allows_network(),
-            ..Supervision::default()
         },
     };
     (client, program_for)

@@ -179,7 +179,7 @@ fn fork(
 pub(super) fn report_pattern(
     table: &mut Table<'_>,
     reader: &mut Reader,
-) -> Option<(Text, Option<(Arc<str>, Text)>)> {
+) -> Option<(Text, Option<JobPattern>)> {
     let pattern = table.text(reader, "report")?;
     if table.has("event") {
         let message = "a property cannot have both `report` and `event`";
@@ -189,8 +189,11 @@ pub(super) fn report_pattern(
     Some((report_event(&pattern, reader), job_pattern(&pattern)))
 }
 
-/// Returns a pattern if it contains `{n}`, and the expression for the word of a report in that place.
-pub(super) fn job_pattern(pattern: &Text) -> Option<(Arc<str>, Text)> {
+/// A pattern that contains `{n}`, and the expression for the word of a report in that place.
+pub(super) type JobPattern = (Arc<str>, Text);
+
+/// Returns `None` unless the pattern contains `{n}`.
+pub(super) fn job_pattern(pattern: &Text) -> Option<JobPattern> {
     let mut words = (1..).zip(pattern.text.split_whitespace());
     let (number, _) = words.find(|(_, word)| word.contains(JOB_PLACEHOLDER))?;
     let expression = Text {

@@ -96,7 +96,8 @@ struct CaseKeys {
     /// The number of random episodes for workers that never exit. Defaults to 200.
     #[schemars(range(min = 1, max = 100_000_000))]
     episodes: Option<u32>,
-    /// The seed of those episodes, unless `--seed` names another than 1.
+    /// The seed of those episodes, unless `--seed` is given.
+    #[schemars(range(max = i64::MAX))]
     seed: Option<u64>,
     /// The fault budget, and other limits of the search.
     bounds: Option<Bounds>,

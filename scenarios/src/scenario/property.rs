@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rowlock_model::Dialect;
 use rowlock_model::http::Response;
 
-use super::external::report_pattern;
+use super::external::{JobPattern, report_pattern};
 use super::process::{check_statement, result_slot, unknown_name};
 use super::reader::{Reader, Table};
 use super::{Body, Event, EventTest, Process, Program, Property, Test, When};
@@ -199,7 +199,7 @@ pub(super) fn count_events(
 )]
 fn event_test(
     table: &mut Table<'_>,
-    (event, job): (Text, Option<(Arc<str>, Text)>),
+    (event, job): (Text, Option<JobPattern>),
     query: Option<Text>,
     when: When,
     index: usize,

@@ -128,8 +128,11 @@ impl ActiveExploration {
     /// search has not known that.
     fn examine_time_use(&self) -> bool {
         let max_delay = self.global.max_delay_micros();
-        let is_new = self.programs().map(|p| p.examine_time_use(max_delay));
-        is_new.fold(false, |any, is_new| any || is_new)
+        let mut is_new = false;
+        for program in self.programs() {
+            is_new |= program.examine_time_use(max_delay);
+        }
+        is_new
     }
 
     /// Runs `search` [in passes](Self::in_passes) once for each bound on delays, until a level finds

@@ -105,8 +105,14 @@ enum Halt {
     Failed(Box<Failure>),
     /// The property is violated, but timers that were later than the bounds allow may be the cause.
     Discarded(Property),
-    Inconclusive(Verdict),
-    Error(ExploreError),
+    Inconclusive(Box<Verdict>),
+    Error(Box<ExploreError>),
+}
+
+impl Halt {
+    fn stopped(reason: String) -> Halt {
+        Halt::Inconclusive(Box::new(Verdict::stopped(reason)))
+    }
 }
 
 /// A series in progress.
@@ -170,7 +176,7 @@ impl<'a> SeriesRun<'a> {
         let cutoff = self.programs().find_map(LiveProgram::cutoff);
         let mut counts = self.run.counts();
         let verdict = match (halt, cutoff) {
-            (Some(Halt::Error(error)), _) => return Err(error),
+            (Some(Halt::Error(error)), _) => return Err(*error),
             (Some(Halt::Failed(failure)), _) => {
                 let failure = self.shrink(*failure, plans)?;
                 self.run.global.undo_to(self.initial.0);
@@ -182,12 +188,16 @@ impl<'a> SeriesRun<'a> {
                 notes.extend(invalid_sql.map(Note::coverage));
                 violation.into()
             }
-            (Some(Halt::Inconclusive(verdict @ Verdict::Unsupported(_))), _) => verdict,
+            (Some(Halt::Inconclusive(verdict)), _)
+                if matches!(*verdict, Verdict::Unsupported(_)) =>
+            {
+                *verdict
+            }
             (_, Some(cutoff)) if !interrupt::is_pending() => {
                 notes = cutoff.notes;
                 Verdict::Incomplete(cutoff.reason)
             }
-            (Some(Halt::Inconclusive(verdict)), _) => verdict,
+            (Some(Halt::Inconclusive(verdict)), _) => *verdict,
             (None | Some(Halt::Discarded(_)), _) => match invalid_sql {
                 Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
                 None if 2 * tally.counts.episodes < u64::from(series.episodes) => {
@@ -271,7 +281,7 @@ impl<'a> SeriesRun<'a> {
                 ..Progress::default()
             };
             if let Some(reason) = report.report(self.limits.memory_bytes, progress) {
-                return Err(Halt::Inconclusive(Verdict::stopped(reason)));
+                return Err(Halt::stopped(reason));
             }
         }
         Ok(())
@@ -309,7 +319,7 @@ impl<'a> SeriesRun<'a> {
         } = &mut *self.run;
         let known = (&mut self.deployment, &mut self.tally);
         let episode = Episode::new((global, checks), known, bounds, plan);
-        let stopped = |reason: String| Err(Halt::Inconclusive(Verdict::stopped(reason)));
+        let stopped = |reason: String| Err(Halt::stopped(reason));
         match episode.run(self.limits.depth as usize) {
             Ok(Outcome::Done) => Ok(()),
             Ok(Outcome::Lost(quiet, property)) if quiet.exceeds_bounds => {
@@ -352,12 +362,10 @@ impl<'a> SeriesRun<'a> {
         match abort {
             PathAbort::Violation { property, .. } => Halt::Failed(self.failure(property)),
             PathAbort::Unsupported(what) => {
-                Halt::Inconclusive(Verdict::Unsupported(Box::new(what)))
+                Halt::Inconclusive(Box::new(Verdict::Unsupported(Box::new(what))))
             }
-            PathAbort::Error(ExploreError::Interrupted(limit)) => {
-                Halt::Inconclusive(Verdict::stopped(limit))
-            }
-            PathAbort::Error(error) => Halt::Error(error),
+            PathAbort::Error(ExploreError::Interrupted(limit)) => Halt::stopped(limit),
+            PathAbort::Error(error) => Halt::Error(Box::new(error)),
         }
     }
 
@@ -383,7 +391,9 @@ impl<'a> SeriesRun<'a> {
             match self.rerun(&faultless) {
                 Ok(()) => needs_fault = true,
                 Err(Halt::Failed(other)) if other.property == found.property => return Ok(*other),
-                Err(Halt::Error(error @ ExploreError::Internal(_))) => return Err(error),
+                Err(Halt::Error(error)) if matches!(*error, ExploreError::Internal(_)) => {
+                    return Err(*error);
+                }
                 Err(_) => {}
             }
         }
@@ -416,7 +426,7 @@ impl<'a> SeriesRun<'a> {
         // The time may have run out while a program was running.
         if interrupt::poll_now().is_err() {
             let limit = interrupt::description().unwrap_or_default();
-            return Err(Halt::Inconclusive(Verdict::stopped(limit)));
+            return Err(Halt::stopped(limit));
         }
         self.deploy()?;
         plans.iter().try_for_each(|plan| self.episode(plan))
@@ -430,7 +440,7 @@ impl<'a> SeriesRun<'a> {
     ) -> Result<Option<Failure>, ExploreError> {
         match self.rerun(plans) {
             Err(Halt::Failed(found)) if found.property == *property => Ok(Some(*found)),
-            Err(Halt::Error(error @ ExploreError::Internal(_))) => Err(error),
+            Err(Halt::Error(error)) if matches!(*error, ExploreError::Internal(_)) => Err(*error),
             _ => Ok(None),
         }
     }
