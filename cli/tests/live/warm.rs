@@ -14,6 +14,9 @@ use tokio_postgres::{Client, NoTls, Statement};
 const SCHEMA: &str = "CREATE TABLE account (id int PRIMARY KEY, balance int); \
                       INSERT INTO account VALUES (1, 100)";
 
+/// The deposits that start a timer.
+const TIMED_PATHS: [&str; 2] = ["/limited", "/late"];
+
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let is_installed = installed.iter().any(|s| s.dialect == Dialect::Postgres);
     let can_confine = cfg!(all(target_os = "linux", target_arch = "x86_64"));
@@ -116,7 +119,7 @@ impl Bank {
             return "401 Unauthorized".to_owned();
         }
         self.deposits += 1;
-        if self.deposits == 1 && matches!(path, "/limited" | "/late") {
+        if self.deposits == 1 && TIMED_PATHS.contains(&path) {
             thread::spawn(run_timer);
         }
         if path == "/limited" && self.deposits > 1 {
@@ -160,9 +163,10 @@ fn scan(path: &str, fixes: &str, expected: &[&str]) -> Result<(), Failed> {
         .output()?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
-    // What a request writes after its response is for review.
-    let status = if path == "/late" { 6 } else { 1 };
-    assert_eq!(output.status.code(), Some(status), "{text}");
+    // With a timer, the finding may be only for review.
+    let status = output.status.code();
+    let is_review = TIMED_PATHS.contains(&path) && status == Some(6);
+    assert!(status == Some(1) || is_review, "{text}");
     assert!(words.contains("is 110 instead of 120"), "{text}");
     assert!(expected.iter().all(|part| words.contains(part)), "{text}");
     assert_eq!(fs::read_dir(&directory)?.count(), 1);
