@@ -255,7 +255,7 @@ fn a_merge_rejects_the_shards_of_another_check() {
     refuses(check, "2/3", "it is one of 3 shards, not of 2");
     refuses("job.toml", "2/2", "it checked `job.toml`, not `plans.toml`");
     for (option, message) in [
-        ("--seed 2", "--seed is 2, not 1"),
+        ("--seed 2", "--seed is 2, not unset"),
         ("--max-states 9", "--max-states is 9, not unset"),
         ("--granularity statement", "--granularity is"),
         ("--allow-programs", "--allow-programs is true, not false"),
