@@ -9,7 +9,7 @@
 //! the program reads a clock or has a timer, it branches by the time.
 
 mod branches;
-mod effects;
+pub(super) mod effects;
 mod pair;
 mod seed_sweep;
 mod stacks;

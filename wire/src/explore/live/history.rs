@@ -17,9 +17,9 @@ use rowlock_program::{Files, Program, seed};
 
 use super::SeriesSeed;
 use crate::explore::calls::{Exchange, RecordedCall};
+use crate::explore::recording::effects::kind_of;
 use crate::explore::run::{Behavior, Run};
 use crate::explore::supervision::Denials;
-use crate::explore::tokens::Tokens;
 use crate::explore::virtual_clock::VirtualClock;
 use crate::explore::{Client, ProgramLimits, Stop, sql_of};
 use crate::{Greeting, protocol_of};
@@ -102,10 +102,11 @@ fn deliver(
 }
 
 /// Returns whether two reactions are the same statements on the same sessions, and the same calls.
+/// Their values may differ, because the stack logger changes the random numbers of a program.
 fn are_alike(a: &Behavior, b: &Behavior) -> bool {
     let form = |behavior: &Behavior| {
         let requests = behavior.requests.iter();
-        let requests = requests.map(|(at, request)| (*at, sql_of(&request.masked()).to_owned()));
+        let requests = requests.map(|(at, request)| (*at, kind_of(request)));
         (Vec::from_iter(requests), behavior.calls.len())
     };
     form(a) == form(b)

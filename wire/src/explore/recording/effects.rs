@@ -45,7 +45,7 @@ fn names(request: &ClientRequest) -> Vec<&str> {
 }
 
 /// Hashes a request without its values.
-pub(super) fn kind_of(request: &ClientRequest) -> u64 {
+pub(in crate::explore) fn kind_of(request: &ClientRequest) -> u64 {
     hash_of(names(request))
 }
 
