@@ -119,7 +119,8 @@ pub(super) fn explain<'a>(
         return Derivation::default();
     }
     let adds_job = |event: &Event| matches!(event.action(), Some(ClientAction::Enqueue(_)));
-    if effects.writes.is_empty() && effects.failure.is_none() && log.events.iter().any(adds_job) {
+    let has_jobs = log.events.iter().any(adds_job);
+    if effects.writes.is_empty() && effects.failure.is_none() && has_jobs {
         return double_claim(effects, log).unwrap_or_default();
     }
     // The requests that one server handles at the same time differ only in their sessions.
@@ -130,7 +131,10 @@ pub(super) fn explain<'a>(
             effects,
             party,
         };
-        search.candidates()
+        let mut found = search.candidates();
+        // Every job arrives after some poll that has missed it.
+        found.retain(|links| !has_jobs || process(&log.events[links[0].write().step]) != ENQUEUE);
+        found
     });
     let mut candidates = searches.find(|found| !found.is_empty()).unwrap_or_default();
     // The property looked at these rows, so their races need no further evidence.
