@@ -237,7 +237,7 @@ impl Monitor<'_> {
         for (process, recording) in self.recordings.iter().enumerate() {
             let server = &run.members[process].server;
             let response = server.responses.first();
-            if !response.is_some_and(|response| response.status == Ok(recording.status)) {
+            if response.is_none_or(|response| response.status != Ok(recording.status)) {
                 continue;
             }
             let mut own = BTreeSet::from_iter(server.withheld.iter().map(|sql| shape(sql)));
