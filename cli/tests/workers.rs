@@ -95,6 +95,30 @@ fn a_handler_that_never_runs_does_not_pass() {
 }
 
 #[test]
+fn a_pattern_that_matches_no_event_does_not_pass_beside_another() {
+    let options = ["--at-most-once=job * done", "--episodes=2", "--delays=0"];
+    let checked = check(&options, &leasing_worker("1 minute"));
+    assert_reports(
+        &checked,
+        3,
+        &["no worker reported an event for `job * done"],
+    );
+}
+
+#[test]
+fn a_poll_before_the_arrival_of_a_job_is_no_stale_read() {
+    let worker = shell_command(
+        "UPDATE counter SET due = now() WHERE due IS NULL RETURNING n; poll 3000; again",
+    );
+    let found = check(
+        &["--never=SELECT n FROM counter WHERE due IS NOT NULL"],
+        &worker,
+    );
+    assert_reports(&found, 1, &["UPDATE counter SET due"]);
+    assert!(!found.1.contains("out of date"), "{}", found.1);
+}
+
+#[test]
 fn a_program_that_keeps_polling_is_run_in_episodes() {
     let options = ["--at-most-once=job * handled", "--threads=1"];
     let found = run(directory().path(), &options, &leasing_worker("1 minute"));

@@ -42,8 +42,8 @@ pub struct LiveCounts {
     pub jobs: u64,
     /// The number of events and calls to services that show work on a job.
     pub events: u64,
-    /// The number of those that a property counted.
-    pub counted_events: u64,
+    /// The names of the properties that have counted an event.
+    pub counted: BTreeSet<String>,
     /// The number of episodes in which the conditions for the end were first unmet and then met.
     pub completions: u64,
     /// The number of statements that changed rows while another instance had a statement under way.
@@ -88,7 +88,7 @@ impl LiveCounts {
         self.episodes += other.episodes;
         self.jobs += other.jobs;
         self.events += other.events;
-        self.counted_events += other.counted_events;
+        self.counted.extend(other.counted.iter().cloned());
         self.completions += other.completions;
         self.overlaps += other.overlaps;
         self.crashes.add(other.crashes);

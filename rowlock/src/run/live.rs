@@ -434,9 +434,10 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
     }
     let how_to_report = "a program reports an event by writing a line to the file descriptor in \
                          ROWLOCK_EVENT_FD";
-    if case.properties.iter().any(counts_events) && live.counted_events == 0 {
-        let verdict = unexercised("no worker reported an event that a property counts");
-        return (verdict, Some(Note::hint(how_to_report)));
+    let mut counting = case.properties.iter().filter(|p| counts_events(p));
+    if let Some(unmatched) = counting.find(|p| !live.counted.contains(&*p.name)) {
+        let reason = format!("no worker reported an event for `{}`", unmatched.name);
+        return (unexercised(&reason), Some(Note::hint(how_to_report)));
     }
     if live.events == 0 && live.completions == 0 && live.occurred.is_empty() {
         let advice = format!(

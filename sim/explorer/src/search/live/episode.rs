@@ -558,11 +558,16 @@ impl<'a> Episode<'a> {
             self.waiting.note_commit(process);
             self.may_end_delay(process, Wakener::Write, 1);
         }
+        let states = monitor_states.iter().zip(&self.global.state.monitor_states);
+        for (monitor, (before, after)) in self.global.monitors.iter().zip(states) {
+            if before != after {
+                self.tally.counts.counted.insert(monitor.name().to_owned());
+            }
+        }
         if let Some((line, site)) = event {
             if monitor_states == self.global.state.monitor_states {
                 self.deployment.evidence.note_event(process, &line, site);
             } else {
-                self.tally.counts.counted_events += 1;
                 self.tally.counts.events += 1;
             }
             self.note_event(process, line);
