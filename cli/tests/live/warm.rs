@@ -3,7 +3,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs, process, thread};
 
 use libtest_mimic::{Failed, Trial};
@@ -11,11 +11,12 @@ use rowlock::Dialect;
 use rowlock::live::Installed;
 use tokio_postgres::{Client, NoTls, Statement};
 
-const SCHEMA: &str = "CREATE TABLE account (id int PRIMARY KEY, balance int); \
-                      INSERT INTO account VALUES (1, 100)";
+const SCHEMA: &str = "CREATE TABLE account (id int PRIMARY KEY, balance bigint); \
+                      INSERT INTO account VALUES (1, 100), (2, 0)";
 
-/// The deposits that start a timer.
-const TIMED_PATHS: [&str; 2] = ["/limited", "/late"];
+/// It is shorter than a run takes in real time, but longer than the pause of a deposit.
+const TIMER_PERIOD: Duration = Duration::from_millis(60);
+const PAUSE: Duration = Duration::from_millis(15);
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let is_installed = installed.iter().any(|s| s.dialect == Dialect::Postgres);
@@ -26,6 +27,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         Trial::test("warm::a_cache_hides_no_race", a_cache_hides_no_race),
         Trial::test("warm::a_limiter_hides_no_race", a_limiter_hides_no_race),
         Trial::test("warm::a_timer_hides_no_race", a_timer_hides_no_race),
+        Trial::test("warm::a_time_is_no_symptom", a_time_is_no_symptom),
     ];
     trials.map(|own| own.with_ignored_flag(is_ignored)).into()
 }
@@ -55,12 +57,16 @@ fn send(address: &str, path: &str, cookie: &str) -> String {
     response
 }
 
-/// Waits, and sends a statement that differs from that of a deposit only in its constants.
+/// Keeps changing a second account, with statements that differ from that of a deposit only in their
+/// constants.
 #[tokio::main(flavor = "current_thread")]
 async fn run_timer() {
-    thread::sleep(Duration::from_millis(50));
-    let update = "UPDATE account SET balance = 0 WHERE id = 2";
-    connect().await.batch_execute(update).await.unwrap();
+    let client = connect().await;
+    for tick in 1.. {
+        tokio::time::sleep(TIMER_PERIOD).await;
+        let update = format!("UPDATE account SET balance = {tick} WHERE id = 2");
+        client.batch_execute(&update).await.unwrap();
+    }
 }
 
 async fn connect() -> Client {
@@ -77,7 +83,7 @@ struct Bank {
     read: Statement,
     /// The only valid one, which differs between instances.
     cookie: String,
-    cached_balance: Option<i32>,
+    cached_balance: Option<i64>,
     deposits: u32,
     /// A statement to send after the response.
     deferred: Option<String>,
@@ -85,6 +91,7 @@ struct Bank {
 
 #[tokio::main(flavor = "current_thread")]
 async fn serve(address: &str) {
+    thread::spawn(run_timer);
     let client = connect().await;
     let read = client.prepare("SELECT balance FROM account WHERE id = 1");
     let mut bank = Bank {
@@ -119,8 +126,13 @@ impl Bank {
             return "401 Unauthorized".to_owned();
         }
         self.deposits += 1;
-        if self.deposits == 1 && TIMED_PATHS.contains(&path) {
-            thread::spawn(run_timer);
+        if path == "/late" {
+            tokio::time::sleep(PAUSE).await;
+        }
+        if path == "/stamped" {
+            let micros = UNIX_EPOCH.elapsed().unwrap().as_micros();
+            let update = format!("UPDATE account SET balance = {micros} WHERE id = 2");
+            self.client.batch_execute(&update).await.unwrap();
         }
         if path == "/limited" && self.deposits > 1 {
             return "429 Too Many Requests".to_owned();
@@ -163,10 +175,7 @@ fn scan(path: &str, fixes: &str, expected: &[&str]) -> Result<(), Failed> {
         .output()?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
-    // With a timer, the finding may be only for review.
-    let status = output.status.code();
-    let is_review = TIMED_PATHS.contains(&path) && status == Some(6);
-    assert!(status == Some(1) || is_review, "{text}");
+    assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(words.contains("is 110 instead of 120"), "{text}");
     assert!(expected.iter().all(|part| words.contains(part)), "{text}");
     assert_eq!(fs::read_dir(&directory)?.count(), 1);
@@ -184,12 +193,17 @@ fn a_cache_hides_no_race() -> Result<(), Failed> {
     scan("/cached", "never", &expected)
 }
 
-/// The discovery of the timer causes another attempt on instances that have reached their limit.
 fn a_limiter_hides_no_race() -> Result<(), Failed> {
     scan("/limited", "never", &["started again for every run"])
 }
 
-/// The request writes after its response, with a statement that the timer sends too.
+/// The request waits for a timer of its own, and writes after its response, with a statement that the
+/// server's timer sends too.
 fn a_timer_hides_no_race() -> Result<(), Failed> {
-    scan("/late", "never", &[])
+    scan("/late", "never", &["5 starts of the server"])
+}
+
+/// The request stores a number that varies on new processes too, which takes four starts to show.
+fn a_time_is_no_symptom() -> Result<(), Failed> {
+    scan("/stamped", "never", &["9 starts of the server"])
 }

@@ -114,8 +114,6 @@ pub(crate) struct Connection {
     pub(crate) was_released: bool,
     /// The number of its transaction among those of its process, if the policy asks for one.
     pub(crate) number: Option<usize>,
-    /// Whether the held request is that of a server's timer, and no part of this run.
-    pub(crate) is_parked: bool,
     /// The state of its session, while that is out of the database.
     pub(crate) detached: Option<SessionState>,
 }
@@ -207,7 +205,6 @@ impl Connection {
             defers_commit: false,
             was_released: false,
             number: None,
-            is_parked: false,
             detached: None,
         }
     }
@@ -461,7 +458,6 @@ impl Connection {
     /// Disconnects the client, and discards the requests that have not reached the server.
     pub(crate) fn abandon(&mut self) {
         self.is_orphan = true;
-        self.is_parked = false;
         self.held = None;
         self.queued.clear();
         self.frontend.buffer.clear();

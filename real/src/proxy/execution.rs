@@ -31,6 +31,9 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum time that the server may take to break a deadlock.
 const DEADLOCK_WAIT: Duration = Duration::from_secs(10);
 
+/// The time between two looks at programs that may act on their own.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
 /// The command tags of the statements that neither change the schema nor lock a whole table.
 const PLAIN_COMMANDS: &[&str] = &[
     "",
@@ -487,10 +490,6 @@ impl<'a> Execution<'a> {
         if has_read {
             let connection = &mut self.connections[at];
             connection.number = connection.number.filter(|_| !connection.is_idle());
-            self.park_background_request(at);
-        }
-        if self.connections[at].is_parked {
-            return Ok(has_read);
         }
         self.rewrite_held(at)?;
         let connection = &self.connections[at];
@@ -713,7 +712,8 @@ impl<'a> Execution<'a> {
             if is_active {
                 return self.settle().map(|()| true);
             }
-            std::thread::sleep(Duration::from_millis(2));
+            std::thread::sleep(POLL_INTERVAL);
+            self.pass_time_of_occupied_servers(POLL_INTERVAL);
         }
         Ok(false)
     }

@@ -1,13 +1,13 @@
 //! Sends requests to the programs that are HTTP servers, and keeps their responses.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
 use rowlock_model::schedule::Choice;
 use rowlock_oracle::Answer;
-use rowlock_program::{ConnectionId, ServerState};
+use rowlock_program::{Instance, ServerState};
 use rowlock_scenarios::scenario::{Event, Process};
 use rowlock_scenarios::script::PropertyEvent;
 
@@ -22,10 +22,6 @@ pub(crate) struct Server {
     pub(crate) state: Option<ServerState>,
     /// Whether it has been running since an earlier run.
     pub(crate) is_warm: bool,
-    /// The connections on which it has begun to send something without a cause in the run.
-    pub(crate) unprompted: BTreeSet<ConnectionId>,
-    /// The statements that are parked, although it has sent them in reaction to an input.
-    pub(crate) withheld: Vec<String>,
     has_sole_request: bool,
     events: Arc<[Event]>,
     pub(crate) responses: Vec<Response>,
@@ -119,6 +115,29 @@ impl Execution<'_> {
     pub(crate) fn has_responded(&self, process: usize) -> bool {
         let state = self.members[process].server.state.as_ref();
         state.is_some_and(|state| state.has_responded()) && !self.has_outstanding(process)
+    }
+
+    /// Lets [time pass](Instance::pass_time) for the servers that have yet to listen or to respond.
+    pub(crate) fn pass_time_of_occupied_servers(&mut self, duration: Duration) {
+        for member in &mut self.members {
+            let state = member.server.state.as_ref();
+            if state.is_some_and(|state| !state.is_unoccupied())
+                && let Some(instance) = member.instance_mut()
+            {
+                instance.pass_time(duration);
+            }
+        }
+    }
+
+    /// Does [`Instance::expire_imminent_timer`], and waits until the server has reacted.
+    pub(crate) fn expire_imminent_timer(&mut self, process: usize) -> Result<bool, Halt> {
+        let instance = self.members[process].instance_mut();
+        let has_expired = instance.is_some_and(Instance::expire_imminent_timer);
+        if has_expired {
+            self.feed(process, Input::Wait, true)?;
+            self.settle()?;
+        }
+        Ok(has_expired)
     }
 
     /// Does what an idle server needs that is not a choice. Returns whether there was anything.

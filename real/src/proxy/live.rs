@@ -196,6 +196,20 @@ impl<'a> Live<'a> {
         }
     }
 
+    /// See [`Instance::pass_time`].
+    pub fn pass_time(&mut self, program: ProgramId, duration: Duration) {
+        if let Some(instance) = self.instance(program) {
+            instance.pass_time(duration);
+        }
+    }
+
+    /// See [`Instance::catch_up_with_real_time`].
+    pub fn catch_up_with_real_time(&mut self, program: ProgramId) {
+        if let Some(instance) = self.instance(program) {
+            instance.catch_up_with_real_time();
+        }
+    }
+
     /// Returns the distinct attempts of a program that were denied, in order.
     pub fn denials(&mut self, program: ProgramId) -> Vec<Denial> {
         self.instance(program)
@@ -204,7 +218,7 @@ impl<'a> Live<'a> {
     }
 
     fn instance(&mut self, program: ProgramId) -> Option<&mut Instance> {
-        self.run.members[program.0].runner_mut()?.instance.as_mut()
+        self.run.members[program.0].instance_mut()
     }
 
     /// Returns how a program has ended, if it has.

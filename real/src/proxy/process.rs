@@ -13,7 +13,7 @@ use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, Script
 
 use super::connection::{Connection, Running};
 use super::database::Database;
-use super::execution::{Execution, Observation, Policy, Purpose};
+use super::execution::{Execution, Observation, Policy, Purpose, Startup};
 use super::http::Server;
 use super::mysql::script_request;
 use super::reports::Reports;
@@ -132,6 +132,10 @@ impl Member {
         self.runner()?.instance.as_ref()
     }
 
+    pub(crate) fn instance_mut(&mut self) -> Option<&mut Instance> {
+        self.runner_mut()?.instance.as_mut()
+    }
+
     /// Returns whether it is a live program whose timers cannot be made to expire.
     pub(crate) fn has_real_timers(&self) -> bool {
         self.phase != Phase::Ended
@@ -221,7 +225,11 @@ impl Execution<'_> {
             }
             let client = match (&process.body, Script::for_process(process, case.database)) {
                 (Body::External(external), _) => {
-                    let mut program = Program::from(&external.launch)
+                    let mut program = Program::from(&external.launch);
+                    if self.policy.startup != Startup::InRun {
+                        program = program.with_virtual_timers();
+                    }
+                    program = program
                         .serving(&external.requests)
                         .using(&external.services)
                         .speaking(self.database.protocol());
@@ -361,7 +369,7 @@ impl Execution<'_> {
                 || c.running.is_some()
                 || c.withholds_output;
             let has_traffic = has_request || !c.output.is_empty() || !c.frontend.buffer.is_empty();
-            has_traffic && !c.is_orphan && !c.is_parked
+            has_traffic && !c.is_orphan
         })
     }
 
@@ -372,18 +380,12 @@ impl Execution<'_> {
         input: Input,
         is_patient: bool,
     ) -> Result<bool, Halt> {
-        if matches!(input, Input::Send(..) | Input::Request(_)) {
-            self.note_unprompted_traffic(process);
-        }
         let has_outstanding = self.has_outstanding(process);
         let listens = self
             .connections_of(process)
             .any(|at| self.connections[at].listens && !self.connections[at].is_orphan);
-        let has_parked = self
-            .connections_of(process)
-            .any(|at| self.connections[at].is_parked);
         let patience = match self.policy.patience {
-            _ if has_outstanding || has_parked || !is_patient => Duration::ZERO,
+            _ if has_outstanding || !is_patient => Duration::ZERO,
             patience if listens => patience.min(LISTENER_PATIENCE),
             patience => patience,
         };
@@ -462,9 +464,6 @@ impl Execution<'_> {
 
     /// Waits for the next request of a program that has none outstanding. Returns whether it waited.
     pub(crate) fn await_request(&mut self, process: usize) -> Result<bool, Halt> {
-        if self.unpark_if_starved(process) {
-            return Ok(true);
-        }
         let member = &self.members[process];
         if !member.is_program() || member.phase != Phase::Running || self.has_outstanding(process) {
             return Ok(false);

@@ -601,6 +601,7 @@ impl Runner {
                     instance.close(*id);
                 }
             }
+            let next_timeout = (timeout * 2).min(Duration::from_millis(10));
             if instance.is_idle().map_err(program_error)? {
                 if collect_events(&self.label, instance, &mut reaction)? {
                     first_idle = None;
@@ -626,6 +627,7 @@ impl Runner {
                 if idle_for >= limit {
                     return Ok(reaction);
                 }
+                instance.pass_time(next_timeout);
             } else if start.elapsed() > BUSY_TIMEOUT + *patience {
                 return Err(Halt::Limit(format!(
                     "{} ran for {} s without waiting for the server",
@@ -633,7 +635,7 @@ impl Runner {
                     BUSY_TIMEOUT.as_secs()
                 )));
             }
-            timeout = (timeout * 2).min(Duration::from_millis(10));
+            timeout = next_timeout;
         }
     }
 

@@ -94,7 +94,7 @@ impl Execution<'_> {
         let mut connections = Vec::from_iter(self.connections.iter().enumerate());
         connections.sort_by_key(|(_, connection)| connection.number);
         for (at, connection) in connections {
-            if connection.held.is_some() && !connection.is_parked {
+            if connection.held.is_some() {
                 moves.push((connection.process, Move::Release(at)));
             } else if connection.awaits_close {
                 moves.push((connection.process, Move::Disconnect(at)));

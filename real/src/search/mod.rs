@@ -39,7 +39,7 @@ use confirm::Counterexample;
 pub use explore::Precedent;
 pub use lazy::LazyTable;
 pub use transcript::{RecordingOptions, Transcript};
-pub use warm::{Lessons, RecordedRequest, Recording, ServerCommand};
+pub use warm::{RecordedRequest, Recording, ServerCommand, ServerProfile, TimeSlice};
 
 /// The limits of [`Proxy::explore`]. Reaching one makes the verdict `incomplete`.
 #[derive(Clone, Copy, Debug)]

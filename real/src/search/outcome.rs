@@ -20,7 +20,8 @@ use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::process::Phase;
 use crate::proxy::recording::now_micros;
-use crate::proxy::runner::{Histories, Reuse};
+use crate::proxy::runner::{AGREEMENT_INTERVAL, Histories, Reuse};
+use crate::proxy::warm::Pair;
 use crate::proxy::{Errors, Halt, Interrupt, ProxyError};
 
 /// The maximum number of serial orders.
@@ -509,8 +510,24 @@ impl SerialRuns<'_> {
             return Ok(None);
         };
         let later = self.repeat(&baseline.first_order)?;
+        if monitor.needs_control(self.database, self.case, [first, &later]) {
+            let control = self.repeat_on_new_servers(&baseline.first_order)?;
+            // Otherwise a time in whole seconds could be the same in both.
+            std::thread::sleep(AGREEMENT_INTERVAL);
+            let second_control = self.repeat_on_new_servers(&baseline.first_order)?;
+            monitor.add_control(self.case, [&control, &second_control]);
+        }
         monitor.compare(self.database, self.case, [first, &later])?;
         Ok(Some(later))
+    }
+
+    fn repeat_on_new_servers(&mut self, order: &[Turn]) -> Result<Run, Halt> {
+        *self
+            .database
+            .servers
+            .get_mut()
+            .pair(self.policy.logs_stacks) = Pair::default();
+        self.repeat(order)
     }
 
     /// Makes the perturbed run of `baseline`, if it has been deferred.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use rowlock_model::schedule::Choice;
 use rowlock_scenarios::Case;
 
 use super::reduction::Analysis;
@@ -13,6 +12,10 @@ use crate::proxy::execution::{Execution, Observation, Policy, Startup};
 use crate::proxy::restore::SavedRows;
 use crate::proxy::runner::Histories;
 use crate::proxy::{Halt, Interrupt};
+
+/// How many timers of a server fire before one run, at most. There is always another one if its period is
+/// shorter than a request.
+const IMMINENT_TIMERS_MAX: u32 = 16;
 
 impl Database {
     /// Does `work`, whose runs [`restore`](Self::restore) the database and share an [`Analysis`].
@@ -65,30 +68,27 @@ impl<'a> Execution<'a> {
         Ok(run)
     }
 
-    /// Remembers the statements on tables that warm servers have sent before their requests.
-    fn note_background_statements(&self) {
-        let Some(analysis) = self.database.analysis() else {
-            return;
-        };
-        for event in &self.events {
-            if let (Choice::Step(process, _), Some(statement)) = (event.choice, &event.statement)
-                && self.members[usize::from(process.0)].server.is_warm
-                && !analysis.reach(&statement.sql).read.is_empty()
-            {
-                let background = &mut self.database.servers.borrow_mut().background;
-                background.insert(&statement.sql, self.dialect());
+    /// Fires the timers of the servers that could otherwise fire during their requests.
+    fn expire_imminent_timers(&mut self, case: &Case) -> Result<(), Halt> {
+        for process in 0..self.members.len() {
+            for _ in 0..IMMINENT_TIMERS_MAX {
+                if !self.expire_imminent_timer(process)? {
+                    break;
+                }
+                self.start_serial_run(case)?;
             }
         }
+        Ok(())
     }
 
     /// Starts the servers one after another, and forgets what they have done until they listen. The
-    /// initial rows already include its effects, so they are restored. The same goes for what the timers
-    /// of a warm server have done since its last run.
+    /// initial rows already include its effects, so they are restored. The same goes for the work of the
+    /// timers that fire before the run.
     fn start_servers(&mut self, case: &Case, saved: &mut Option<SavedRows>) -> Result<(), Halt> {
         self.holds_requests = true;
         self.start_serial_run(case)?;
+        self.expire_imminent_timers(case)?;
         self.holds_requests = false;
-        self.note_background_statements();
         self.advance_pooled_sequences();
         let events = std::mem::take(&mut self.events);
         let statements = events.into_iter().filter_map(|event| event.statement);

@@ -1,5 +1,7 @@
 //! A running program together with its connections.
 
+mod server_clock;
+
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,6 +13,7 @@ use rowlock_supervisor::{Config, Environment, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
+use self::server_clock::ServerClock;
 use crate::database_use::{DatabaseUse, SqliteFile, is_sqlite};
 use crate::files::PrivateView;
 use crate::http::{Client, ServerState};
@@ -73,6 +76,8 @@ pub struct Instance {
     /// The virtual time up to which timers expire by themselves.
     short_timers_end: Duration,
     has_virtual_time: bool,
+    /// Present if it has [virtual timers](Program::with_virtual_timers).
+    server_clock: Option<ServerClock>,
     /// Whether it has been found idle under virtual time, and neither given input nor waited for.
     is_settled: bool,
     has_exited: bool,
@@ -116,6 +121,13 @@ impl Instance {
         let variables = stack_logger
             .as_ref()
             .map_or(Vec::new(), |p| p.variables(endpoint));
+        let has_virtual_timers = matches!(
+            kind,
+            Kind::Command {
+                has_virtual_timers: true,
+                ..
+            }
+        );
         let runner = match kind {
             Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint, *stack_logging)?),
             kind => {
@@ -136,6 +148,7 @@ impl Instance {
                 };
                 let config = Config {
                     environment,
+                    has_virtual_timers,
                     network,
                     ..Config::default()
                 };
@@ -153,7 +166,8 @@ impl Instance {
             activities: Vec::new(),
             last_traffic: Instant::now(),
             short_timers_end: SHORT_TIMERS,
-            has_virtual_time: environment.is_some_and(|e| e.has_virtual_time),
+            has_virtual_time: has_virtual_timers || environment.is_some_and(|e| e.has_virtual_time),
+            server_clock: has_virtual_timers.then(ServerClock::start),
             is_settled: false,
             has_exited: false,
             has_failed: false,
@@ -353,17 +367,6 @@ impl Instance {
         std::mem::take(&mut self.activities)
     }
 
-    /// Returns the connections that the next [`Instance::poll`] would report as opened or used. Does not
-    /// wait, and leaves an error to that call.
-    pub fn connections_with_news(&mut self) -> Vec<ConnectionId> {
-        let _ = self.advance();
-        let connection = |activity: &Activity| match activity {
-            Activity::Connected(id) | Activity::Data(id, _) => Some(*id),
-            _ => None,
-        };
-        self.activities.iter().filter_map(connection).collect()
-    }
-
     /// Waits up to `timeout` for a reason to call [`Instance::is_idle`] again: the program has sent
     /// something, or its supervisor has seen a thread begin to wait. Returns whether it was the
     /// latter. Not every wait is seen, and the thread may take a moment to fall asleep.
@@ -428,6 +431,10 @@ impl Instance {
             return Ok(false);
         }
         if !is_asleep {
+            // A thread that computes for so long may be spinning until another one's timer fires.
+            if self.last_traffic.elapsed() > LONGEST_TURN {
+                self.pass_time(SHORT_TIMERS);
+            }
             return Ok(false);
         }
         if !was_settled {
@@ -504,6 +511,7 @@ impl Instance {
     /// Sends the next HTTP request with this title, on a connection of its own.
     pub fn send_request(&mut self, title: &str) {
         self.begin_work();
+        self.note_request_start();
         let output = self.raw_output();
         if let Some(client) = &mut self.http {
             self.activities
@@ -514,6 +522,7 @@ impl Instance {
 
     /// Gives an HTTP server that has no request in progress new ones, as if it had just started.
     pub fn serve_next(&mut self, requests: &[Request]) {
+        self.note_request_end();
         if let (Some(client), Runner::Process(process)) = (&mut self.http, &mut self.runner) {
             client.begin(requests);
             *process.output.log() = Log::default();

@@ -45,6 +45,7 @@ mod supervised;
 mod task;
 mod transport;
 mod tree;
+pub mod unix_time;
 mod warm;
 mod watchdog;
 
@@ -98,6 +99,7 @@ enum Kind {
         directory: Option<PathBuf>,
         variables: Vec<(&'static str, OsString)>,
         ports: network::Ports,
+        has_virtual_timers: bool,
     },
     Forked {
         socket: PathBuf,
@@ -134,6 +136,7 @@ impl Program {
             directory,
             variables: Vec::new(),
             ports: network::Ports::default(),
+            has_virtual_timers: false,
         })
     }
 
@@ -162,6 +165,20 @@ impl Program {
     pub fn with_alias(mut self, alias: u16, port: u16) -> Program {
         if let Kind::Command { ports, .. } = &mut self.0 {
             ports.aliases.push((alias, port));
+        }
+        self
+    }
+
+    /// Stops the monotonic clock of a [command](Self::command), if it can be supervised. Apart from timers
+    /// of a few milliseconds, none fires until the caller lets [time pass](Instance::pass_time), so whatever
+    /// the program does until then is caused by its input. Its wall clock and its randomness stay real.
+    #[must_use]
+    pub fn with_virtual_timers(mut self) -> Program {
+        if let Kind::Command {
+            has_virtual_timers, ..
+        } = &mut self.0
+        {
+            *has_virtual_timers = is_supervision_available();
         }
         self
     }

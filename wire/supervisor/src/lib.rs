@@ -40,6 +40,9 @@ const DNS_PORT: u16 = 53;
 pub struct Config {
     /// The virtual environment, or `None` to leave clocks, randomness and process IDs alone.
     pub environment: Option<Environment>,
+    /// Whether timers and the monotonic clock are virtual although there is no `environment`. The wall
+    /// clock, randomness, process IDs and the order of threads stay real, which takes far fewer stops.
+    pub has_virtual_timers: bool,
     /// Where the program may connect to, or `None` to allow everything without keeping track.
     pub network: Option<Network>,
     /// The files that it sees, or `None` to let it change the real ones and signal any process.
@@ -49,7 +52,10 @@ pub struct Config {
 impl Config {
     /// Returns whether it asks for nothing, so that a program needs no supervisor.
     pub fn is_empty(&self) -> bool {
-        self.environment.is_none() && self.network.is_none() && self.view.is_none()
+        self.environment.is_none()
+            && !self.has_virtual_timers
+            && self.network.is_none()
+            && self.view.is_none()
     }
 }
 

@@ -9,22 +9,20 @@ use std::time::UNIX_EPOCH;
 
 use regex::{Captures, Regex};
 use rowlock_oracle::tokens::{SECOND, Token, replace_in_text};
+use rowlock_program::unix_time::{MAX_DISTANCE_MICROS, UnixTime};
 use rowlock_reports::scan::{Coverage, RaceReport, Reason};
 
 use super::race::Job;
 use super::state::State;
 use crate::run::Failure;
 
-/// The distance from the recording up to which a time moves. It covers a local time without a zone.
-const HORIZON_MICROS: u64 = 24 * 3600 * SECOND.unsigned_abs();
-
 /// A time that is a multiple of this was chosen, as that of an appointment is, or names a period, as
 /// the key of a daily total does. A request computes the same value again, so it must not move.
 const ROUND_MICROS: i64 = 5 * 60 * SECOND;
 
-/// A number that could count seconds, milliseconds or microseconds since 1970.
-static UNIX_TIME: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern = r"(?-u)(?<whole>\b\d{10}(?:\d{3}){0,2})(?<fraction>\.\d+)?\b|\.\d+";
+/// A number that is long enough to be a Unix time, or a fraction, whose digits are none.
+static LONG_NUMBER: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r"(?-u)(?<whole>\b\d{10,19})(?<fraction>\.\d+)?\b|\.\d+";
     Regex::new(pattern).expect("the pattern is valid")
 });
 
@@ -39,18 +37,12 @@ pub(super) struct Delay {
     quoted: Arc<BTreeSet<i64>>,
 }
 
-/// Returns the whole number in a match of [`UNIX_TIME`], and how many of its units a second has.
-fn unix_time(found: &Captures<'_>) -> Option<(i64, i64)> {
-    let digits = found.name("whole")?.as_str();
-    Some((digits.parse().ok()?, 10_i64.pow(digits.len() as u32 - 10)))
-}
-
-/// Returns the timestamps and the Unix times in a text, in microseconds.
-fn times_in(text: &str) -> Vec<i64> {
-    let numbers = UNIX_TIME
-        .captures_iter(text)
-        .filter_map(|found| unix_time(&found));
-    let mut times = Vec::from_iter(numbers.map(|(number, unit)| number * (SECOND / unit)));
+/// Returns the timestamps in a text, and its Unix times near `origin_micros`, in microseconds.
+fn times_in(text: &str, origin_micros: i64) -> Vec<i64> {
+    let numbers = LONG_NUMBER.captures_iter(text);
+    let numbers = numbers.filter_map(|found| found.name("whole")?.as_str().parse().ok());
+    let unix_times = numbers.filter_map(|number| UnixTime::near(number, origin_micros));
+    let mut times = Vec::from_iter(unix_times.map(|time| time.micros as i64));
     replace_in_text(&text.into(), &mut |token| {
         if let Token::Timestamp(micros) = token {
             times.push(micros);
@@ -66,16 +58,21 @@ impl Delay {
         let requests = job.requests.iter();
         let texts = requests.flat_map(|request| request.statements.iter().chain([&request.input]));
         let since_epoch = origin.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let origin_micros = since_epoch.as_micros() as i64;
         Delay {
-            origin_micros: since_epoch.as_micros() as i64,
+            origin_micros,
             seconds: origin.elapsed().unwrap_or_default().as_secs() as i64,
-            quoted: Arc::new(texts.flat_map(|text| times_in(text)).collect()),
+            quoted: Arc::new(
+                texts
+                    .flat_map(|text| times_in(text, origin_micros))
+                    .collect(),
+            ),
         }
     }
 
     /// Returns whether a time has presumably been computed from the clock, and could pass in a scan.
     fn moves(&self, micros: i64) -> bool {
-        micros.abs_diff(self.origin_micros) <= HORIZON_MICROS
+        micros.abs_diff(self.origin_micros) <= MAX_DISTANCE_MICROS
             && micros % ROUND_MICROS != 0
             && !self.quoted.contains(&micros)
     }
@@ -95,14 +92,19 @@ impl Delay {
             let moved = self.move_number(found);
             moved.unwrap_or_else(|| found[0].to_owned())
         };
-        UNIX_TIME.replace_all(&script, replace).into()
+        LONG_NUMBER.replace_all(&script, replace).into()
     }
 
     fn move_number(&self, found: &Captures<'_>) -> Option<String> {
-        let (number, per_second) = unix_time(found)?;
+        let number: i64 = found.name("whole")?.as_str().parse().ok()?;
+        let time = UnixTime::near(number as f64, self.origin_micros)?;
         let fraction = found.name("fraction").map_or("", |part| part.as_str());
-        self.moves(number * (SECOND / per_second))
-            .then(|| format!("{}{fraction}", number + self.seconds * per_second))
+        self.moves(time.micros as i64).then(|| {
+            format!(
+                "{}{fraction}",
+                number + self.seconds * time.units_per_second
+            )
+        })
     }
 }
 
@@ -157,11 +159,12 @@ mod tests {
 
     fn moved(script: &str) -> String {
         // 2026-03-01 12:00:07 UTC
+        let origin_micros = 1_772_366_407 * SECOND;
         let delay = Delay {
-            origin_micros: 1_772_366_407 * SECOND,
+            origin_micros,
             seconds: 90,
             quoted: Arc::new(
-                times_in("/sku-1772366401123?at=2026-03-01T12:00:02Z")
+                times_in("/sku-1772366401123?at=2026-03-01T12:00:02Z", origin_micros)
                     .into_iter()
                     .collect(),
             ),

@@ -59,6 +59,8 @@ struct Queue {
     planned: usize,
     waiting: VecDeque<(usize, Job)>,
     running: BTreeSet<usize>,
+    /// The races that have made way for those that were waiting, before they had their cheapest orders.
+    postponed: VecDeque<(usize, Job)>,
     /// The races that get the rest of a budget once every request has had its cheapest orders: those that
     /// have had only those, and the pairs.
     deferred: VecDeque<(usize, Job)>,
@@ -69,7 +71,7 @@ struct Queue {
     fixers: BTreeMap<Group, usize>,
     /// The findings that the observer has been told of.
     announced: BTreeSet<Group>,
-    /// What each running race has confirmed so far.
+    /// The sightings that each running race has confirmed so far.
     provisional: BTreeMap<usize, RaceReport>,
     cost: Cost,
     /// The number of tests that were not recorded.
@@ -103,7 +105,8 @@ impl Queue {
     }
 
     fn progress(&mut self, workers: usize) -> ScanProgress {
-        let left = self.waiting.len() + self.running.len() + self.deferred.len();
+        let left =
+            self.waiting.len() + self.running.len() + self.postponed.len() + self.deferred.len();
         let (count, time) = self.finished;
         let rounds = left.div_ceil(workers) as u32;
         let races_time = time.checked_div(count).map(|mean| mean * rounds);
@@ -140,6 +143,28 @@ impl Queue {
             let report = RaceReport::skipped(job.race, Reason::CrowdedOut);
             self.reports.insert(at, report);
         }
+    }
+
+    /// Starts the next race, if there is one. With a budget, every request has its cheapest orders before any
+    /// race has more, and the slow ones have them last.
+    fn start_next(&mut self) -> Option<(usize, Job, Effort)> {
+        let is_first_turn = !self.waiting.is_empty();
+        let is_brief = self.budget.is_some() && (is_first_turn || !self.postponed.is_empty());
+        let queues = [&mut self.waiting, &mut self.postponed, &mut self.deferred];
+        let (at, job) = queues.into_iter().find_map(VecDeque::pop_front)?;
+        let left = self.budget_left();
+        self.running.insert(at);
+        let now = Instant::now();
+        // Most races take far less than an equal share, and the first one has to start the servers.
+        let slice = left
+            .filter(|_| !self.waiting.is_empty())
+            .map(|left| left / 2);
+        let effort = Effort {
+            is_brief,
+            deadline: left.map(|left| now + left),
+            slice_end: slice.map(|slice| now + slice),
+        };
+        Some((at, job, effort))
     }
 
     /// Returns whether a race can be deferred.
@@ -188,6 +213,8 @@ impl Queue {
             self.store(at, confirmed);
         }
         let is_open = effort.is_brief && matches!(report.coverage, Coverage::CutShort(_));
+        let has_yielded =
+            effort.slice_end.is_some() && report.coverage == Coverage::CutShort(Reason::OutOfTime);
         let has_sightings = report.sightings.iter().any(|s| s.report.is_some());
         match &report.coverage {
             Coverage::Skipped(reason)
@@ -198,7 +225,9 @@ impl Queue {
             }
             _ => self.store(at, report),
         }
-        if is_open && self.failure.is_none() && self.has_room_for(&job) {
+        if has_yielded && self.failure.is_none() {
+            self.postponed.push_back((at, job));
+        } else if is_open && self.failure.is_none() && self.has_room_for(&job) {
             // The fixes for a finding are worth more than the other orders of a race that has none.
             if has_sightings {
                 self.deferred.push_front((at, job));
@@ -228,11 +257,8 @@ impl Queue {
     /// Ends the scan. Its report is shown only if it was also interrupted.
     fn fail(&mut self, failure: Failure) {
         self.failure.get_or_insert(failure);
-        let waiting = std::mem::take(&mut self.waiting);
-        for (at, job) in waiting
-            .into_iter()
-            .chain(std::mem::take(&mut self.deferred))
-        {
+        let queues = [&mut self.waiting, &mut self.postponed, &mut self.deferred];
+        for (at, job) in queues.map(std::mem::take).into_iter().flatten() {
             self.store(at, RaceReport::skipped(job.race, Reason::Interrupted));
         }
     }
@@ -409,19 +435,13 @@ impl Scan<'_> {
     /// Waits for the next race. Returns `None` if there will be no other.
     fn next(&self) -> Option<(usize, Job, Effort)> {
         let mut queue = self.wait_while(|queue| {
-            let may_get_more = queue.deferred.is_empty() && !queue.running.is_empty();
+            let has_others = !queue.postponed.is_empty() || !queue.deferred.is_empty();
+            let may_get_more = !has_others && !queue.running.is_empty();
             queue.waiting.is_empty() && (!queue.is_closed || may_get_more)
         });
-        let is_brief = queue.budget.is_some() && !queue.waiting.is_empty();
-        let (at, job) = queue
-            .waiting
-            .pop_front()
-            .or_else(|| queue.deferred.pop_front())?;
-        let left = queue.budget_left();
-        queue.running.insert(at);
+        let next = queue.start_next();
         self.changed.notify_all();
-        let deadline = left.map(|left| Instant::now() + left);
-        Some((at, job, Effort { is_brief, deadline }))
+        next
     }
 
     fn work(&self) {
@@ -575,6 +595,7 @@ mod tests {
         let effort = Effort {
             is_brief: false,
             deadline: None,
+            slice_end: None,
         };
         let retracted = queue.finish((at, job), effort, last).unwrap();
         (
@@ -604,11 +625,35 @@ mod tests {
                 runs,
                 ..RaceReport::skipped(job.race.clone(), Reason::OutOfTime)
             };
-            let deadline = None;
-            queue.finish((at, job), Effort { is_brief, deadline }, report);
+            let effort = Effort {
+                is_brief,
+                deadline: None,
+                slice_end: None,
+            };
+            queue.finish((at, job), effort, report);
             next = queue.deferred.pop_front();
         }
         assert_eq!(queue.reports[&0].runs, 3);
+    }
+
+    #[test]
+    fn a_slow_race_has_its_cheapest_orders_last_but_before_any_race_goes_on() {
+        let mut queue = queue(Some(MINUTE));
+        let mut turns = Vec::new();
+        while let Some((at, job, effort)) = queue.start_next().filter(|next| next.2.is_brief) {
+            let route = job.race.routes.join(", ");
+            let reason = match effort.slice_end {
+                Some(_) if route == "POST /a" => Reason::OutOfTime,
+                _ => Reason::Unfinished(String::new()),
+            };
+            let report = RaceReport {
+                coverage: Coverage::CutShort(reason),
+                ..RaceReport::skipped(job.race.clone(), Reason::OutOfTime)
+            };
+            queue.finish((at, job), effort, report);
+            turns.push(route);
+        }
+        assert_eq!(turns, ["POST /a", "POST /b", "POST /c", "POST /a"]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::{DatabaseName, Dialect, Guarantee, sql_text};
 use rowlock_oracle::KnownTurn;
 use rowlock_real::proxy::Proxy;
-use rowlock_real::search::{Lessons, ServerCommand, Survey};
+use rowlock_real::search::{ServerCommand, ServerProfile, Survey, TimeSlice};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::policy::Policy;
 use rowlock_reports::real::ConfirmationReport;
@@ -23,6 +23,7 @@ use rowlock_scenarios::scenario::{
 };
 
 use super::capture::{Captured, Handler, PausedFork};
+use super::fitting::{Fitting, mistranslation};
 use super::shape::names;
 use super::state::State;
 use super::warm::WarmForks;
@@ -70,6 +71,8 @@ pub(crate) struct Effort {
     pub(crate) is_brief: bool,
     /// The end of the time budget of the scan.
     pub(crate) deadline: Option<Instant>,
+    /// The end of its [`TimeSlice`], if other requests are waiting for their first race.
+    pub(crate) slice_end: Option<Instant>,
 }
 
 /// Runs one race after another on one thread, and keeps its servers between them.
@@ -78,7 +81,9 @@ pub(crate) struct Racer<'a> {
     /// The server of each database that has been needed, or `None` if the simulator takes its place.
     servers: BTreeMap<&'static str, Option<Proxy>>,
     forks: WarmForks,
-    lessons: Rc<RefCell<Lessons>>,
+    /// The changes to each translated schema of which a server has refused a part.
+    fittings: BTreeMap<Arc<str>, Fitting>,
+    profile: Rc<RefCell<ServerProfile>>,
     /// Why the simulator has taken the place of a server without being asked for, and why races have
     /// needed new processes for every run.
     pub(crate) notes: Vec<String>,
@@ -92,7 +97,8 @@ struct Racing<'a> {
     on_finding: &'a dyn Fn(&RaceReport),
     config: &'a CheckOptions,
     policy: &'a Policy,
-    lessons: Rc<RefCell<Lessons>>,
+    profile: Rc<RefCell<ServerProfile>>,
+    time_slice: Option<Rc<TimeSlice>>,
     notes: &'a mut Vec<String>,
     report: RaceReport,
 }
@@ -154,7 +160,8 @@ impl<'a> Racer<'a> {
             options,
             servers: BTreeMap::new(),
             forks: WarmForks::default(),
-            lessons: Rc::default(),
+            fittings: BTreeMap::new(),
+            profile: Rc::default(),
             notes: Vec::new(),
         }
     }
@@ -171,21 +178,72 @@ impl<'a> Racer<'a> {
         wants_fixes: &dyn Fn(&Sighting) -> bool,
         on_finding: &dyn Fn(&RaceReport),
     ) -> Result<RaceReport, Failure> {
+        let run = |racer: &mut Self, fitting: Option<&Fitting>| {
+            let Some(fitting) = fitting else {
+                return racer.run_aged(job, effort, wants_fixes, on_finding);
+            };
+            if let Some(reason) = fitting.obstacle(&job.requests, job.state.database) {
+                return Ok(RaceReport::skipped(job.race.clone(), reason));
+            }
+            let fitted = Job {
+                state: Arc::new(fitting.apply(&job.state)),
+                ..job.clone()
+            };
+            racer.run_aged(&fitted, effort, wants_fixes, on_finding)
+        };
+        let known = self.fittings.get(&job.state.schema).cloned();
+        let report = run(self, known.as_ref())?;
+        let may_be_refused = job.state.is_translated()
+            && report.cost.all_runs == 0
+            && matches!(report.coverage, Coverage::Skipped(Reason::Other(_)));
+        if may_be_refused && let Some(fitting) = self.fit(job, known.unwrap_or_default())? {
+            return run(self, Some(&fitting));
+        }
+        Ok(report)
+    }
+
+    /// Returns `fitting` with further changes, if the server needs some for the initial database of a race.
+    fn fit(&mut self, job: &Job, mut fitting: Fitting) -> Result<Option<Fitting>, Failure> {
+        let case = self.prepare(job)?;
+        let state = &job.state;
+        let Some(Some(proxy)) = self.servers.get_mut(state.database.name()) else {
+            return Ok(None);
+        };
+        let mut probe = |schema: &[&str], rows: &[&str]| proxy.refusals(&case, schema, rows);
+        // The race has been skipped, and its reason stands if the server fails now.
+        if !fitting.learn(state, &mut probe).unwrap_or(false) {
+            return Ok(None);
+        }
+        self.notes.extend(fitting.notes(state.database));
+        let mut lasting = fitting.clone();
+        lasting.forget_rows();
+        self.fittings.insert(Arc::clone(&state.schema), lasting);
+        Ok(Some(fitting))
+    }
+
+    /// Runs a race from rows that have not [aged](aging).
+    fn run_aged(
+        &mut self,
+        job: &Job,
+        effort: Effort,
+        wants_fixes: &dyn Fn(&Sighting) -> bool,
+        on_finding: &dyn Fn(&RaceReport),
+    ) -> Result<RaceReport, Failure> {
         // The rows must not age while the server starts.
         self.prepare(job)?;
-        // What one set of rows has caused must not be held against a request, in this race or a later one.
-        let known = self.lessons.borrow().clone();
-        let mut first_lessons: Option<Lessons> = None;
+        // A departure that one set of rows has caused must not count against a request, now or later.
+        let known = self.profile.borrow().clone();
+        let mut first_profile: Option<ServerProfile> = None;
         let report = aging::race(job, |job| {
             let report = self.run_once(job, effort, wants_fixes, on_finding);
-            let learned = self.lessons.replace(known.clone());
-            match &mut first_lessons {
+            let learned = self.profile.replace(known.clone());
+            match &mut first_profile {
                 Some(first) => first.retain_confirmed(&learned),
-                None => first_lessons = Some(learned),
+                None => first_profile = Some(learned),
             }
             report
         });
-        self.lessons.replace(first_lessons.unwrap_or(known));
+        self.profile.replace(first_profile.unwrap_or(known));
         report
     }
 
@@ -217,7 +275,8 @@ impl<'a> Racer<'a> {
             on_finding,
             config: &config,
             policy: &self.options.check.policy,
-            lessons: Rc::clone(&self.lessons),
+            profile: Rc::clone(&self.profile),
+            time_slice: effort.slice_end.map(|end| Rc::new(TimeSlice::until(end))),
             notes: &mut self.notes,
             report: RaceReport {
                 race: job.race.clone(),
@@ -318,7 +377,7 @@ impl<'a> Racer<'a> {
     }
 }
 
-/// Returns the server that handles a request, and what to send to it.
+/// Returns the server that handles a request, and the request to send to it.
 fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Request), Failure> {
     let replay = captured
         .replay
@@ -408,7 +467,9 @@ impl<'a> Racing<'a> {
         // Stopping a run makes it fail in some way, which is not the cause.
         let reason = if supervise::is_interrupted() {
             Reason::Interrupted
-        } else if self.effort.deadline.is_some_and(|at| Instant::now() > at) {
+        } else if self.effort.deadline.is_some_and(|at| Instant::now() > at)
+            || self.time_slice.iter().any(|slice| slice.has_yielded())
+        {
             Reason::OutOfTime
         } else {
             reason
@@ -421,7 +482,7 @@ impl<'a> Racing<'a> {
         };
     }
 
-    /// Returns what is known about the server, if it is a command.
+    /// Returns the server, if it is a command.
     fn command(&self) -> Option<ServerCommand> {
         let recording =
             |captured: Option<&Arc<Captured>>| match &captured?.replay.as_ref().ok()?.handler {
@@ -431,7 +492,8 @@ impl<'a> Racing<'a> {
         let requests = &self.job.requests;
         Some(ServerCommand {
             recordings: vec![recording(requests.first())?, recording(requests.last())?],
-            lessons: Rc::clone(&self.lessons),
+            profile: Rc::clone(&self.profile),
+            time_slice: self.time_slice.clone(),
         })
     }
 
@@ -495,7 +557,8 @@ impl<'a> Racing<'a> {
         self.report.server = Some(proxy.version());
         let reporter = self.reporter(&checker, &selected, true);
         let on_finding = |found: &Exploration| {
-            for violation in found.violations() {
+            let violations = found.violations();
+            for violation in violations.filter(|own| mistranslation(own, &job.state).is_none()) {
                 reporter.report(violation, found, &[]);
             }
         };
@@ -544,7 +607,12 @@ impl<'a> Racing<'a> {
         options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
         self.report.runs = found.counts.runs();
         let findings = Vec::from_iter(found.violations().filter_map(|v| v.finding.clone()));
+        let mut doubt = None;
         for violation in found.violations() {
+            if let Some(reason) = mistranslation(violation, &self.job.state) {
+                doubt = Some(reason);
+                continue;
+            }
             let mut sighting = reporter.report(violation, &found, &notes);
             if sighting.report.is_some()
                 && !violation.is_for_review()
@@ -565,6 +633,10 @@ impl<'a> Racing<'a> {
                 }
             }
             self.report.sightings.push(sighting);
+        }
+        if let Some(reason) = doubt {
+            self.stop(reason);
+            return Ok(());
         }
         let reason = match found.verdict_without_violations() {
             Verdict::Holds

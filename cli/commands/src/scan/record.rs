@@ -152,7 +152,9 @@ fn run(traffic: &Traffic, options: &ScanOptions, states: &States) -> Result<Reco
     };
     let mut services = case.setup_services();
     let command: Arc<[String]> = shell(&traffic.server).into();
-    let server = program(&command, http.server_port(), &services).listening_at(http.server_port());
+    let server = program(&command, http.server_port(), &services)
+        .listening_at(http.server_port())
+        .with_virtual_timers();
     services.ignored.push(http.service());
     let url = format!("http://{}", http.service());
     let argv = Vec::from_iter(traffic.command.iter().map(|w| w.replace("{url}", &url)));

@@ -2,9 +2,9 @@
 //!
 //! A run borrows a *pair* of instances, and returns each that is idle when the run ends. The next run
 //! starts another in place of one that is missing. Rows and files are reset, but memory is not:
-//! [`search`](crate::search) has to notice if that matters.
+//! [`search`](crate::search) has to notice if that matters. Their timers are
+//! [virtual](rowlock_program::Program::with_virtual_timers), so the statements of a run are those of its requests.
 
-mod background;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +16,6 @@ use rowlock_model::rewrite::Rewriter;
 use rowlock_program::{Exit, Files, Instance};
 use rowlock_scenarios::Case;
 
-use self::background::Background;
-pub(crate) use self::background::Shape;
 pub(crate) use self::session::SessionState;
 use super::Halt;
 use super::connection::Connection;
@@ -36,7 +34,6 @@ FROM pg_sequence WHERE seqincrement > 1";
 pub(crate) struct WarmServers {
     /// The pair without a stack logger, and the pair with one.
     pairs: [Pair; 2],
-    pub(crate) background: Background,
     sequences: PooledSequences,
 }
 
@@ -58,7 +55,7 @@ pub(crate) struct Pair {
     files: Files,
 }
 
-/// An instance, unless it has yet to start or a run has it, and what belongs to it.
+/// An instance, unless it has yet to start or a run has it, with its connections and logins.
 #[derive(Debug, Default)]
 pub(crate) struct Seat {
     instance: Option<Instance>,
@@ -73,7 +70,7 @@ pub(crate) struct Seat {
     pub(crate) has_served: bool,
 }
 
-/// The requests that an instance has got in order to log in, and what it has issued in response.
+/// The requests that an instance has got in order to log in, and the credentials in its responses.
 #[derive(Default)]
 pub(crate) struct Logins {
     /// The numbers of those requests in the recording.
@@ -195,7 +192,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Prepares for the requests, once the servers have done what they do without any.
+    /// Prepares for the requests, once the servers have started and are idle.
     pub(crate) fn begin_warm_run(&mut self) {
         self.advance_pooled_sequences();
         let mut servers = self.database.servers.borrow_mut();
@@ -234,12 +231,12 @@ impl Execution<'_> {
     }
 
     /// Ends the part of a server that has responded, and leaves it running. Returns false if it has to be
-    /// stopped instead, because only that releases what it holds.
+    /// stopped instead, because only that releases its locks.
     pub(super) fn dismiss_server(&mut self, process: usize) -> Result<bool, Halt> {
         for at in self.connections_of(process) {
             let connection = &self.connections[at];
-            let is_in_use = !connection.is_orphan && !connection.is_parked;
-            if is_in_use && connection.was_released && self.held_resource(at)?.is_some() {
+            if !connection.is_orphan && connection.was_released && self.held_resource(at)?.is_some()
+            {
                 return Ok(false);
             }
         }
@@ -260,12 +257,11 @@ impl Execution<'_> {
             let seat = &mut pair.seats[self.seat_of(process)];
             let own = self.connections_of(process);
             let open = Vec::from_iter(own.filter(|at| !self.connections[*at].is_orphan));
-            let is_clean = |connection: &Connection| connection.is_parked || connection.is_idle();
             let state = self.members[process].server.state.as_ref();
             let is_idle = state.is_some_and(|state| state.is_unoccupied())
                 && !self.has_outstanding(process)
-                && open.iter().all(|at| is_clean(&self.connections[*at]));
-            // What it has been denied, and the services that it has used, would count in every later run.
+                && open.iter().all(|at| self.connections[*at].is_idle());
+            // Its denials and the services that it has used would count in every later run.
             let is_reusable = |instance: &mut Instance| {
                 is_idle
                     && instance.is_running()
@@ -326,7 +322,7 @@ impl Connection {
     fn is_active(&self) -> bool {
         let has_request = self.held.is_some() || self.running.is_some();
         let has_transaction = self.backend.is_some() && !self.is_idle();
-        !self.is_parked && (has_request || has_transaction || self.awaits_close)
+        has_request || has_transaction || self.awaits_close
     }
 
     /// Forgets its part in the last run.
@@ -334,7 +330,6 @@ impl Connection {
         self.process = process;
         self.label = None;
         self.number = None;
-        self.is_parked = false;
         self.was_released = false;
         self.has_finished = false;
     }

@@ -30,7 +30,7 @@ const POSTGRES_PREPARED: &str = "SELECT name FROM pg_prepared_statements WHERE N
 const MYSQL_STATE: &str =
     "SELECT CAST(CONCAT('USE `', REPLACE(DATABASE(), '`', '``'), '`') AS CHAR)";
 
-/// What is needed to resume a session.
+/// The state that resuming a session restores.
 #[derive(Debug, Default)]
 pub(crate) struct SessionState {
     statements: Vec<String>,

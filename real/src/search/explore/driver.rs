@@ -13,6 +13,7 @@ use crate::proxy::runner::Histories;
 use crate::proxy::{Halt, Proxy, ProxyError};
 use crate::search::Orders;
 use crate::search::outcome::{Baseline, Perturbation};
+use crate::search::warm::Monitor;
 
 /// The note of a search that passes although a statement was the victim of a deadlock.
 const DEADLOCK_NOTE: &str = "a deadlock can occur, and is retried or handled";
@@ -117,7 +118,7 @@ impl Explorer<'_> {
         if let Some(violation) = ending? {
             return Ok(Verdict::from(violation));
         }
-        if precedent.is_none() && self.monitor.is_some_and(|own| own.wants_repetition()) {
+        if precedent.is_none() && self.monitor.is_some_and(|own| own.is_warm()) {
             let mut serial = self.serial_runs(database, None);
             // Otherwise what only the second request of an order leaves in memory might never show.
             if let Startup::Kept { is_exchanged } = &mut serial.policy.startup {
@@ -144,6 +145,7 @@ impl Explorer<'_> {
         while (extent == Extent::All || self.failing_order().is_some())
             && let Some(prefix) = self.next_prefix()?
         {
+            self.monitor.map_or(Ok(()), Monitor::check_time_slice)?;
             let result = self.judge_order(database, histories, baseline, &prefix);
             on_run(&self.progress.counts);
             if self.is_brisk() {

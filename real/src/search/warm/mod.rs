@@ -4,15 +4,18 @@
 //! [`Monitor`] looks for [`Symptom`]s of that in every run. After one, the race is attempted again: after a
 //! login, on a new pair, and finally with new processes for every run. A finding must also occur on a
 //! second pair, between two serial runs that have the expected outcome there.
+//!
+//! A difference between serial runs is a symptom only if two runs on new processes do not have it too.
 
 mod login;
 mod monitor;
 mod symptoms;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use rowlock_model::http::Request;
 use rowlock_model::verdict::{Counts, Exploration};
@@ -26,18 +29,14 @@ pub(super) use self::symptoms::Symptom;
 use super::{LazyTable, Learned, SearchOptions, explore, lazy};
 use crate::proxy::ProxyError;
 use crate::proxy::database::Database;
-use crate::proxy::warm::{Logins, Pair, Shape};
-
-/// How often a race is attempted again because a timer has been discovered that may have disturbed it.
-/// A server may have dozens that first fire soon after its start, and new instances would only repeat that.
-const TIMER_RETRIES: u32 = 20;
+use crate::proxy::warm::{Logins, Pair};
 
 /// A request as a test has sent it.
 #[derive(Clone, Debug)]
 pub struct RecordedRequest {
     /// Its position among all recorded requests.
     pub number: usize,
-    /// What was sent.
+    /// Its method, path, headers and body.
     pub request: Request,
     /// The rows before it, as in [`Survey::rows`](super::Survey::rows).
     pub rows: Arc<str>,
@@ -55,7 +54,7 @@ impl RecordedRequest {
     }
 }
 
-/// What a test has recorded about the request of a process whose server is a command.
+/// The record that a test has made of the request of a process whose server is a command.
 #[derive(Clone, Debug)]
 pub struct Recording {
     /// The request.
@@ -76,54 +75,72 @@ impl Recording {
     }
 }
 
-/// What is known about the command whose instances are the two processes of a survey. All surveys of one
+/// The command whose instances are the two processes of a survey. All surveys of one
 /// [`Proxy`](crate::proxy::Proxy) must have the same command.
 #[derive(Clone, Debug)]
 pub struct ServerCommand {
     /// The request of each process.
     pub recordings: Vec<Recording>,
     /// Is shared by all its surveys, which add to it.
-    pub lessons: Rc<RefCell<Lessons>>,
+    pub profile: Rc<RefCell<ServerProfile>>,
+    /// Present if other races are waiting for their first runs.
+    pub time_slice: Option<Rc<TimeSlice>>,
 }
 
-/// What earlier races have shown about a server.
+/// The time that a race may take while others are waiting. Unlike an interrupt, its end takes effect only
+/// between two orders, which keeps the servers running. It also ends when the race turns out to need new
+/// processes for every run.
+#[derive(Debug)]
+pub struct TimeSlice {
+    end: Instant,
+    has_yielded: Cell<bool>,
+}
+
+impl TimeSlice {
+    /// Creates a slice that ends at this time.
+    pub fn until(end: Instant) -> TimeSlice {
+        TimeSlice {
+            end,
+            has_yielded: Cell::new(false),
+        }
+    }
+
+    /// Returns whether the race has been stopped in favor of the others.
+    pub fn has_yielded(&self) -> bool {
+        self.has_yielded.get()
+    }
+}
+
+/// The numbers of the two requests of a race.
+type RaceKey = Vec<usize>;
+
+fn race_key(recordings: &[Recording]) -> RaceKey {
+    recordings.iter().map(|each| each.own.number).collect()
+}
+
+/// The behavior of a server that earlier races have revealed.
 #[derive(Clone, Debug, Default)]
-pub struct Lessons {
+pub struct ServerProfile {
     /// Which [set of requests](Recording::login) an instance needs first.
     login_depth: usize,
     /// The numbers of the requests that depart from their tests on new processes too.
     irreproducible: BTreeSet<usize>,
     /// The columns whose values vary on new processes too.
     generated: BTreeSet<Column>,
-    /// The statements of timers that a request sends too, each with its number.
-    claims: BTreeSet<(usize, Shape)>,
+    /// The differences between the control runs on new processes, for each race that has had those.
+    controls: BTreeMap<RaceKey, Vec<Symptom>>,
+    /// The races that need new processes for every run, each with the reason.
+    cold: BTreeMap<RaceKey, Symptom>,
 }
 
-impl Lessons {
-    /// Returns the statements of timers that some requests send too.
-    fn claimed_by(&self, recordings: &[Recording]) -> BTreeSet<Shape> {
-        let is_raced = |number: usize| recordings.iter().any(|each| each.own.number == number);
-        let claims = self.claims.iter().filter(|(number, _)| is_raced(*number));
-        claims.map(|(_, shape)| shape.clone()).collect()
-    }
-
-    /// Adds the statements of each request, by its number. Returns whether any is new.
-    fn add_claims(&mut self, claims: BTreeMap<usize, BTreeSet<Shape>>) -> bool {
-        let known = self.claims.len();
-        for (number, shapes) in claims {
-            self.claims
-                .extend(shapes.into_iter().map(|shape| (number, shape)));
-        }
-        self.claims.len() > known
-    }
-
+impl ServerProfile {
     /// Forgets that a request cannot be reproduced, unless the same race has shown it from `other` rows too.
-    pub fn retain_confirmed(&mut self, other: &Lessons) {
+    pub fn retain_confirmed(&mut self, other: &ServerProfile) {
         self.irreproducible = &self.irreproducible & &other.irreproducible;
     }
 }
 
-/// Which processes serve the runs of a race.
+/// The processes that serve the runs of a race.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Mode {
     /// The same ones.
@@ -133,7 +150,7 @@ enum Mode {
     Cold(Symptom),
 }
 
-/// What the trials of fixes take over from the search of their race.
+/// The state that the trials of fixes take over from the search of their race.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inheritance {
     mode: Mode,
@@ -141,7 +158,7 @@ pub(super) struct Inheritance {
 }
 
 impl Inheritance {
-    /// Says what the servers did that made new processes necessary, if they were.
+    /// Describes the symptom that has made new processes necessary, if any.
     pub(super) fn cold_reason(&self) -> Option<String> {
         match &self.mode {
             Mode::Warm => None,
@@ -151,7 +168,7 @@ impl Inheritance {
 }
 
 impl Monitor<'_> {
-    /// Returns what trials need to know about this attempt.
+    /// Returns the state of this attempt that its trials need.
     pub(super) fn inheritance(&self) -> Inheritance {
         Inheritance {
             mode: self.mode.clone(),
@@ -165,7 +182,8 @@ struct Attempts<'a> {
     case: &'a Case,
     options: &'a SearchOptions<'a>,
     recordings: &'a [Recording],
-    lessons: &'a RefCell<Lessons>,
+    profile: &'a RefCell<ServerProfile>,
+    time_slice: Option<&'a TimeSlice>,
     start: Inheritance,
     excused: BTreeSet<usize>,
     /// Whether the pair has served no other race.
@@ -184,38 +202,40 @@ pub(super) fn explore(
     on_run: &mut dyn FnMut(&Counts),
 ) -> Result<(Exploration, Learned), ProxyError> {
     let recordings = &command.recordings;
-    let lessons = &*command.lessons;
+    let profile = &*command.profile;
     let precedent = options.trial.as_ref().and_then(|trial| trial.precedent);
     let is_irreproducible = |process: &usize| {
         let number = recordings[*process].own.number;
-        lessons.borrow().irreproducible.contains(&number)
+        profile.borrow().irreproducible.contains(&number)
     };
     let mut attempts = Attempts {
         case,
         options,
         recordings,
-        lessons,
+        profile,
+        time_slice: command.time_slice.as_deref(),
         start: precedent.map(|own| own.servers.clone()).unwrap_or_default(),
         excused: (0..recordings.len()).filter(is_irreproducible).collect(),
         is_pair_new: !database.servers.get_mut().pair(false).is_running(),
-        usual_depth: lessons.borrow().login_depth,
+        usual_depth: profile.borrow().login_depth,
         untried_depths: Vec::new(),
     };
     attempts.untried_depths = attempts.depths();
-    let timers = |database: &Database| database.servers.borrow().background.statements.len();
-    let mut retries = 0..TIMER_RETRIES;
+    let known_symptom = profile.borrow().cold.get(&race_key(recordings)).cloned();
+    if let (None, Some(symptom)) = (precedent, known_symptom) {
+        attempts.start.mode = Mode::Cold(symptom);
+    }
     loop {
         let monitor = attempts.monitor();
-        let known_timers = timers(database);
-        database.servers.get_mut().background.claimed = lessons.borrow().claimed_by(recordings);
         let result = explore::explore(database, case, options, Some(&monitor), on_run);
         match monitor.symptom.take() {
             Some(_) if lazy::is_void(database) => return result,
-            Some(_) if timers(database) > known_timers && retries.next().is_some() => {}
-            Some(symptom) => attempts.treat(database, symptom),
-            // The runs have lacked those statements.
-            None if (options.interrupt)().is_continue()
-                && lessons.borrow_mut().add_claims(monitor.claims()) => {}
+            Some(symptom) => {
+                attempts.treat(database, symptom);
+                if attempts.monitor().check_time_slice().is_err() {
+                    return result;
+                }
+            }
             None if monitor.is_warm() => return result,
             None => {
                 let servers = database.servers.get_mut();
@@ -233,12 +253,11 @@ impl<'a> Attempts<'a> {
         Monitor {
             recordings: self.recordings,
             mode: self.start.mode.clone(),
-            lessons: self.lessons,
+            profile: self.profile,
             excused: self.excused.clone(),
             samples: RefCell::new(self.start.samples.clone()),
             symptom: RefCell::default(),
-            constant: RefCell::default(),
-            withheld: RefCell::default(),
+            time_slice: self.time_slice,
             accesses: RefCell::default(),
         }
     }
@@ -256,13 +275,13 @@ impl<'a> Attempts<'a> {
     }
 
     fn set_depth(&mut self, database: &mut Database, depth: usize) {
-        self.lessons.borrow_mut().login_depth = depth;
+        self.profile.borrow_mut().login_depth = depth;
         for seat in database.servers.get_mut().seats() {
             seat.logins = Logins::default();
         }
     }
 
-    /// Returns whether a request does what it did in its test if it starts from the rows that it had there.
+    /// Returns whether a request behaves as in its test if it starts from the rows that it had there.
     fn is_reproducible(&self, database: &mut Database, process: usize) -> bool {
         let monitor = self.monitor();
         let recording = &self.recordings[process];
@@ -280,7 +299,7 @@ impl<'a> Attempts<'a> {
         sent.unwrap_or(false)
     }
 
-    /// Changes what the next attempt does differently. Each change can be made only a few times, and new
+    /// Changes the conditions for the next attempt. Each change can be made only a few times, and new
     /// processes have no symptoms.
     fn treat(&mut self, database: &mut Database, symptom: Symptom) {
         if let Symptom::Departure {
@@ -303,13 +322,18 @@ impl<'a> Attempts<'a> {
             }
             if self.is_pair_new && is_instance_new {
                 let number = self.recordings[process].own.number;
-                self.lessons.borrow_mut().irreproducible.insert(number);
+                self.profile.borrow_mut().irreproducible.insert(number);
                 self.excused.insert(process);
                 return;
             }
         }
         *database.servers.get_mut().pair(false) = Pair::default();
         if std::mem::replace(&mut self.is_pair_new, true) {
+            // A fix may be the cause.
+            if self.options.trial.is_none() {
+                let cold = &mut self.profile.borrow_mut().cold;
+                cold.insert(race_key(self.recordings), symptom.clone());
+            }
             self.start.mode = Mode::Cold(symptom);
         } else {
             self.untried_depths = self.depths();
@@ -323,12 +347,12 @@ mod tests {
 
     #[test]
     fn a_request_is_irreproducible_only_if_it_is_from_both_sets_of_rows() {
-        let lessons = |numbers: [usize; 2]| Lessons {
+        let profile = |numbers: [usize; 2]| ServerProfile {
             irreproducible: numbers.into(),
-            ..Lessons::default()
+            ..ServerProfile::default()
         };
-        let mut first = lessons([1, 2]);
-        first.retain_confirmed(&lessons([2, 3]));
+        let mut first = profile([1, 2]);
+        first.retain_confirmed(&profile([2, 3]));
         assert_eq!(first.irreproducible, [2].into());
     }
 }

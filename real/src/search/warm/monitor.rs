@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use std::time::Instant;
 
 use rowlock_model::schedule::{Choice, StatementKind};
 use rowlock_model::sql_text::{self, Verb, fold};
@@ -12,10 +13,10 @@ use rowlock_oracle::{KnownTurn, Run, TurnPosition};
 use rowlock_scenarios::Case;
 
 use super::symptoms::{Access, Column, Sample, Symptom, differences, skipped_table, tables_read};
-use super::{Lessons, Mode, Recording, login};
+use super::{Mode, Recording, ServerProfile, TimeSlice, login, race_key};
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Startup};
-use crate::proxy::warm::{Pair, Shape};
+use crate::proxy::warm::Pair;
 use crate::proxy::{Halt, Interrupt, check_interrupt};
 use crate::search::reduction::Analysis;
 
@@ -27,7 +28,7 @@ FROM pg_constraint JOIN pg_class t ON t.oid = conrelid
     JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
 WHERE contype IN ('p', 'f')";
 
-/// What the requests of a race have done so far, each by the name of its group.
+/// The statements of the requests of a race so far, each by the name of its group.
 #[derive(Clone, Debug, Default)]
 pub(in crate::search) struct Samples(BTreeMap<Arc<str>, Vec<Sample>>);
 
@@ -35,17 +36,13 @@ pub(in crate::search) struct Samples(BTreeMap<Arc<str>, Vec<Sample>>);
 pub(in crate::search) struct Monitor<'a> {
     pub(super) recordings: &'a [Recording],
     pub(super) mode: Mode,
-    pub(super) lessons: &'a RefCell<Lessons>,
+    pub(super) profile: &'a RefCell<ServerProfile>,
     /// The processes whose departures from their tests are known to have another cause.
     pub(super) excused: BTreeSet<usize>,
     pub(super) samples: RefCell<Samples>,
     /// The first symptom. No run starts after it.
     pub(super) symptom: RefCell<Option<Symptom>>,
-    /// For the number of each request, the statements of its recording that it has sent in every run.
-    /// They are its own: a timer only sometimes fires just while its server reacts to an input.
-    pub(super) constant: RefCell<BTreeMap<usize, BTreeSet<Shape>>>,
-    /// The statements that were still parked at the end of some run, although they had a cause in it.
-    pub(super) withheld: RefCell<BTreeSet<Shape>>,
+    pub(super) time_slice: Option<&'a TimeSlice>,
     /// The access of each statement that has been seen, unless it involves only its session.
     pub(super) accesses: RefCell<BTreeMap<String, Option<Arc<Access>>>>,
 }
@@ -79,13 +76,8 @@ impl Monitor<'_> {
         self.mode == Mode::Warm
     }
 
-    /// Returns whether the first serial order is to be repeated after the search.
-    pub(in crate::search) fn wants_repetition(&self) -> bool {
-        matches!(self.mode, Mode::Warm | Mode::Cold(Symptom::Drift(_)))
-    }
-
     fn logs_in(&self) -> bool {
-        let depth = self.lessons.borrow().login_depth;
+        let depth = self.profile.borrow().login_depth;
         let mut recordings = self.recordings.iter();
         recordings.any(|own| !own.login(depth).is_empty())
     }
@@ -100,6 +92,17 @@ impl Monitor<'_> {
     pub(in crate::search) fn check(&self) -> Result<(), Halt> {
         let symptom = self.symptom.borrow().clone();
         symptom.map_or(Ok(()), |symptom| Err(self.raise(symptom)))
+    }
+
+    /// Fails if the race is to make way for others, because its [`TimeSlice`] has ended.
+    pub(in crate::search) fn check_time_slice(&self) -> Result<(), Halt> {
+        match self.time_slice {
+            Some(slice) if !self.is_warm() || Instant::now() > slice.end => {
+                slice.has_yielded.set(true);
+                Err(Halt::Limit("other races are waiting".to_owned()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Stops the pair with the stack logger, and forgets the symptom that it may have caused.
@@ -121,7 +124,7 @@ impl Monitor<'_> {
         if !self.is_warm() {
             *database.servers.get_mut().pair(policy.logs_stacks) = Pair::default();
         }
-        let depth = self.lessons.borrow().login_depth;
+        let depth = self.profile.borrow().login_depth;
         login::log_in(database, case, policy, (self.recordings, depth), interrupt)
     }
 
@@ -137,10 +140,8 @@ impl Monitor<'_> {
 
     /// Returns the accesses that the request of a process has made in its test.
     fn recorded(&self, run: &Execution<'_>, process: usize) -> Vec<Arc<Access>> {
-        let servers = run.database.servers.borrow();
         let statements = self.recordings[process].statements.iter();
-        let own = statements.filter(|sql| !servers.background.contains(sql, run.dialect()));
-        own.filter_map(|sql| self.access(run, sql)).collect()
+        statements.filter_map(|sql| self.access(run, sql)).collect()
     }
 
     /// Returns the tables that the requests have written, in their tests or since.
@@ -152,7 +153,7 @@ impl Monitor<'_> {
         all.filter_map(|access| access.target.clone()).collect()
     }
 
-    /// Returns what a process has done in a run, and whether all its statements have succeeded.
+    /// Returns the statements of a process in a run, and whether all of them have succeeded.
     fn sample(&self, run: &Execution<'_>, process: usize) -> (Sample, bool) {
         let mut sample = Sample::new();
         let mut has_succeeded = true;
@@ -186,23 +187,6 @@ impl Monitor<'_> {
         tables_read(&self.recorded(run, process), &written).is_subset(&read)
     }
 
-    /// Returns a turn without the tables that timers write. One may have fired while it was recorded.
-    fn without_background(&self, run: &Execution<'_>, turn: &KnownTurn) -> KnownTurn {
-        let servers = run.database.servers.borrow();
-        let statements = servers.background.statements.iter();
-        let accesses = statements.filter_map(|sql| self.access(run, sql));
-        let written = BTreeSet::from_iter(accesses.filter_map(|access| access.target.clone()));
-        let mut turn = turn.clone();
-        let had_targets = !turn.targets.is_empty();
-        turn.targets
-            .retain(|table| !written.contains(&*fold(table)));
-        if had_targets && turn.targets.is_empty() {
-            let recorded = self.recorded(run, turn.process);
-            turn.writes &= recorded.iter().any(|access| access.target.is_some());
-        }
-        turn
-    }
-
     /// Does [`Execution::check_turn`] for the turn at `position` in its order, unless the way in which
     /// the request has departed from its test may be a symptom.
     pub(in crate::search) fn check_turn(
@@ -213,7 +197,7 @@ impl Monitor<'_> {
         position: usize,
     ) -> Result<bool, Halt> {
         let process = turn.process;
-        let checked = run.check_turn(case, &self.without_background(run, turn));
+        let checked = run.check_turn(case, turn);
         // A fix may be the cause.
         let is_excused = self.excused.contains(&process) || run.policy.rewriter.is_some();
         let is_as_recorded = matches!(checked, Ok(true)) && self.has_read_as_recorded(run, process);
@@ -230,50 +214,8 @@ impl Monitor<'_> {
         }))
     }
 
-    /// Notes what the requests have sent in a run, and what it has ended without.
-    fn note_statements(&self, run: &Execution<'_>) {
-        let shape = |sql: &str| Shape::of(sql, run.dialect());
-        let mut sent = BTreeMap::<usize, BTreeSet<Shape>>::new();
-        for (process, recording) in self.recordings.iter().enumerate() {
-            let server = &run.members[process].server;
-            let response = server.responses.first();
-            if response.is_none_or(|response| response.status != Ok(recording.status)) {
-                continue;
-            }
-            let mut own = BTreeSet::from_iter(server.withheld.iter().map(|sql| shape(sql)));
-            self.withheld.borrow_mut().extend(own.iter().cloned());
-            // A statement is not parked until a timer has been seen to send it.
-            for event in &run.events {
-                if let (Choice::Step(owner, _), Some(statement)) = (event.choice, &event.statement)
-                    && usize::from(owner.0) == process
-                {
-                    own.insert(shape(&statement.sql));
-                }
-            }
-            let recorded = recording.statements.iter().map(|sql| shape(sql));
-            let shapes = sent.entry(recording.own.number).or_default();
-            shapes.extend(recorded.filter(|shape| own.contains(shape)));
-        }
-        let mut constant = self.constant.borrow_mut();
-        for (number, shapes) in sent {
-            let earlier = constant.entry(number).or_insert_with(|| shapes.clone());
-            earlier.retain(|shape| shapes.contains(shape));
-        }
-    }
-
-    /// Returns the statements of each request, by its number, that have been mistaken for a timer's.
-    pub(super) fn claims(&self) -> BTreeMap<usize, BTreeSet<Shape>> {
-        let withheld = self.withheld.borrow();
-        let constant = self.constant.borrow();
-        let requests = constant.iter();
-        requests
-            .map(|(number, shapes)| (*number, shapes & &*withheld))
-            .collect()
-    }
-
     /// Compares the statements of a run that has ended with those of the earlier ones.
     pub(in crate::search) fn inspect(&self, run: &Execution<'_>) -> Result<(), Halt> {
-        self.note_statements(run);
         if !self.is_warm() {
             return Ok(());
         }
@@ -290,8 +232,7 @@ impl Monitor<'_> {
             }
             let mut samples = self.samples.borrow_mut();
             let earlier = samples.0.entry(Arc::clone(&member.group)).or_default();
-            let recorded = self.recorded(run, process);
-            let skipped = |own: &Sample| skipped_table(own, &sample, &recorded, &written);
+            let skipped = |own: &Sample| skipped_table(own, &sample, &written);
             if let Some(table) = earlier.iter().find_map(skipped) {
                 return Err(self.raise(Symptom::Skipped(table)));
             }
@@ -303,27 +244,67 @@ impl Monitor<'_> {
         Ok(())
     }
 
-    /// Compares a repetition of the first serial order with the `first` run of it. If new processes have
-    /// served both, their differences are no symptoms, now or later.
-    pub(in crate::search) fn compare(
+    /// Returns the differences between two runs of the first serial order, apart from those that new
+    /// processes are known to have too.
+    fn symptoms(
         &self,
         database: &Database,
         case: &Case,
         [first, later]: [&Run; 2],
-    ) -> Result<(), Halt> {
-        let generated = &mut self.lessons.borrow_mut().generated;
-        for symptom in differences(first, later, &case.ignore) {
-            match symptom {
-                Symptom::Drift(column) if !self.is_warm() => drop(generated.insert(column)),
-                Symptom::Drift(column) if generated.contains(&column) => {}
-                Symptom::Drift(column) if pooled_keys(database).contains(&column) => {
-                    generated.insert(column);
-                }
-                symptom if self.is_warm() => return Err(self.raise(symptom)),
-                _ => {}
+    ) -> Vec<Symptom> {
+        let mut symptoms = differences(first, later, &case.ignore);
+        if symptoms.is_empty() {
+            return symptoms;
+        }
+        let profile = self.profile.borrow();
+        let keys = pooled_keys(database);
+        let control = profile.controls.get(&race_key(self.recordings));
+        symptoms.retain(|symptom| match symptom {
+            Symptom::Drift(column) => !profile.generated.contains(column) && !keys.contains(column),
+            other => !control.is_some_and(|known| known.contains(other)),
+        });
+        symptoms
+    }
+
+    /// Returns whether a repetition of the first serial order differs from the `first` run of it, and it is
+    /// not yet known whether new processes would differ too.
+    pub(in crate::search) fn needs_control(
+        &self,
+        database: &Database,
+        case: &Case,
+        runs: [&Run; 2],
+    ) -> bool {
+        let has_control = self
+            .profile
+            .borrow()
+            .controls
+            .contains_key(&race_key(self.recordings));
+        !has_control && !self.symptoms(database, case, runs).is_empty()
+    }
+
+    /// Takes note of two runs of the first serial order, each on new processes.
+    pub(in crate::search) fn add_control(&self, case: &Case, [first, later]: [&Run; 2]) {
+        let differences = differences(first, later, &case.ignore);
+        let mut profile = self.profile.borrow_mut();
+        for difference in &differences {
+            if let Symptom::Drift(column) = difference {
+                profile.generated.insert(column.clone());
             }
         }
-        Ok(())
+        profile
+            .controls
+            .insert(race_key(self.recordings), differences);
+    }
+
+    /// Fails if a repetition of the first serial order has a symptom, compared with the first run of it.
+    pub(in crate::search) fn compare(
+        &self,
+        database: &Database,
+        case: &Case,
+        runs: [&Run; 2],
+    ) -> Result<(), Halt> {
+        let symptom = self.symptoms(database, case, runs).into_iter().next();
+        symptom.map_or(Ok(()), |symptom| Err(self.raise(symptom)))
     }
 }
 

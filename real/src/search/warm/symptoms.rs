@@ -4,11 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use rowlock_oracle::tokens::{SECOND, rewrite_text};
+use rowlock_oracle::tokens::rewrite_text;
 use rowlock_oracle::{Run, Table, compared_columns};
-
-/// How far from a run a number that counts time since 1970 may be, in microseconds.
-const YEAR_MICROS: f64 = (366 * 24 * 3600 * SECOND) as f64;
 
 /// How often a random token changes between letters and digits, or to a capital, at least.
 const RANDOM_CHANGES: usize = 3;
@@ -19,7 +16,7 @@ pub(super) type Column = (Arc<str>, Arc<str>);
 /// A sign of state in the memory of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::search) enum Symptom {
-    /// A request has not done what it did in its test.
+    /// A request has not behaved as it did in its test.
     Departure {
         process: usize,
         /// Whether it started from the same rows as there.
@@ -64,11 +61,10 @@ pub(super) type Sample = Vec<(Arc<Access>, u64)>;
 
 /// Returns a table among `written` that a request has used in an `earlier` run, and should have used in a
 /// `later` one too, because it has had the same results up to that statement. A server may well cache
-/// the other tables. Only the `recorded` accesses are missed: a timer may have made any other.
+/// the other tables.
 pub(super) fn skipped_table(
     earlier: &Sample,
     later: &Sample,
-    recorded: &[Arc<Access>],
     written: &BTreeSet<Arc<str>>,
 ) -> Option<Arc<str>> {
     let mut unmatched = Vec::from_iter(later);
@@ -83,7 +79,6 @@ pub(super) fn skipped_table(
         {
             Some(at) if unmatched.remove(at).1 == *result => {}
             Some(_) => return None,
-            None if !recorded.contains(access) => {}
             None => {
                 let read = || access.tables.intersection(written).next();
                 if let Some(table) = access.target.as_ref().or_else(read) {
@@ -114,24 +109,17 @@ fn looks_random(word: &str) -> bool {
     word.as_bytes().windows(2).filter(is_change).count() >= RANDOM_CHANGES
 }
 
-/// Returns a value without its UUIDs, its random tokens and its times. What else varies has to be shown
-/// to vary on new processes too.
-fn stable_part(text: &str, now_micros: i64) -> String {
+/// Returns a value without its UUIDs, its timestamps and its random tokens. Nearly every request writes
+/// some, and control runs for each column would start the server more often than all the races do.
+fn stable_part(text: &str) -> String {
     let text = rewrite_text(text, &|_| Some(String::new()));
     let words = text.split(|c: char| c.is_whitespace() || "\"',;{}[]()".contains(c));
-    let text = Vec::from_iter(words.filter(|word| !looks_random(word))).join(" ");
-    let is_unix_time = |number: f64| {
-        let mut units = [1e6, 1e3, 1.0].into_iter();
-        units.any(|micros| (number * micros - now_micros as f64).abs() < YEAR_MICROS)
-    };
-    let numbers = text.split(|c: char| !c.is_ascii_digit() && c != '.');
-    let times = numbers.filter(|number| number.parse().is_ok_and(is_unix_time));
-    times.fold(text.clone(), |rest, time| rest.replacen(time, "", 1))
+    Vec::from_iter(words.filter(|word| !looks_random(word))).join(" ")
 }
 
 /// Returns the stable part of each value in a column, in sorted order.
-fn stable_parts(table: &Table, column: usize, now_micros: i64) -> Vec<String> {
-    let part = |row: &rowlock_model::Row| stable_part(&row[column].to_string(), now_micros);
+fn stable_parts(table: &Table, column: usize) -> Vec<String> {
+    let part = |row: &rowlock_model::Row| stable_part(&row[column].to_string());
     let mut all = Vec::from_iter(table.rows.iter().map(part));
     all.sort();
     all
@@ -155,7 +143,7 @@ pub(super) fn differences(first: &Run, later: &Run, ignore: &[String]) -> Vec<Sy
             return vec![Symptom::OtherOutcome];
         }
         for (at, column) in ours.columns.iter().enumerate() {
-            let parts = |table| stable_parts(table, at, first.start_micros);
+            let parts = |table| stable_parts(table, at);
             if compared.contains(column) && parts(ours) != parts(theirs) {
                 symptoms.push(Symptom::Drift((Arc::clone(&ours.name), Arc::clone(column))));
             }
@@ -186,25 +174,13 @@ mod tests {
     fn a_statement_is_missed_only_if_the_results_before_it_are_the_same() {
         let earlier = sample(&[("setting", 1), ("user", 2), ("seat", 3), ("!seat", 4)]);
         let written = ["seat".into()].into();
-        let recorded = Vec::from_iter(earlier.iter().map(|(access, _)| Arc::clone(access)));
-        let is_skipped =
-            |later: &[_]| skipped_table(&earlier, &sample(later), &recorded, &written).is_some();
+        let is_skipped = |later: &[_]| skipped_table(&earlier, &sample(later), &written).is_some();
         assert!(!is_skipped(&[("user", 2), ("seat", 3), ("!seat", 4)]));
         assert!(!is_skipped(&[("user", 2), ("seat", 9)]));
         assert!(!is_skipped(&[("user", 9)]));
         assert!(is_skipped(&[("user", 2), ("!seat", 9)]));
         assert!(is_skipped(&[("user", 2), ("seat", 3)]));
         assert!(is_skipped(&[]));
-    }
-
-    #[test]
-    fn the_statement_of_a_timer_is_not_missed() {
-        let earlier = sample(&[("!metric", 0), ("!seat", 1)]);
-        let recorded = [Arc::clone(&earlier[1].0)];
-        let written = ["metric".into(), "seat".into()].into();
-        let skipped = |later: &[_]| skipped_table(&earlier, &sample(later), &recorded, &written);
-        assert_eq!(skipped(&[("!seat", 1)]), None);
-        assert_eq!(skipped(&[]), Some("seat".into()));
     }
 
     #[test]
@@ -218,14 +194,12 @@ mod tests {
             }],
             events: Vec::new(),
             processes: Vec::new(),
-            start_micros: 1_767_261_600 * SECOND,
+            start_micros: 0,
             end_micros: 0,
         };
         let drifts = |a, b| !differences(&run(a), &run(b), &[]).is_empty();
         assert!(!drifts("2026-01-01 10:00:00.5", "2026-01-01 10:00:01.25"));
         assert!(!drifts("token a8f3k2l9x0", "token 9d8c7b6a5f"));
-        assert!(!drifts("1767261600", "1767261601"));
-        assert!(!drifts("sku-1767261600123", "sku-1767261601456"));
         assert!(drifts("approved", "rejected"));
         assert!(drifts("INV-1001", "INV-1002"));
         assert!(drifts("5000000000", "5000000010"));

@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use rowlock_engine::protocol::ClientRequest;
 use rowlock_explorer::TimeUse;
+use rowlock_program::unix_time::UnixTime;
 
 use super::effects::{effects, hash_of, kind_of};
 use super::seed_sweep::bind_symbols;
@@ -30,17 +31,14 @@ const ROUND_LIMITS: [i64; 15] = [
     1, 2, 3, 5, 10, 15, 20, 30, 45, 60, 120, 300, 600, 900, 1_800,
 ];
 
-/// The greatest distance from the clock at which a number is taken for a time, in microseconds.
-const EPOCH_DISTANCE_MAX: f64 = 86_400e6;
-
 /// Returns how many microseconds after `now` each number of a request is that stands for a time. It
 /// does if it is close to the clock in some unit.
 fn numeric_offsets(request: &ClientRequest, now: i64) -> Vec<f64> {
     let text = describe_request(request);
     let words = text.split(|c: char| !c.is_ascii_digit() && c != '.');
     let numbers = words.filter_map(|word| word.parse::<f64>().ok());
-    let offsets = numbers.flat_map(|n| [1e6, 1e3, 1.0, 1e-3].map(|unit| n * unit - now as f64));
-    offsets.filter(|at| at.abs() < EPOCH_DISTANCE_MAX).collect()
+    let times = numbers.filter_map(|number| UnixTime::near(number, now));
+    times.map(|time| time.micros - now as f64).collect()
 }
 
 /// What the late runs of a program have shown.

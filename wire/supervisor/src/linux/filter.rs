@@ -15,10 +15,21 @@ use super::ipc::{IPC, SIGNALS};
 use super::time::{Timeout, UNAVAILABLE, WAITS};
 use crate::Environment;
 
-const TIME: [i64; 11] = [
+const CLOCKS: [i64; 3] = [
     libc::SYS_clock_gettime,
     libc::SYS_gettimeofday,
     libc::SYS_time,
+];
+
+/// The clocks by which runtimes decide whether a timer is due.
+const MONOTONIC_CLOCKS: [i32; 4] = [
+    libc::CLOCK_MONOTONIC,
+    libc::CLOCK_MONOTONIC_RAW,
+    libc::CLOCK_MONOTONIC_COARSE,
+    libc::CLOCK_BOOTTIME,
+];
+
+const TIMERS: [i64; 8] = [
     libc::SYS_alarm,
     libc::SYS_setitimer,
     libc::SYS_getitimer,
@@ -37,9 +48,11 @@ const IDENTITY: [i64; 5] = [
     libc::SYS_waitid,
 ];
 
-/// Compiles the filter for the network, and for the virtual environment and the view if there are any.
+/// Compiles the filter for the network, and for the virtual environment, the virtual timers and the view
+/// if there are any.
 pub(super) fn compile(
     environment: Option<Environment>,
+    has_virtual_timers: bool,
     has_view: bool,
 ) -> Result<BpfProgram, BackendError> {
     let differs =
@@ -60,8 +73,16 @@ pub(super) fn compile(
         let always = IDENTITY.into_iter().chain(TAKES_PID);
         rules.extend(always.map(|number| (number, vec![])));
     }
-    if environment.is_some_and(|environment| environment.has_virtual_time) {
-        let always = TIME.into_iter().chain(UNAVAILABLE);
+    let has_virtual_time = environment.is_some_and(|environment| environment.has_virtual_time);
+    if has_virtual_time {
+        rules.extend(CLOCKS.map(|number| (number, vec![])));
+    } else if has_virtual_timers {
+        let readings = MONOTONIC_CLOCKS.map(|clock| rule(0, SeccompCmpOp::Eq, clock));
+        let readings = readings.into_iter().collect::<Result<_, _>>()?;
+        rules.insert(libc::SYS_clock_gettime, readings);
+    }
+    if has_virtual_time || has_virtual_timers {
+        let always = TIMERS.into_iter().chain(UNAVAILABLE);
         rules.extend(always.map(|number| (number, vec![])));
         for (number, timeout, _) in WAITS {
             let rule = match timeout {
@@ -79,13 +100,15 @@ pub(super) fn compile(
     SeccompFilter::new(rules, otherwise, on_match, TargetArch::x86_64)?.try_into()
 }
 
+/// Returns a rule that compares the 32-bit argument at a position with a value.
+fn rule(at: usize, comparison: SeccompCmpOp, value: i32) -> Result<SeccompRule, BackendError> {
+    let length = SeccompCmpArgLen::Dword;
+    let condition = SeccompCondition::new(at as u8, length, comparison, value as u64)?;
+    SeccompRule::new(vec![condition])
+}
+
 /// Returns the rules for the calls with which a program could change something outside itself.
 fn view_rules() -> Result<BTreeMap<i64, Vec<SeccompRule>>, BackendError> {
-    let rule = |at: usize, comparison, value: i32| {
-        let length = SeccompCmpArgLen::Dword;
-        let condition = SeccompCondition::new(at as u8, length, comparison, value as u64)?;
-        SeccompRule::new(vec![condition])
-    };
     let mut rules = BTreeMap::new();
     for (number, operation, _) in CHANGES {
         let mut alternatives = Vec::new();

@@ -117,8 +117,8 @@ impl State {
         }
     }
 
-    /// Hides the vDSO from a program that has just been loaded, and seeds `AT_RANDOM`. The stack
-    /// holds `argc`, two null-terminated lists and the auxiliary vector; see getauxval(3).
+    /// Hides the vDSO from a program that has just been loaded, and seeds `AT_RANDOM` if it has a seed.
+    /// The stack holds `argc`, two null-terminated lists and the auxiliary vector; see getauxval(3).
     pub(super) fn patch_auxiliary_vector(&mut self, tid: Pid) -> nix::Result<()> {
         let memory = Memory(tid);
         let mut address = ptrace::getregs(tid)?.rsp + 8;
@@ -132,7 +132,7 @@ impl State {
             match memory.read_word(address)? {
                 libc::AT_NULL => return Ok(()),
                 libc::AT_SYSINFO_EHDR => memory.write(address, &libc::AT_IGNORE.to_ne_bytes())?,
-                libc::AT_RANDOM => {
+                libc::AT_RANDOM if self.config.environment.is_some() => {
                     self.fill_random(tid, memory.read_word(address + 8)?, 16)?;
                 }
                 _ => {}

@@ -74,7 +74,11 @@ impl Supervisor {
     /// # Errors
     /// Fails as [`Command::spawn`] does, or if the system does not permit supervision.
     pub fn spawn(mut command: Command, config: Config) -> io::Result<Supervisor> {
-        let filter = filter::compile(config.environment, config.view.is_some());
+        let filter = filter::compile(
+            config.environment,
+            config.has_virtual_timers,
+            config.view.is_some(),
+        );
         let filter = filter.map_err(io::Error::other)?;
         if let Some(view) = &config.view {
             view.enter_on_exec(&mut command)?;
@@ -95,7 +99,9 @@ impl Supervisor {
     /// Fails if the filter cannot be compiled.
     pub fn filter(environment: Option<Environment>, has_view: bool) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        for instruction in filter::compile(environment, has_view).map_err(io::Error::other)? {
+        for instruction in
+            filter::compile(environment, false, has_view).map_err(io::Error::other)?
+        {
             bytes.extend(instruction.code.to_ne_bytes());
             bytes.extend([instruction.jt, instruction.jf]);
             bytes.extend(instruction.k.to_ne_bytes());

@@ -321,10 +321,10 @@ impl State {
             .retain(|other, thread| *other == tid || thread.process != tid);
         self.thread(tid).pending = None;
         self.thread(tid).scheduling = Scheduling::Free;
-        match self.config.environment {
-            Some(_) => self.patch_auxiliary_vector(tid),
-            None => Ok(()),
+        if self.config.environment.is_some() || self.config.has_virtual_timers {
+            self.patch_auxiliary_vector(tid)?;
         }
+        Ok(())
     }
 
     fn add_child(&mut self, tid: Pid) -> nix::Result<()> {

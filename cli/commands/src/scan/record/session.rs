@@ -1,5 +1,8 @@
 //! Passes the requests of the traffic command to each instance of the application one at a time, and
 //! waits for all that they cause.
+//!
+//! The timers of the server follow real time between its requests. During one, they fire only while the
+//! server has nothing else to wait for, so that their statements are not attributed to it.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +29,7 @@ const OWN_PORT: Patience = Patience::seconds(2, 300);
 /// The same for a response while other requests wait, which may be what it is waiting for.
 const RESPONSE: Patience = Patience::seconds(2, 30);
 
-/// The same for the work that follows a response, such as a late commit.
+/// The same for the work that follows a response, such as a late commit, and for that of timers.
 const AFTERMATH: Patience = Patience::seconds(0, 2);
 
 /// The number of lines of a program's output that a message shows.
@@ -116,6 +119,8 @@ pub(super) struct Session<'a, 'b> {
     files: Files,
     /// The requests that have not been forwarded, in order of arrival.
     waiting: Vec<Exchange>,
+    /// Whether the server has a request, or is about to get one.
+    is_serving: bool,
     pause: Duration,
 }
 
@@ -136,6 +141,7 @@ impl<'a, 'b> Session<'a, 'b> {
             http,
             tracker,
             waiting: Vec::new(),
+            is_serving: false,
             pause: PAUSES.0,
         };
         let problem = session.await_server()?;
@@ -203,7 +209,11 @@ impl<'a, 'b> Session<'a, 'b> {
             }
             let pause = self.step()?;
             for mut handling in std::mem::take(&mut handled) {
-                handling.timer.idle += self.idle_part(pause, handling.program);
+                let idle = self.idle_part(pause, handling.program);
+                handling.timer.idle += idle;
+                if handling.ending.is_none() && !idle.is_zero() {
+                    self.live.pass_time(handling.program, idle);
+                }
                 let is_over = self.is_over(&mut handling, has_returned);
                 match handling.ending.take_if(|_| is_over) {
                     Some(ending) => self.finish(handling, ending),
@@ -237,12 +247,18 @@ impl<'a, 'b> Session<'a, 'b> {
     }
 
     fn forward(&mut self, exchange: Exchange, traffic: ProgramId) -> Result<Handling, Failure> {
-        self.tracker.read_journal(self.live);
-        self.tracker.begin(self.live, key_of(&exchange));
         let program = match exchange.worker {
             Some(_) => traffic,
             None => self.server,
         };
+        if program == self.server {
+            // The timers that have fired must finish their work first.
+            self.is_serving = true;
+            self.pause = PAUSES.0;
+            self.wait_for(AFTERMATH, |_| false)?;
+        }
+        self.tracker.read_journal(self.live);
+        self.tracker.begin(self.live, key_of(&exchange));
         let earlier_denials = self.live.denials(self.server).len();
         // The traffic command may have written a file for this request.
         self.files
@@ -312,11 +328,18 @@ impl<'a, 'b> Session<'a, 'b> {
             denial,
         };
         self.tracker.end(self.live, &key_of(&exchange), ending);
+        if handling.program == self.server {
+            self.is_serving = false;
+            self.live.catch_up_with_real_time(self.server);
+        }
     }
 
     /// Lets the programs proceed. If they have not, pauses and returns the time that this has taken.
     fn step(&mut self) -> Result<Option<Duration>, Failure> {
         let start = Instant::now();
+        if !self.is_serving {
+            self.live.catch_up_with_real_time(self.server);
+        }
         let is_active = self
             .live
             .advance(&mut |live, sent| self.tracker.inspect(live, sent));
