@@ -112,6 +112,20 @@ def test_flask_with_tests_on_sqlite(assert_finds_the_lost_update, real_server):
     assert_finds_the_lost_update("flask_suite.py", "sqlite://")
 
 
+def test_a_table_that_only_sqlite_accepts_stops_only_its_requests(tmp_path, real_server):
+    command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
+    command += ["sqlite_suite.py", "--rowlock-scan", "--rowlock-on=postgres", "--rowlock-jobs=1"]
+    command += ["--rowlock-format=json", f"--rowlock-output={tmp_path / 'report.json'}"]
+    subprocess.run(command, cwd=SOURCE, env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"})
+    *objects, summary = map(json.loads, (tmp_path / "report.json").read_text().splitlines())
+    alone = {(each["type"], *each["routes"]): each for each in objects if len(each["routes"]) == 1}
+    assert alone["finding", "POST /deposit"]["kind"] == "lost"
+    assert "`visit`" in alone["skipped", "POST /visit"]["reason"]
+    assert '"visit" does not exist' in alone["cut-short", "POST /open"]["reason"]
+    assert summary["failing"] == 1
+    assert "foreign key from `account` to `tag`" in str(summary["notes"])
+
+
 def test_no_secret_is_reported(tmp_path, real_server):
     command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
     command += ["-psecrets_suite", "secrets_suite.py", "--provider-key", "Zq9-option"]
@@ -158,7 +172,7 @@ def test_the_schema_comes_from_the_models_of_the_running_test(is_unique):
     reader = adapter._Adapter()
     with contextlib.closing(engine.raw_connection()) as reader._proxy:
         reader._engine = engine
-        script = reader.schema("postgres")
+        script = reader.schema("postgres").script
     engine.dispose()
     assert "REFERENCES owner (id)" in script
     assert ("UNIQUE" in script) == is_unique

@@ -21,16 +21,30 @@ _DRIVERS = {
 
 # Finalizing one of the parent's pools or sessions could block, or affect the parent.
 _inherited: list[object] = []
+# For an engine of another database, the one whose dialect and pool it gets in a child.
+_substitutes: dict[Any, Any] = {}
 
 
-def prepare(database: str) -> Callable[[], None]:
-    """Finds the engines in the parent, and returns the function that redirects them in a child."""
+def prepare(database: str, *, preloads: bool = False) -> Callable[[], None]:
+    """Finds the engines in the parent, and returns the function that redirects them in a child.
+
+    With `preloads`, the parent also creates what each child would. It must be a disposable process.
+    """
     if "sqlalchemy" not in sys.modules:
         return lambda: None
     # An engine whose constructor failed has no pool.
     engines = [each for each in instances("sqlalchemy.engine", "Engine") if hasattr(each, "pool")]
     registries = [each.registry for each in instances("sqlalchemy.orm", "scoped_session")]
-    return functools.partial(_redirect, vendor_of(database), engines, registries)
+    vendor = vendor_of(database)
+    if preloads:
+        # `_connect` supplies the address.
+        url = import_module("sqlalchemy.engine").make_url(f"{vendor}://")
+        for engine in engines:
+            if not hasattr(engine, "_proxied") and not _is_for(engine.dialect, vendor):
+                _substitutes[engine] = _create(
+                    vendor, _DRIVERS[vendor, engine.dialect.is_async], url
+                )
+    return functools.partial(_redirect, vendor, engines, registries)
 
 
 def instances(module: str, name: str) -> list[Any]:
@@ -125,8 +139,10 @@ def _rebind(engine: Any, vendor: str, url: Any) -> None:
     """Gives an engine an empty pool whose connections lead to `url`."""
     _inherited.append(engine.pool)
     if not _is_for(engine.dialect, vendor):
-        fresh = _create(vendor, _DRIVERS[vendor, engine.dialect.is_async], url)
-        engine.url, engine.dialect, engine.pool = fresh.url, fresh.dialect, fresh.pool
+        drivers = _DRIVERS[vendor, engine.dialect.is_async]
+        fresh = _substitutes.get(engine) or _create(vendor, drivers, url)
+        engine.dialect, engine.pool = fresh.dialect, fresh.pool
+        engine.url = url.set(drivername=fresh.url.drivername)
         return
     engine.url = url.set(drivername=engine.url.drivername)
     engine.pool = engine.pool.recreate()
@@ -137,18 +153,25 @@ def _rebind(engine: Any, vendor: str, url: Any) -> None:
         engine.pool._creator = _create(vendor, (driver,), url).pool._creator
 
 
+@functools.cache
+def _has_dialect(vendor: str, driver: str) -> bool:
+    """SQLAlchemy 1.4 has none for psycopg 3, and searches all installed packages for it."""
+    try:
+        import_module("sqlalchemy.engine").make_url(f"{vendor}+{driver}://").get_dialect()
+    except import_module("sqlalchemy.exc").NoSuchModuleError:
+        return False
+    return True
+
+
 def _create(vendor: str, drivers: tuple[str, ...], url: Any) -> Any:
     """Returns an engine with the first driver that is installed, or else one that fails on use."""
     sqlalchemy = import_module("sqlalchemy")
     usable = []
-    for driver in drivers:
+    for driver in (each for each in drivers if _has_dialect(vendor, each)):
         try:
             return sqlalchemy.create_engine(url.set(drivername=f"{vendor}+{driver}"))
         except ImportError:
             usable.append(driver)
-        except sqlalchemy.exc.NoSuchModuleError:
-            # SQLAlchemy 1.4 has no dialect for psycopg 3.
-            pass
 
     def fail() -> None:
         raise ImportError(f"this engine needs one of these drivers: {', '.join(usable)}")

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::cell::{Cell, OnceCell, RefCell};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -387,6 +388,30 @@ impl Database {
             Harness::Postgres(_) => self.set_up_postgres(case, interrupt),
             Harness::MySql(_) => self.reset(case, interrupt),
         }
+    }
+
+    /// See [`Proxy::refusals`](super::Proxy::refusals).
+    pub(super) fn refusals(
+        &mut self,
+        case: &Case,
+        schema: &[&str],
+        rows: &[&str],
+    ) -> Result<Vec<Option<DbError>>, Halt> {
+        self.forget_setup().map_err(Halt::Error)?;
+        self.setup = None;
+        self.set_up(case, &|| ControlFlow::Continue(()))?;
+        let session = self.connect_observer();
+        let mut session = session.map_err(Halt::server("cannot connect to the server"))?;
+        let definitions = schema.iter().map(|sql| session.query(sql, &[]).err());
+        let mut errors = Vec::from_iter(definitions);
+        let insert = |sql: &&str| insert_rows(&mut session, case.database, sql).err();
+        errors.extend(rows.iter().map(insert));
+        let mut all = errors.iter().flatten();
+        if let Some(error) = all.find(|error| error.class == ErrorClass::ConnectionLost) {
+            return Err(Halt::server("the setup failed")(error.clone()));
+        }
+        session.close(Duration::from_secs(1));
+        Ok(errors)
     }
 
     fn set_up_postgres(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {

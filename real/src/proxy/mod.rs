@@ -40,7 +40,7 @@ use rowlock_scenarios::harness::HarnessError;
 use crate::sandbox::Sandbox;
 use crate::target::Target;
 use database::Database;
-pub use dump::{Catalog, CatalogTable, Query, Rows};
+pub use dump::{Catalog, CatalogTable, Conversion, Query, Rows};
 pub use live::{Live, ProgramId, Sent, SessionId};
 pub use reader::{Place, Reader};
 pub use recording::{Entry, Exchange, TimedEntry};
@@ -203,6 +203,21 @@ impl Proxy {
         let run = execution::Execution::new(&self.database, policy, &mut histories, interrupt);
         let run = run.map_err(Halt::into_error)?;
         Ok(work(&mut Live { run }))
+    }
+
+    /// Runs the statements of `schema` after the setup of `case`, and then those of `rows` without foreign
+    /// keys and triggers. It goes on after an error, and returns that of each statement.
+    ///
+    /// # Errors
+    /// Fails if the server cannot be used.
+    pub fn refusals(
+        &mut self,
+        case: &Case,
+        schema: &[&str],
+        rows: &[&str],
+    ) -> Result<Vec<Option<DbError>>, ProxyError> {
+        let errors = self.database.refusals(case, schema, rows);
+        errors.map_err(Halt::into_error)
     }
 
     /// Declares that the next operation is for the same case as the previous one, so that a saved

@@ -68,6 +68,29 @@ pub(super) fn for_models(schema: &str) -> String {
         .collect()
 }
 
+/// Returns a script that creates those of SQLite's collations that a schema refers to (SQLite manual,
+/// "Collating Sequences"; PostgreSQL manual, "Nondeterministic Collations").
+pub(super) fn collations(schema: &str) -> String {
+    let mut statements = BTreeSet::new();
+    for statement in Statement::batch(schema, Dialect::Postgres) {
+        let tokens = statement.tokens().iter().enumerate().skip(1);
+        for (at, token) in tokens.filter(|(at, _)| statement.is(at - 1, &["collate"])) {
+            let options = match token.name().map(str::to_lowercase).as_deref() {
+                Some("binary") => "locale = 'C'",
+                Some("nocase") => {
+                    "provider = icu, locale = 'und-u-ks-level2', deterministic = false"
+                }
+                _ => continue,
+            };
+            let name = statement.text(at..at + 1);
+            statements.insert(format!(
+                "CREATE COLLATION IF NOT EXISTS {name} ({options});\n"
+            ));
+        }
+    }
+    statements.into_iter().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,6 +9,7 @@ mod aging;
 mod capture;
 mod dump;
 mod extensions;
+mod fitting;
 mod plan;
 mod protocol;
 mod queue;

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
 use super::queue::{Pace, Scan, require_confinement, run};
-use super::state::{Additions, Source, State};
+use super::state::{Additions, Models, Source, State};
 use super::{ScanObserver, ScanOptions, dump};
 use crate::run::Failure;
 use crate::{Dialect, sanitize, supervise};
@@ -155,7 +155,7 @@ enum Question<'a> {
     Query { sql: &'a str },
     /// Asks for the URL of the tests' database.
     Url,
-    /// Asks for a script that creates the tables of the models in a database of this kind.
+    /// Asks for the [`Models`] in a database of this kind.
     Schema { database: &'a str },
 }
 
@@ -277,7 +277,7 @@ impl Source for Client {
         dump::schema(&url)
     }
 
-    fn model_schema(&mut self, target: Dialect) -> Result<String, String> {
+    fn model_schema(&mut self, target: Dialect) -> Result<Models, String> {
         let database = target.name();
         self.ask(&Question::Schema { database })
     }

@@ -39,6 +39,11 @@ impl Vocabulary {
         }
     }
 
+    /// Returns the kind of the tests' database.
+    pub(super) fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
     /// Returns a vocabulary without routines, in which all tables have the same columns.
     pub(super) fn of_tables(tables: &[&str], columns: &[&str]) -> Vocabulary {
         let columns = BTreeSet::from_iter(columns.iter().map(|&column| column.to_owned()));

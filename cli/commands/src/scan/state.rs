@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use rowlock_model::redact;
-use rowlock_real::proxy::{Catalog, CatalogTable};
+use rowlock_real::proxy::{Catalog, CatalogTable, Conversion};
 use rowlock_real::search::LazyTable;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -43,14 +43,17 @@ impl State {
         self.fingerprint == other.fingerprint && self.rows == other.rows
     }
 
+    /// Returns whether the scripts are translations, of which the server may refuse parts.
+    pub(super) fn is_translated(&self) -> bool {
+        self.vocabulary.dialect() == Dialect::Sqlite
+    }
+
     /// Returns the tables that `rows` leaves empty.
     pub(crate) fn lazy_tables(&self) -> Vec<Arc<LazyTable>> {
         let lazy = |large: &Arc<LargeTable>| {
             let script = Arc::clone(&large.script);
             let delay = self.delay.clone();
-            Arc::new(LazyTable::new(large.table.name(), move || {
-                delay.apply(&script)
-            }))
+            Arc::new(LazyTable::new(large.name(), move || delay.apply(&script)))
         };
         self.large.iter().map(lazy).collect()
     }
@@ -73,6 +76,29 @@ pub(super) struct LargeTable {
     fingerprint: u64,
 }
 
+impl LargeTable {
+    pub(super) fn name(&self) -> &str {
+        self.table.name()
+    }
+}
+
+/// The tables of an application's models, in the dialect of the races.
+#[derive(Debug, serde::Deserialize)]
+pub(crate) struct Models {
+    /// The script that creates them.
+    script: String,
+    conversions: Vec<Conversion>,
+}
+
+impl From<String> for Models {
+    fn from(script: String) -> Models {
+        Models {
+            script,
+            conversions: Vec::new(),
+        }
+    }
+}
+
 /// A connection to the database that the tests use. Each error is a sentence for the user.
 pub(crate) trait Source {
     /// Runs a query, and returns its rows as text.
@@ -91,8 +117,8 @@ pub(crate) trait Source {
     /// Returns a dump of the schema, if the database is PostgreSQL.
     fn dump_schema(&mut self) -> Result<String, String>;
 
-    /// Returns a script that creates the tables of the application's models in another database.
-    fn model_schema(&mut self, _target: Dialect) -> Result<String, String> {
+    /// Returns the tables of the application's models in another database.
+    fn model_schema(&mut self, _target: Dialect) -> Result<Models, String> {
         Err("the schema of the database cannot be read".to_owned())
     }
 }
@@ -112,6 +138,7 @@ struct Schema {
     fingerprint: u64,
     /// The names of the tables that the script creates.
     tables: BTreeSet<String>,
+    conversions: Vec<Conversion>,
     vocabulary: Arc<Vocabulary>,
 }
 
@@ -162,6 +189,7 @@ impl States {
             }
         };
         let schema = self.schema(&catalog, database, source, additions.setup)?;
+        let catalog = catalog.with_conversions(schema.conversions.clone());
         let rows = catalog.rows(
             &|table| schema.tables.contains(table.name()),
             database,
@@ -263,7 +291,8 @@ impl States {
             return schema.clone();
         }
         source.check_unlocked()?;
-        let schema = read_schema(catalog, target, source).map(|script| {
+        let schema = read_schema(catalog, target, source).map(|models| {
+            let script = models.script;
             // A dump ends with an empty search path.
             let added = setup.iter().map(|setup| format!("{setup}\n;\n"));
             let whole = added.collect::<String>() + &script;
@@ -271,6 +300,7 @@ impl States {
                 tables: tables_in(&script, target, catalog),
                 fingerprint: xxh3_64(whole.as_bytes()),
                 script: whole.into(),
+                conversions: models.conversions,
                 vocabulary: Arc::new(Vocabulary::new(catalog, &self.ignore)),
             })
         });
@@ -290,14 +320,19 @@ fn read_schema(
     catalog: &Catalog,
     target: Dialect,
     source: &mut dyn Source,
-) -> Result<String, String> {
+) -> Result<Models, String> {
     match catalog.dialect() {
         Dialect::Sqlite if target == Dialect::Postgres => {
-            let script = source.model_schema(target)?;
-            Ok(extensions::for_models(&script) + &script)
+            let mut models = source.model_schema(target)?;
+            let script = &models.script;
+            models.script =
+                extensions::for_models(script) + &extensions::collations(script) + script;
+            Ok(models)
         }
         Dialect::Sqlite => source.model_schema(target),
-        Dialect::MySql | Dialect::MariaDb => Catalog::mysql_schema(&mut |sql| source.query(sql)),
+        Dialect::MySql | Dialect::MariaDb => {
+            Catalog::mysql_schema(&mut |sql| source.query(sql)).map(Models::from)
+        }
         Dialect::Postgres => {
             let all = BTreeSet::from_iter(catalog.tables().iter().map(|table| table.name()));
             let dump = source.dump_schema().and_then(|dump| {
@@ -307,10 +342,11 @@ fn read_schema(
                     Err("the test has not committed its tables".to_owned())
                 }
             });
-            dump.or_else(|error| {
-                let script = source.model_schema(target).map_err(|_| error)?;
-                Ok(extensions::installed(source)? + &script)
-            })
+            let script = dump.or_else(|error| {
+                let models = source.model_schema(target).map_err(|_| error)?;
+                Ok::<_, String>(extensions::installed(source)? + &models.script)
+            });
+            script.map(Models::from)
         }
     }
 }

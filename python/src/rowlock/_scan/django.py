@@ -36,6 +36,7 @@ from rowlock._scan.recorder import (
     Database,
     Request,
     Response,
+    Schema,
     Skip,
     databases,
     fetch,
@@ -266,12 +267,13 @@ class _Orm(Database):
         url = f"postgresql://{login}@{host}:{info.port}/{name}"
         return f"{url}?{urlencode(options, quote_via=quote)}" if options else url
 
-    def schema(self, target: str) -> str:
+    def schema(self, target: str) -> Schema:
         connection = connections[DEFAULT_DB_ALIAS]
         with contextlib.closing(connection.create_cursor()) as cursor:
             tables = set(connection.introspection.table_names(cursor))
         models = [each for each in apps.get_models() if not each._meta.proxy]
         editor = _offline_editor(target)
+        conversions = []
         with editor:
             for model in sorted(models, key=lambda each: not each._meta.managed):
                 if model._meta.db_table in tables:
@@ -286,7 +288,14 @@ class _Orm(Database):
                 is_known = f'"{name}"' in script or name.endswith("_uniq") or table in tables
                 if sql.startswith("CREATE UNIQUE") and not is_known:
                     script += f"\n{sql};"
-        return script
+            # SQLite has the microseconds, which PostgreSQL would take for seconds.
+            conversions = [
+                (model._meta.db_table, field.column, f"\"{field.column}\" || ' microseconds'")
+                for model in models
+                for field in model._meta.local_concrete_fields
+                if field.get_internal_type() == "DurationField"
+            ]
+        return Schema(script, conversions)
 
     def additions(self, target: str) -> dict[str, str]:
         _backend(target)

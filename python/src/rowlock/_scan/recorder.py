@@ -30,7 +30,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import CodeType, FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
 from rowlock import _inherited
 from rowlock._scan import paused
@@ -52,6 +52,19 @@ class Skip(Exception):
     def __init__(self, reason: str, remedy: str | None = None) -> None:
         super().__init__(reason)
         self.remedy = remedy
+
+
+class Schema(NamedTuple):
+    """The tables of the models on the server of the races.
+
+    Attributes:
+        script: Creates them.
+        conversions: The table, the name and an expression of SQLite for each column whose values
+            the server would misread. The expression has the value in the server's notation.
+    """
+
+    script: str
+    conversions: list[tuple[str, str, str]]
 
 
 class Database:
@@ -83,8 +96,8 @@ class Database:
         """Returns the vendor, host and port of each database of the tests, without connecting."""
         raise NotImplementedError
 
-    def schema(self, target: str) -> str:
-        """Returns a script that creates the tables of the models. It must not connect."""
+    def schema(self, target: str) -> Schema:
+        """Returns the tables of the models. It must not connect."""
         raise NotImplementedError
 
     def overrides(self) -> object:
@@ -135,6 +148,8 @@ class Session:
 
 session = Session()
 databases: list[Database] = []
+# Each gets the `Request.hints` once, in the paused fork.
+preloaders: list[Callable[[dict[str, Any]], None]] = []
 
 # The variables from which a driver takes the host and the port, and the usual port.
 _DEFAULTS = {
@@ -251,6 +266,8 @@ class Request:
 
         def prepare(hints: dict[str, Any]) -> Callable[[], None]:
             self.hints = hints
+            for preload in preloaders:
+                preload(hints)
             return database.prepare(hints["target"], self)
 
         # This connects, which tells the client how to restrict the fork.
@@ -272,7 +289,7 @@ class Request:
                 return [[_text(value) for value in row] for row in database.query(question["sql"])]
             if question["ask"] == "url":
                 return database.url()
-            return database.schema(question["database"])
+            return database.schema(question["database"])._asdict()
 
         target = client.target() or ("postgres" if vendor == "sqlite" else vendor)
         message = {"type": "state", "database": vendor, **database.additions(target)}

@@ -17,8 +17,7 @@ from importlib import import_module
 from typing import Any
 
 from rowlock import _sqlalchemy
-from rowlock._drivers import vendor_of
-from rowlock._scan.recorder import Database, Request, Skip, databases, fetch, record
+from rowlock._scan.recorder import Database, Request, Schema, Skip, databases, fetch, record
 from rowlock._scan.support import USE_OTHER_DATABASE
 
 _VENDORS = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sqlite": "sqlite"}
@@ -161,17 +160,10 @@ class _Adapter(Database):
         query = {key: url.query[key] for key in ("host", "port", "sslmode") if key in url.query}
         return str(url.set("postgresql", query=query).render_as_string(hide_password=False))
 
-    def schema(self, target: str) -> str:
-        sqlalchemy = import_module("sqlalchemy")
-        statements: list[str] = []
+    def schema(self, target: str) -> Schema:
+        from rowlock._scan import translation
 
-        def add(statement: Any, *_: object, **__: object) -> None:
-            statements.append(f"{statement.compile(dialect=engine.dialect)};\n")
-
-        # With this style, a percent sign is not doubled.
-        engine = sqlalchemy.create_mock_engine(f"{vendor_of(target)}://", add, paramstyle="named")
-        self._models().create_all(engine, checkfirst=False)
-        return "".join(statements)
+        return translation.schema(self._models(), target, is_translated=self.vendor() == "sqlite")
 
     def _models(self) -> Any:
         """Returns a copy of the tables, which has none of the application's event listeners."""
@@ -229,11 +221,14 @@ class _Adapter(Database):
         with contextlib.suppress(Exception):
             import_module("sqlalchemy.orm").configure_mappers()
         if request.hints.get("is_sqlite"):
+            from rowlock._scan import translation
+
+            translation.use_plain_enums()
             _forget_sqlite_listeners()
         connections = _sqlalchemy.instances("sqlalchemy.engine", "Connection")
         connections = [each for each in connections if getattr(each, "_dbapi_connection", None)]
         _free_sessions(connections)
-        redirect = _sqlalchemy.prepare(target)
+        redirect = _sqlalchemy.prepare(target, preloads=True)
 
         def start() -> None:
             redirect()

@@ -13,7 +13,7 @@ use rowlock_model::DbError;
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Source};
 
-pub use snapshot::{Catalog, CatalogTable, Rows};
+pub use snapshot::{Catalog, CatalogTable, Conversion, Rows};
 
 use super::database::Database;
 use super::{Halt, Interrupt};

@@ -57,7 +57,12 @@ pub struct Catalog {
     /// The qualified names of the tables and sequences whose contents are read from others, with the
     /// names of those.
     origins: BTreeMap<String, String>,
+    conversions: Vec<Conversion>,
 }
+
+/// A table and a column of SQLite, and the expression that gives its values in the notation of another
+/// database.
+pub type Conversion = (String, String, String);
 
 /// Catalogs are equal if they have the same objects, wherever their contents are read from.
 impl PartialEq for Catalog {
@@ -75,7 +80,7 @@ pub struct Rows<'a> {
     pub script: String,
     /// The other tables, each with a text that changes when its rows do.
     pub large: Vec<(&'a CatalogTable, String)>,
-    /// A script that sets the sequences.
+    /// A script that sets the sequences, each with a statement of its own.
     pub sequences: String,
 }
 
@@ -186,7 +191,17 @@ impl Catalog {
             tables: tables.collect(),
             objects,
             origins: BTreeMap::new(),
+            conversions: Vec::new(),
         })
+    }
+
+    /// Returns this catalog with other expressions for the values of some columns.
+    #[must_use]
+    pub fn with_conversions(self, conversions: Vec<Conversion>) -> Catalog {
+        Catalog {
+            conversions,
+            ..self
+        }
     }
 
     /// Returns this catalog of PostgreSQL with the contents of a copy of its tables, if the first of
@@ -300,8 +315,7 @@ impl Catalog {
             _ => Vec::new(),
         };
         let sequences = evaluate(query, &sequences)?;
-        let chunks = sequences.chunks(EXPRESSIONS_PER_QUERY);
-        let calls = chunks.map(|chunk| format!("SELECT {};\n", chunk.join(", ")));
+        let calls = sequences.iter().map(|call| format!("SELECT {call};\n"));
         rows.sequences = calls.collect();
         Ok(rows)
     }
@@ -365,7 +379,11 @@ impl Catalog {
         query: Query<'_>,
     ) -> Result<String, String> {
         let value = |column: &str| {
-            let name = quote(column, self.dialect);
+            let mut conversions = self.conversions.iter();
+            let name = match conversions.find(|own| (&*own.0, &*own.1) == (table.name(), column)) {
+                Some((.., expression)) => format!("({expression})"),
+                None => quote(column, self.dialect),
+            };
             let (bytes, text) = match (self.dialect, target) {
                 (Dialect::Postgres, _) => return format!("quote_nullable({name}::text)"),
                 (_, Dialect::Postgres) => (r"'''\x'", format!("CAST({name} AS text)")),

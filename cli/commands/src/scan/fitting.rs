@@ -1,0 +1,322 @@
+//! Fits the tables of tests on SQLite to the server of the races.
+//!
+//! SQLite accepts definitions and values that other servers refuse ("Quirks, Caveats, and Gotchas In
+//! SQLite" in its manual). Only the server knows which, so it gets the statements one by one after a
+//! race could not start. A refusal costs as little as it can without inventing a race:
+//!
+//! - A foreign key or an index that is not unique is left out.
+//! - A table with a value that does not fit gets columns as wide as those of SQLite.
+//! - Any other refusal leaves out its table, and so the requests that use it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_model::sql_text::{self, Statement, Token, fold};
+use rowlock_model::verdict::Violation;
+use rowlock_model::{DbError, Dialect, Outcome};
+use rowlock_reports::scan::Reason;
+
+use super::capture::Captured;
+use super::shape::names;
+use super::state::State;
+
+/// Runs the statements of a schema and then those of its rows in an empty database, and returns the
+/// error of each.
+pub(super) type Probe<'a, E> =
+    &'a mut dyn FnMut(&[&str], &[&str]) -> Result<Vec<Option<DbError>>, E>;
+
+const REMEDY: &str = "run the tests on the database that production uses";
+
+/// The SQLSTATEs `string_data_right_truncation` and `numeric_value_out_of_range`.
+const DOES_NOT_FIT: [&str; 2] = ["22001", "22003"];
+
+/// Lifts the limits on the lengths and the ranges in the PostgreSQL table named `{table}`.
+const WIDENING: &str = "
+DO $$ DECLARE statement text; BEGIN
+    FOR statement IN
+        SELECT format('ALTER TABLE %s ALTER %I TYPE %s', c.oid::regclass, attname,
+            CASE typname WHEN 'numeric' THEN 'numeric'
+                WHEN 'varchar' THEN 'varchar COLLATE ' || attcollation::regcollation ELSE 'int8' END)
+        FROM pg_class c JOIN pg_attribute ON attrelid = c.oid JOIN pg_type t ON t.oid = atttypid
+        WHERE lower(relname) = {table} AND relkind = 'r' AND c.oid >= 16384 AND attnum > 0
+            AND typname IN ('int2', 'int4', 'numeric', 'varchar')
+        UNION ALL
+        SELECT format('ALTER SEQUENCE %s AS int8', seqrelid::regclass)
+        FROM pg_sequence JOIN pg_depend ON objid = seqrelid JOIN pg_class c ON c.oid = refobjid
+        WHERE lower(relname) = {table}
+    LOOP EXECUTE statement; END LOOP;
+END $$";
+
+/// The changes that make a server accept one schema. Tables have their folded names.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Fitting {
+    /// The statements that the races can do without, each with its error.
+    dispensable: BTreeMap<String, String>,
+    widened: BTreeSet<String>,
+    /// The tables that cannot be created, each with the first error.
+    undefined: BTreeMap<String, String>,
+    /// Those that cannot hold the rows of the state that was probed last.
+    unfilled: BTreeMap<String, String>,
+}
+
+/// Returns the table that a statement of a schema or of its rows belongs to.
+fn table_of(statement: &Statement<'_>) -> Option<String> {
+    let after = |keyword| statement.table_at(statement.find(0, &[keyword])? + 1);
+    let table = match statement.keyword(0)? {
+        "insert" => statement.table(),
+        "create" | "alter" if statement.is(1, &["table"]) => after("table"),
+        "create" if statement.is(1, &["index", "unique"]) => after("on"),
+        // It sets the sequence of the table that its first string names.
+        "select" => {
+            let mut tokens = statement.tokens().iter();
+            let name = statement.string(tokens.position(|t| matches!(t, Token::Text(_)))?)?;
+            return Some(fold(&sql_text::unquote(&name, '"')));
+        }
+        _ => None,
+    };
+    table.map(|table| table.name)
+}
+
+/// Returns whether a statement adds only what SQLite does not enforce by default, or nothing at all.
+fn is_dispensable(statement: &Statement<'_>) -> bool {
+    statement.is_phrase(0, &["create", "index"])
+        || (statement.is(0, &["alter"]) && statement.has_phrase(&["foreign", "key"]))
+}
+
+/// Returns why a violation proves nothing, if the server has not understood one of its statements, which
+/// SQLite may. A race can reach SQL or a table that its test has not.
+pub(super) fn mistranslation(violation: &Violation, state: &State) -> Option<Reason> {
+    let mut events = violation.schedule.events.iter();
+    let error = events.find_map(|event| match &event.outcome {
+        Some(Outcome::Failed(error)) if state.is_translated() && error.is_invalid_sql() => {
+            Some(error)
+        }
+        _ => None,
+    })?;
+    let database = state.database;
+    Some(Reason::Obstacle {
+        cause: format!(
+            "in a race it sends SQL that {database} does not accept: {}",
+            error.message
+        ),
+        remedy: Some(REMEDY.to_owned()),
+    })
+}
+
+impl Fitting {
+    /// Forgets what has depended on the rows of one state.
+    pub(super) fn forget_rows(&mut self) {
+        self.unfilled.clear();
+    }
+
+    /// Probes until the server accepts a state. Returns whether that has needed a further change.
+    pub(super) fn learn<E>(&mut self, state: &State, probe: Probe<'_, E>) -> Result<bool, E> {
+        let mut has_changed = false;
+        loop {
+            let fitted = self.apply(state);
+            let [schema, rows] = [&*fitted.schema, &fitted.rows].map(|script| {
+                let ranges = sql_text::statements(script, state.database).into_iter();
+                Vec::from_iter(ranges.map(|range| &script[range]))
+            });
+            let errors = probe(&schema, &rows)?;
+            let mut errors = errors.iter();
+            let mut has_learned = false;
+            for (sql, error) in schema.iter().zip(&mut errors) {
+                has_learned |= error
+                    .as_ref()
+                    .is_some_and(|error| self.refuse_definition(sql, error, state.database));
+            }
+            // The errors of the rows may only follow from those.
+            if !has_learned {
+                let was_widened = self.widened.clone();
+                for (sql, error) in rows.iter().zip(errors) {
+                    has_learned |= error.as_ref().is_some_and(|error| {
+                        self.refuse_rows(sql, error, state.database, &was_widened)
+                    });
+                }
+            }
+            if !has_learned {
+                return Ok(has_changed);
+            }
+            has_changed = true;
+        }
+    }
+
+    /// Returns whether the error has led to a change.
+    fn refuse_definition(&mut self, sql: &str, error: &DbError, dialect: Dialect) -> bool {
+        let Some(statement) = Statement::parse(sql, dialect) else {
+            return false;
+        };
+        let (refused, key) = match table_of(&statement) {
+            Some(table) if !is_dispensable(&statement) => (&mut self.undefined, table),
+            // A table that needs a refused type or extension is refused too.
+            _ => (&mut self.dispensable, sql.trim().to_owned()),
+        };
+        let is_new = !refused.contains_key(&key);
+        refused
+            .entry(key)
+            .or_insert_with(|| error.message.to_string());
+        is_new
+    }
+
+    /// Returns whether the error has led to a change.
+    fn refuse_rows(
+        &mut self,
+        sql: &str,
+        error: &DbError,
+        dialect: Dialect,
+        was_widened: &BTreeSet<String>,
+    ) -> bool {
+        let Some(table) = Statement::parse(sql, dialect).and_then(|own| table_of(&own)) else {
+            return false;
+        };
+        if DOES_NOT_FIT.contains(&&*error.code) && !was_widened.contains(&table) {
+            return self.widened.insert(table);
+        }
+        let is_new = !self.unfilled.contains_key(&table);
+        self.unfilled
+            .entry(table)
+            .or_insert_with(|| error.message.to_string());
+        is_new
+    }
+
+    /// Returns the tables that are left out, each with its error.
+    fn omitted(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.undefined.iter().chain(&self.unfilled)
+    }
+
+    fn omits(&self, table: &str) -> bool {
+        self.omitted().any(|(own, _)| own == table)
+    }
+
+    /// Returns a state without what the server has refused.
+    pub(super) fn apply(&self, state: &State) -> State {
+        let keep = |script: &str| {
+            let mut kept = String::new();
+            for range in sql_text::statements(script, state.database) {
+                let sql = script[range].trim();
+                let Some(statement) = Statement::parse(sql, state.database) else {
+                    continue;
+                };
+                let is_omitted = table_of(&statement).is_some_and(|table| self.omits(&table));
+                if !is_omitted && !self.dispensable.contains_key(sql) {
+                    kept += &format!("{};\n", statement.text(0..statement.tokens().len()));
+                }
+            }
+            kept
+        };
+        let mut schema = state.schema.to_string();
+        for table in &self.widened {
+            let name = format!("'{}'", table.replace('\'', "''"));
+            schema += &format!(";{};", WIDENING.replace("{table}", &name));
+        }
+        let mut fitted = state.clone();
+        fitted.schema = keep(&schema).into();
+        fitted.rows = keep(&state.rows);
+        fitted
+            .large
+            .retain(|large| !self.omits(&fold(large.name())));
+        fitted
+    }
+
+    /// Returns the reason that requests cannot be raced, if one has used a table that is left out.
+    pub(super) fn obstacle(&self, requests: &[Arc<Captured>], database: Dialect) -> Option<Reason> {
+        let statements = requests.iter().flat_map(|request| &request.statements);
+        let used = BTreeSet::from_iter(statements.flat_map(|sql| names(sql, Dialect::Sqlite)));
+        let (table, error) = self.omitted().find(|(table, _)| used.contains(*table))?;
+        Some(Reason::Obstacle {
+            cause: format!(
+                "it uses the table `{table}`, which {database} does not accept as SQLite has it: {error}"
+            ),
+            remedy: Some(REMEDY.to_owned()),
+        })
+    }
+
+    /// Returns a remark on each foreign key that is left out although its tables are there.
+    pub(super) fn notes(&self, database: Dialect) -> impl Iterator<Item = String> {
+        self.dispensable.iter().filter_map(move |(sql, error)| {
+            let statement = Statement::parse(sql, database)?;
+            let target = statement.table_at(statement.find(0, &["references"])? + 1)?;
+            let table = table_of(&statement)?;
+            (!self.omits(&table) && !self.omits(&target.name)).then(|| {
+                format!(
+                    "The races ran without a foreign key from `{table}` to `{}`, which {database} \
+                     refuses: {error}",
+                    target.name
+                )
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::plan::tests::{BUY, test};
+    use super::*;
+
+    const SCHEMA: &str = r#"
+        CREATE TABLE seat (id serial, n int);
+        CREATE TABLE "Note" (id serial, seat int);
+        CREATE INDEX by_n ON seat (n);
+        CREATE UNIQUE INDEX one_note ON "Note" (seat);
+        ALTER TABLE seat ADD FOREIGN KEY (n) REFERENCES "Note" (seat);"#;
+    const ROWS: &str = r#"
+        INSERT INTO "seat" ("id", "n") VALUES ('1', '2');
+        INSERT INTO "Note" ("id", "seat") VALUES ('1', '1');
+        SELECT setval(pg_get_serial_sequence('"Note"', 'id'), 2, false);"#;
+
+    /// Fits the tables to a server that answers the statements with this text by an error. Returns the
+    /// scripts too.
+    fn fit(text: &str, code: &str) -> (Fitting, String) {
+        let request = test(&[("POST", "/", BUY)]).requests.remove(0);
+        let state = State {
+            schema: SCHEMA.into(),
+            rows: ROWS.to_owned(),
+            ..State::clone(&request.replay.unwrap().state)
+        };
+        let mut probe = |schema: &[&str], rows: &[&str]| {
+            let is_wide = schema.concat().contains("int8");
+            let error = |sql: &&str| {
+                let error = DbError::new(rowlock_model::ErrorClass::Invalid, code, "no");
+                (sql.contains(text) && !is_wide).then_some(error)
+            };
+            Ok::<_, ()>(schema.iter().chain(rows).map(error).collect())
+        };
+        let mut fitting = Fitting::default();
+        assert_eq!(fitting.learn(&state, &mut probe), Ok(true));
+        let fitted = fitting.apply(&state);
+        (fitting, format!("{}{}", fitted.schema, fitted.rows))
+    }
+
+    fn stops(fitting: &Fitting, sql: &str) -> bool {
+        let request = test(&[("POST", "/", sql)]).requests.remove(0);
+        let reason = fitting.obstacle(&[Arc::new(request)], Dialect::Postgres);
+        reason.is_some()
+    }
+
+    #[test]
+    fn a_refused_foreign_key_or_plain_index_costs_no_table() {
+        for (text, notes) in [("FOREIGN KEY", 1), ("by_n", 0)] {
+            let (fitting, script) = fit(text, "42830");
+            assert!(!script.contains(text) && script.contains("one_note"));
+            assert!(!stops(&fitting, BUY));
+            assert_eq!(fitting.notes(Dialect::Postgres).count(), notes);
+        }
+    }
+
+    #[test]
+    fn a_refused_unique_index_or_row_costs_only_its_table() {
+        for text in ["one_note", r#"INTO "Note""#] {
+            let (fitting, script) = fit(text, "22P02");
+            assert!(!script.contains("setval") && !script.contains(r#"TABLE "Note""#));
+            assert!(script.contains(r#"INTO "seat""#));
+            assert!(stops(&fitting, r#"DELETE FROM "Note""#) && !stops(&fitting, BUY));
+        }
+    }
+
+    #[test]
+    fn a_value_that_does_not_fit_widens_its_table() {
+        let (fitting, script) = fit(r#"INTO "seat""#, "22003");
+        assert!(script.contains("= 'seat'") && !stops(&fitting, BUY));
+    }
+}

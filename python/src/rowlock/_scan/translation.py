@@ -1,0 +1,170 @@
+"""Translates the SQLAlchemy models of tests on SQLite for the server of the races.
+
+Such models may never have met that server. Here they lose what only SQLite accepts, as far as the
+tables then behave as they did in the test. The command deals with what the server still refuses.
+"""
+
+from __future__ import annotations
+
+import re
+from importlib import import_module
+from typing import Any
+
+import sqlalchemy as sa
+
+from rowlock._drivers import vendor_of
+from rowlock._scan.recorder import Schema, session
+
+# The longest name in PostgreSQL. MySQL allows one more character.
+_NAME_CHARS_MAX = 63
+# MySQL needs a length for a string in a key.
+_KEY_CHARS = 255
+
+_NUMBER = re.compile(r"\(?([-+]?\d+(?:\.\d*)?)\)?")
+
+# SQLite has an interval as a time after 1970-01-01, and may have a UUID as 16 bytes.
+_INTERVAL = (
+    "strftime('%s', substr({0}, 1, 19)) || ' seconds 0' || substr({0}, 21) || ' microseconds'"
+)
+_UUID = "CASE typeof({0}) WHEN 'blob' THEN hex({0}) ELSE {0} END"
+
+
+def schema(models: Any, target: str, *, is_translated: bool) -> Schema:
+    """Returns the schema of a copy of the application's `MetaData`, which this changes."""
+    statements: list[tuple[Any, str]] = []
+    omitted: set[str] = set()
+
+    def add(statement: Any, *_: object, **__: object) -> None:
+        element = statement.element
+        table = element if isinstance(element, sa.Table) else getattr(element, "table", None)
+        try:
+            statements.append((element, f"{statement.compile(dialect=dialect)};\n"))
+        except Exception as error:
+            if not is_translated or table is None:
+                raise
+            if element is table or getattr(element, "unique", False):
+                omitted.add(table.name)
+                session.notes.add(
+                    f"Requests that use the table `{table.name}` cannot be raced, because its "
+                    f"model has no translation for {target}: {error}"
+                )
+
+    # With this style, a percent sign is not doubled.
+    engine = sa.create_mock_engine(f"{vendor_of(target)}://", add, paramstyle="named")
+    dialect = engine.dialect
+    conversions = _translate(models, dialect) if is_translated else []
+    models.create_all(engine, checkfirst=False)
+    script = "".join(sql for element, sql in statements if not _tables(element) & omitted)
+    if is_translated and dialect.name == "postgresql":
+        tables = (table for table in models.tables.values() if table.name not in omitted)
+        script += "".join(_own_sequence(table, dialect) for table in tables)
+    return Schema(script, conversions)
+
+
+def use_plain_enums() -> None:
+    """Makes the engines of a run send an `Enum` as text, which is the type of its column."""
+    import_module("sqlalchemy.dialects.postgresql.base").PGDialect.supports_native_enum = False
+
+
+def _tables(element: Any) -> set[str]:
+    """Returns the names of the tables without which an object cannot be created."""
+    if isinstance(element, sa.Table):
+        return {element.name}
+    tables = [getattr(element, name, None) for name in ("table", "referred_table")]
+    return {table.name for table in tables if table is not None}
+
+
+def _translate(models: Any, dialect: Any) -> list[tuple[str, str, str]]:
+    """Changes the tables, and returns the `Schema.conversions`."""
+    is_postgres = dialect.name == "postgresql"
+    # Its enumerations need names, which must differ. SQLite has stored any text in them.
+    dialect.supports_native_enum = not is_postgres
+    names = set(models.tables)
+    conversions = []
+    for table in models.tables.values():
+        for key in table.foreign_key_constraints:
+            # SQLite accepts any target. The server can refuse this statement without the table.
+            key.use_alter = True
+        for each in sorted([*table.constraints, *table.indexes], key=lambda each: str(each.name)):
+            _rename(each, names)
+        for index in table.indexes:
+            condition = index.dialect_options["sqlite"]["where"]
+            if is_postgres and index.dialect_options["postgresql"]["where"] is None:
+                index.dialect_options["postgresql"]["where"] = condition
+        for column in table.columns:
+            _translate_column(column, dialect)
+            if is_postgres and (template := _conversion(column.type)):
+                quoted = dialect.identifier_preparer.quote_identifier(column.name)
+                conversions.append((table.name, column.name, template.format(quoted)))
+    return conversions
+
+
+def _rename(constraint: Any, taken: set[str]) -> None:
+    """In SQLite, a name has any length, and that of a constraint need not be unique."""
+    if not isinstance(name := constraint.name, str):
+        return
+    if name in taken or len(name.encode()) > _NAME_CHARS_MAX:
+        suffix = f"_{len(taken)}"
+        start = name.encode()[: _NAME_CHARS_MAX - len(suffix)].decode(errors="ignore")
+        # A naming convention leaves a name of this type alone.
+        name = constraint.name = sa.schema.conv(start + suffix)
+    taken.add(name)
+
+
+def _translate_column(column: Any, dialect: Any) -> None:
+    column.type = _portable(_stored_type(column.type, dialect), dialect)
+    kind = column.type
+    if dialect.name != "postgresql" and isinstance(kind, sa.String):
+        # SQLite's collations do not exist there, and the default one ignores case.
+        kind = column.type = kind.copy()
+        kind.collation = None
+        if not kind.length and not isinstance(kind, sa.Text):
+            column.type = sa.String(_KEY_CHARS) if _is_in_key(column) else sa.Text()
+    default = getattr(column.server_default, "arg", None)
+    if number := _NUMBER.fullmatch(getattr(default, "text", "")):
+        # The server converts a string to any type, but a number not even to a Boolean.
+        column.server_default = sa.DefaultClause(number[1])
+
+
+def _is_in_key(column: Any) -> bool:
+    keys = [*column.table.constraints, *column.table.indexes]
+    return column.server_default is not None or any(column.name in key.columns for key in keys)
+
+
+def _stored_type(kind: Any, dialect: Any) -> Any:
+    """Returns the type that a dialect uses for one with variants or decorators."""
+    while True:
+        if variant := getattr(kind, "_variant_mapping", {}).get(dialect.name):
+            kind = variant
+        elif isinstance(kind, sa.TypeDecorator):
+            kind = kind.type_engine(dialect)
+        else:
+            return kind
+
+
+def _portable(kind: Any, dialect: Any) -> Any:
+    """Replaces a type of another database, such as ``DATETIME`` or ``TINYINT``, by its kind."""
+    if isinstance(kind, sa.Enum) or f".dialects.{dialect.name}." in type(kind).__module__:
+        return kind
+    if isinstance(kind, sa.types._Binary) and dialect.name == "postgresql":
+        return sa.LargeBinary()
+    try:
+        return kind.as_generic()
+    except (NotImplementedError, TypeError):
+        # The server decides about a type that the application has defined.
+        return kind
+
+
+def _conversion(kind: Any) -> str | None:
+    return {"INTERVAL": _INTERVAL, "UUID": _UUID}.get(getattr(kind, "__visit_name__", "").upper())
+
+
+def _own_sequence(table: Any, dialect: Any) -> str:
+    """SQLite ignores the `Sequence` of a key. The command sets only one that the key owns."""
+    names = dialect.identifier_preparer
+    return "".join(
+        f"ALTER SEQUENCE {names.format_sequence(key.default)} "
+        f"OWNED BY {names.format_table(table)}.{names.format_column(key)};\n"
+        for key in table.primary_key
+        if isinstance(key.default, sa.Sequence) and not key.default.optional
+    )
