@@ -267,17 +267,19 @@ class PausedFork:
     def _serve_request(self) -> NoReturn:
         listener = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
         listener.settimeout(None)
-        while not _is_from_rowlock(connection := _accept_request(listener)):
+        while not peer.is_own_user(connection := _accept_request(listener)):
             connection.close()
         # The supervisor guards the network, and the application has to reach the database.
-        _swap([each for each in self._mocks if not _is_socket_guard(each[2])])
+        originals = _swap([each for each in self._mocks if not _is_socket_guard(each[2])])
         try:
             response = self._replay()
         except BaseException:
             traceback.print_exc()
             response = Response(500)
-        with unmocked(), connection:
+        mocks = _swap(originals)
+        with connection:
             connection.sendall(response.encode())
+        _swap(mocks)
         while True:
             _accept_request(listener).close()
 
@@ -289,11 +291,6 @@ def _patterns() -> set[tuple[str, int]]:
 
 def _is_socket_guard(mock: object) -> bool:
     return str(getattr(mock, "__module__", "")).startswith("pytest_socket")
-
-
-def _is_from_rowlock(connection: socket.socket) -> bool:
-    with unmocked():
-        return peer.is_own_user(connection)
 
 
 def _accept_request(listener: socket.socket) -> socket.socket:

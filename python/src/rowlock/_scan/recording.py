@@ -20,6 +20,7 @@ _ADAPTERS = {
     "sqlalchemy": "sqlalchemy",
     "wsgi": "flask",
     "asgi": "starlette",
+    "jinja": "jinja2",
 }
 
 

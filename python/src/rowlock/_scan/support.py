@@ -11,12 +11,13 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 # The name and the oldest version of each library with an adapter, by its module.
-# ``requirements-oldest.txt`` has the same versions.
+# ``requirements-oldest.txt`` has the same versions of the frameworks.
 _SUPPORTED = {
     "django.db": ("Django", (3, 2)),
     "sqlalchemy": ("SQLAlchemy", (1, 4)),
     "flask": ("Flask", (2, 0)),
     "starlette": ("Starlette", (0, 14)),
+    "jinja2": ("Jinja", (2, 0)),
 }
 
 # These only name the library in a message. One that builds on another precedes it.

@@ -1,0 +1,46 @@
+"""Saves each run from compiling the Jinja templates that its request has compiled in the test.
+
+A run still asks the application's loader for the source, since a loader may read the database.
+"""
+
+from __future__ import annotations
+
+import functools
+import marshal
+from importlib import import_module
+from types import CodeType
+from typing import Any
+
+from rowlock._scan.recorder import preloaders, session
+
+# In a fork, the code of each template by its name, its file and its source.
+_compiled: dict[tuple[str, str, str], CodeType | None] = {}
+
+
+def install() -> None:
+    environment = import_module("jinja2").Environment
+    original = environment.compile
+
+    @functools.wraps(original)
+    def compile_once(self: Any, source: Any, *arguments: Any, **keywords: Any) -> Any:
+        __tracebackhide__ = True
+        # A loader calls it in this way.
+        key: Any = (*arguments, source)
+        if keywords or [isinstance(each, str) for each in key] != [True] * 3:
+            return original(self, source, *arguments, **keywords)
+        code = _compiled.get(key) or original(self, source, *arguments)
+        for request in list(session.running):
+            with request.guard():
+                request.hints.setdefault("jinja", []).append((key, marshal.dumps(code).hex()))
+        return code
+
+    environment.compile = compile_once
+    preloaders.append(_preload)
+
+
+def _preload(hints: dict[str, Any]) -> None:
+    for key, data in hints.get("jinja", ()):
+        code = marshal.loads(bytes.fromhex(data))
+        # Two environments with other settings may share a file.
+        if _compiled.setdefault(tuple(key), code) != code:
+            _compiled[tuple(key)] = None
