@@ -14,9 +14,10 @@ use tokio_postgres::{Client, NoTls, Statement};
 const SCHEMA: &str = "CREATE TABLE account (id int PRIMARY KEY, balance bigint); \
                       INSERT INTO account VALUES (1, 100), (2, 0)";
 
-/// It is shorter than a run takes in real time, but longer than the pause of a deposit.
-const TIMER_PERIOD: Duration = Duration::from_millis(60);
-const PAUSE: Duration = Duration::from_millis(15);
+const TIMER_PERIOD: Duration = Duration::from_millis(20);
+
+/// How long a late deposit waits. The timer of the server becomes due meanwhile.
+const PAUSE: Duration = Duration::from_millis(30);
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let is_installed = installed.iter().any(|s| s.dialect == Dialect::Postgres);

@@ -196,20 +196,6 @@ impl<'a> Live<'a> {
         }
     }
 
-    /// See [`Instance::pass_time`].
-    pub fn pass_time(&mut self, program: ProgramId, duration: Duration) {
-        if let Some(instance) = self.instance(program) {
-            instance.pass_time(duration);
-        }
-    }
-
-    /// See [`Instance::catch_up_with_real_time`].
-    pub fn catch_up_with_real_time(&mut self, program: ProgramId) {
-        if let Some(instance) = self.instance(program) {
-            instance.catch_up_with_real_time();
-        }
-    }
-
     /// Returns the distinct attempts of a program that were denied, in order.
     pub fn denials(&mut self, program: ProgramId) -> Vec<Denial> {
         self.instance(program)
@@ -217,7 +203,8 @@ impl<'a> Live<'a> {
             .unwrap_or_default()
     }
 
-    fn instance(&mut self, program: ProgramId) -> Option<&mut Instance> {
+    /// Returns the instance of a program that has started.
+    pub fn instance(&mut self, program: ProgramId) -> Option<&mut Instance> {
         self.run.members[program.0].instance_mut()
     }
 

@@ -15,7 +15,7 @@ use crate::proxy::{Halt, Interrupt};
 
 /// How many timers of a server fire before one run, at most. There is always another one if its period is
 /// shorter than a request.
-const IMMINENT_TIMERS_MAX: u32 = 16;
+const IMMINENT_TIMERS_MAX: u32 = 4;
 
 impl Database {
     /// Does `work`, whose runs [`restore`](Self::restore) the database and share an [`Analysis`].

@@ -511,7 +511,7 @@ impl Instance {
     /// Sends the next HTTP request with this title, on a connection of its own.
     pub fn send_request(&mut self, title: &str) {
         self.begin_work();
-        self.note_request_start();
+        self.begin_request();
         let output = self.raw_output();
         if let Some(client) = &mut self.http {
             self.activities
@@ -522,7 +522,7 @@ impl Instance {
 
     /// Gives an HTTP server that has no request in progress new ones, as if it had just started.
     pub fn serve_next(&mut self, requests: &[Request]) {
-        self.note_request_end();
+        self.end_request();
         if let (Some(client), Runner::Process(process)) = (&mut self.http, &mut self.runner) {
             client.begin(requests);
             *process.output.log() = Log::default();

@@ -149,6 +149,10 @@ impl Supervisor {
         match self.0 {}
     }
 
+    pub fn hold_waits(&self, _: bool) {
+        match self.0 {}
+    }
+
     pub fn begin_work(&self) {
         match self.0 {}
     }

@@ -1,20 +1,25 @@
 //! Moves the clock of a server that has [virtual timers](crate::Program::with_virtual_timers).
 //!
 //! The statements of a timer cannot be told from those of a request by their text or their connection.
-//! So the clock stands still during a request, unless the server has nothing else to wait for. Timers
-//! fire between requests instead. For any other program, the methods here do nothing.
+//! So the clock stands still during a request, unless the server has nothing else to wait for. Even then,
+//! a thread that was already asleep when the request arrived is left asleep. Timers fire between requests
+//! instead. For any other program, the methods here do nothing.
 
 use std::time::{Duration, Instant};
 
 use rowlock_supervisor::Supervisor;
 
-use super::{Instance, SHORT_TIMERS};
+use super::{Instance, Runner, SHORT_TIMERS};
+
+/// How long a request may wait before the timers that are older than it fire too. It may depend on one,
+/// as on a thread that writes in batches.
+const LONGEST_HOLD: Duration = Duration::from_secs(1);
 
 /// The times of one server. The durations are on its virtual clock.
 #[derive(Debug)]
 pub(super) struct ServerClock {
     start: Instant,
-    /// When it got the request that it has handled last, until it is given new ones.
+    /// When it got its current request.
     request_start: Option<Duration>,
     /// The most time that has passed during one request.
     longest_request: Duration,
@@ -33,11 +38,17 @@ impl ServerClock {
 impl Instance {
     /// Moves the clock of a server with virtual timers forward, and fires the timers that are then due.
     pub fn pass_time(&mut self, duration: Duration) {
-        let Some(supervisor) = self.supervisor().filter(|_| self.server_clock.is_some()) else {
+        let Some((clock, supervisor)) = self.clock_and_supervisor() else {
             return;
         };
         let now = supervisor.elapsed() + duration;
         supervisor.set_elapsed(now);
+        if clock
+            .request_start
+            .is_some_and(|start| now > start + LONGEST_HOLD)
+        {
+            supervisor.hold_waits(false);
+        }
         while supervisor.next_deadline().is_some_and(|due| due <= now) {
             supervisor.expire_next();
         }
@@ -46,15 +57,16 @@ impl Instance {
 
     /// Lets [time pass](Self::pass_time) until as much has passed as on a real clock since the start.
     pub fn catch_up_with_real_time(&mut self) {
-        if let (Some(clock), Some(supervisor)) = (&self.server_clock, self.supervisor()) {
-            self.pass_time(clock.start.elapsed().saturating_sub(supervisor.elapsed()));
+        if let Some((clock, supervisor)) = self.clock_and_supervisor() {
+            let lag = clock.start.elapsed().saturating_sub(supervisor.elapsed());
+            self.pass_time(lag);
         }
     }
 
     /// Fires the first timer of an idle server if it could otherwise fire during the next request, to
     /// judge by the time that earlier ones have taken. Returns whether it has.
     pub fn expire_imminent_timer(&mut self) -> bool {
-        let (Some(clock), Some(supervisor)) = (&self.server_clock, self.supervisor()) else {
+        let Some((clock, supervisor)) = self.clock_and_supervisor() else {
             return false;
         };
         let request_end = supervisor.elapsed() + clock.longest_request + SHORT_TIMERS;
@@ -64,19 +76,29 @@ impl Instance {
         is_imminent && self.expire_timer()
     }
 
-    pub(super) fn note_request_start(&mut self) {
-        let now = self.supervisor().map(Supervisor::elapsed);
-        if let Some(clock) = &mut self.server_clock {
-            clock.request_start = now;
+    /// Holds the timers that are older than the request which the idle server is about to get.
+    /// [`send_request`](Self::send_request) implies this.
+    pub fn begin_request(&mut self) {
+        if let Some((clock, supervisor)) = self.clock_and_supervisor() {
+            clock.request_start = Some(supervisor.elapsed());
+            supervisor.hold_waits(true);
         }
     }
 
-    pub(super) fn note_request_end(&mut self) {
-        let now = self.supervisor().map(Supervisor::elapsed);
-        if let Some(clock) = &mut self.server_clock
-            && let Some((start, now)) = clock.request_start.take().zip(now)
+    /// Lets those timers fire again. [`serve_next`](Self::serve_next) implies this.
+    pub fn end_request(&mut self) {
+        if let Some((clock, supervisor)) = self.clock_and_supervisor()
+            && let Some(start) = clock.request_start.take()
         {
-            clock.longest_request = clock.longest_request.max(now - start);
+            clock.longest_request = clock.longest_request.max(supervisor.elapsed() - start);
+            supervisor.hold_waits(false);
         }
+    }
+
+    fn clock_and_supervisor(&mut self) -> Option<(&mut ServerClock, &Supervisor)> {
+        let Runner::Process(process) = &self.runner else {
+            return None;
+        };
+        self.server_clock.as_mut().zip(process.supervisor())
     }
 }

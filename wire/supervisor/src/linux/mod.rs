@@ -247,6 +247,12 @@ impl Supervisor {
         lock(&self.state).expire_next();
     }
 
+    /// Sets whether the timed waits that are now in progress are held. One that is held does not count as
+    /// a timer, so only an event can end it.
+    pub fn hold_waits(&self, is_held: bool) {
+        lock(&self.state).hold_waits(is_held);
+    }
+
     /// Declares that the program has finished starting. A runtime writes logs and caches while it
     /// starts, and does without them, so only later changes are [essential](crate::Attempt).
     pub fn begin_work(&self) {

@@ -90,6 +90,8 @@ pub(super) struct Wait {
     errno: i32,
     is_absolute: bool,
     has_expired: bool,
+    /// See [`Supervisor::hold_waits`](super::Supervisor::hold_waits).
+    is_held: bool,
 }
 
 /// Something that has a deadline.
@@ -258,6 +260,7 @@ impl State {
             errno,
             is_absolute,
             has_expired: false,
+            is_held: false,
         };
         Ok(Answer::Change(endless, OnExit::EndWait(wait)))
     }
@@ -343,13 +346,21 @@ impl State {
         Ok(Answer::Return(0))
     }
 
+    pub(super) fn hold_waits(&mut self, is_held: bool) {
+        for thread in self.threads.values_mut() {
+            if let Some((_, OnExit::EndWait(wait))) = &mut thread.pending {
+                wait.is_held = is_held;
+            }
+        }
+    }
+
     /// Returns the timer that is due first. Among waits, ties go to the oldest thread.
     pub(super) fn next_timer(&self) -> Option<(Duration, Timer)> {
         let waits = self
             .threads
             .iter()
             .filter_map(|(tid, thread)| match thread.pending {
-                Some((_, OnExit::EndWait(wait))) if !wait.has_expired => {
+                Some((_, OnExit::EndWait(wait))) if !wait.has_expired && !wait.is_held => {
                     Some((wait.deadline, thread.number, Timer::Wait(*tid)))
                 }
                 _ => None,

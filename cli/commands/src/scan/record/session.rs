@@ -211,8 +211,11 @@ impl<'a, 'b> Session<'a, 'b> {
             for mut handling in std::mem::take(&mut handled) {
                 let idle = self.idle_part(pause, handling.program);
                 handling.timer.idle += idle;
-                if handling.ending.is_none() && !idle.is_zero() {
-                    self.live.pass_time(handling.program, idle);
+                if handling.ending.is_none()
+                    && !idle.is_zero()
+                    && let Some(instance) = self.live.instance(handling.program)
+                {
+                    instance.pass_time(idle);
                 }
                 let is_over = self.is_over(&mut handling, has_returned);
                 match handling.ending.take_if(|_| is_over) {
@@ -252,10 +255,7 @@ impl<'a, 'b> Session<'a, 'b> {
             None => self.server,
         };
         if program == self.server {
-            // The timers that have fired must finish their work first.
-            self.is_serving = true;
-            self.pause = PAUSES.0;
-            self.wait_for(AFTERMATH, |_| false)?;
+            self.stop_timers()?;
         }
         self.tracker.read_journal(self.live);
         self.tracker.begin(self.live, key_of(&exchange));
@@ -329,16 +329,37 @@ impl<'a, 'b> Session<'a, 'b> {
         };
         self.tracker.end(self.live, &key_of(&exchange), ending);
         if handling.program == self.server {
-            self.is_serving = false;
-            self.live.catch_up_with_real_time(self.server);
+            self.resume_timers();
+        }
+    }
+
+    /// Prepares the server for a request. The timers that have fired finish their work first.
+    fn stop_timers(&mut self) -> Result<(), Failure> {
+        self.is_serving = true;
+        self.pause = PAUSES.0;
+        self.wait_for(AFTERMATH, |_| false)?;
+        if let Some(server) = self.live.instance(self.server) {
+            server.begin_request();
+        }
+        Ok(())
+    }
+
+    /// Fires the timers that have become due, even if the next request is already waiting.
+    fn resume_timers(&mut self) {
+        self.is_serving = false;
+        if let Some(server) = self.live.instance(self.server) {
+            server.end_request();
+            server.catch_up_with_real_time();
         }
     }
 
     /// Lets the programs proceed. If they have not, pauses and returns the time that this has taken.
     fn step(&mut self) -> Result<Option<Duration>, Failure> {
         let start = Instant::now();
-        if !self.is_serving {
-            self.live.catch_up_with_real_time(self.server);
+        if !self.is_serving
+            && let Some(server) = self.live.instance(self.server)
+        {
+            server.catch_up_with_real_time();
         }
         let is_active = self
             .live
