@@ -331,9 +331,11 @@ impl Database {
     pub(crate) fn reset(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         self.close_sessions();
         self.servers.get_mut().detach_sessions();
-        self.setup = None;
-        self.reset_to_setup(case, interrupt)?;
-        self.setup = case.setup.as_ref().map(|setup| Arc::clone(&setup.text));
+        let script = case.setup.as_ref().map(|setup| Arc::clone(&setup.text));
+        let is_repeated = self.setup.take() == script;
+        // Most tables that get their rows from a script are set up once, and only restored afterward.
+        self.reset_to_setup(case, is_repeated || self.rows.is_none(), interrupt)?;
+        self.setup = script;
         if let Some(sql) = &self.added_setup {
             let session = self.connect_observer();
             let mut session = session.map_err(Halt::server("cannot connect to the server"))?;
@@ -342,7 +344,12 @@ impl Database {
         Ok(())
     }
 
-    fn reset_to_setup(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+    fn reset_to_setup(
+        &mut self,
+        case: &Case,
+        saves_template: bool,
+        interrupt: Interrupt<'_>,
+    ) -> Result<(), Halt> {
         if let Some(harness) = self.mysql() {
             self.runtime.block_on(harness.borrow_mut().reset(&[]))?;
             self.initial_variables
@@ -373,7 +380,11 @@ impl Database {
             self.restores_tables = rewrite_tables(session);
         }
         self.is_rewritten = self.restores_tables;
-        if let Some(admin) = &mut self.admin {
+        if let Some(admin) = self
+            .admin
+            .as_mut()
+            .filter(|_| saves_template || self.has_template)
+        {
             let saved = copy_database(admin, &name, TEMPLATE);
             saved.map_err(Halt::server("cannot save the initial state"))?;
             self.has_template = true;
