@@ -21,6 +21,7 @@ from sqlalchemy.orm import Session
 from sqlalchemy.pool import NullPool
 
 from rowlock import find_binary
+from rowlock._scan import jinja, recorder, translation
 from rowlock._scan import sqlalchemy as adapter
 
 SOURCE = Path(__file__).with_name("scan_sqlalchemy")
@@ -176,6 +177,33 @@ def test_the_schema_comes_from_the_models_of_the_running_test(is_unique):
     engine.dispose()
     assert "REFERENCES owner (id)" in script
     assert ("UNIQUE" in script) == is_unique
+
+
+def test_a_string_gets_a_length_on_mysql_only_in_a_key():
+    models = sa.MetaData()
+    name = sa.Column("name", sa.String(collation="NOCASE"), unique=True)
+    sa.Table("pet", models, name, sa.Column("story", sa.String))
+    script = translation.schema(models, "mysql", is_translated=True).script
+    assert "name VARCHAR(255)," in script and "story TEXT," in script
+
+
+def test_a_run_compiles_only_the_templates_that_its_test_has_not(monkeypatch):
+    jinja2 = pytest.importorskip("jinja2")
+    monkeypatch.setattr(jinja2.Environment, "compile", jinja2.Environment.compile)
+    monkeypatch.setattr(jinja, "preloaders", [])
+    monkeypatch.setattr(jinja, "_compiled", {})
+    monkeypatch.setattr(recorder.session, "running", [request := recorder.Request("GET", "/")])
+    jinja.install()
+
+    def render(source):
+        loader = jinja2.FunctionLoader(lambda name: (source, name, None))
+        return jinja2.Environment(loader=loader).get_template("page").render(n=1)
+
+    assert render("{{ n }}") == "1"
+    jinja.preloaders[0](json.loads(json.dumps(request.hints)))
+    assert render("{{ n + 1 }}") == "2"
+    monkeypatch.delattr(jinja2.Environment, "_parse")
+    assert render("{{ n }}") == "1"
 
 
 @pytest.mark.parametrize("commits", [True, False])

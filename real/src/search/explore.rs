@@ -673,7 +673,15 @@ impl<'a> Explorer<'a> {
         let sent = run.events.iter().filter(|event| event.statement.is_some());
         self.progress.counts.statements += sent.count() as u64;
         self.progress.counts.waits += run.waits;
-        let breaches = breaches?;
+        let mut breaches = breaches?;
+        if self.options.survey.is_some_and(|own| own.is_translated)
+            && let Some(invalid_sql) = &run.activity.invalid_sql
+            && baseline.lacks_invalid_statement(&run.activity.errors)
+        {
+            let gap = format!("the tests use another database, and on this one {invalid_sql}");
+            self.progress.gap.get_or_insert(gap);
+            breaches.clear();
+        }
         self.monitor.map_or(Ok(()), |own| own.inspect(run))?;
         let is_lockstep = prefix.is_empty();
         if is_lockstep && self.options.orders == Orders::Promising {

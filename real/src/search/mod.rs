@@ -78,6 +78,9 @@ pub struct Survey {
     pub lazy_tables: Vec<Arc<LazyTable>>,
     /// The start of a serial order, as the test has run it.
     pub known_turns: Vec<KnownTurn>,
+    /// Whether the test has used another database, which may accept SQL that this one does not. A run then
+    /// proves nothing if it has invalid SQL that the serial runs do not.
+    pub is_translated: bool,
     /// The table that stands in for a cache. No process is interrupted just before it uses that.
     pub cache: &'static str,
     /// Set if the processes are two instances of one command, which then keep running after the search.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_model::Dialect;
 use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::{Dialect, ErrorClass};
 use rowlock_oracle::{
     Answer, AnswerKind, Conduct, Judgment, KnownTurn, Oracle, Participant, Run, SerialFailure,
     SerialOutcomes, SerialRun, Table, TurnPosition, judge, setup_error,
@@ -805,6 +805,12 @@ impl Baseline {
     /// See [`Oracle::blind_spots`].
     pub(super) fn blind_spots(&self) -> Vec<String> {
         self.oracle.iter().flat_map(Oracle::blind_spots).collect()
+    }
+
+    /// Returns whether a statement is invalid in a way that none was in the serial runs.
+    pub(super) fn lacks_invalid_statement(&self, errors: &Errors) -> bool {
+        let mut all = errors.iter();
+        all.any(|(code, class)| *class == ErrorClass::Invalid && !self.errors.contains_key(code))
     }
 
     /// Returns whether a process of this group fails in every serial order.

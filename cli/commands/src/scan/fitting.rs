@@ -12,8 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::sql_text::{self, Statement, Token, fold};
-use rowlock_model::verdict::Violation;
-use rowlock_model::{DbError, Dialect, Outcome};
+use rowlock_model::{DbError, Dialect};
 use rowlock_reports::scan::Reason;
 
 use super::capture::Captured;
@@ -24,8 +23,6 @@ use super::state::State;
 /// error of each.
 pub(super) type Probe<'a, E> =
     &'a mut dyn FnMut(&[&str], &[&str]) -> Result<Vec<Option<DbError>>, E>;
-
-const REMEDY: &str = "run the tests on the database that production uses";
 
 /// The SQLSTATEs `string_data_right_truncation` and `numeric_value_out_of_range`.
 const DOES_NOT_FIT: [&str; 2] = ["22001", "22003"];
@@ -57,6 +54,8 @@ pub(super) struct Fitting {
     undefined: BTreeMap<String, String>,
     /// Those that cannot hold the rows of the state that was probed last.
     unfilled: BTreeMap<String, String>,
+    /// The statements that the races can do without, and that were refused once those had been left out.
+    dependent: BTreeMap<String, String>,
 }
 
 /// Returns the table that a statement of a schema or of its rows belongs to.
@@ -83,30 +82,11 @@ fn is_dispensable(statement: &Statement<'_>) -> bool {
         || (statement.is(0, &["alter"]) && statement.has_phrase(&["foreign", "key"]))
 }
 
-/// Returns why a violation proves nothing, if the server has not understood one of its statements, which
-/// SQLite may. A race can reach SQL or a table that its test has not.
-pub(super) fn mistranslation(violation: &Violation, state: &State) -> Option<Reason> {
-    let mut events = violation.schedule.events.iter();
-    let error = events.find_map(|event| match &event.outcome {
-        Some(Outcome::Failed(error)) if state.is_translated() && error.is_invalid_sql() => {
-            Some(error)
-        }
-        _ => None,
-    })?;
-    let database = state.database;
-    Some(Reason::Obstacle {
-        cause: format!(
-            "in a race it sends SQL that {database} does not accept: {}",
-            error.message
-        ),
-        remedy: Some(REMEDY.to_owned()),
-    })
-}
-
 impl Fitting {
     /// Forgets what has depended on the rows of one state.
     pub(super) fn forget_rows(&mut self) {
         self.unfilled.clear();
+        self.dependent.clear();
     }
 
     /// Probes until the server accepts a state. Returns whether that has needed a further change.
@@ -147,10 +127,15 @@ impl Fitting {
         let Some(statement) = Statement::parse(sql, dialect) else {
             return false;
         };
+        let (tables, statements) = if self.unfilled.is_empty() {
+            (&mut self.undefined, &mut self.dispensable)
+        } else {
+            (&mut self.unfilled, &mut self.dependent)
+        };
         let (refused, key) = match table_of(&statement) {
-            Some(table) if !is_dispensable(&statement) => (&mut self.undefined, table),
+            Some(table) if !is_dispensable(&statement) => (tables, table),
             // A table that needs a refused type or extension is refused too.
-            _ => (&mut self.dispensable, sql.trim().to_owned()),
+            _ => (statements, sql.trim().to_owned()),
         };
         let is_new = !refused.contains_key(&key);
         refused
@@ -199,7 +184,9 @@ impl Fitting {
                     continue;
                 };
                 let is_omitted = table_of(&statement).is_some_and(|table| self.omits(&table));
-                if !is_omitted && !self.dispensable.contains_key(sql) {
+                let is_refused =
+                    self.dispensable.contains_key(sql) || self.dependent.contains_key(sql);
+                if !is_omitted && !is_refused {
                     kept += &format!("{};\n", statement.text(0..statement.tokens().len()));
                 }
             }
@@ -228,7 +215,7 @@ impl Fitting {
             cause: format!(
                 "it uses the table `{table}`, which {database} does not accept as SQLite has it: {error}"
             ),
-            remedy: Some(REMEDY.to_owned()),
+            remedy: Some("run the tests on the database that production uses".to_owned()),
         })
     }
 
@@ -265,20 +252,26 @@ mod tests {
         INSERT INTO "Note" ("id", "seat") VALUES ('1', '1');
         SELECT setval(pg_get_serial_sequence('"Note"', 'id'), 2, false);"#;
 
-    /// Fits the tables to a server that answers the statements with this text by an error. Returns the
-    /// scripts too.
-    fn fit(text: &str, code: &str) -> (Fitting, String) {
+    fn state() -> State {
         let request = test(&[("POST", "/", BUY)]).requests.remove(0);
-        let state = State {
+        State {
             schema: SCHEMA.into(),
             rows: ROWS.to_owned(),
             ..State::clone(&request.replay.unwrap().state)
-        };
+        }
+    }
+
+    /// Fits the tables to a server that answers the statements with this text by an error. Returns the
+    /// scripts too.
+    fn fit(text: &str, code: &str) -> (Fitting, String) {
+        let state = state();
         let mut probe = |schema: &[&str], rows: &[&str]| {
             let is_wide = schema.concat().contains("int8");
+            let has_notes = schema.concat().contains(r#"TABLE "Note""#);
             let error = |sql: &&str| {
+                let lacks_target = !has_notes && sql.contains("REFERENCES");
                 let error = DbError::new(rowlock_model::ErrorClass::Invalid, code, "no");
-                (sql.contains(text) && !is_wide).then_some(error)
+                (lacks_target || (sql.contains(text) && !is_wide)).then_some(error)
             };
             Ok::<_, ()>(schema.iter().chain(rows).map(error).collect())
         };
@@ -312,6 +305,14 @@ mod tests {
             assert!(script.contains(r#"INTO "seat""#));
             assert!(stops(&fitting, r#"DELETE FROM "Note""#) && !stops(&fitting, BUY));
         }
+    }
+
+    #[test]
+    fn the_rows_of_one_test_cost_later_ones_no_foreign_key() {
+        let (mut fitting, script) = fit(r#"INTO "Note""#, "22P02");
+        assert!(!script.contains("FOREIGN KEY"));
+        fitting.forget_rows();
+        assert!(fitting.apply(&state()).schema.contains("FOREIGN KEY"));
     }
 
     #[test]

@@ -23,7 +23,7 @@ use rowlock_scenarios::scenario::{
 };
 
 use super::capture::{Captured, Handler, PausedFork};
-use super::fitting::{Fitting, mistranslation};
+use super::fitting::Fitting;
 use super::shape::names;
 use super::state::State;
 use super::warm::WarmForks;
@@ -548,6 +548,7 @@ impl<'a> Racing<'a> {
                 rows: job.state.rows.as_str().into(),
                 lazy_tables: job.state.lazy_tables(),
                 known_turns: job.known_turns.clone(),
+                is_translated: job.state.is_translated(),
                 cache: CACHE_TABLE,
                 command: self.command(),
             }),
@@ -557,8 +558,7 @@ impl<'a> Racing<'a> {
         self.report.server = Some(proxy.version());
         let reporter = self.reporter(&checker, &selected, true);
         let on_finding = |found: &Exploration| {
-            let violations = found.violations();
-            for violation in violations.filter(|own| mistranslation(own, &job.state).is_none()) {
+            for violation in found.violations() {
                 reporter.report(violation, found, &[]);
             }
         };
@@ -607,12 +607,7 @@ impl<'a> Racing<'a> {
         options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
         self.report.runs = found.counts.runs();
         let findings = Vec::from_iter(found.violations().filter_map(|v| v.finding.clone()));
-        let mut doubt = None;
         for violation in found.violations() {
-            if let Some(reason) = mistranslation(violation, &self.job.state) {
-                doubt = Some(reason);
-                continue;
-            }
             let mut sighting = reporter.report(violation, &found, &notes);
             if sighting.report.is_some()
                 && !violation.is_for_review()
@@ -633,10 +628,6 @@ impl<'a> Racing<'a> {
                 }
             }
             self.report.sightings.push(sighting);
-        }
-        if let Some(reason) = doubt {
-            self.stop(reason);
-            return Ok(());
         }
         let reason = match found.verdict_without_violations() {
             Verdict::Holds

@@ -1,3 +1,5 @@
+from datetime import timedelta
+
 from django.db import models
 
 
@@ -8,6 +10,7 @@ class Town(models.Model):
 
 class Member(models.Model):
     points = models.IntegerField(default=0)
+    notice = models.DurationField(default=timedelta(days=30))
 
 
 class Code(models.Model):

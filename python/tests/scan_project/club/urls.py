@@ -1,4 +1,5 @@
 import time
+from datetime import timedelta
 
 from django.db.models import F
 from django.db.models.functions import Now
@@ -11,7 +12,7 @@ from club.runner import TOWNS
 
 
 def earn(request, alias="default"):
-    points = Member.objects.using(alias).get().points
+    points = Member.objects.using(alias).get(notice=timedelta(days=30)).points
     Member.objects.update(points=points + 1)
     return HttpResponse()
 
