@@ -43,11 +43,9 @@ def test_count(monkeypatch, pytestconfig):
     with engine.begin() as connection:
         note = f"{option} {os.environ['STRIPE_SECRET_KEY']} postgres://app:Zq9-url@db/app"
         connection.execute(tenant.insert().values(**row, passwordHash="Zq9-hash", note0=note))
-    client = app.test_client()
-    client.set_cookie("visit", "Zq9-cookie")
-    response = client.post(
+    response = app.test_client(use_cookies=False).post(
         f"/{os.environ['HOOK_TOKEN']}/Zq9-parameter?sig=Zq9-query",
-        headers={"X-Api-Key": "Zq9-header"},
+        headers={"X-Api-Key": "Zq9-header", "Cookie": "visit=Zq9-cookie"},
         auth=("eve", "Zq9-basic"),
         json={"user": {"csrfToken": "Zq9-field"}},
     )
