@@ -28,7 +28,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         Trial::test("warm::a_cache_hides_no_race", a_cache_hides_no_race),
         Trial::test("warm::a_limiter_hides_no_race", a_limiter_hides_no_race),
         Trial::test("warm::a_timer_hides_no_race", a_timer_hides_no_race),
-        Trial::test("warm::a_time_is_no_symptom", a_time_is_no_symptom),
+        Trial::test("warm::noise_is_no_symptom", noise_is_no_symptom),
     ];
     trials.map(|own| own.with_ignored_flag(is_ignored)).into()
 }
@@ -130,9 +130,9 @@ impl Bank {
         if path == "/late" {
             tokio::time::sleep(PAUSE).await;
         }
-        if path == "/stamped" {
-            let micros = UNIX_EPOCH.elapsed().unwrap().as_micros();
-            let update = format!("UPDATE account SET balance = {micros} WHERE id = 2");
+        if path == "/noisy" {
+            let noise = UNIX_EPOCH.elapsed().unwrap().subsec_nanos();
+            let update = format!("UPDATE account SET balance = {noise} WHERE id = 2");
             self.client.batch_execute(&update).await.unwrap();
         }
         if path == "/limited" && self.deposits > 1 {
@@ -205,6 +205,6 @@ fn a_timer_hides_no_race() -> Result<(), Failed> {
 }
 
 /// The request stores a number that varies on new processes too, which takes four starts to show.
-fn a_time_is_no_symptom() -> Result<(), Failed> {
-    scan("/stamped", "never", &["9 starts of the server"])
+fn noise_is_no_symptom() -> Result<(), Failed> {
+    scan("/noisy", "never", &["9 starts of the server"])
 }

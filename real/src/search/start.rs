@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rowlock_program::Instance;
 use rowlock_scenarios::Case;
 
 use super::reduction::Analysis;
@@ -12,10 +13,6 @@ use crate::proxy::execution::{Execution, Observation, Policy, Startup};
 use crate::proxy::restore::SavedRows;
 use crate::proxy::runner::Histories;
 use crate::proxy::{Halt, Interrupt};
-
-/// How many timers of a server fire before one run, at most. There is always another one if its period is
-/// shorter than a request.
-const IMMINENT_TIMERS_MAX: u32 = 4;
 
 impl Database {
     /// Does `work`, whose runs [`restore`](Self::restore) the database and share an [`Analysis`].
@@ -71,7 +68,7 @@ impl<'a> Execution<'a> {
     /// Fires the timers of the servers that could otherwise fire during their requests.
     fn expire_imminent_timers(&mut self, case: &Case) -> Result<(), Halt> {
         for process in 0..self.members.len() {
-            for _ in 0..IMMINENT_TIMERS_MAX {
+            for _ in 0..Instance::IMMINENT_TIMERS_MAX {
                 if !self.expire_imminent_timer(process)? {
                     break;
                 }

@@ -522,7 +522,7 @@ impl Instance {
 
     /// Gives an HTTP server that has no request in progress new ones, as if it had just started.
     pub fn serve_next(&mut self, requests: &[Request]) {
-        self.end_request();
+        self.end_repeated_request();
         if let (Some(client), Runner::Process(process)) = (&mut self.http, &mut self.runner) {
             client.begin(requests);
             *process.output.log() = Log::default();

@@ -119,8 +119,10 @@ impl Queue {
         } else {
             self.tests_time
         };
+        let has_run = |(at, _): &&(usize, Job)| self.reports.contains_key(at);
         ScanProgress {
             done: self.planned - left,
+            begun: self.deferred.iter().filter(has_run).count(),
             planned: self.planned,
             remaining: races_time
                 .zip(tests_time)
@@ -204,17 +206,18 @@ impl Queue {
         effort: Effort,
         report: RaceReport,
     ) -> Option<RaceReport> {
-        // A search that was left to finish has the last word on its sightings.
+        let has_yielded = effort.slice_end.is_some()
+            && effort.deadline.is_some_and(|end| Instant::now() < end)
+            && report.coverage == Coverage::CutShort(Reason::OutOfTime);
+        // A search that was left to finish, or to yield, has the last word on its sightings.
         let was_stopped = matches!(&report.coverage,
             Coverage::Skipped(reason) | Coverage::CutShort(reason)
                 if reason.is_external() || matches!(reason, Reason::Failed(_)));
         let provisional = self.provisional.remove(&at);
-        if let Some(confirmed) = provisional.clone().filter(|_| was_stopped) {
+        if let Some(confirmed) = provisional.clone().filter(|_| was_stopped && !has_yielded) {
             self.store(at, confirmed);
         }
         let is_open = effort.is_brief && matches!(report.coverage, Coverage::CutShort(_));
-        let has_yielded =
-            effort.slice_end.is_some() && report.coverage == Coverage::CutShort(Reason::OutOfTime);
         let has_sightings = report.sightings.iter().any(|s| s.report.is_some());
         match &report.coverage {
             Coverage::Skipped(reason)

@@ -18,13 +18,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use rowlock_model::http::Request;
-use rowlock_model::verdict::{Counts, Exploration};
+use rowlock_model::verdict::{Counts, Exploration, Verdict};
 use rowlock_program::Credential;
 use rowlock_scenarios::Case;
 
 pub(super) use self::monitor::Monitor;
 use self::monitor::Samples;
-use self::symptoms::Column;
 pub(super) use self::symptoms::Symptom;
 use super::{LazyTable, Learned, SearchOptions, explore, lazy};
 use crate::proxy::ProxyError;
@@ -125,8 +124,6 @@ pub struct ServerProfile {
     login_depth: usize,
     /// The numbers of the requests that depart from their tests on new processes too.
     irreproducible: BTreeSet<usize>,
-    /// The columns whose values vary on new processes too.
-    generated: BTreeSet<Column>,
     /// The differences between the control runs on new processes, for each race that has had those.
     controls: BTreeMap<RaceKey, Vec<Symptom>>,
     /// The races that need new processes for every run, each with the reason.
@@ -134,6 +131,13 @@ pub struct ServerProfile {
 }
 
 impl ServerProfile {
+    /// Returns whether new processes have had a difference too, with only the requests of a race.
+    fn explains(&self, symptom: &Symptom, race: &RaceKey) -> bool {
+        self.controls.iter().any(|(requests, differences)| {
+            requests.iter().all(|number| race.contains(number)) && differences.contains(symptom)
+        })
+    }
+
     /// Forgets that a request cannot be reproduced, unless the same race has shown it from `other` rows too.
     pub fn retain_confirmed(&mut self, other: &ServerProfile) {
         self.irreproducible = &self.irreproducible & &other.irreproducible;
@@ -233,7 +237,7 @@ pub(super) fn explore(
             Some(symptom) => {
                 attempts.treat(database, symptom);
                 if attempts.monitor().check_time_slice().is_err() {
-                    return result;
+                    return result.map(|(exploration, learned)| (voided(exploration), learned));
                 }
             }
             None if monitor.is_warm() => return result,
@@ -246,6 +250,12 @@ pub(super) fn explore(
             }
         }
     }
+}
+
+/// Returns the result of an attempt without its runs and its findings, which a symptom has discredited.
+fn voided(exploration: Exploration) -> Exploration {
+    let verdict = Verdict::stopped("the server seems to keep state in memory".to_owned());
+    Exploration::new(verdict, exploration.scope)
 }
 
 impl<'a> Attempts<'a> {
@@ -344,6 +354,18 @@ impl<'a> Attempts<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_control_explains_only_its_own_differences_in_races_of_its_requests() {
+        let rows = |table: &str| Symptom::RowCount(table.into());
+        let profile = ServerProfile {
+            controls: [(vec![1, 1], vec![rows("audit")])].into(),
+            ..ServerProfile::default()
+        };
+        assert!(profile.explains(&rows("audit"), &vec![1, 2]));
+        assert!(!profile.explains(&rows("audit"), &vec![2, 2]));
+        assert!(!profile.explains(&rows("seat"), &vec![1, 1]));
+    }
 
     #[test]
     fn a_request_is_irreproducible_only_if_it_is_from_both_sets_of_rows() {

@@ -258,10 +258,10 @@ impl Monitor<'_> {
         }
         let profile = self.profile.borrow();
         let keys = pooled_keys(database);
-        let control = profile.controls.get(&race_key(self.recordings));
-        symptoms.retain(|symptom| match symptom {
-            Symptom::Drift(column) => !profile.generated.contains(column) && !keys.contains(column),
-            other => !control.is_some_and(|known| known.contains(other)),
+        let race = race_key(self.recordings);
+        symptoms.retain(|symptom| {
+            let is_key = matches!(symptom, Symptom::Drift(column) if keys.contains(column));
+            !is_key && !profile.explains(symptom, &race)
         });
         symptoms
     }
@@ -286,11 +286,6 @@ impl Monitor<'_> {
     pub(in crate::search) fn add_control(&self, case: &Case, [first, later]: [&Run; 2]) {
         let differences = differences(first, later, &case.ignore);
         let mut profile = self.profile.borrow_mut();
-        for difference in &differences {
-            if let Symptom::Drift(column) = difference {
-                profile.generated.insert(column.clone());
-            }
-        }
         profile
             .controls
             .insert(race_key(self.recordings), differences);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rowlock_oracle::tokens::rewrite_text;
 use rowlock_oracle::{Run, Table, compared_columns};
+use rowlock_program::unix_time::UnixTime;
 
 /// How often a random token changes between letters and digits, or to a capital, at least.
 const RANDOM_CHANGES: usize = 3;
@@ -28,8 +29,12 @@ pub(in crate::search) enum Symptom {
     Skipped(Arc<str>),
     /// The first serial order now leaves other values in this column.
     Drift(Column),
-    /// It now has other answers, other effects or another number of rows.
-    OtherOutcome,
+    /// It now leaves another number of rows in this table.
+    RowCount(Arc<str>),
+    /// It has had each of these lists of answers.
+    Answers(BTreeSet<Vec<Arc<str>>>),
+    /// It now has another number of effects outside the database.
+    Effects,
     /// Other instances have not shown a finding again.
     Unconfirmed,
 }
@@ -42,7 +47,10 @@ impl fmt::Display for Symptom {
             Symptom::Drift((table, column)) => {
                 write!(f, "wrote other values to `{table}.{column}` each time")
             }
-            Symptom::OtherOutcome => write!(f, "gave the same requests another result"),
+            Symptom::RowCount(table) => write!(f, "left another number of rows in `{table}`"),
+            Symptom::Answers(_) | Symptom::Effects => {
+                write!(f, "gave the same requests another result")
+            }
             Symptom::Unconfirmed => write!(f, "gave a result that other processes did not"),
         }
     }
@@ -109,17 +117,21 @@ fn looks_random(word: &str) -> bool {
     word.as_bytes().windows(2).filter(is_change).count() >= RANDOM_CHANGES
 }
 
-/// Returns a value without its UUIDs, its timestamps and its random tokens. Nearly every request writes
+/// Returns a value without its UUIDs, its times and its random tokens. Nearly every request writes
 /// some, and control runs for each column would start the server more often than all the races do.
-fn stable_part(text: &str) -> String {
+fn stable_part(text: &str, now_micros: i64) -> String {
     let text = rewrite_text(text, &|_| Some(String::new()));
     let words = text.split(|c: char| c.is_whitespace() || "\"',;{}[]()".contains(c));
-    Vec::from_iter(words.filter(|word| !looks_random(word))).join(" ")
+    let text = Vec::from_iter(words.filter(|word| !looks_random(word))).join(" ");
+    let is_time = |number: f64| UnixTime::near(number, now_micros).is_some();
+    let numbers = text.split(|c: char| !c.is_ascii_digit() && c != '.');
+    let times = numbers.filter(|number| number.parse().is_ok_and(is_time));
+    times.fold(text.clone(), |rest, time| rest.replacen(time, "", 1))
 }
 
 /// Returns the stable part of each value in a column, in sorted order.
-fn stable_parts(table: &Table, column: usize) -> Vec<String> {
-    let part = |row: &rowlock_model::Row| stable_part(&row[column].to_string());
+fn stable_parts(table: &Table, column: usize, now_micros: i64) -> Vec<String> {
+    let part = |row: &rowlock_model::Row| stable_part(&row[column].to_string(), now_micros);
     let mut all = Vec::from_iter(table.rows.iter().map(part));
     all.sort();
     all
@@ -130,20 +142,24 @@ fn stable_parts(table: &Table, column: usize) -> Vec<String> {
 /// The oracle cannot tell: it would take a balance that drifts for a generated value.
 pub(super) fn differences(first: &Run, later: &Run, ignore: &[String]) -> Vec<Symptom> {
     let answers = |run: &Run| Vec::from_iter(run.answers().map(|(_, own)| Arc::clone(&own.text)));
-    if answers(first) != answers(later) || first.events.len() != later.events.len() {
-        return vec![Symptom::OtherOutcome];
-    }
     let mut symptoms = Vec::new();
+    if answers(first) != answers(later) {
+        symptoms.push(Symptom::Answers([answers(first), answers(later)].into()));
+    }
+    if first.events.len() != later.events.len() {
+        symptoms.push(Symptom::Effects);
+    }
     for (ours, theirs) in first.tables.iter().zip(&later.tables) {
         let compared = compared_columns(ours, ignore);
         if compared.is_empty() || ours == theirs {
             continue;
         }
         if ours.columns != theirs.columns || ours.rows.len() != theirs.rows.len() {
-            return vec![Symptom::OtherOutcome];
+            symptoms.push(Symptom::RowCount(Arc::clone(&ours.name)));
+            continue;
         }
         for (at, column) in ours.columns.iter().enumerate() {
-            let parts = |table| stable_parts(table, at);
+            let parts = |table| stable_parts(table, at, first.start_micros);
             if compared.contains(column) && parts(ours) != parts(theirs) {
                 symptoms.push(Symptom::Drift((Arc::clone(&ours.name), Arc::clone(column))));
             }
@@ -194,12 +210,14 @@ mod tests {
             }],
             events: Vec::new(),
             processes: Vec::new(),
-            start_micros: 0,
+            start_micros: 1_767_261_600_000_000,
             end_micros: 0,
         };
         let drifts = |a, b| !differences(&run(a), &run(b), &[]).is_empty();
         assert!(!drifts("2026-01-01 10:00:00.5", "2026-01-01 10:00:01.25"));
         assert!(!drifts("token a8f3k2l9x0", "token 9d8c7b6a5f"));
+        assert!(!drifts("1767261600", "1767261601"));
+        assert!(!drifts("sku-1767261600123", "sku-1767261601456"));
         assert!(drifts("approved", "rejected"));
         assert!(drifts("INV-1001", "INV-1002"));
         assert!(drifts("5000000000", "5000000010"));

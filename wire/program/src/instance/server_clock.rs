@@ -21,7 +21,7 @@ pub(super) struct ServerClock {
     start: Instant,
     /// When it got its current request.
     request_start: Option<Duration>,
-    /// The most time that has passed during one request.
+    /// The most time that has passed during one request of a race.
     longest_request: Duration,
 }
 
@@ -36,6 +36,10 @@ impl ServerClock {
 }
 
 impl Instance {
+    /// How often to [fire an imminent timer](Self::expire_imminent_timer) before one request, at most. There
+    /// is always another one if its period is shorter than a request.
+    pub const IMMINENT_TIMERS_MAX: u32 = 4;
+
     /// Moves the clock of a server with virtual timers forward, and fires the timers that are then due.
     pub fn pass_time(&mut self, duration: Duration) {
         let Some((clock, supervisor)) = self.clock_and_supervisor() else {
@@ -64,7 +68,7 @@ impl Instance {
     }
 
     /// Fires the first timer of an idle server if it could otherwise fire during the next request, to
-    /// judge by the time that earlier ones have taken. Returns whether it has.
+    /// judge by the time that those of earlier runs have taken. Returns whether it has.
     pub fn expire_imminent_timer(&mut self) -> bool {
         let Some((clock, supervisor)) = self.clock_and_supervisor() else {
             return false;
@@ -87,12 +91,20 @@ impl Instance {
 
     /// Lets those timers fire again. [`serve_next`](Self::serve_next) implies this.
     pub fn end_request(&mut self) {
-        if let Some((clock, supervisor)) = self.clock_and_supervisor()
-            && let Some(start) = clock.request_start.take()
-        {
-            clock.longest_request = clock.longest_request.max(supervisor.elapsed() - start);
+        if let Some((clock, supervisor)) = self.clock_and_supervisor() {
+            clock.request_start = None;
             supervisor.hold_waits(false);
         }
+    }
+
+    /// Ends a request that is going to be sent again, and notes how long it has taken.
+    pub(super) fn end_repeated_request(&mut self) {
+        if let Some((clock, supervisor)) = self.clock_and_supervisor()
+            && let Some(start) = clock.request_start
+        {
+            clock.longest_request = clock.longest_request.max(supervisor.elapsed() - start);
+        }
+        self.end_request();
     }
 
     fn clock_and_supervisor(&mut self) -> Option<(&mut ServerClock, &Supervisor)> {

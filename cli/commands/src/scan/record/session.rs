@@ -32,6 +32,10 @@ const RESPONSE: Patience = Patience::seconds(2, 30);
 /// The same for the work that follows a response, such as a late commit, and for that of timers.
 const AFTERMATH: Patience = Patience::seconds(0, 2);
 
+/// How long a request may wait for the database before the server's timers run again. A background job may
+/// be asleep in a transaction that blocks it.
+const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+
 /// The number of lines of a program's output that a message shows.
 const LINES_SHOWN: usize = 100;
 
@@ -89,6 +93,8 @@ struct Handling {
     /// Its response, or why it has none. From then on, `timer` is for the work that follows.
     ending: Option<Result<Reply, String>>,
     timer: Timer,
+    /// How long it has waited for the database.
+    database_time: Duration,
     /// The last result of [`Worker::switches_if_asleep`] for its worker, unless that awaited a reply.
     switches: Option<u64>,
 }
@@ -211,12 +217,7 @@ impl<'a, 'b> Session<'a, 'b> {
             for mut handling in std::mem::take(&mut handled) {
                 let idle = self.idle_part(pause, handling.program);
                 handling.timer.idle += idle;
-                if handling.ending.is_none()
-                    && !idle.is_zero()
-                    && let Some(instance) = self.live.instance(handling.program)
-                {
-                    instance.pass_time(idle);
-                }
+                self.pass_time(&mut handling, pause.unwrap_or_default(), !idle.is_zero());
                 let is_over = self.is_over(&mut handling, has_returned);
                 match handling.ending.take_if(|_| is_over) {
                     Some(ending) => self.finish(handling, ending),
@@ -272,6 +273,7 @@ impl<'a, 'b> Session<'a, 'b> {
             earlier_denials,
             ending: None,
             timer: Timer::start(),
+            database_time: Duration::ZERO,
             switches: None,
         })
     }
@@ -333,11 +335,33 @@ impl<'a, 'b> Session<'a, 'b> {
         }
     }
 
+    /// Moves the clock of a program by the pause of a step, if its response may depend on a timer.
+    fn pass_time(&mut self, handling: &mut Handling, pause: Duration, is_idle: bool) {
+        let awaits_database = self.live.awaits_server(handling.program);
+        if awaits_database {
+            handling.database_time += pause;
+        }
+        let may_be_blocked = awaits_database && handling.database_time > LOCK_PATIENCE;
+        if handling.ending.is_none()
+            && (is_idle || may_be_blocked)
+            && let Some(instance) = self.live.instance(handling.program)
+        {
+            instance.pass_time(pause);
+        }
+    }
+
     /// Prepares the server for a request. The timers that have fired finish their work first.
     fn stop_timers(&mut self) -> Result<(), Failure> {
         self.is_serving = true;
         self.pause = PAUSES.0;
         self.wait_for(AFTERMATH, |_| false)?;
+        for _ in 0..rowlock_program::Instance::IMMINENT_TIMERS_MAX {
+            let server = self.live.instance(self.server);
+            if !server.is_some_and(rowlock_program::Instance::expire_imminent_timer) {
+                break;
+            }
+            self.wait_for(AFTERMATH, |_| false)?;
+        }
         if let Some(server) = self.live.instance(self.server) {
             server.begin_request();
         }
