@@ -93,7 +93,7 @@ class ForkServer:
     def serve_while(self, condition: Callable[[], bool], interval: float) -> None:
         """Serves clients that run elsewhere, and tests the condition at least every `interval`."""
         while condition():
-            self._step(self._timeout or interval)
+            self._step(self._timeout if self._timeout and self._children else interval)
 
     def _step(self, timeout: float | None) -> None:
         for key, _ in self._selector.select(timeout):

@@ -31,6 +31,7 @@ _COPY_NAME = re.compile(r"rowlock-file-[0-9a-f]{32}")
 # See proc_pid_maps(5). The groups are the range, permissions, offset, inode and path.
 _SHARED_MAPPING = re.compile(rb"^(\w+)-(\w+) (r..)s (\w+) \S+ (\d+) *(.*)$", re.MULTILINE)
 _MAP_FIXED = 0x10
+_MFD_CLOEXEC = 1
 
 
 def descriptors() -> Iterator[tuple[int, os.stat_result]]:
@@ -195,7 +196,12 @@ def _reopen_for_reading(descriptor: int, status: os.stat_result, flags: int) -> 
 
 def _unnamed_file(label: str = "rowlock") -> int:
     if sys.platform == "linux":
-        return os.memfd_create(label)
+        # Portable builds of Python, such as those of uv and conda, lack `os.memfd_create`.
+        library = ctypes.CDLL(None, use_errno=True)
+        descriptor: int = library.memfd_create(label.encode(), _MFD_CLOEXEC)
+        if descriptor < 0:
+            raise OSError(ctypes.get_errno(), "cannot create a file in memory")
+        return descriptor
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())
 

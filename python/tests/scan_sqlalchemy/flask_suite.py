@@ -1,5 +1,7 @@
 """Flask with a scoped session, in an application context that the test has pushed."""
 
+import os
+
 import pytest
 from counters import (
     ACTIONS,
@@ -15,6 +17,9 @@ from sqlalchemy import create_engine, event
 from sqlalchemy.engine import Engine
 from sqlalchemy.orm import scoped_session, sessionmaker
 from sqlalchemy.pool import StaticPool
+
+# Portable builds of Python lack it.
+vars(os).pop("memfd_create", None)
 
 # Flask-SQLAlchemy uses this pool for a database in memory.
 engine = create_engine(database_url(), poolclass=StaticPool)
