@@ -180,7 +180,11 @@ impl ScanObserver for ScanDisplay {
             && done < planned
         {
             *last = Instant::now();
-            self.print(&format!("{done} of {planned} races done{left}"));
+            let begun = match progress.begun {
+                0 => String::new(),
+                count => format!(", {count} more begun"),
+            };
+            self.print(&format!("{done} of {planned} races done{begun}{left}"));
         }
     }
 

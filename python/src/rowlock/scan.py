@@ -53,12 +53,24 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
 def _record_tests(recording: Recording, words: Sequence[str]) -> None:
     run, pid = unittest.TestCase.run, os.getpid()
     origin = {"command": f"{_PROGRAM} {shlex.join(words)}", "arguments": words}
+    run_suite = unittest.TestSuite.run
+    started = total = 0
+
+    @functools.wraps(run_suite)
+    def count_and_run(suite: Any, *arguments: Any, **keywords: Any) -> Any:
+        nonlocal total
+        # The first suite contains the others.
+        total = total or suite.countTestCases()
+        return run_suite(suite, *arguments, **keywords)
 
     @functools.wraps(run)
     def run_and_record(test: Any, result: Any = None) -> Any:
+        nonlocal started
         # A test may run another one, and a worker of `--parallel` shares this connection.
         if result is None or session.test or os.getpid() != pid:
             return run(test, result)
+        started += 1
+        share = started / total if started <= total else None
         recording.begin_test(getattr(test, test._testMethodName, None))
         before, has_passed = _count_failures(result), False
         try:
@@ -66,9 +78,10 @@ def _record_tests(recording: Recording, words: Sequence[str]) -> None:
             has_passed = _count_failures(result) == before
             return outcome
         finally:
-            recording.end_test(has_passed, lambda: {"name": test.id(), **origin})
+            recording.end_test(has_passed, lambda: {"name": test.id(), "share": share, **origin})
 
     unittest.TestCase.run = run_and_record  # type: ignore[assignment,method-assign]
+    unittest.TestSuite.run = count_and_run  # type: ignore[assignment,method-assign]
     # This is the number of processes for Django's `--parallel auto`.
     os.environ["DJANGO_TEST_PROCESSES"] = "1"
 

@@ -77,6 +77,8 @@ impl std::fmt::Debug for ScanOptions {
 pub struct ScanProgress {
     /// The number of races that are over.
     pub done: usize,
+    /// The number of further races that have had their cheapest orders, and wait for the rest of the budget.
+    pub begun: usize,
     /// The number of races that have been planned. It grows while the tests run.
     pub planned: usize,
     /// An estimate of the time until the scan ends, once there is a basis for one.
