@@ -51,6 +51,7 @@ def test_a_custom_runner_and_a_replica(manage, real_server):
     result, routes, _ = manage("club.tests.Points.test_earn", "club.tests.Replica")
     assert routes == {"/earn", "/earn/replica"}
     assert "python -m rowlock.scan manage.py test" in result.stdout
+    assert result.stderr.count("UserWarning") == 1
     assert result.returncode == 1
 
 

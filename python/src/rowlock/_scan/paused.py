@@ -44,6 +44,9 @@ ALIVE = "alive"
 
 _CHECK_SECONDS = 0.1
 
+# What a fork tells the test process, unless it describes an error.
+_READY = b"\0"
+
 # The command refuses a response of 16 MiB, so a body above this size is replaced by its digest.
 BODY_BYTES_MAX = 8 << 20
 
@@ -115,6 +118,19 @@ def unmocked() -> Iterator[_Mocks]:
         _swap(mocks)
 
 
+@contextlib.contextmanager
+def _ignoring(category: type[Warning]) -> Iterator[None]:
+    """Unlike `warnings.catch_warnings`, it does not make the test repeat its earlier warnings."""
+    # Since Python 3.14, a context may have filters of its own.
+    filters: Any = getattr(warnings, "_get_filters", lambda: warnings.filters)()
+    filters.insert(0, entry := ("ignore", None, category, None, 0))
+    try:
+        yield
+    finally:
+        with contextlib.suppress(ValueError):
+            filters.remove(entry)
+
+
 def _swap(values: _Mocks) -> _Mocks:
     previous = [(owner, name, vars(owner)[name]) for owner, name, _ in values]
     for owner, name, value in values:
@@ -143,8 +159,7 @@ class PausedFork:
         self._client, self._prepare, self._replay = client, prepare, replay
         self._is_warm = False
         # Python warns about forking while other threads exist.
-        with unmocked() as self._mocks, warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)
+        with unmocked() as self._mocks, _ignoring(DeprecationWarning):
             self.socket = client.directory / f"{os.getpid()}-{next(_numbers)}"
             with (
                 self._server(self.socket) as server,
@@ -161,8 +176,12 @@ class PausedFork:
                     finally:
                         os.close(writer)
                     # The test must not change its open files while the fork copies them.
-                    ready.read(1)
+                    answer = ready.read(select.PIPE_BUF)
         _unreaped.append(self._pid)
+        if answer != _READY:
+            self.stop()
+            cause = answer.decode(errors="replace") or "it has ended"
+            raise ChildProcessError(f"the copy of the test process has failed: {cause}")
         self._loaded = set(sys.modules), _patterns()
         del self._prepare, self._replay, self._mocks
 
@@ -214,8 +233,12 @@ class PausedFork:
             is_standard = descriptor < _inherited.STANDARD_DESCRIPTORS
             if (is_channel or is_standard) and descriptor not in own:
                 _inherited.disable(descriptor)
-        _inherited.make_private(None, keep=own)
-        os.write(ready, b"\0")
+        try:
+            _inherited.make_private(None, keep=own)
+        except Exception as error:
+            os.write(ready, f"{type(error).__name__}: {error}".encode(errors="replace"))
+            raise
+        os.write(ready, _READY)
         os.close(ready)
         if self._client.filter:
             _confinement.install_filter(self._client.filter)

@@ -1,4 +1,5 @@
 import time
+import warnings
 from datetime import timedelta
 
 from django.db.models import F
@@ -12,6 +13,7 @@ from club.runner import TOWNS
 
 
 def earn(request, alias="default"):
+    warnings.warn("this is shown only once", stacklevel=1)
     points = Member.objects.using(alias).get(notice=timedelta(days=30)).points
     Member.objects.update(points=points + 1)
     return HttpResponse()
