@@ -10,16 +10,21 @@ Object = dict[str, Any]
 PARAMETER = re.compile(r"\(\?P<\w+>[^)]*\)|<[^>]*>|\{[^}]*\}")
 
 
-def limit_seconds(races: list[Object], requests: list[Object]) -> float | None:
+def limit_seconds(
+    races: list[Object], on_server: list[Object], on_sqlite: list[Object]
+) -> float | None:
     """Returns the time of two warm requests for each serial and concurrent order of each race.
 
-    `races` are objects of the scan's report, and `requests` those of the plugin `request_times`.
+    `races` are objects of the scan's report, and the others those of the plugin `request_times`.
     Returns None if a route matches no request.
     """
     total = 0.0
     for race in races:
         routes = race["routes"]
-        times = [warm_seconds(route, race["test"], requests) for route in (routes[0], routes[-1])]
+        times = [
+            warm_seconds(route, race["test"], on_server, on_sqlite)
+            for route in (routes[0], routes[-1])
+        ]
         if None in times:
             return None
         # The two serial orders of a request and its copy are the same.
@@ -27,12 +32,25 @@ def limit_seconds(races: list[Object], requests: list[Object]) -> float | None:
     return total
 
 
-def warm_seconds(route: str, tests: str, requests: list[Object]) -> float | None:
-    """Returns the median time of the requests to a route with a status that it has in `tests`."""
+def warm_seconds(
+    route: str, tests: str, on_server: list[Object], on_sqlite: list[Object]
+) -> float | None:
+    """Returns the median time of the requests to a route with a status that it has in `tests`.
+
+    It is that on SQLite if the tests get no such response on the server.
+    """
+    own = requests_to(route, on_sqlite)
+    statuses = {each["status"] for each in own if each["test"] in tests.split(" and ")}
+    for alike in (requests_to(route, on_server), own):
+        if times := [
+            each["seconds"] for each in alike if each["status"] in statuses or not statuses
+        ]:
+            return statistics.median(times)
+    return None
+
+
+def requests_to(route: str, requests: list[Object]) -> list[Object]:
     method, _, path = route.partition(" ")
     pattern = re.compile(".*".join(map(re.escape, PARAMETER.split(path))))
     alike = [each for each in requests if each["method"] == method and pattern.search(each["path"])]
-    alike = [each for each in alike if pattern.fullmatch(each["path"])] or alike
-    statuses = {each["status"] for each in alike if each["test"] in tests.split(" and ")}
-    times = [each["seconds"] for each in alike if each["status"] in statuses or not statuses]
-    return statistics.median(times) if times else None
+    return [each for each in alike if pattern.fullmatch(each["path"])] or alike

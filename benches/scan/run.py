@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
+import postgres
 from installation import install
 from limit import limit_seconds
 
@@ -93,20 +94,19 @@ class Project:
             **settings.get("environment", {}),
             "PYTHONPATH": os.pathsep.join(map(str, [options.package.resolve(), HERE, *own_paths])),
             "PYTEST_PLUGINS": "",
-            "REQUEST_TIMES": str(self.results / "request-times.json"),
             "ROWLOCK_BIN": str(options.rowlock.resolve()),
             "ROWLOCK_FIXES": options.fixes,
             "ROWLOCK_REAL_SERVER": "always",
         }
 
-    def run(self, name: str, *command: object) -> float:
+    def run(self, name: str, *command: object, **variables: str) -> float:
         """Runs a command, and returns the CPU time of it and all its descendants in seconds."""
         before = children_seconds()
         with open(self.results / f"{name}.log", "w") as log:
             process = subprocess.Popen(
                 [str(word) for word in command],
                 cwd=self.work,
-                env=self.environment,
+                env=self.environment | variables,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -135,8 +135,12 @@ class Project:
         # The first import of a module compiles it.
         self.run("collect", *pytest, "--collect-only", "-p", "rowlock.pytest_plugin")
         plain_junit = self.results / "plain.xml"
+        timed = [*pytest, "-p", "request_times"]
+        times = [self.results / f"times-{name}.json" for name in ("postgres", "sqlite")]
+        with postgres.serving(self.environment["ROWLOCK_BIN"]) as variables:
+            self.run("postgres", *timed, REQUEST_TIMES=str(times[0]), **variables)
         plain_seconds = self.run(
-            "plain", *pytest, f"--junitxml={plain_junit}", "-p", "request_times"
+            "plain", *timed, f"--junitxml={plain_junit}", REQUEST_TIMES=str(times[1])
         )
         junit = self.results / "scan.xml"
         scan = ["-p", "rowlock.pytest_plugin", "--rowlock-scan", "--rowlock-jobs=1"]
@@ -148,9 +152,7 @@ class Project:
         after = test_results(junit)
         changed = [test for test in before | after if before.get(test) != after.get(test)]
         races = [each for each in report if each["type"] in ("raced", "cut-short")]
-        limit = limit_seconds(
-            races, json.loads(Path(self.environment["REQUEST_TIMES"]).read_text())
-        )
+        limit = limit_seconds(races, *(json.loads(file.read_text()) for file in times))
         return {
             **count(report, seconds),
             "changed_tests": len(changed),
