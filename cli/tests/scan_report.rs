@@ -196,7 +196,7 @@ fn findings_are_grouped_by_line_and_ranked() {
         Cost: 48 runs and 5 starts of the server
         Skipped: 1 of 6 races; -v lists the routes
           1: it hangs
-            remedy: remove that cause, or leave the route out with --ignore-route
+            remedy: none is known; to leave the route out, use --ignore-route
         Cut short: 1 of 6 races; -v lists the routes
           1: the time limit of the scan was reached
             remedy: raise --max-time, or divide the scan with --shard
@@ -226,7 +226,7 @@ fn a_pass_states_its_bound_and_its_gaps() {
         Skipped: 1 of 6 races
           1: it hangs
             POST /upload (test_bank.py::test_it)
-            remedy: remove that cause, or leave the route out with --ignore-route
+            remedy: none is known; to leave the route out, use --ignore-route
         Cut short: 1 of 6 races
           1: the time limit of the scan was reached
             POST /import (test_bank.py::test_it)
@@ -395,7 +395,7 @@ fn the_formats_for_tools_point_at_the_source_line() {
         {"all_runs":0,"routes":["POST /deposit","POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"routes":["POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
-        {"all_runs":0,"cause":"other","reason":"it hangs","remedy":"remove that cause, or leave the route out with --ignore-route","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
+        {"all_runs":0,"cause":"other","reason":"it hangs","remedy":"none is known; to leave the route out, use --ignore-route","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
         {"all_runs":0,"cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
         {"accepted":0,"all_runs":48,"cut_short":1,"distinct":5,"distinct_raced":4,"exit_code":1,"failed":0,"failed_routes":[],"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"server_starts":5,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unrecorded":0,"writing":9}
     "#]].assert_eq(rest);

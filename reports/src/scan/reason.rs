@@ -90,7 +90,7 @@ impl Reason {
                  raised".to_owned()
             }
             Reason::Obstacle { remedy: None, .. } | Reason::Failed(_) | Reason::Other(_) => {
-                format!("remove that cause, or leave the route out with --{prefix}ignore-route")
+                format!("none is known; to leave the route out, use --{prefix}ignore-route")
             }
         }
     }

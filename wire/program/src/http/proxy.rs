@@ -78,6 +78,10 @@ impl std::fmt::Debug for Exchange {
 }
 
 impl Exchange {
+    /// The [obstacle](Self::obstacle) of a request that is not UTF-8.
+    pub const NOT_TEXT: &str =
+        "Rowlock cannot race a request that is not text in UTF-8, such as the upload of an image";
+
     /// Sends the request to the server.
     pub fn forward(&self) {
         let _ = self.permit.send(());
@@ -301,7 +305,7 @@ fn serve(client: TcpStream, server: &Arc<Service>, arrivals: &Sender<Exchange>) 
     let is_head = outline.method == "HEAD";
     let (request, obstacle) = match call.as_ref().map(Call::to_request) {
         Some(Some(request)) => (request, None),
-        Some(None) => (outline, Some("the request is not text in UTF-8".to_owned())),
+        Some(None) => (outline, Some(Exchange::NOT_TEXT.to_owned())),
         None if bytes.len() > BODY_MAX_BYTES => {
             let size = BODY_MAX_BYTES >> 20;
             (outline, Some(format!("the request exceeds {size} MiB")))

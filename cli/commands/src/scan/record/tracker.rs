@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rowlock_model::http::Request;
 use rowlock_model::sql_text::{Statement, Token};
-use rowlock_program::{HttpProxy, JournalEntry, Reply, Worker};
+use rowlock_program::{Exchange, HttpProxy, JournalEntry, Reply, Worker};
 use rowlock_real::proxy::{Catalog, Live, Place, ProgramId, Reader, Sent, SessionId};
 use rowlock_real::search::{RecordedRequest, Recording};
 use rowlock_reports::scan::Reason;
@@ -255,7 +255,7 @@ impl<'a> Tracker<'a> {
                     let ending = Ending {
                         request: &request,
                         reply,
-                        obstacle: (!is_text).then(|| "the request is not text in UTF-8".to_owned()),
+                        obstacle: (!is_text).then(|| Exchange::NOT_TEXT.to_owned()),
                         denial: None,
                     };
                     self.end(live, &key(worker, call), ending);
