@@ -29,6 +29,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         Trial::test("warm::a_limiter_hides_no_race", a_limiter_hides_no_race),
         Trial::test("warm::a_timer_hides_no_race", a_timer_hides_no_race),
         Trial::test("warm::noise_is_no_symptom", noise_is_no_symptom),
+        Trial::test("warm::a_slow_race_waits", a_slow_race_waits),
     ];
     trials.map(|own| own.with_ignored_flag(is_ignored)).into()
 }
@@ -43,7 +44,9 @@ pub(crate) fn play_role() {
             let login = send(&address, "/login", "");
             let mut lines = login.lines();
             let cookie = lines.find_map(|line| line.strip_prefix("Set-Cookie: "));
-            send(&address, &arguments[1], cookie.unwrap());
+            for path in &arguments[1..] {
+                send(&address, path, cookie.unwrap());
+            }
             process::exit(0);
         }
         _ => {}
@@ -161,15 +164,25 @@ impl Bank {
 
 /// Scans a login and a deposit at `path`, and checks that the report has each of the `expected` texts.
 fn scan(path: &str, fixes: &str, expected: &[&str]) -> Result<(), Failed> {
+    let words = scan_all(&[path], &[], fixes)?;
+    assert!(expected.iter().all(|part| words.contains(part)), "{words}");
+    Ok(())
+}
+
+/// Scans a login and deposits with further options, and checks that an update is lost. Returns the words
+/// of the report and then those of the progress, separated by single spaces.
+fn scan_all(paths: &[&str], options: &[&str], fixes: &str) -> Result<String, Failed> {
     let directory = tempfile::tempdir()?;
     fs::write(directory.path().join("schema.sql"), SCHEMA)?;
     let program = env::current_exe()?;
     let server = format!("exec '{}' --warm-application", program.display());
     let output = crate::rowlock_command()
         .args(["scan", "--jobs", "1", "--on", "postgres"])
+        .args(options)
         .args(["--setup", "schema.sql", "--server", &server, "--"])
         .arg(&program)
-        .args(["--warm-traffic", path])
+        .arg("--warm-traffic")
+        .args(paths)
         .env("ROWLOCK_FIXES", fixes)
         .env_remove("ROWLOCK_POSTGRES_URL")
         .current_dir(&directory)
@@ -178,9 +191,8 @@ fn scan(path: &str, fixes: &str, expected: &[&str]) -> Result<(), Failed> {
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(words.contains("is 110 instead of 120"), "{text}");
-    assert!(expected.iter().all(|part| words.contains(part)), "{text}");
     assert_eq!(fs::read_dir(&directory)?.count(), 1);
-    Ok(())
+    Ok(words)
 }
 
 /// The request needs a login, leaves a file that refuses its repetition, and gets a fix.
@@ -207,4 +219,13 @@ fn a_timer_hides_no_race() -> Result<(), Failed> {
 /// The request stores a number that varies on new processes too, which takes four starts to show.
 fn noise_is_no_symptom() -> Result<(), Failed> {
     scan("/noisy", "never", &["9 starts of the server"])
+}
+
+/// With a budget, the first request makes way for the second when it turns out to need new processes.
+fn a_slow_race_waits() -> Result<(), Failed> {
+    let words = scan_all(&["/cached", "/plain"], &["--max-time", "10min"], "never")?;
+    let (_, announced) = words.split_once("Found: ").unwrap();
+    let position = |route: &str| announced.find(route).unwrap();
+    assert!(position("/plain") < position("/cached"), "{words}");
+    Ok(())
 }
