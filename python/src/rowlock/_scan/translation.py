@@ -144,14 +144,17 @@ def _stored_type(kind: Any, dialect: Any) -> Any:
 
 def _portable(kind: Any, dialect: Any) -> Any:
     """Replaces a type of another database, such as ``DATETIME`` or ``TINYINT``, by its kind."""
-    if isinstance(kind, sa.Enum) or f".dialects.{dialect.name}." in type(kind).__module__:
+    module = type(kind).__module__
+    # The server decides about a type that the application or another library has defined.
+    if not module.startswith("sqlalchemy.") or f".dialects.{dialect.name}." in module:
+        return kind
+    if isinstance(kind, sa.Enum):
         return kind
     if isinstance(kind, sa.types._Binary) and dialect.name == "postgresql":
         return sa.LargeBinary()
     try:
         return kind.as_generic()
     except (NotImplementedError, TypeError):
-        # The server decides about a type that the application has defined.
         return kind
 
 
