@@ -37,6 +37,7 @@
 //!
 //! The job queue, advisory-lock guard and retry code built on these traits is in `rowlock_claims`.
 
+pub mod blame;
 pub mod call_stack;
 pub mod cause;
 pub mod client_action;

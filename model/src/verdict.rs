@@ -125,10 +125,20 @@ pub struct Violation {
     /// The index of the event that is the late write, or the statement that failed, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blamed_event: Option<usize>,
+    /// The checks and acts that explain it, the one whose act came last first. It is empty if no
+    /// statement is known to have gone stale.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blame: Vec<crate::blame::Blame>,
+    /// The rows that differ from those of the closest serial run, if the runs were compared.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wrong_rows: Vec<crate::blame::WrongRows>,
     /// The status of each HTTP response with the target of a redirect, in the order of the processes.
     /// It is empty if they were not recorded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub answers: Vec<String>,
+    /// The same for the closest serial run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub serial_answers: Vec<String>,
 }
 
 impl Violation {
@@ -511,6 +521,9 @@ mod tests {
             trace: None,
             finding: Some(Finding::of(kind)),
             blamed_event: None,
+            blame: Vec::new(),
+            wrong_rows: Vec::new(),
+            serial_answers: Vec::new(),
             answers: Vec::new(),
         }
     }

@@ -30,6 +30,9 @@ pub fn schedule(path: &str, file: &ScheduleFile, options: &RenderOptions) -> Str
         trace: None,
         finding: file.finding(),
         blamed_event: None,
+        blame: Vec::new(),
+        wrong_rows: Vec::new(),
+        serial_answers: Vec::new(),
         answers: Vec::new(),
     };
     let replay = format!("rowlock replay {path} --on {}", file.database);

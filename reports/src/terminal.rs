@@ -437,6 +437,9 @@ mod tests {
             trace: None,
             finding: None,
             blamed_event: None,
+            blame: Vec::new(),
+            wrong_rows: Vec::new(),
+            serial_answers: Vec::new(),
             answers: Vec::new(),
         }
     }

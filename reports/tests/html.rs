@@ -31,6 +31,9 @@ fn violation(marks: &str) -> Violation {
         trace: None,
         finding: None,
         blamed_event: None,
+        blame: Vec::new(),
+        wrong_rows: Vec::new(),
+        serial_answers: Vec::new(),
         answers: Vec::new(),
     }
 }

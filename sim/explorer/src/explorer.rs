@@ -503,6 +503,9 @@ impl Explorer {
                     trace: None,
                     finding,
                     blamed_event: None,
+                    blame: Vec::new(),
+                    wrong_rows: Vec::new(),
+                    serial_answers: Vec::new(),
                     answers: Vec::new(),
                 })),
             };

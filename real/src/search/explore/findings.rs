@@ -358,6 +358,9 @@ impl Explorer<'_> {
         let answers = run.members.iter().flat_map(|member| &member.server.answers);
         Violation {
             blamed_event: blame(run, checks, &breach, self.cache()),
+            blame: Vec::new(),
+            wrong_rows: Vec::new(),
+            serial_answers: Vec::new(),
             property: breach.property,
             detail: breach.detail,
             schedule: Schedule::default(),

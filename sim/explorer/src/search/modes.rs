@@ -180,6 +180,9 @@ impl ActiveExploration {
                     trace: None,
                     finding: None,
                     blamed_event: None,
+                    blame: Vec::new(),
+                    wrong_rows: Vec::new(),
+                    serial_answers: Vec::new(),
                     answers: Vec::new(),
                 })))
             }

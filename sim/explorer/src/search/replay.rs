@@ -61,6 +61,9 @@ impl ReplayResult {
             trace: self.trace,
             finding: self.finding,
             blamed_event: None,
+            blame: Vec::new(),
+            wrong_rows: Vec::new(),
+            serial_answers: Vec::new(),
             answers: self.answers,
         })
     }
