@@ -33,7 +33,7 @@ pub struct LiveScope {
     pub series: Option<u32>,
 }
 
-/// What some episodes have exercised.
+/// The jobs, events and faults of some episodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveCounts {
     /// The number of episodes that have ended, or have violated a property.

@@ -14,7 +14,7 @@ use crate::source::Text;
 /// The greatest number of episodes of a check.
 const EPISODES_MAX: i64 = 100_000_000;
 
-/// What a case says about the live mode.
+/// The settings of a case for the live mode.
 #[derive(Clone, Debug, Default)]
 pub struct Live {
     /// How jobs are added. Without that, each episode starts from the setup.

@@ -147,7 +147,7 @@ impl Cutoff {
     }
 }
 
-/// What a program is known to do with the time, which decides where and for how long it is paused.
+/// The known uses of the time in a program, which decide where and for how long it is paused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeUse {
     /// Whether it reads a clock or has a timer at all.

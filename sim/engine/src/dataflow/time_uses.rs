@@ -24,7 +24,7 @@ pub struct TimeUses {
 /// The accumulated facts from which [`TimeUses`] follow. Every field only grows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TimeFacts {
-    /// What single statements show about timestamp columns and the clock.
+    /// The relations between timestamp columns and the clock that single statements show.
     direct: TimeUses,
     /// Whether a statement inspects a time that it has got from a client.
     inspects_sent_time: bool,

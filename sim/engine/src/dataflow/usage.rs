@@ -61,7 +61,7 @@ pub struct UsageSummary {
     /// Whether no argument or result has looked like a time, so that no process can have related a
     /// stored time to its own clock.
     pub exchanges_no_times: bool,
-    /// What statements do with times besides storing them.
+    /// The uses that statements make of times besides storing them.
     pub time_uses: TimeUses,
 }
 

@@ -25,7 +25,7 @@ pub use self::setup::{run_setup, start_micros};
 use super::Client;
 use crate::Greeting;
 
-/// What the seeds of the runs in one series depend on.
+/// The inputs from which the seeds of the runs in one series are derived.
 #[derive(Clone, Copy, Debug)]
 pub struct SeriesSeed {
     /// The seed of the check.

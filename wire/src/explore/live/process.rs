@@ -47,7 +47,7 @@ struct Ending {
     exit: Exit,
     /// Whether it has just lost a connection or timed out. Exiting then is like a crash.
     is_excused: bool,
-    /// What it printed last.
+    /// The end of its output.
     output: String,
 }
 

@@ -43,7 +43,7 @@ fn numeric_offsets(request: &ClientRequest, now: i64) -> Vec<f64> {
     offsets.filter(|at| at.abs() < EPOCH_DISTANCE_MAX).collect()
 }
 
-/// What the late runs of a program have shown.
+/// The results of the late runs of a program.
 #[derive(Default)]
 pub(in crate::explore) struct TimeFindings {
     /// See [`TimeUse`].

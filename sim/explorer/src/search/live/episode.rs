@@ -13,7 +13,9 @@ use rowlock_model::{DbError, Property};
 
 use super::evidence::Evidence;
 use super::places::{self, Place};
-use super::plan::{Arrival, Dice, Fault, FaultKind, MILLISECOND, Plan, SECOND, SETTLING, Wakener};
+use super::plan::{
+    Arrival, Fault, FaultKind, MILLISECOND, Plan, SECOND, SETTLING, Sampler, Wakener,
+};
 use super::waiting::{Quiet, Waiting};
 use crate::error::ExploreError;
 use crate::property::check::PropertyChecker;
@@ -56,9 +58,9 @@ pub(super) struct Delay {
     pub(super) until: i64,
 }
 
-/// A fault that has fallen.
+/// A fault that has been injected.
 #[derive(Clone, Debug)]
-pub(super) struct Injury {
+pub(super) struct InjectedFault {
     pub(super) fault: Fault,
     pub(super) process: usize,
     /// The index in the path of the first step that it affects.
@@ -71,7 +73,7 @@ pub(super) struct Injury {
     last_event: Option<i64>,
 }
 
-impl Injury {
+impl InjectedFault {
     /// Returns a much shorter length that may do for a delay in a run that ends at `end_micros`: one
     /// that just outlasts what the others did meanwhile.
     pub(super) fn shorter_length(&self, end_micros: i64) -> Option<i64> {
@@ -84,7 +86,7 @@ impl Injury {
     }
 }
 
-/// What has happened since the workers first started.
+/// The state of the workers that lasts from one episode to the next.
 #[derive(Debug, Default)]
 pub(super) struct Deployment {
     /// When each worker that is not running is to start.
@@ -99,7 +101,7 @@ pub(super) struct Deployment {
     events: BTreeMap<Arc<str>, u32>,
     /// The site of the last statement of each connection.
     last_sites: BTreeMap<usize, u64>,
-    pub(super) injuries: Vec<Injury>,
+    pub(super) injected_faults: Vec<InjectedFault>,
     /// The index in the path of each step in which a worker has committed changes.
     pub(super) commits: BTreeSet<usize>,
     /// The most by which a timer has been late, in microseconds.
@@ -112,7 +114,7 @@ pub(super) struct Deployment {
     evidence: Evidence,
 }
 
-/// What the episodes of a series learn and count.
+/// The statistics of a series, and the places for faults that its episodes have found.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) counts: LiveCounts,
@@ -142,7 +144,7 @@ pub(super) struct Episode<'a> {
     pub(super) delay: Option<Delay>,
     /// The fault, until it falls.
     fault: Option<Fault>,
-    dice: Dice,
+    sampler: Sampler,
 }
 
 impl Deployment {
@@ -188,7 +190,7 @@ impl<'a> Episode<'a> {
             last_arrival: now,
             delay: None,
             fault: plan.fault,
-            dice: Dice::new(plan.seed, 0),
+            sampler: Sampler::new(plan.seed, 0),
         }
     }
 
@@ -210,7 +212,7 @@ impl<'a> Episode<'a> {
             } else {
                 BUSY_STEPS.0
             };
-            match self.dice.pick(&enabled) {
+            match self.sampler.pick(&enabled) {
                 Some(choice) if busy_steps < patience => {
                     busy_steps += 1;
                     self.take(choice)?;
@@ -283,7 +285,7 @@ impl<'a> Episode<'a> {
         }
         let brings_job = self.count_statement();
         let is_disorderly = self.plan.is_disorderly && self.has_other_input(process, choice);
-        if is_disorderly && (brings_job || self.dice.chance(1, 4)) {
+        if is_disorderly && (brings_job || self.sampler.chance(1, 4)) {
             self.hold_reply(process)?;
         }
         self.apply_preemptibly(process, choice)?;
@@ -338,10 +340,10 @@ impl<'a> Episode<'a> {
             && self.bounds.preemptions > 0
             && self.global.state.processes[process].phase == Phase::Running
             && self.is_another_active(process)
-            && self.dice.chance(3, 10);
+            && self.sampler.chance(3, 10);
         let mut limit = PREEMPTION_POINT_MAX;
         while let Some(run) = choice.as_run().filter(|_| may_preempt && limit > 0) {
-            let point = 1 + self.dice.below(limit);
+            let point = 1 + self.sampler.below(limit);
             if self.global.has_preemption_point(run, point as u16) {
                 return self.apply(Choice::Preempt(run, point as u16));
             }
@@ -454,7 +456,7 @@ impl<'a> Episode<'a> {
             }
         }
         let now = self.now();
-        self.deployment.injuries.push(Injury {
+        self.deployment.injected_faults.push(InjectedFault {
             fault,
             process,
             step: self.global.state.path.len(),
@@ -498,8 +500,8 @@ impl<'a> Episode<'a> {
         };
         let longest = &mut self.tally.counts.longest_pause_ms;
         *longest = (*longest).max((now.min(delay.until) - delay.since).unsigned_abs() / 1_000);
-        if let Some(injury) = self.deployment.injuries.last_mut() {
-            injury.period.1 = Some(now);
+        if let Some(injected) = self.deployment.injected_faults.last_mut() {
+            injected.period.1 = Some(now);
         }
         self.waiting.note_disturbance(now);
     }
@@ -511,7 +513,7 @@ impl<'a> Episode<'a> {
         let is_waiting = self
             .delay
             .is_some_and(|d| d.process != process && has_lasted(d));
-        if is_wakener && is_waiting && self.dice.chance(cases, 4) {
+        if is_wakener && is_waiting && self.sampler.chance(cases, 4) {
             self.end_delay();
         }
     }
@@ -595,16 +597,16 @@ impl<'a> Episode<'a> {
         if count <= REPETITIONS_MAX {
             let now = self.now();
             self.waiting.note_event(now, count);
-            let injury = self.deployment.injuries.last_mut();
-            if let Some(injury) = injury.filter(|_| self.delay.is_some()) {
-                injury.last_event = Some(now);
+            let injected = self.deployment.injected_faults.last_mut();
+            if let Some(injected) = injected.filter(|_| self.delay.is_some()) {
+                injected.last_event = Some(now);
             }
         }
         // An event that is repeated shows that the job of the delayed worker has been taken over.
         self.may_end_delay(process, Wakener::Event, if count > 1 { 3 } else { 1 });
     }
 
-    /// Notes what the last choice means for a worker: an idle timer, an error, a start or an end.
+    /// Records the effect of the last choice on a worker: an idle timer, an error, a start or an end.
     fn track_instance(&mut self, process: usize, choice: Choice) {
         let global = &*self.global;
         let error = global.effects.response.as_ref().and_then(|r| r.error());

@@ -24,7 +24,7 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
 use self::episode::{Deployment, Episode, Outcome, Tally};
-use self::plan::{Arrival, Dice, FINAL_SETTLING, MILLISECOND, Plan, SECOND};
+use self::plan::{Arrival, FINAL_SETTLING, MILLISECOND, Plan, SECOND, Sampler};
 use self::story::KeySteps;
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
@@ -244,7 +244,7 @@ impl<'a> SeriesRun<'a> {
         plans: &mut Vec<Plan>,
         progress: &mut OnProgress<'_>,
     ) -> Result<(), Halt> {
-        let mut dice = Dice::new(series.seed, series.number.into());
+        let mut sampler = Sampler::new(series.seed, series.number.into());
         let has_producer = self.deployment.producer.is_some();
         for number in 1..=series.episodes {
             if number == 1 || !has_producer || self.deployment.exceeds_bounds {
@@ -253,7 +253,7 @@ impl<'a> SeriesRun<'a> {
                 plans.clear();
             }
             let bounds = &self.run.bounds;
-            let mut plan = Plan::draw(&mut dice, bounds, &self.tally.places, has_producer);
+            let mut plan = Plan::draw(&mut sampler, bounds, &self.tally.places, has_producer);
             // These see a job to its end, which shows its places and the last effects of faults.
             let thorough = if has_producer { series.episodes } else { 1 };
             if number == thorough {
@@ -381,7 +381,7 @@ impl<'a> SeriesRun<'a> {
         let mut needs_fault = false;
         if let Some(last) = plans
             .last()
-            .filter(|_| !found.deployment.injuries.is_empty())
+            .filter(|_| !found.deployment.injected_faults.is_empty())
         {
             let faultless = vec![Plan {
                 fault: None,
@@ -397,10 +397,12 @@ impl<'a> SeriesRun<'a> {
                 Err(_) => {}
             }
         }
-        let injury = found.deployment.injuries.last();
+        let injected = found.deployment.injected_faults.last();
         // The effect of a fault can show in a later episode.
-        let settling = injury.map_or(elapsed, |injury| 2 * (found.end_micros - injury.period.0));
-        let fault = injury.map(|injury| injury.fault);
+        let settling = injected.map_or(elapsed, |injected| {
+            2 * (found.end_micros - injected.period.0)
+        });
+        let fault = injected.map(|injected| injected.fault);
         for tried in simpler_runs(&plans, fault, settling.min(FINAL_SETTLING)) {
             let other = self.failure_of(&tried, &found.property)?;
             if let Some(other) =
@@ -410,8 +412,9 @@ impl<'a> SeriesRun<'a> {
                 break;
             }
         }
-        let injury = found.deployment.injuries.last();
-        if let Some(length) = injury.and_then(|injury| injury.shorter_length(found.end_micros))
+        let injected = found.deployment.injected_faults.last();
+        if let Some(length) =
+            injected.and_then(|injected| injected.shorter_length(found.end_micros))
             && let Some(fault) = plans.iter_mut().rev().find_map(|plan| plan.fault.as_mut())
         {
             fault.length = length;

@@ -16,7 +16,7 @@ use crate::runtime::response_outcome;
 use crate::state::global::GlobalState;
 use crate::state::trie::Action;
 
-/// What happens at a [`Place`].
+/// The kind of step at a [`Place`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum PlaceKind {
     /// A worker reports an event or calls a service.

@@ -25,13 +25,13 @@ pub(super) const LONG_SETTLING: i64 = 2 * 3_600 * SECOND;
 pub(super) const FINAL_SETTLING: i64 = 24 * 3_600 * SECOND + LONG_SETTLING;
 
 /// The source of all random decisions.
-pub(super) struct Dice(ChaCha8Rng);
+pub(super) struct Sampler(ChaCha8Rng);
 
-impl Dice {
-    pub(super) fn new(seed: u64, stream: u64) -> Dice {
+impl Sampler {
+    pub(super) fn new(seed: u64, stream: u64) -> Sampler {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         rng.set_stream(stream);
-        Dice(rng)
+        Sampler(rng)
     }
 
     pub(super) fn below(&mut self, n: usize) -> usize {
@@ -64,7 +64,7 @@ pub(super) enum Arrival {
     AtStatement(usize),
 }
 
-/// What can end a pause early. The paused worker then meets another that is in the middle of a job.
+/// The kind of step that can end a pause early. The paused worker then meets another that is in the middle of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wakener {
     Nothing,
@@ -131,37 +131,41 @@ pub(super) fn max_delay(bounds: &Bounds) -> i64 {
 impl Plan {
     /// Draws a plan. It has no fault until some `places` are known.
     pub(super) fn draw(
-        dice: &mut Dice,
+        sampler: &mut Sampler,
         bounds: &Bounds,
         places: &BTreeSet<Place>,
         has_producer: bool,
     ) -> Plan {
-        let jobs = if has_producer { 1 + dice.below(3) } else { 0 };
-        let arrivals = Vec::from_iter((0..jobs).map(|_| match dice.below(3) {
+        let jobs = if has_producer {
+            1 + sampler.below(3)
+        } else {
+            0
+        };
+        let arrivals = Vec::from_iter((0..jobs).map(|_| match sampler.below(3) {
             0 => Arrival::After(0),
-            1 => Arrival::After(dice.log_uniform(10 * MILLISECOND, 5 * SECOND)),
-            _ => Arrival::AtStatement(dice.below(8)),
+            1 => Arrival::After(sampler.log_uniform(10 * MILLISECOND, 5 * SECOND)),
+            _ => Arrival::AtStatement(sampler.below(8)),
         }));
         // The other episodes find the places, and the races that a fault would disturb.
-        let has_fault = dice.chance(5, 6);
-        let fault = Fault::draw(dice, bounds, places, jobs).filter(|_| has_fault);
+        let has_fault = sampler.chance(5, 6);
+        let fault = Fault::draw(sampler, bounds, places, jobs).filter(|_| has_fault);
         let abandons_work = fault.is_some_and(|fault| !fault.kind.is_delay());
         // Waiting costs the most, and pays off where a lease may be left to expire.
-        let settling = if dice.chance(1, if abandons_work { 4 } else { 32 }) {
+        let settling = if sampler.chance(1, if abandons_work { 4 } else { 32 }) {
             LONG_SETTLING
-        } else if has_producer && dice.chance(1, 2) {
+        } else if has_producer && sampler.chance(1, 2) {
             // The next episode lets the workers go on anyway.
             0
         } else {
-            dice.log_uniform(SECOND, SETTLING)
+            sampler.log_uniform(SECOND, SETTLING)
         };
         Plan {
-            seed: dice.0.next_u64(),
+            seed: sampler.0.next_u64(),
             arrivals,
             fault,
-            is_disorderly: dice.chance(2, 3),
+            is_disorderly: sampler.chance(2, 3),
             // Workers whose polls have drifted apart would otherwise never claim together again.
-            gathering: if dice.chance(1, 3) {
+            gathering: if sampler.chance(1, 3) {
                 2 * SECOND
             } else {
                 50 * MILLISECOND
@@ -173,13 +177,13 @@ impl Plan {
 
 impl Fault {
     fn draw(
-        dice: &mut Dice,
+        sampler: &mut Sampler,
         bounds: &Bounds,
         places: &BTreeSet<Place>,
         jobs: usize,
     ) -> Option<Fault> {
         let longest = max_delay(bounds);
-        let loss = dice.pick(&[Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning])?;
+        let loss = sampler.pick(&[Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning])?;
         let weights = [
             (FaultKind::Pause, longest > 0, 3),
             (FaultKind::SlowReply, longest > 0, 1),
@@ -189,7 +193,7 @@ impl Fault {
         ];
         let allowed = weights.into_iter().filter(|(_, is_allowed, _)| *is_allowed);
         let kinds = allowed.flat_map(|(kind, _, weight)| std::iter::repeat_n(kind, weight));
-        let kind = dice.pick(&Vec::from_iter(kinds))?;
+        let kind = sampler.pick(&Vec::from_iter(kinds))?;
 
         let needs_statement = !matches!(kind, FaultKind::Crash | FaultKind::Pause);
         let of_kind = |wanted| Vec::from_iter(places.iter().copied().filter(|p| p.kind == wanted));
@@ -201,23 +205,23 @@ impl Fault {
         ];
         let known = weights.into_iter().filter(|(k, _)| !of_kind(*k).is_empty());
         let kinds = known.flat_map(|(kind, weight)| std::iter::repeat_n(kind, weight));
-        let place_kind = dice.pick(&Vec::from_iter(kinds))?;
+        let place_kind = sampler.pick(&Vec::from_iter(kinds))?;
         Some(Fault {
             kind,
-            place: dice.pick(&of_kind(place_kind))?,
+            place: sampler.pick(&of_kind(place_kind))?,
             // Without a producer, the setup has an unknown number of jobs.
             passes: match jobs {
-                0 => usize::from(dice.chance(1, 8)),
-                _ => dice.below(jobs) * dice.below(2),
+                0 => usize::from(sampler.chance(1, 8)),
+                _ => sampler.below(jobs) * sampler.below(2),
             },
-            is_after: dice.chance(1, 2),
+            is_after: sampler.chance(1, 2),
             // The longest delay outlasts any lease, and the others end between two timeouts.
-            length: if dice.chance(2, 5) {
+            length: if sampler.chance(2, 5) {
                 longest
             } else {
-                dice.log_uniform(SECOND, longest.max(1))
+                sampler.log_uniform(SECOND, longest.max(1))
             },
-            wakener: dice.pick(&[
+            wakener: sampler.pick(&[
                 Wakener::Event,
                 Wakener::Event,
                 Wakener::Write,
@@ -238,8 +242,8 @@ mod tests {
             kind,
         };
         let places = BTreeSet::from([PlaceKind::Event, PlaceKind::Write].map(place));
-        let mut dice = Dice::new(1, 1);
-        let plans = (0..200).map(|_| Plan::draw(&mut dice, bounds, &places, true));
+        let mut sampler = Sampler::new(1, 1);
+        let plans = (0..200).map(|_| Plan::draw(&mut sampler, bounds, &places, true));
         plans.filter_map(|plan| plan.fault).collect()
     }
 

@@ -12,7 +12,7 @@ use rowlock_model::schedule::{Choice, Event, StatementKind};
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
 
-use super::episode::Injury;
+use super::episode::InjectedFault;
 use super::plan::{FaultKind, SECOND};
 use super::{Failure, Series};
 use crate::state::global::GlobalState;
@@ -46,15 +46,15 @@ fn duration(micros: i64) -> String {
 }
 
 /// Describes a fault, such as "`worker-1` pauses for 16 min after step 31".
-fn describe(global: &GlobalState, injury: &Injury, end_micros: i64) -> String {
-    let label = &global.config.actors[injury.process].name;
-    let (since, until) = injury.period;
+fn describe(global: &GlobalState, injected: &InjectedFault, end_micros: i64) -> String {
+    let label = &global.config.actors[injected.process].name;
+    let (since, until) = injected.period;
     let micros = until.unwrap_or(end_micros) - since;
     let is_brief = micros < TIME_GRID;
     let length = duration(micros);
     // Reports count steps from 1.
-    let step = injury.step + 1;
-    match (injury.fault.kind, injury.after.map(|at| at + 1)) {
+    let step = injected.step + 1;
+    match (injected.fault.kind, injected.after.map(|at| at + 1)) {
         (FaultKind::Pause | FaultKind::SlowReply, _) if is_brief => {
             format!("`{label}` is held up for a moment")
         }
@@ -115,25 +115,27 @@ pub(super) fn tell(
     let mut steps = Vec::from_iter((0..events.len()).rev().filter(is_work).take(LAST_STEPS));
     let is_event = |at: &usize| matches!(events[*at].action(), Some(ClientAction::Report(_)));
     steps.extend((0..events.len()).rev().filter(is_event).take(LAST_STEPS));
-    let mut injuries = failure.deployment.injuries.clone();
-    injuries.retain(|injury| injury.step < events.len() || injury.after.is_some());
+    let mut injected_faults = failure.deployment.injected_faults.clone();
+    injected_faults.retain(|injected| injected.step < events.len() || injected.after.is_some());
     let mut text = format!("found in episode {episode} of series {}; ", series.number);
-    if let Some((last, earlier)) = injuries.split_last() {
-        let mut injury = last.clone();
-        let (before, later) = events.split_at(injury.step.min(events.len()));
-        let is_own = |at: &usize| is_action_of(&events[*at], injury.process);
+    if let Some((last, earlier)) = injected_faults.split_last() {
+        let mut injected = last.clone();
+        let (before, later) = events.split_at(injected.step.min(events.len()));
+        let is_own = |at: &usize| is_action_of(&events[*at], injected.process);
         let work = (0..before.len()).rev().filter(is_own).filter(is_work);
         steps.extend(work.take(STEPS_BEFORE_FAULT));
-        let next = later.iter().position(|e| is_action_of(e, injury.process));
-        let is_pause = injury.fault.kind == FaultKind::Pause;
+        let next = later.iter().position(|e| is_action_of(e, injected.process));
+        let is_pause = injected.fault.kind == FaultKind::Pause;
         steps.extend(next.filter(|_| is_pause).map(|at| before.len() + at));
-        let previous = before.iter().rposition(|e| is_action_of(e, injury.process));
-        injury.after = injury.after.or(previous);
-        named.extend(injury.after);
-        named.extend((!injury.fault.kind.is_delay()).then_some(injury.step));
-        let fault = describe(global, &injury, failure.end_micros);
+        let previous = before
+            .iter()
+            .rposition(|e| is_action_of(e, injected.process));
+        injected.after = injected.after.or(previous);
+        named.extend(injected.after);
+        named.extend((!injected.fault.kind.is_delay()).then_some(injected.step));
+        let fault = describe(global, &injected, failure.end_micros);
         text += &if !earlier.is_empty() {
-            let count = injuries.len();
+            let count = injected_faults.len();
             format!("this run has {count} faults, which may not matter; in the last, {fault}")
         } else if failure.needs_fault {
             format!("in this run {fault}")
@@ -147,7 +149,7 @@ pub(super) fn tell(
     if lateness >= NOTABLE_LATENESS {
         text += &format!(", and timers fire up to {} late", duration(lateness));
     }
-    let has_delay = injuries
+    let has_delay = injected_faults
         .last()
         .is_some_and(|last| last.fault.kind.is_delay());
     notes.push(if has_delay || lateness >= NOTABLE_LATENESS {

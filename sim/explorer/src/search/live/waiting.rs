@@ -62,7 +62,7 @@ pub(super) struct Quiet {
     pub(super) exceeds_bounds: bool,
 }
 
-/// What an episode is waiting for, and since when.
+/// The conditions for which an episode is waiting, and their start times.
 #[derive(Debug)]
 pub(super) struct Waiting {
     /// The time of the last job, fault or new event.
