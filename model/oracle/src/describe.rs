@@ -32,7 +32,8 @@ pub(crate) struct Difference<'a> {
     excess: BTreeMap<(bool, &'a str, bool), Excess<'a>>,
 }
 
-fn shorten(text: &str) -> String {
+/// Masks the secrets in a value, and cuts it to a length that fits into a report.
+pub(crate) fn shorten(text: &str) -> String {
     // A secret could not be recognized once it is cut.
     let text = redact::mask(text).replace('\n', " ");
     match text.char_indices().nth(VALUE_CHARS_SHOWN) {

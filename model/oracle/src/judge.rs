@@ -15,7 +15,7 @@ use crate::lines::{Line, Source};
 use crate::matching::{Comparison, Pairing};
 use crate::outcome::{Actor, Outcome};
 use crate::stale::{self, Access};
-use crate::{Oracle, Run};
+use crate::{Contrast, Oracle, Run};
 
 /// What is wrong with a run, or may be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub struct Judgment {
     pub detail_without_group: String,
     /// The parts of the outcome that an explanation must account for.
     pub differences: Differences,
+    /// Its rows and its answers beside those of the closest serial run.
+    pub contrast: Contrast,
     /// The index in [`Run::processes`] of a process with an unhandled error, if there is one.
     pub failed: Option<usize>,
 }
@@ -122,6 +124,7 @@ fn overwrite(
             tables: finding.tables(),
             events: Vec::new(),
         },
+        contrast: Contrast::default(),
         finding,
         failed: None,
     })
@@ -261,10 +264,17 @@ impl Comparison<'_> {
     fn describe(&self, kind: Option<FindingKind>, failed: Option<&Actor>) -> Judgment {
         let is_relevant = |pairing: &Pairing<'_>| kind.is_none() || pairing.serial.is_complete;
         let pairings = self.pairings(false).filter(is_relevant);
-        let differences = pairings.map(|p| Difference::new(&self.forms, p.ours, p.theirs));
+        let differences = pairings.map(|p| {
+            (
+                Difference::new(&self.forms, p.ours, p.theirs),
+                Some(p.serial),
+            )
+        });
+        let closest = differences.min_by_key(|(difference, _)| difference.size());
         // An actor that no serial run has leaves nothing to pair the run with.
-        let difference = differences.min_by_key(Difference::size).unwrap_or_else(|| {
-            Difference::new(&self.forms, self.run.lines.iter().collect(), Vec::new())
+        let (difference, serial) = closest.unwrap_or_else(|| {
+            let all = self.run.lines.iter().collect();
+            (Difference::new(&self.forms, all, Vec::new()), None)
         });
         let mut finding = Finding {
             kind: kind.unwrap_or(if difference.has_equal_data() {
@@ -274,6 +284,7 @@ impl Comparison<'_> {
             }),
             subjects: difference.subjects(),
         };
+        let contrast = serial.map(|s| Contrast::new(&self.forms, &finding.subjects, &self.run, s));
         let mut detail = format!(
             "unlike when they run one after another, {}",
             difference.sentence()
@@ -304,6 +315,7 @@ impl Comparison<'_> {
             detail,
             detail_without_group,
             differences: difference.parts(),
+            contrast: contrast.unwrap_or_default(),
             failed: failed.map(|actor| actor.process),
         }
     }

@@ -104,6 +104,16 @@ impl Secrets {
         self.add_value(Kind::of_column(table, column), value);
     }
 
+    /// Adds the secrets in a row, which has one value for each of the `columns` of `table`.
+    pub fn add_table_row(&mut self, table: &str, columns: &[impl AsRef<str>], row: &[Value]) {
+        let mut previous = None;
+        for (column, value) in columns.iter().map(AsRef::as_ref).zip(row) {
+            let setting = || Kind::of_setting(column, previous?);
+            self.add_value(Kind::of_column(table, column).or_else(setting), value);
+            previous = value.as_str();
+        }
+    }
+
     /// Adds the secrets among the strings and the arguments of a statement or a script.
     pub fn add_sql(&mut self, sql: &str, arguments: &[Value], dialect: Dialect) {
         let tokens = tokenize(sql, arguments, dialect);

@@ -705,3 +705,37 @@ fn the_write_of_a_loser_is_not_one_that_the_winner_has_lost() {
         assert!(found.starts_with(expected), "{answer}: {found}");
     }
 }
+
+/// Returns the rows of the only table that differs: in the run, and in the closest serial run.
+fn wrong_rows(program: &Program, rows: &str, processes: &[&str]) -> (String, String) {
+    let run = program.run(rows, processes);
+    let judgment = judge(&program.oracle(), &run, &[], Dialect::Postgres).unwrap();
+    let [table] = &judgment.contrast.wrong_rows()[..] else {
+        panic!("one table should differ");
+    };
+    let text = |rows: &[Vec<String>]| Vec::from_iter(rows.iter().map(|r| r.join(","))).join(" | ");
+    (text(&table.concurrent), text(&table.serial))
+}
+
+#[test]
+fn wrong_rows_include_those_that_only_the_serial_run_writes() {
+    const TAKE: &str = "UPDATE t SET n = 1 => POST /take 200";
+    let first = ("t(id,n): 1,1 | 2,0 | 3,0", TAKE);
+    let second = ("t(id,n): 1,1 | 2,1 | 3,0", TAKE);
+    let program = Program::new("t(id,n): 1,0 | 2,0 | 3,0", [first, second]);
+    assert_eq!(
+        wrong_rows(&program, first.0, &[TAKE, TAKE]),
+        ("1,1 | 2,0".to_owned(), "1,1 | 2,1".to_owned())
+    );
+}
+
+#[test]
+fn wrong_rows_have_no_secrets() {
+    const ADD: &str = "INSERT INTO t VALUES (1) => POST /add 200";
+    let one = "t(name,value,password): api_key,k3y-of-a-setting,pw-of-a-row-1";
+    let program = Program::new("t(name,value,password):", [(one, ADD), (one, ADD)]);
+    let two = format!("{one} | api_key,k3y-of-a-setting,pw-of-a-row-1");
+    let (concurrent, serial) = wrong_rows(&program, &two, &[ADD, ADD]);
+    assert_eq!(concurrent, format!("{serial} | {serial}"));
+    assert_eq!(serial.matches("'***").count(), 2, "{serial}");
+}
