@@ -91,19 +91,34 @@ pub(crate) fn keywords(sql: &str) -> Vec<String> {
     words.map(str::to_ascii_uppercase).collect()
 }
 
+/// Returns whether a statement has names in double quotes. On MySQL, those enclose strings by default
+/// (MySQL manual, "String Literals"), but a string cannot be a table or a part of a qualified name.
+fn quotes_names_doubly(sql: &str, tokens: &[Token]) -> bool {
+    let is_quoted = |token: Token| sql[token.start..].starts_with('"');
+    tokens.windows(2).any(|pair| {
+        let precedes_table = is_keyword(sql, pair[0], &["FROM", "INTO", "JOIN", "UPDATE"]);
+        // Within parentheses, `FROM` can belong to a function such as `TRIM`.
+        (precedes_table && pair[0].depth == 0 && is_quoted(pair[1]))
+            || (is_quoted(pair[0]) && is_keyword(sql, pair[1], &["."]))
+    })
+}
+
 /// Removes what an ORM adds to the names in a statement that is on one line: their quotes, and the
 /// tables before the columns unless it has a `JOIN`.
 pub(crate) fn without_qualifiers(sql: &str) -> String {
     let sql = &mask(sql);
     let tokens = tokens(sql);
     let has_join = tokens.iter().any(|t| is_keyword(sql, *t, &["JOIN"]));
+    let quote = if quotes_names_doubly(sql, &tokens) {
+        '"'
+    } else {
+        '`'
+    };
     let mut out = String::new();
     let mut from = 0;
     for token in tokens {
         let text = &sql[token.start..token.end];
-        let name = ['"', '`']
-            .iter()
-            .find_map(|q| text.strip_prefix(*q)?.strip_suffix(*q));
+        let name = text.strip_prefix(quote).and_then(|t| t.strip_suffix(quote));
         let Some(name) = name.filter(|name| !name.is_empty() && name.bytes().all(is_word)) else {
             continue;
         };
@@ -348,6 +363,20 @@ mod tests {
         assert_eq!(
             shorten(sql, 80),
             "WITH room AS MATERIALIZED (…), pick AS (…) UPDATE job SET … FROM pick WHERE job…"
+        );
+    }
+
+    #[test]
+    fn a_string_in_double_quotes_keeps_them() {
+        assert_eq!(
+            without_qualifiers(r#"UPDATE `job` SET state = "done" WHERE `job`.`state` = "ready""#),
+            r#"UPDATE job SET state = "done" WHERE state = "ready""#
+        );
+        let unquoted = r#"SELECT TRIM("x" FROM "xy") FROM job WHERE state IN ("ready", "it""s")"#;
+        assert_eq!(without_qualifiers(unquoted), unquoted);
+        assert_eq!(
+            without_qualifiers(r#"INSERT INTO "job" ("state") VALUES ('ready')"#),
+            "INSERT INTO job (state) VALUES ('ready')"
         );
     }
 
