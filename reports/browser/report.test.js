@@ -2,7 +2,7 @@
 "use strict";
 
 const assert = require("node:assert/strict");
-const { statSync, writeFileSync } = require("node:fs");
+const { readFileSync, statSync, writeFileSync } = require("node:fs");
 const path = require("node:path");
 const { after, afterEach, before, test } = require("node:test");
 const { directory, launch, report, rowlock } = require("./support");
@@ -105,11 +105,12 @@ async function stepThrough(name, closingLock) {
   return url;
 }
 
-/** Asserts that the current page needs no horizontal scrolling on a phone. */
-async function assertFitsPhone() {
+/** Asserts that the current page needs no horizontal scrolling on a phone, and runs `more` at that width. */
+async function assertFitsPhone(more) {
   const desktop = page.viewportSize();
   await page.setViewportSize({ width: 375, height: 700 });
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 375);
+  await more?.();
   await page.setViewportSize(desktop);
 }
 
@@ -261,6 +262,37 @@ test("the source of a program's statements", async () => {
   await assertFitsPhone();
   await page.keyboard.press("Home");
   assert.deepEqual(await texts(".source"), []);
+});
+
+test("the findings of a scan, and the view in which one opens", async () => {
+  const traffic = `for (const path of ["/buy", "/sign-up"]) await fetch(process.env.BASE_URL + path, { method: "POST" })`;
+  const service = ["--setup", "reports/browser/shop.sql", "--server", "node reports/browser/shop.js"];
+  const { file, url } = report("scan", ...service, "--", "node", "--input-type=module", "-e", traffic);
+  assert.ok(!readFileSync(file, "utf8").includes("k3y-that"));
+  await page.goto(url);
+  assert.deepEqual(await texts(".findings h2"), ["Violated (1)", "Listed without failing (1)"]);
+  const routes = (await texts(".findings h3")).map((text) => text.split(", in ")[1]);
+  assert.deepEqual(routes, ["POST /buy", "POST /sign-up"]);
+  assert.match((await texts(".findings dl"))[1], /advice handle the duplicate key/);
+  const lines = async (selector) => (await texts(selector)).map((text) => text.match(/shop\.js:(\d+)/)[1]);
+  assert.deepEqual(await lines(".findings .place"), ["10", "11", "16", "18"]);
+  await assertFitsPhone();
+
+  await page.getByRole("link", { name: "POST /buy" }).click();
+  await page.waitForSelector(".run:visible");
+  assert.deepEqual(await lines(".blamed .place"), ["10", "11"]);
+  const [check, act] = await texts(".blamed [aria-current]");
+  assert.match(check, /SELECT stock/);
+  assert.match(act, /UPDATE product/);
+  assert.match((await texts(".step pre")).join(), /^SELECT stock/);
+  assert.deepEqual(await texts(".wrong-rows mark"), ["9", "8"]);
+  const tops = () => page.locator(".blamed:visible").evaluateAll((all) => all.map((each) => each.offsetTop));
+  const [left, right] = await tops();
+  assert.equal(left, right);
+  await assertFitsPhone(async () => {
+    const [upper, lower] = await tops();
+    assert.ok(upper < lower);
+  });
 });
 
 test("the filter of the overview", async () => {

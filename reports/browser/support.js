@@ -20,9 +20,9 @@ function rowlock(...args) {
 }
 
 /** Runs the command with `--html`, and returns the report's path and URL, and the output. */
-function report(...args) {
+function report(command, ...args) {
   const file = path.join(directory, `${++reports}.html`);
-  const output = rowlock(...args, "--html", file);
+  const output = rowlock(command, "--html", file, ...args);
   return { file, url: pathToFileURL(file).href, output };
 }
 

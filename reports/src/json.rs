@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use anstyle::Style;
+use rowlock_model::blame::{BlameKind, WrongRows};
 use rowlock_model::call_stack::{CallStack, StackFrame};
+use rowlock_model::cause::ChangeKind;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::redact;
 use rowlock_model::schedule::{Choice, Event, Statement};
@@ -13,10 +15,10 @@ use rowlock_model::verdict::{Bounds, Exploration, Interleavings, Remainder, Verd
 use rowlock_model::{Outcome, ServerVersion, Value};
 use serde::Serialize;
 
+use crate::blame::{self, BlameView, Interference, StatementView};
 use crate::check::{CaseReport, detail};
 use crate::finding::{self, FindingKeys};
 use crate::frame::Frame;
-use crate::location::decisive_frame;
 use crate::plans::{CoverageKeys, PlanObject};
 use crate::terminal::{Case, CaseResult, Tally};
 
@@ -67,9 +69,11 @@ struct CaseObject<'a> {
     notes: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     events: Option<usize>,
-    /// The place of the statement that completes the counterexample.
+    /// The place of the check of the counterexample.
     #[serde(skip_serializing_if = "Option::is_none")]
     location: Option<FrameObject<'a>>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    answers: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     schedule_file: Option<&'a str>,
     /// The alternative plans that the violation needs.
@@ -107,7 +111,7 @@ impl<'a> OtherObject<'a> {
             let finding = violation.finding.as_ref()?;
             Some(OtherObject {
                 verdict: finding::verdict(finding.kind),
-                finding: FindingKeys::new(finding, routes),
+                finding: FindingKeys::new(finding, &violation.blame, routes),
                 detail: &violation.detail,
             })
         };
@@ -144,6 +148,82 @@ pub(crate) struct ExplanationKeys<'a> {
     headline: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     explanation: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    blame: Vec<BlameObject>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    wrong_rows: &'a [WrongRows],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    serial_answers: &'a [String],
+}
+
+/// A check and its act.
+#[derive(Serialize)]
+struct BlameObject {
+    kind: BlameKind,
+    check: BlamedObject,
+    act: BlamedObject,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    interference: Option<InterferenceObject>,
+}
+
+#[derive(Serialize)]
+struct BlamedObject {
+    index: usize,
+    session: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    location: Option<serde_json::Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    table: Option<String>,
+    sql: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    args: Vec<serde_json::Value>,
+    outcome: Option<String>,
+}
+
+#[derive(Serialize)]
+struct InterferenceObject {
+    index: usize,
+    session: String,
+    change: &'static str,
+    table: String,
+    key: BTreeMap<String, String>,
+}
+
+impl BlameObject {
+    fn new(blame: BlameView) -> BlameObject {
+        let blamed = |view: StatementView| {
+            let statement = view.frame.statement;
+            let args = statement.iter().flat_map(|statement| statement.args.iter());
+            BlamedObject {
+                index: view.event,
+                session: view.frame.actor,
+                location: view.place.map(|p| serde_json::json!(FrameObject::new(&p))),
+                table: view.table,
+                args: args.map(value).collect(),
+                sql: statement.map(|statement| statement.sql.to_string()),
+                outcome: view.frame.outcome.map(|outcome| outcome.text),
+            }
+        };
+        let interference = |Interference {
+                                session, change, ..
+                            }| InterferenceObject {
+            index: change.step,
+            session,
+            change: match change.kind {
+                ChangeKind::Insert => "insert",
+                ChangeKind::Update => "update",
+                ChangeKind::Delete => "delete",
+            },
+            table: change.table,
+            key: change.key.into_iter().collect(),
+        };
+        BlameObject {
+            kind: blame.kind,
+            check: blamed(blame.check),
+            act: blamed(blame.act),
+            interference: blame.interference.map(interference),
+        }
+    }
 }
 
 impl<'a> ExplanationKeys<'a> {
@@ -158,6 +238,9 @@ impl<'a> ExplanationKeys<'a> {
             anomaly: trace.and_then(|trace| trace.cause.anomaly.as_deref()),
             headline: words.headline.map(|headline| headline.to_string()),
             explanation: words.sentences.iter().map(ToString::to_string).collect(),
+            blame: Vec::from_iter(BlameView::all(violation).into_iter().map(BlameObject::new)),
+            wrong_rows: &violation.wrong_rows,
+            serial_answers: &violation.serial_answers,
         }
     }
 }
@@ -256,7 +339,7 @@ fn interleavings(count: Interleavings) -> String {
 pub fn case(result: &CaseResult) -> String {
     let exploration = result.exploration.as_ref();
     let violation = exploration.and_then(|e| e.verdict.violation());
-    let finding = violation.and_then(|v| v.finding.as_ref());
+    let keys = |v: &Violation| Some(FindingKeys::new(v.finding.as_ref()?, &v.blame, &result.routes));
     let (verdict, reason) = match exploration.map(|e| &e.verdict) {
         None => ("unsupported", result.reason.clone()),
         Some(Verdict::Holds) => ("holds", None),
@@ -273,7 +356,7 @@ pub fn case(result: &CaseResult) -> String {
         case: CaseKeys::from_case(&result.case),
         title: &result.case.title,
         verdict,
-        finding: finding.map(|finding| FindingKeys::new(finding, &result.routes)),
+        finding: violation.and_then(keys),
         expected: &result.expected,
         found: result.verdict(),
         met: result.as_expected,
@@ -291,7 +374,8 @@ pub fn case(result: &CaseResult) -> String {
             .map(|e| e.verdict_without_violations().to_string()),
         notes: &result.notes,
         events: violation.map(|v| v.schedule.events.len()),
-        location: violation.and_then(decisive_frame).map(FrameObject::new),
+        location: violation.and_then(blame::location).map(FrameObject::new),
+        answers: violation.map_or(&[], |v| &v.answers),
         schedule_file: result.schedule_file.as_deref(),
         plans: violation.map_or(Vec::new(), |v| PlanObject::list(&v.schedule.plans)),
         plan_coverage: exploration.and_then(|e| CoverageKeys::new(&e.plans, &result.warning_files)),
@@ -708,7 +792,6 @@ mod tests {
             stacks: Default::default(),
             trace: None,
             finding: None,
-            blamed_event: None,
             blame: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),

@@ -10,6 +10,7 @@
 //! * [`json`]: the same results as deterministic JSON lines.
 //! * [`html`]: the same results as a web page with a step player.
 //! * [`policy`]: which findings are accepted, and which fail a command.
+//! * [`blame`]: the check and the act of a violation.
 //! * [`explain`]: why a run violates its property, in a few sentences.
 //! * [`fixes`]: the changes that remove a violation.
 //! * [`plans`]: the findings under alternative query plans.
@@ -17,6 +18,7 @@
 //! * [`diagnose`]: rustc-style errors that point into a file.
 //! * [`sanitize`]: any of these without secrets and control characters.
 
+pub mod blame;
 mod brief;
 pub mod check;
 pub mod diagnose;
@@ -28,7 +30,6 @@ pub mod frame;
 pub mod html;
 pub mod json;
 pub mod layout;
-mod location;
 pub mod pinned;
 pub mod plans;
 pub mod policy;

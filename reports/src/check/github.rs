@@ -5,9 +5,11 @@
 use std::fmt;
 
 use rowlock_model::redact::Secrets;
+use rowlock_model::verdict::Violation;
 use rowlock_scenarios::Source;
 
 use super::{CaseReport, FileReport, detail};
+use crate::blame::BlameView;
 use crate::diagnose::Diagnostic;
 use crate::sanitize;
 use crate::terminal::CaseResult;
@@ -38,6 +40,32 @@ impl Annotation {
             message: sanitize(&self.message),
             ..*self
         }
+    }
+
+    /// Returns this annotation of a violation, followed by a notice at each other line of its checks
+    /// and acts.
+    pub(crate) fn with_other_lines(self, violation: Option<&Violation>) -> Vec<Annotation> {
+        let title = self.title.clone();
+        let mut all = vec![self];
+        for blame in violation.map_or_else(Vec::new, BlameView::all) {
+            for (own, other) in [(&blame.check, &blame.act), (&blame.act, &blame.check)] {
+                let Some(place) = &own.place else {
+                    continue;
+                };
+                let file = Some(place.path.clone());
+                let line = Some(place.line as usize);
+                if all.iter().all(|a| a.file != file || a.line != line) {
+                    all.push(Annotation {
+                        level: "notice",
+                        file,
+                        line,
+                        title: format!("The {} of: {title}", own.role),
+                        message: format!("{}\n{}", own.line(), other.line()),
+                    });
+                }
+            }
+        }
+        all
     }
 }
 
@@ -89,20 +117,33 @@ pub fn disarm(text: &str) -> String {
     disarmed
 }
 
-/// Returns an error for each case that did not succeed, and a warning or notice for the plan
-/// warnings and notes of the others. What several cases have in common is reported once.
+/// Returns an error for each case that did not succeed with notices at its other lines, and a warning
+/// or notice for the plan warnings and notes of the others.
 pub fn annotations(file: &FileReport) -> Vec<Annotation> {
-    let errors = file.errors.iter().map(from_diagnostic);
-    let mut distinct = Vec::new();
-    for annotation in errors.chain(file.cases.iter().flat_map(case_annotations)) {
-        if !distinct.contains(&annotation) {
-            distinct.push(annotation);
+    let all = results(file).into_iter();
+    all.flat_map(|(annotation, violation)| annotation.with_other_lines(violation))
+        .collect()
+}
+
+/// Returns one annotation for each thing to report, with the violation that it is about. What several
+/// cases have in common is reported once.
+pub(super) fn results(file: &FileReport) -> Vec<(Annotation, Option<&Violation>)> {
+    let mut all = Vec::from_iter(file.errors.iter().map(|e| (from_diagnostic(e), None)));
+    for report in &file.cases {
+        all.extend(remarks(report).into_iter().map(|remark| (remark, None)));
+        all.extend(failure(report).map(|failure| (failure, report.violation())));
+    }
+    let mut distinct: Vec<(Annotation, _)> = Vec::new();
+    for (annotation, violation) in all {
+        if distinct.iter().all(|(other, _)| *other != annotation) {
+            distinct.push((annotation, violation));
         }
     }
     distinct
 }
 
-fn case_annotations(report: &CaseReport) -> Vec<Annotation> {
+/// Returns the annotations of a case apart from its [`failure`].
+fn remarks(report: &CaseReport) -> Vec<Annotation> {
     let annotation = |level, title: String, message: String| Annotation {
         level,
         file: Some(report.case.file.clone()),
@@ -121,13 +162,12 @@ fn case_annotations(report: &CaseReport) -> Vec<Annotation> {
         let note = |note: &String| annotation("notice", "note".to_owned(), note.clone());
         all.extend(report.notes().iter().map(note));
     }
-    all.extend(failure(report));
     all
 }
 
 /// Returns the error for a case that did not succeed, unless its problems say everything. A finding
 /// that does not fail is a warning.
-pub(super) fn failure(report: &CaseReport) -> Option<Annotation> {
+fn failure(report: &CaseReport) -> Option<Annotation> {
     let has_more = report.problems.is_empty() || report.exploration().is_some();
     let (file, line) = report.location();
     let (level, title) = if !report.status().is_success() {

@@ -1,9 +1,11 @@
 //! A run as JUnit XML, with one test suite per file and one test case per case.
 
 use quick_junit::{NonSuccessKind, Report, TestCase, TestCaseStatus, TestSuite};
+use rowlock_model::verdict::Violation;
 
 use super::detail::{self, EMBEDDED_WIDTH};
 use super::{CaseReport, FileReport, RunReport};
+use crate::blame::BlameView;
 use crate::diagnose::Diagnostic;
 use crate::layout::pluralize;
 use crate::status::Status;
@@ -65,7 +67,18 @@ fn test_case(report: &CaseReport) -> TestCase {
     if let Some(scope) = report.scope() {
         case.add_property(("scope", scope.as_str()));
     }
+    add_blame(&mut case, report.violation());
     case
+}
+
+/// Adds a property with the place of each check and act, such as `check` with `views.py:11`.
+pub(crate) fn add_blame(case: &mut TestCase, violation: Option<&Violation>) {
+    let blames = violation.map_or_else(Vec::new, BlameView::all);
+    for blamed in blames.iter().flat_map(BlameView::statements) {
+        if let Some(place) = &blamed.place {
+            case.add_property((blamed.role, place.to_string().as_str()));
+        }
+    }
 }
 
 pub(crate) fn non_success(status: Status, message: &str, description: &str) -> TestCaseStatus {

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
+use crate::blame;
 use crate::diagnose::Diagnostic;
-use crate::location::decisive_frame;
 use crate::real::ConfirmationReport;
 use crate::replay::ReplayReport;
 use crate::status::Status;
@@ -188,10 +188,10 @@ impl CaseReport {
         self.exploration()?.verdict.violation()
     }
 
-    /// Returns the file and the one-based line at which to report the case: those of the statement
-    /// that completes its counterexample if they are known, or else its own file and [`line`](Self::line).
+    /// Returns the file and the one-based line at which to report the case: those of the check of its
+    /// counterexample if they are known, or else its own file and [`line`](Self::line).
     pub fn location(&self) -> (&str, Option<usize>) {
-        match self.violation().and_then(decisive_frame) {
+        match self.violation().and_then(blame::location) {
             Some(frame) => (&frame.path, Some(frame.line as usize)),
             None => (&self.case.file, self.line),
         }

@@ -8,10 +8,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rowlock_model::verdict::Violation;
 use serde_json::{Value, json};
 
+use super::RunReport;
 use super::github::{self, Annotation};
-use super::{CaseReport, RunReport};
-use crate::location::located_events;
-use crate::shorten::one_line;
+use crate::blame::{BlameView, StatementView};
 
 /// The characters that are escaped in the path of a URI.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
@@ -23,21 +22,11 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 /// Returns the path by which the reader of the log knows a file, or `None` if there is no such file.
 pub type Resolver<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Renders the log as one line of JSON. It has a result for each [annotation](github::annotations).
+/// Renders the log as one line of JSON. It has the same results as the [annotations](github::annotations).
 /// `version` is that of Rowlock.
 pub fn render(run: &RunReport, version: &str, resolve: Resolver<'_>) -> String {
-    let mut results = Vec::new();
-    for file in &run.files {
-        for annotation in github::annotations(file) {
-            let is_about = |case: &&CaseReport| github::failure(case).as_ref() == Some(&annotation);
-            let violation = file
-                .cases
-                .iter()
-                .find(is_about)
-                .and_then(CaseReport::violation);
-            results.push(result(&annotation, violation, resolve));
-        }
-    }
+    let found = run.files.iter().flat_map(github::results);
+    let results = Vec::from_iter(found.map(|(note, violation)| result(&note, violation, resolve)));
     log(&results, version, run.unchecked == 0)
 }
 
@@ -76,10 +65,26 @@ pub(crate) fn result(
         "message": message(&format!("{}\n\n{}", annotation.title, annotation.message)),
         "locations": Vec::from_iter(place),
     });
-    let steps = violation.map_or(Vec::new(), |violation| steps(violation, resolve));
-    if !steps.is_empty() {
-        let flow = Vec::from_iter(steps.iter().map(|step| json!({ "location": step })));
-        result["codeFlows"] = json!([{ "threadFlows": [{ "locations": flow }] }]);
+    let blames = violation.map_or(Vec::new(), BlameView::all);
+    let located = |blame: &BlameView| {
+        let statements = blame.statements().into_iter();
+        Vec::from_iter(statements.filter_map(|blamed| blamed_location(blamed, resolve)))
+    };
+    let mut threads = Vec::from_iter(blames.iter().map(located));
+    threads.retain(|locations| !locations.is_empty());
+    if !threads.is_empty() {
+        let flow = |locations: &Vec<Value>| {
+            let steps = locations.iter().map(|step| json!({ "location": step }));
+            json!({ "locations": Vec::from_iter(steps) })
+        };
+        let flows = Vec::from_iter(threads.iter().map(flow));
+        result["codeFlows"] = json!([{ "threadFlows": flows }]);
+        // The items must be unique (section 3.27.22), which their identifiers ensure.
+        let mut related = threads.concat();
+        for (id, location) in related.iter_mut().enumerate() {
+            location["id"] = (id + 1).into();
+        }
+        result["relatedLocations"] = related.into();
     }
     result
 }
@@ -91,18 +96,12 @@ fn rule(violation: &Violation) -> String {
     }
 }
 
-/// Returns the locations of the statements that make up a violation, in the order of the run.
-fn steps(violation: &Violation, resolve: Resolver<'_>) -> Vec<Value> {
-    let steps = located_events(violation).into_iter();
-    let steps = steps.filter_map(|(event, frame)| {
-        let mut step = location(&frame.path, Some(frame.line as usize), resolve)?;
-        step["message"] = message(&match &event.statement {
-            Some(statement) => format!("{}: {}", event.actor, one_line(&statement.sql)),
-            None => event.actor.to_string(),
-        });
-        Some(step)
-    });
-    steps.collect()
+/// Returns the location of a check or an act, with a message that describes it.
+fn blamed_location(blamed: &StatementView, resolve: Resolver<'_>) -> Option<Value> {
+    let place = blamed.place.as_ref()?;
+    let mut found = location(&place.path, Some(place.line as usize), resolve)?;
+    found["message"] = message(&blamed.line());
+    Some(found)
 }
 
 /// Square brackets would begin a link (section 3.11.6).

@@ -163,6 +163,15 @@ fn verb(change: &Change) -> &'static str {
     }
 }
 
+/// Like [`verb`], in the present tense.
+fn present_verb(change: &Change) -> &'static str {
+    match change.kind {
+        ChangeKind::Insert => " inserts ",
+        ChangeKind::Update => " updates ",
+        ChangeKind::Delete => " deletes ",
+    }
+}
+
 /// Describes a change as a verb phrase, with its step.
 fn changed(change: &Change) -> Phrase {
     phrase![
@@ -171,6 +180,21 @@ fn changed(change: &Change) -> Phrase {
         " ",
         step(change.step)
     ]
+}
+
+/// Says what `writer` does to the rows of a check. `is_between` is whether it does so after the check
+/// and before the act.
+pub(crate) fn interference(writer: &str, change: &Change, is_between: bool) -> Phrase {
+    let what = match change.kind {
+        // The key of a new row is usually generated, and tells nothing.
+        ChangeKind::Insert => phrase![" inserts a row into ", code(&change.table)],
+        _ => phrase![present_verb(change), row(&change.table, &change.key)],
+    };
+    if is_between {
+        phrase![session(writer), " runs in between, and", what]
+    } else {
+        phrase!["unseen by this check, ", session(writer), what]
+    }
 }
 
 impl Narrator<'_> {
@@ -367,11 +391,7 @@ impl Narrator<'_> {
         let reader = self.actor(read);
         let writer = self.actor(change.step);
         let object = row(&change.table, &change.key);
-        let verb = match change.kind {
-            ChangeKind::Insert => " inserts ",
-            ChangeKind::Update => " updates ",
-            ChangeKind::Delete => " deletes ",
-        };
+        let verb = present_verb(change);
         let (reads, object) = match other_read {
             Some(other) if change.kind != ChangeKind::Insert => {
                 let object = match change.key[..] {

@@ -6,13 +6,14 @@ use super::{Run, RunKind, Step};
 use crate::explain::wait_cycle;
 
 /// Returns the number of the step on which a run opens: the one that closes the cycle of a deadlock,
-/// or else the last one that is part of the violation. A pinned schedule is read from its start.
+/// its first check, or else the last one that is part of the violation. A pinned schedule is read from its start.
 pub(super) fn opening_step(run: &Run) -> usize {
     if run.kind == RunKind::Pinned {
         return 0;
     }
     let last_relevant = run.steps.iter().rposition(|step| step.is_relevant);
     deadlock_step(run)
+        .or(run.blame.first().map(|blame| blame.check.event + 1))
         .or(last_relevant.map(|at| at + 1))
         .unwrap_or(run.steps.len())
 }

@@ -1,10 +1,12 @@
 //! The input of the HTML report.
 
+use rowlock_model::blame::WrongRows;
 use rowlock_model::finding;
 use rowlock_model::inspection::Trace;
 use rowlock_model::schedule::Event;
 use rowlock_model::verdict::{Counts, Violation};
 
+use crate::blame::{self, BlameView};
 use crate::frame::{Frame, OutcomeText};
 use crate::status::Status;
 
@@ -24,6 +26,19 @@ pub struct ScanSummary {
     pub verdict: String,
     /// The lines with the counts. Those that are indented are details of the preceding one.
     pub counts: Vec<String>,
+}
+
+/// The words for a finding of a scan.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScanFinding {
+    /// The status that it gives the scan. It is `Pass` if it is only listed.
+    pub status: Status,
+    /// Its kind and its routes, such as `Done twice, in POST /orders`.
+    pub title: String,
+    /// What the requests got, in a sentence or two.
+    pub answers: String,
+    /// How the outcome differs from that of a serial run, unless the answers say everything.
+    pub difference: Option<String>,
 }
 
 impl Report {
@@ -53,6 +68,8 @@ pub struct Case {
     pub status: Status,
     /// The verdict, such as `holds`, `violated: one owner` or `confirmed`.
     pub verdict: String,
+    /// Its words, if it is a finding of a scan.
+    pub finding: Option<ScanFinding>,
     /// The expected verdict, if the file states one.
     pub expected: Option<String>,
     /// What the verdict depends on besides the program.
@@ -85,6 +102,12 @@ pub struct Run {
     pub trace: Option<Trace>,
     /// The property that the run violates, if any.
     pub violation: Option<Finding>,
+    /// The checks and acts to show before the steps. The run opens at the first check.
+    pub blame: Vec<BlameView>,
+    /// What the HTTP requests got in this run and in the closest serial one, in a sentence or two.
+    pub answers: Option<String>,
+    /// The rows that differ from those of the closest serial run.
+    pub wrong_rows: Vec<WrongRows>,
     /// The label of each external program that printed something, with its output.
     pub output: Vec<(String, String)>,
     /// The replay on a real server, if there was one.
@@ -194,6 +217,9 @@ impl Run {
                 finding: violation.finding.clone(),
                 sql: None,
             }),
+            blame: BlameView::summary(violation),
+            answers: blame::answers(violation),
+            wrong_rows: violation.wrong_rows.clone(),
             output: violation.output.clone(),
             ..Run::default()
         }

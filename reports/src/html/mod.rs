@@ -4,6 +4,8 @@
 //! only lists them in its `data-at` attribute, and `player.js` does little more than show and hide
 //! these elements. Without JavaScript, the page shows the last step of each run, and folds nothing.
 
+mod blame;
+mod findings;
 mod fixes;
 mod focus;
 mod graph;
@@ -24,7 +26,8 @@ use maud::{DOCTYPE, PreEscaped, html};
 use sha2::{Digest, Sha256};
 
 pub use input::{
-    Action, Case, Finding, RealOutcome, RealRun, Report, Run, RunKind, ScanSummary, Step,
+    Action, Case, Finding, RealOutcome, RealRun, Report, Run, RunKind, ScanFinding, ScanSummary,
+    Step,
 };
 
 const STYLE: &str = include_str!("report.css");

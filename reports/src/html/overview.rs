@@ -2,12 +2,12 @@
 
 use maud::{Markup, html};
 
-use super::{Case, Report, ScanSummary, run};
+use super::{Case, Report, findings, run};
 use crate::layout::pluralize;
 use crate::status::Status;
 
 /// Returns the class of a status's badge, and the words that follow the number of its cases.
-fn badge(status: Status) -> (&'static str, &'static str) {
+pub(super) fn badge(status: Status) -> (&'static str, &'static str) {
     match status {
         Status::Error => ("bad", "could not be checked"),
         Status::Fail => ("bad", "failed"),
@@ -25,24 +25,24 @@ pub(super) fn render(report: &Report) -> Markup {
         cases.push((case, next_run));
         next_run += case.runs.len();
     }
-    let mut files: Vec<_> = cases.chunk_by(|a, b| a.0.file == b.0.file).collect();
-    files.sort_by_key(|cases| cases.iter().all(|(case, _)| case.status.is_success()));
     let mut statuses: Vec<Status> = report.cases.iter().map(|case| case.status).collect();
     statuses.sort_unstable();
+    let filter = html! { @if cases.len() > 1 { (filter(&statuses, report)) } };
+    if let Some(scan) = &report.scan {
+        return findings::render(scan, &cases, &filter);
+    }
+    let mut files: Vec<_> = cases.chunk_by(|a, b| a.0.file == b.0.file).collect();
+    files.sort_by_key(|cases| cases.iter().all(|(case, _)| case.status.is_success()));
     html! {
         section #cases {
             h1 tabindex="-1" { (pluralize(cases.len() as u64, report.noun())) }
-            @if let Some(scan) = &report.scan {
-                (summary(scan))
-            } @else {
-                ul.totals {
-                    @for same in statuses.chunk_by(Status::eq).rev() {
-                        @let (tone, words) = badge(same[0]);
-                        li class={ "badge " (tone) } { (same.len()) " " (words) }
-                    }
+            ul.totals {
+                @for same in statuses.chunk_by(Status::eq).rev() {
+                    @let (tone, words) = badge(same[0]);
+                    li class={ "badge " (tone) } { (same.len()) " " (words) }
                 }
             }
-            @if cases.len() > 1 { (filter(&statuses)) }
+            (filter)
             @for cases in files {
                 @let (first, _) = cases[0];
                 article.card.file {
@@ -57,27 +57,16 @@ pub(super) fn render(report: &Report) -> Markup {
     }
 }
 
-fn summary(scan: &ScanSummary) -> Markup {
-    html! {
-        div.card.scan {
-            p { b { (scan.verdict) } }
-            @for lines in scan.counts.chunk_by(|_, next| next.starts_with(' ')) {
-                @if lines.len() > 1 {
-                    details { summary { (lines[0]) } pre { (lines[1..].join("\n")) } }
-                } @else {
-                    p { (lines[0]) }
-                }
-            }
-        }
-    }
-}
-
 /// Renders the controls that narrow the list. `statuses` has that of each case, in ascending order.
-fn filter(statuses: &[Status]) -> Markup {
+fn filter(statuses: &[Status], report: &Report) -> Markup {
+    let hint = match report.scan {
+        Some(_) => "Route, file or table",
+        None => "File, title or verdict",
+    };
     html! {
-        div #filter role="search" {
+        div #filter role="search" data-noun=(report.noun()) {
             input type="search" autocomplete="off" aria-label="Filter by text"
-                placeholder="File, title or verdict";
+                placeholder=(hint);
             select autocomplete="off" aria-label="Filter by status" {
                 option value="" { "Any status" }
                 @for same in statuses.chunk_by(Status::eq).rev() {

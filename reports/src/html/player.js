@@ -129,6 +129,7 @@ for (const run of runs) {
     if (button) press(run, button.dataset.key);
     else if (fold) setOpen(run, [fold], !isOpen(fold));
     else if (rows && !target.closest("a")) goTo(run, rows.dataset.step);
+    else if (target.closest(".jump")) run.querySelector(".player").scrollIntoView();
   });
   run.querySelector(".unfold input")?.addEventListener("change", ({ target }) => {
     setOpen(run, foldsOf(run), target.checked);
@@ -150,7 +151,7 @@ function filterCases({ currentTarget: filter }) {
     file.hidden = cases.every((entry) => entry.hidden);
   }
   const [shown, all] = [".case:not([hidden])", ".case"].map((selector) => overview.querySelectorAll(selector).length);
-  filter.querySelector("[role=status]").textContent = shown < all ? `${shown} of ${all} cases` : "";
+  filter.querySelector("[role=status]").textContent = shown < all ? `${shown} of ${all} ${filter.dataset.noun}s` : "";
 }
 
 document.getElementById("filter")?.addEventListener("input", filterCases);

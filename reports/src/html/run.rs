@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::text::{self, View};
-use super::{Case, Finding, Run, RunKind, focus, graph, overview, player};
+use super::{Case, Finding, Run, RunKind, blame, focus, graph, overview, player};
 use crate::explain::{Explanation, Phrase};
 use crate::layout::truncate;
 
@@ -41,6 +41,13 @@ pub(super) fn title(run: &Run) -> &str {
 pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
     let view = View::new(run, number);
     let explanation = explain(run);
+    // The title of a finding of a scan names its route, which says more than a pattern does.
+    let is_of_scan = case.finding.is_some();
+    let headline = explanation.headline.as_ref().filter(|_| !is_of_scan);
+    let label = match run.kind {
+        RunKind::Counterexample if is_of_scan && !run.is_for_review() => "Violated",
+        _ => kind(run),
+    };
     let tone = match run.kind {
         RunKind::Counterexample if run.is_for_review() => "warn",
         RunKind::Counterexample => "bad",
@@ -51,9 +58,9 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
         section.run data-run=(number) data-start=(focus::opening_step(run)) {
             header {
                 div.headline {
-                    span class={ "badge " (tone) } { (kind(run)) }
+                    span class={ "badge " (tone) } { (label) }
                     h1 tabindex="-1" {
-                        @if let Some(headline) = &explanation.headline {
+                        @if let Some(headline) = headline {
                             (view.phrase(headline))
                         } @else {
                             @if run.title.is_empty() && run.violation.is_some() {
@@ -69,7 +76,7 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
                     }
                 }
                 p.muted {
-                    @if explanation.headline.is_some() && !run.is_for_review() {
+                    @if headline.is_some() && !run.is_for_review() {
                         "Violated: " (title(run)) " · "
                     }
                     @if !case.title.is_empty() { (case.title) " · " }
@@ -78,14 +85,30 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
                     " · " (overview::target(case))
                 }
             }
-            (summary(&view, &explanation.sentences))
-            (super::fixes::render(case, run))
+            @if run.blame.is_empty() && !is_of_scan {
+                div.summary {
+                    (why(case, &view, &explanation.sentences))
+                    (difference(case, run))
+                    (cycle(&view))
+                }
+                (super::fixes::render(case, run))
+                (blame::wrong_rows(&run.wrong_rows))
+            } @else {
+                div.summary { (difference(case, run)) }
+                (blame::render(&view))
+                (super::fixes::render(case, run))
+                (blame::wrong_rows(&run.wrong_rows))
+                div.summary { (why(case, &view, &explanation.sentences)) (cycle(&view)) }
+            }
             (player::render(&view))
             @for (process, output) in &run.output {
                 section.card.output {
                     h2 { "Output of " (view.session(process)) }
                     pre { (output) }
                 }
+            }
+            @if is_of_scan && !case.notes.is_empty() {
+                section.card.output { h2 { "Notes" } @for note in &case.notes { p { (note) } } }
             }
             @if let Some(command) = &run.command {
                 section.card.output { h2 { "Replay this run" } pre { (command) } }
@@ -94,37 +117,60 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
     }
 }
 
-/// Renders the explanation, the violated property and the dependency cycle.
-fn summary(view: &View<'_>, sentences: &[Phrase]) -> Markup {
+/// Renders the explanation and the description of a run.
+fn why(case: &Case, view: &View<'_>, sentences: &[Phrase]) -> Markup {
     let run = view.run;
-    let cycle = run.trace.as_ref().map_or(&[][..], |trace| &trace.cycle);
+    // Other cards have told what went wrong, and this one only introduces the player.
+    let is_introduction = !run.blame.is_empty() || case.finding.is_some();
     html! {
-        div.summary {
-            @if !sentences.is_empty() || !run.description.is_empty() {
-                section.card.why {
-                    h2 {
-                        @if sentences.is_empty() { "About this schedule" }
-                        @else if run.is_for_review() { "What happened" }
-                        @else { "What went wrong" }
-                    }
-                    @if !sentences.is_empty() {
-                        p.explanation { @for sentence in sentences { (view.phrase(sentence)) " " } }
-                    }
-                    @for paragraph in &run.description { p { (text::prose(paragraph)) } }
+        @if !sentences.is_empty() || !run.description.is_empty() {
+            section.card.why {
+                h2 {
+                    @if sentences.is_empty() { "About this schedule" }
+                    @else if is_introduction { "Step by step" }
+                    @else if run.is_for_review() { "What happened" }
+                    @else { "What went wrong" }
+                }
+                @if !sentences.is_empty() {
+                    p.explanation { @for sentence in sentences { (view.phrase(sentence)) " " } }
+                }
+                @for paragraph in &run.description { p { (text::prose(paragraph)) } }
+            }
+        }
+    }
+}
+
+/// Renders the violated property, or what a finding of a scan has led to.
+fn difference(case: &Case, run: &Run) -> Markup {
+    html! {
+        @if let Some(finding) = &case.finding {
+            section.card.finding {
+                h2 { "What happened" }
+                p.answers { (finding.answers) }
+                @if let Some(text) = &finding.difference { p.answers { b { (text::prose(text)) } } }
+            }
+        } @else if let Some(finding) = &run.violation {
+            @if finding.sql.is_some() || !finding.detail.is_empty() {
+                section.card.finding {
+                    h2 { @if run.is_for_review() { "Difference" } @else { "Violation" } }
+                    @if let Some(sql) = &finding.sql { pre.sql { (text::sql(&text::unindent(sql))) } }
+                    @if let Some(answers) = &run.answers { p.answers { (answers) } }
+                    pre.failed { (truncate(&finding.detail, 4_000)) }
                 }
             }
-            @if let Some(finding) = &run.violation {
-                @if finding.sql.is_some() || !finding.detail.is_empty() {
-                    section.card.finding {
-                        h2 { @if run.is_for_review() { "Difference" } @else { "Violation" } }
-                        @if let Some(sql) = &finding.sql { pre.sql { (text::sql(&text::unindent(sql))) } }
-                        pre.failed { (truncate(&finding.detail, 4_000)) }
-                    }
-                }
-            }
-            @if !cycle.is_empty() {
-                section.card.cycle { h2 { "Dependency cycle" } (graph::dependencies(view, cycle)) }
-            }
+        }
+    }
+}
+
+fn cycle(view: &View<'_>) -> Markup {
+    let cycle = view
+        .run
+        .trace
+        .as_ref()
+        .map_or(&[][..], |trace| &trace.cycle);
+    html! {
+        @if !cycle.is_empty() {
+            section.card.cycle { h2 { "Dependency cycle" } (graph::dependencies(view, cycle)) }
         }
     }
 }

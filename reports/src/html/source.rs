@@ -67,7 +67,7 @@ fn call(call: &StackFrame, is_innermost: bool) -> Markup {
 }
 
 /// Renders the lines around a call, without the indentation that they share.
-fn excerpt(call: &StackFrame) -> Markup {
+pub(super) fn excerpt(call: &StackFrame) -> Markup {
     let indent = |text: &str| text.len() - text.trim_start_matches([' ', '\t']).len();
     let filled = call
         .excerpt

@@ -6,9 +6,10 @@ use serde_json::json;
 
 use super::findings::{cut, skip};
 use super::{Finding, Findings, RaceReport, text};
+use crate::blame::BlameView;
 use crate::check::detail::embedded;
 use crate::check::github::Annotation;
-use crate::check::junit::non_success;
+use crate::check::junit::{add_blame, non_success};
 use crate::check::sarif::{self, Resolver};
 use crate::finding::{FindingKeys, verdict};
 use crate::fixes::Fixes;
@@ -28,7 +29,7 @@ fn annotation(finding: &Finding<'_>) -> Annotation {
         },
         file: location.map(|(file, _)| file.to_owned()),
         line: location.and_then(|(_, line)| line),
-        title: format!("{}, in {}", finding.kind(), finding.race.race.name()),
+        title: text::title(finding),
         message: text::plain(finding),
     }
 }
@@ -52,9 +53,11 @@ fn gaps(findings: &Findings<'_>) -> Option<Annotation> {
     })
 }
 
-/// Returns an error or a warning for each new finding, and one more annotation if something was not raced.
+/// Returns an error or a warning for each new finding with notices at its other lines, and one more
+/// annotation if something was not raced.
 pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
-    let new = findings.new.iter().map(annotation);
+    let all_lines = |finding| annotation(finding).with_other_lines(finding.violation());
+    let new = findings.new.iter().flat_map(all_lines);
     new.chain(gaps(findings)).collect()
 }
 
@@ -81,6 +84,7 @@ pub fn junit(findings: &Findings<'_>) -> String {
             case.status = non_success(finding.status, &finding.sighting.detail, &text);
         }
         case.set_classname(&finding.race.race.test);
+        add_blame(&mut case, finding.violation());
         if let Some((file, line)) = finding.location() {
             case.extra.insert("file".into(), file.into());
             case.extra
@@ -158,7 +162,7 @@ fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
         r#type: "finding",
         status: if is_accepted { "accepted" } else { "new" },
         verdict: verdict(sighting.finding.kind),
-        keys: FindingKeys::new(&sighting.finding, &race.routes),
+        keys: FindingKeys::new(&sighting.finding, &sighting.blame, &race.routes),
         fails: !is_accepted && !finding.status.is_success(),
         routes: &race.routes,
         test: &race.test,
@@ -256,7 +260,8 @@ fn case(finding: &Finding<'_>) -> html::Case {
     let race = &finding.race.race;
     let sighting = finding.sighting;
     let run = finding.violation().map(|violation| html::Run {
-        title: finding.kind(),
+        title: text::title(finding),
+        blame: BlameView::all(violation),
         real: confirmation(finding).map(|confirmation| html::RealRun {
             server: confirmation.server.clone(),
             is_confirmed: confirmation.status() == Status::Pass,
@@ -265,18 +270,18 @@ fn case(finding: &Finding<'_>) -> html::Case {
         command: Some(race.command.clone()),
         ..html::Run::from_violation(violation)
     });
-    let mut notes = vec![text::answers(finding)];
-    notes.extend(text::others(finding, true));
+    let mut notes = text::others(finding, true);
     notes.extend(text::tolerance(finding).map(str::to_owned));
     html::Case {
-        file: finding
-            .place()
-            .map_or_else(|| race.name(), ToString::to_string),
-        title: race.test.clone(),
-        variant: Some(race.name()),
+        file: format!("Test: {}", race.test),
         database: finding.race.server.clone().unwrap_or_default(),
         status: FailOn::Error.status(Some(&sighting.finding)),
-        verdict: format!("{}: {}", finding.kind(), sighting.detail),
+        finding: Some(html::ScanFinding {
+            status: finding.status,
+            title: text::title(finding),
+            answers: text::answers(finding),
+            difference: text::difference(finding),
+        }),
         notes,
         fixes: fixes(finding).cloned(),
         runs: run.into_iter().collect(),

@@ -4,21 +4,19 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anstyle::Style;
+use rowlock_model::finding::{FindingKind, Subject};
 
 use super::findings::{cut, skip};
 use super::{Finding, Findings, RaceReport, Reason, ScanReport, Sighting};
+use crate::blame::{self, BlameView};
 use crate::brief;
 use crate::check::detail::{embedded, paragraph};
-use crate::layout::{pluralize, truncate, with_separators};
+use crate::layout::{pluralize, with_separators};
 use crate::policy::FailOn;
 use crate::status::Status;
 use crate::style::paint;
 use crate::terminal::RenderOptions;
 
-/// The lines for the explanation of a finding, and as many for its statements.
-const STEP_LINES: usize = 7;
-/// The same in verbose mode.
-const VERBOSE_STEP_LINES: usize = 60;
 /// The most routes that a list names, unless the mode is verbose.
 const ROUTES_SHOWN: usize = 3;
 /// The most reasons that are listed for skipped races, and for those cut short, likewise.
@@ -32,9 +30,10 @@ pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
     let mut out = String::new();
     for (number, finding) in (1..).zip(&findings.new) {
         let status = FailOn::Error.status(Some(&finding.sighting.finding));
+        let title = title(finding);
         let headline = match status {
-            Status::Review => format!("{number}. [{}] {}", status.word(), finding.headline()),
-            _ => format!("{number}. {}", finding.headline()),
+            Status::Review => format!("{number}. [{}] {title}", status.word()),
+            _ => format!("{number}. {title}"),
         };
         out += &(paragraph(&headline, status.style(&options.palette), options) + "\n");
         out += &(body(finding, options) + "\n");
@@ -94,42 +93,34 @@ pub(super) fn plain(finding: &Finding<'_>) -> String {
     body(finding, &embedded()).trim_end().to_owned()
 }
 
+/// Returns the kind and the routes of a finding.
+pub(super) fn title(finding: &Finding<'_>) -> String {
+    format!("{}, in {}", finding.kind(), finding.race.race.name())
+}
+
 fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
     let race = &finding.race.race;
     let sighting = finding.sighting;
     let palette = &options.palette;
     let line = |text: &str, style: Style| paragraph(&format!("  {text}"), style, options) + "\n";
-    let mut out = line(&sighting.detail, palette.strong);
-    let code = finding.place().and_then(|place| {
-        let (_, code) = place
-            .excerpt
-            .iter()
-            .find(|(number, _)| *number == place.line)?;
-        Some(truncate(&format!("  code: {}", code.trim()), options.width) + "\n")
-    });
-    out.extend(code);
-    // Names and commands are never wrapped, so that they can be copied.
-    out += &format!("  test: {}\n", race.test);
-    out += &line(&answers(finding), Style::new());
+    let mut out = line(&answers(finding), Style::new());
+    out.extend(difference(finding).map(|text| line(&text, palette.strong)));
     if let Some(violation) = finding.violation() {
-        let limit = if options.verbose {
-            VERBOSE_STEP_LINES
-        } else {
-            STEP_LINES
-        };
-        out += &brief::decisive_steps(violation, limit, options);
-    }
-    if let Some((text, status)) = finding.confirmation() {
-        out += &line(&text, status.style(palette));
+        let mut steps = brief::blame::render(violation, &BlameView::all(violation), options);
+        if options.verbose {
+            steps += &brief::all_steps(violation, options);
+        }
+        if !steps.is_empty() {
+            out += &format!("\n{steps}");
+        }
     }
     if let Some(fixes) = sighting.report.as_ref().and_then(|r| r.fixes.as_ref()) {
-        let mut fixes = fixes.clone();
-        if !options.verbose {
-            fixes.found.truncate(1);
-        }
         let width = options.width.saturating_sub(2);
         let text = fixes.text(&RenderOptions { width, ..*options });
         out.extend(text.lines().map(|line| format!("  {line}\n")));
+    }
+    if let Some((text, status)) = finding.confirmation() {
+        out += &line(&text, status.style(palette));
     }
     for text in others(finding, options.verbose) {
         out += &line(&text, Style::new());
@@ -154,6 +145,8 @@ fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
             out += &format!("    and {} more; -v lists them\n", entries.len() - shown);
         }
     }
+    // Names and commands are never wrapped, so that they can be copied.
+    out += &format!("  test: {}\n", race.test);
     out + &format!("  repeat it: {}\n", paint(palette.strong, &race.command))
 }
 
@@ -163,16 +156,43 @@ pub(super) fn tolerance(finding: &Finding<'_>) -> Option<&'static str> {
     finding.status.is_success().then_some(text)
 }
 
-/// Says which requests were sent and what they got, under the labels that they have in a counterexample.
+/// Says what the requests got, under the labels that they have in a counterexample, and what they get
+/// in the closest serial run.
 pub(super) fn answers(finding: &Finding<'_>) -> String {
     let routes = &finding.race.race.routes;
     let answers = &finding.sighting.answers;
-    match (&routes[..], &answers[..]) {
-        ([a, b], [x, y]) => format!("request-1 ({a}) got {x}, and request-2 ({b}) got {y}"),
-        ([a, b], _) => format!("request-1 is {a}, and request-2 is {b}"),
-        (_, [x, y]) => format!("sent twice at once, request-1 got {x} and request-2 got {y}"),
-        _ => "the request was sent twice at once".to_owned(),
+    let concurrent = match (&routes[..], &answers[..]) {
+        ([a, b], [x, y]) if a == b && x == y => format!("Sent at once, both requests got {x}."),
+        ([a, b], [x, y]) if a == b => {
+            format!("Sent at once, request-1 got {x} and request-2 got {y}.")
+        }
+        ([a, b], [x, y]) => {
+            format!("Sent at once, request-1 ({a}) got {x}, and request-2 ({b}) got {y}.")
+        }
+        ([a, b], _) => format!("Sent at once, request-1 is {a}, and request-2 is {b}."),
+        (_, [x, y]) if x == y => format!("Sent twice at once, both requests got {x}."),
+        (_, [x, y]) => format!("Sent twice at once, request-1 got {x} and request-2 got {y}."),
+        _ => "The request was sent twice at once.".to_owned(),
+    };
+    let serial = finding.violation().map_or(&[][..], |v| &v.serial_answers);
+    concurrent + &blame::serial_answers(answers, serial)
+}
+
+/// Says how the outcome differs from that of a serial run, unless the [`answers`] say everything.
+pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
+    let sighting = finding.sighting;
+    let has_status = sighting.finding.subjects.contains(&Subject::Status);
+    let mut text = sighting.detail.clone() + ".";
+    match sighting.finding.kind {
+        FindingKind::Error if has_status && sighting.answers.len() == 2 => return None,
+        // These begin with the label of a request.
+        FindingKind::Error | FindingKind::Failed | FindingKind::Stuck | FindingKind::Leak => {}
+        _ => text
+            .get_mut(..1)
+            .into_iter()
+            .for_each(str::make_ascii_uppercase),
     }
+    Some(text)
 }
 
 /// Describes what the other sightings of a finding add.

@@ -1,4 +1,5 @@
-//! The short form of a counterexample: its explanation, and the steps on which it depends.
+//! The short form of a counterexample. That of a program has its check and its act ([`blame`]). Any
+//! other has its explanation, and the steps on which it depends:
 //!
 //! ```text
 //! Lost update: ann overwrote a change that it had not seen
@@ -10,9 +11,11 @@
 //!   9 other steps are not shown; -v shows all
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+pub(crate) mod blame;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use anstyle::Style;
 use rowlock_model::Outcome;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::cause::Fact;
@@ -20,6 +23,8 @@ use rowlock_model::inspection::{RowVersion, Trace};
 use rowlock_model::schedule::{Choice, Event, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
 
+use crate::blame::{BlameView, is_script_step};
+use crate::check::detail::paragraph;
 use crate::explain::{Explanation, is_of_workers, is_same_version, process};
 use crate::frame::{EventKind, Frame, Tone};
 use crate::layout::{padding, pluralize, truncate, truncate_start, width, wrap};
@@ -27,7 +32,7 @@ use crate::shorten::{
     has_subquery, is_legible, keywords, one_line, shorten, shorten_statement, with_assignments,
     without_qualifiers,
 };
-use crate::style::paint;
+use crate::style::{Palette, paint};
 use crate::terminal::{self, RenderOptions, highlighted_events};
 use crate::timeline::{action_text, full_width_text, tone_style};
 
@@ -79,10 +84,15 @@ pub(crate) fn counterexample(
     rest: &str,
     options: &RenderOptions,
 ) -> String {
+    let blames = BlameView::summary(violation);
     if options.verbose {
-        return terminal::counterexample(violation, options);
+        let blamed = blame::render(violation, &blames, options);
+        return blamed + &terminal::counterexample(violation, options);
     }
     let limit = limit.clamp(MIN_LINES, MAX_LINES);
+    if !blames.is_empty() {
+        return blamed_counterexample(violation, &blames, limit, rest, options);
+    }
     let events = &violation.schedule.events;
     let notable = notable_steps(violation);
     let is_quiet = notable.len() == events.len();
@@ -148,43 +158,48 @@ pub(crate) fn counterexample(
     out
 }
 
-/// Renders the sentences of the explanation in at most `limit` lines, and the most important steps in
-/// as many, for a report of many findings. Empty lines surround them, unless there is nothing to show.
-#[cfg(feature = "scan")]
-pub(crate) fn decisive_steps(
+/// Renders the headline of a counterexample, its answers, and its `blames`. The output of its programs
+/// gets what is left of `limit` lines.
+fn blamed_counterexample(
     violation: &Violation,
+    blames: &[BlameView],
     limit: usize,
+    rest: &str,
     options: &RenderOptions,
 ) -> String {
-    let mut lines = Vec::new();
-    for sentence in Explanation::from_violation(violation).sentences {
-        let wrapped = wrap(&format!("  {sentence}"), options.width, 2);
-        if lines.len() + wrapped.len() > limit {
-            break;
-        }
-        lines.extend(wrapped);
+    let headline = Explanation::from_violation(violation).headline;
+    let headline = headline.map(|text| (text.to_string(), options.palette.strong));
+    let answers = crate::blame::answers(violation).map(|text| (format!("  {text}"), Style::new()));
+    let paragraphs = headline.into_iter().chain(answers);
+    let mut out: String = paragraphs
+        .map(|(text, style)| paragraph(&text, style, options) + "\n")
+        .collect();
+    if !out.is_empty() {
+        out.push('\n');
     }
-    let mut ranked = rank(
-        violation,
-        &steps_to_show(violation, notable_steps(violation)),
-    );
-    // Steps that the explanation does not mention get only the remaining lines.
-    let decisive = mentioned(violation).len();
-    ranked.truncate(decisive.max(limit * 2 / 3).min(limit));
+    out += &blame::render(violation, blames, options);
+    let steps = pluralize(violation.schedule.events.len() as u64, "step");
+    let footer = format!("  {rest} shows all {steps}");
+    out += &(paint(options.palette.dim, &footer) + "\n");
+    let room = limit.saturating_sub(out.lines().count());
+    let output = shorten_output(output_lines(violation, options), room, violation, options);
+    out + &String::from_iter(output.into_iter().map(|line| line + "\n"))
+}
+
+/// Renders the sentences of the explanation and a list of all steps, each followed by an empty line.
+#[cfg(feature = "scan")]
+pub(crate) fn all_steps(violation: &Violation, options: &RenderOptions) -> String {
+    let sentences = Explanation::from_violation(violation).sentences.into_iter();
+    let sentences = sentences.flat_map(|text| wrap(&format!("  {text}"), options.width, 2));
     let frames = Frame::from_violation(violation);
-    let listing = Listing::new(
-        violation,
-        &frames,
-        ranked.iter().copied().collect(),
-        options,
-    );
-    lines.extend((!lines.is_empty() && !ranked.is_empty()).then(String::new));
-    lines.extend(listing.lines(&ranked, limit));
-    if lines.is_empty() {
-        String::new()
-    } else {
-        format!("\n{}\n\n", lines.join("\n"))
-    }
+    let listing = Listing {
+        marked: violation.relevant_events.iter().copied().collect(),
+        ..Listing::new(violation, &frames, (0..frames.len()).collect(), options)
+    };
+    let relevant = Vec::from_iter(listing.marked.intersection(&listing.shown).copied());
+    let blocks = [sentences.collect(), listing.lines(&relevant, usize::MAX)];
+    let blocks = blocks.iter().filter(|lines| !lines.is_empty());
+    blocks.map(|lines| lines.join("\n") + "\n\n").collect()
 }
 
 /// Returns the steps on which the violation depends, with the `notable` ones if its cause is
@@ -387,10 +402,7 @@ fn locations(frames: &[Frame], shown: &BTreeSet<usize>) -> BTreeMap<usize, Strin
             .filter(|_| own.is_some_and(|own| own.len() == 1));
         let text = library.unwrap_or_else(|| call.to_string());
         // The heading names a scenario file, so the end of its path is not worth the room.
-        let is_scenario = Path::new(&call.path)
-            .extension()
-            .is_some_and(|e| e == "toml");
-        if is_scenario && width(&call.path) + ":999".len() > LOCATION_MAX_WIDTH {
+        if is_script_step(call) && width(&call.path) + ":999".len() > LOCATION_MAX_WIDTH {
             (at, format!("line {}", call.line))
         } else {
             (at, truncate_start(&text, LOCATION_MAX_WIDTH))
@@ -502,57 +514,63 @@ impl<'a> Listing<'a> {
         let gap = padding(&actor, self.actor_width);
         let start = format!("{start}{}{gap}", paint(palette.strong, &actor));
         let starts = std::iter::once(start).chain(std::iter::repeat(" ".repeat(indent)));
-        let lines = starts.zip(self.statement_and_result(at, form, room));
+        let trace = self.trace;
+        let columns = trace.map_or_else(Vec::new, |trace| decisive_columns(trace, at));
+        let lines = starts.zip(statement_and_result(frame, &columns, form, room, palette));
         lines.map(|(start, text)| start + &text).collect()
     }
+}
 
-    fn statement_and_result(&self, at: usize, form: Form, room: usize) -> Vec<String> {
-        let frame = &self.frames[at];
-        let Some(outcome) = &frame.outcome else {
-            return vec![action(frame, room)];
-        };
-        let style = tone_style(outcome.tone, self.options.palette);
-        let result = format!("→ {}", outcome.text);
-        let is_error = outcome.tone == Tone::Failed;
-        let columns = self
-            .trace
-            .map_or_else(Vec::new, |trace| decisive_columns(trace, at));
-        let short = truncate(&result, room / 2);
-        let is_nested = sent_sql(frame, room).is_some_and(|(sql, _)| has_subquery(&sql));
-        let update = match form {
-            Form::Line => update(frame, &columns, room - width(&short) - 1, 1),
-            Form::Essentials => update(frame, &columns, room - width(&short) - 1, 1)
-                .or_else(|| update(frame, &columns, room, 2)),
-            Form::Subqueries if is_nested => None,
-            Form::Full | Form::Subqueries => update(frame, &columns, room, TEXT_MAX_LINES),
-        };
-        if update.is_none() && (form == Form::Line || (form == Form::Essentials && !is_error)) {
-            let left = room.saturating_sub(width(&action(frame, room)) + 1);
-            let short = truncate(&result, left.max(room / 3));
-            let action = action(frame, room - width(&short) - 1);
-            return vec![format!("{action} {}", paint(style, &short))];
-        }
-        let wrapped = || match form {
-            Form::Line | Form::Essentials => None,
-            Form::Subqueries if is_nested => wrapped_action(frame, room, SUBQUERIES_MAX_LINES),
-            Form::Full | Form::Subqueries => wrapped_action(frame, room, TEXT_MAX_LINES),
-        };
-        let mut lines = update
-            .or_else(wrapped)
-            .unwrap_or_else(|| vec![action(frame, room)]);
-        let result = if form == Form::Line { short } else { result };
-        match lines.last_mut() {
-            Some(last) if width(last) + 1 + width(&result) <= room => {
-                *last += &format!(" {}", paint(style, &result));
-            }
-            _ => {
-                let count = if is_error { TEXT_MAX_LINES } else { 1 };
-                let wrapped = wrap_within(&result, room, count).into_iter();
-                lines.extend(wrapped.map(|line| paint(style, &line)));
-            }
-        }
-        lines
+/// Renders what a session does in a step and its result, in lines of `room` columns. An update keeps
+/// its assignments to `columns`.
+fn statement_and_result(
+    frame: &Frame,
+    columns: &[&str],
+    form: Form,
+    room: usize,
+    palette: Palette,
+) -> Vec<String> {
+    let Some(outcome) = &frame.outcome else {
+        return vec![action(frame, room)];
+    };
+    let style = tone_style(outcome.tone, palette);
+    let result = format!("→ {}", outcome.text);
+    let is_error = outcome.tone == Tone::Failed;
+    let short = truncate(&result, room / 2);
+    let is_nested = sent_sql(frame, room).is_some_and(|(sql, _)| has_subquery(&sql));
+    let update = match form {
+        Form::Line => update(frame, columns, room - width(&short) - 1, 1),
+        Form::Essentials => update(frame, columns, room - width(&short) - 1, 1)
+            .or_else(|| update(frame, columns, room, 2)),
+        Form::Subqueries if is_nested => None,
+        Form::Full | Form::Subqueries => update(frame, columns, room, TEXT_MAX_LINES),
+    };
+    if update.is_none() && (form == Form::Line || (form == Form::Essentials && !is_error)) {
+        let left = room.saturating_sub(width(&action(frame, room)) + 1);
+        let short = truncate(&result, left.max(room / 3));
+        let action = action(frame, room - width(&short) - 1);
+        return vec![format!("{action} {}", paint(style, &short))];
     }
+    let wrapped = || match form {
+        Form::Line | Form::Essentials => None,
+        Form::Subqueries if is_nested => wrapped_action(frame, room, SUBQUERIES_MAX_LINES),
+        Form::Full | Form::Subqueries => wrapped_action(frame, room, TEXT_MAX_LINES),
+    };
+    let mut lines = update
+        .or_else(wrapped)
+        .unwrap_or_else(|| vec![action(frame, room)]);
+    let result = if form == Form::Line { short } else { result };
+    match lines.last_mut() {
+        Some(last) if width(last) + 1 + width(&result) <= room => {
+            *last += &format!(" {}", paint(style, &result));
+        }
+        _ => {
+            let count = if is_error { TEXT_MAX_LINES } else { 1 };
+            let wrapped = wrap_within(&result, room, count).into_iter();
+            lines.extend(wrapped.map(|line| paint(style, &line)));
+        }
+    }
+    lines
 }
 
 /// Wraps `text` into at most `count` lines of `room` columns, and cuts off the rest.

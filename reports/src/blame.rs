@@ -1,0 +1,262 @@
+//! The check and the act of a violation, and the answers of its requests, as all formats show them.
+
+use rowlock_model::Outcome;
+use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
+use rowlock_model::call_stack::StackFrame;
+use rowlock_model::cause::{Change, Fact};
+use rowlock_model::schedule::Event;
+use rowlock_model::verdict::Violation;
+
+use crate::explain::{self, Phrase};
+use crate::frame::{Frame, OutcomeText, Tone};
+use crate::layout::truncate;
+use crate::shorten::{one_line, shorten, without_qualifiers};
+
+/// The width of the text and of the result of a statement in [`StatementView::line`].
+const LINE_PART_WIDTH: usize = 120;
+
+/// A [`Blame`] with the statements that it refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlameView {
+    /// How the two statements are related.
+    pub kind: BlameKind,
+    /// The check, or the statement that took the first lock of a deadlock.
+    pub check: StatementView,
+    /// The act, or the statement that waits for the second lock.
+    pub act: StatementView,
+    /// The write that made the check stale.
+    pub interference: Option<Interference>,
+}
+
+/// A check or an act.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StatementView {
+    /// What a report calls it: `check` or `act`, and in a deadlock `lock` or `wait`.
+    pub role: &'static str,
+    /// The index of the event that sent it.
+    pub event: usize,
+    /// That event, with the outcome that the statement had after any wait. The survivor of a deadlock has
+    /// its wait.
+    pub frame: Frame,
+    /// Its source line. That of a script is the line of its step.
+    pub place: Option<StackFrame>,
+    /// The table concerned, if it is known.
+    pub table: Option<String>,
+}
+
+/// The write of another process that made a check stale.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Interference {
+    /// The label of the session that wrote.
+    pub session: String,
+    /// What it wrote.
+    pub change: Change,
+    /// The same in words, without a final period.
+    pub words: Phrase,
+}
+
+/// Returns the outcome with which the statement of `events[start]` has ended, or else its last wait.
+fn final_outcome(events: &[Event], start: usize) -> Option<&Outcome> {
+    let own = events[start..].iter();
+    let own = own.filter(|event| event.actor == events[start].actor);
+    let mut last = None;
+    for outcome in own.filter_map(|event| event.outcome.as_ref()) {
+        last = Some(outcome);
+        if !matches!(outcome, Outcome::Waits(_) | Outcome::Pauses(_)) {
+            break;
+        }
+    }
+    last
+}
+
+/// Returns whether a call is a step of a scenario file.
+pub(crate) fn is_script_step(call: &StackFrame) -> bool {
+    let extension = std::path::Path::new(&call.path).extension();
+    extension.is_some_and(|extension| extension == "toml")
+}
+
+impl StatementView {
+    fn new(
+        violation: &Violation,
+        blamed: &BlamedStatement,
+        role: &'static str,
+    ) -> Option<StatementView> {
+        let events = &violation.schedule.events;
+        let mut frame = Frame::from_event(events.get(blamed.event)?);
+        frame.outcome = final_outcome(events, blamed.event).map(OutcomeText::from_outcome);
+        Some(StatementView {
+            role,
+            event: blamed.event,
+            frame,
+            place: place(violation, blamed).cloned(),
+            table: blamed.table.clone(),
+        })
+    }
+
+    /// Returns its place with its function, such as `views.py:11, in accept`.
+    pub(crate) fn place_text(&self) -> Option<String> {
+        let place = self.place.as_ref()?;
+        Some(match &place.function {
+            Some(function) => format!("{place}, in {function}"),
+            None => place.to_string(),
+        })
+    }
+
+    /// Returns its role, its place, its session, its text and its result, on one line.
+    pub(crate) fn line(&self) -> String {
+        let mut line = self.role.to_owned();
+        line.extend(self.place.iter().map(|place| format!(" at {place}")));
+        line += &format!(" ({})", self.frame.actor);
+        if let Some(statement) = &self.frame.statement {
+            let sql = without_qualifiers(&one_line(&statement.sql));
+            line += &format!(": {}", shorten(&sql, LINE_PART_WIDTH));
+        }
+        if let Some(outcome) = &self.frame.outcome {
+            line += &format!(" → {}", truncate(&outcome.text, LINE_PART_WIDTH));
+        }
+        line
+    }
+}
+
+fn place<'a>(violation: &'a Violation, blamed: &'a BlamedStatement) -> Option<&'a StackFrame> {
+    let innermost = || violation.stacks.get(&blamed.event)?.first();
+    let step = || innermost().filter(|call| is_script_step(call));
+    blamed.place.as_ref().or_else(step)
+}
+
+/// Returns the source line at which a violation is reported: that of its first check, or else that of
+/// the act. A violation without a blame has none.
+pub(crate) fn location(violation: &Violation) -> Option<&StackFrame> {
+    let blame = violation.blame.first()?;
+    place(violation, &blame.check).or_else(|| place(violation, &blame.act))
+}
+
+impl BlameView {
+    /// Returns the checks and acts of a violation.
+    pub fn all(violation: &Violation) -> Vec<BlameView> {
+        let view = |blame| BlameView::new(violation, blame);
+        violation.blame.iter().filter_map(view).collect()
+    }
+
+    /// Like [`all`](Self::all), but returns none unless they can stand in for the steps of the run.
+    ///
+    /// A script is short, and its author knows it by its steps. A run with a fault, or of workers that
+    /// never exit, has a history that two statements do not tell.
+    pub(crate) fn summary(violation: &Violation) -> Vec<BlameView> {
+        let all = BlameView::all(violation);
+        let is_program = all
+            .iter()
+            .flat_map(BlameView::statements)
+            .filter_map(|statement| statement.place.as_ref())
+            .any(|place| !is_script_step(place));
+        let mut facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
+        let has_fault = facts.any(|f| {
+            matches!(
+                f,
+                Fact::Fault(_) | Fact::Expired { .. } | Fact::Discarded(_)
+            )
+        });
+        let is_of_workers = explain::is_of_workers(&Frame::from_events(&violation.schedule.events));
+        if is_program && !has_fault && !is_of_workers {
+            all
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn new(violation: &Violation, blame: &Blame) -> Option<BlameView> {
+        let (first, second) = match blame.kind {
+            BlameKind::StaleRead => ("check", "act"),
+            BlameKind::Deadlock => ("lock", "wait"),
+        };
+        let interference = blame.interference.as_ref().and_then(|change| {
+            let session = violation
+                .schedule
+                .events
+                .get(change.step)?
+                .actor
+                .to_string();
+            let is_between = (blame.check.event..blame.act.event).contains(&change.step);
+            Some(Interference {
+                words: explain::interference(&session, change, is_between),
+                session,
+                change: change.clone(),
+            })
+        });
+        let mut act = StatementView::new(violation, &blame.act, second)?;
+        let has_failed = act.frame.outcome.iter().any(|o| o.tone == Tone::Failed);
+        // That the survivor goes on after the deadlock is beside the point.
+        if blame.kind == BlameKind::Deadlock && !has_failed {
+            act.frame = Frame::from_event(&violation.schedule.events[act.event]);
+        }
+        Some(BlameView {
+            kind: blame.kind,
+            check: StatementView::new(violation, &blame.check, first)?,
+            act,
+            interference,
+        })
+    }
+
+    /// Returns the check and the act, in this order.
+    pub fn statements(&self) -> [&StatementView; 2] {
+        [&self.check, &self.act]
+    }
+}
+
+/// Joins answers as in `200, 200 and 409`.
+fn join(answers: &[String]) -> String {
+    match answers.split_last() {
+        Some((last, others @ [_, ..])) => format!("{} and {last}", others.join(", ")),
+        _ => answers.concat(),
+    }
+}
+
+/// Returns a sentence with the answers of the serial run, after a space. It is empty unless the same
+/// requests got other answers in it.
+pub(crate) fn serial_answers(answers: &[String], serial: &[String]) -> String {
+    let sorted = |answers: &[String]| {
+        let mut sorted = answers.to_vec();
+        sorted.sort_unstable();
+        sorted
+    };
+    match serial {
+        _ if serial.len() != answers.len() || sorted(serial) == sorted(answers) => String::new(),
+        [first, second] if first == second => format!(" Sent one at a time, both get {first}."),
+        _ => format!(" Sent one at a time, they get {}.", join(serial)),
+    }
+}
+
+/// Says what the HTTP requests of a violation got, and what they get in the closest serial run.
+pub(crate) fn answers(violation: &Violation) -> Option<String> {
+    let concurrent = match &violation.answers[..] {
+        [] | [_] => return None,
+        [first, second] if first == second => format!("both requests got {first}"),
+        all => format!("the requests got {}", join(all)),
+    };
+    let serial = serial_answers(&violation.answers, &violation.serial_answers);
+    Some(format!("Sent at once, {concurrent}.{serial}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serial_answers_are_told_only_if_they_differ() {
+        let told = |answers: &str, serial: &str| {
+            let list = |text: &str| Vec::from_iter(text.split(' ').map(str::to_owned));
+            serial_answers(&list(answers), &list(serial))
+        };
+        assert_eq!(
+            told("302 302", "302 404"),
+            " Sent one at a time, they get 302 and 404."
+        );
+        assert_eq!(
+            told("500 200", "200 200"),
+            " Sent one at a time, both get 200."
+        );
+        assert_eq!(told("404 200", "200 404"), "");
+        // This serial run lacks a request that gave way.
+        assert_eq!(told("200 409", "200"), "");
+    }
+}

@@ -1,0 +1,80 @@
+//! The check and the act of a violation, for a terminal.
+//!
+//! ```text
+//!   check  shop/views.py:17, in buy (request-1)
+//!          SELECT … FROM product WHERE name = 'ticket' → 1 row (1, ticket, 1)
+//!            request-2 runs in between, and updates the `product` row with `id = 1`
+//!   act    shop/views.py:21, in buy
+//!          UPDATE product SET stock = 0 WHERE id = 1 → 1 affected
+//! ```
+
+use rowlock_model::verdict::Violation;
+
+use super::{Form, STATEMENT_MIN_WIDTH, decisive_columns, statement_and_result, wrap_within};
+use crate::blame::{BlameView, StatementView};
+use crate::frame::Tone;
+use crate::layout::width;
+use crate::style::paint;
+use crate::terminal::RenderOptions;
+
+/// The width of a role, with the spaces after it.
+const ROLE_WIDTH: usize = 7;
+/// The column at which places and statements start.
+const INDENT: usize = 2 + ROLE_WIDTH;
+/// The width above which the rows of a result are only counted. An ORM reads every column.
+const RESULT_MAX_WIDTH: usize = 40;
+
+/// Renders each of `blames` as a block of lines, which an empty line follows.
+pub(crate) fn render(
+    violation: &Violation,
+    blames: &[BlameView],
+    options: &RenderOptions,
+) -> String {
+    let mut lines = Vec::new();
+    for blame in blames {
+        let session = format!("({})", blame.check.frame.actor);
+        lines.extend(statement(violation, &blame.check, &session, options));
+        if let Some(interference) = &blame.interference {
+            let words = wrap_within(&interference.words.to_string(), room(options) - 2, 2);
+            let indented =
+                |line: &String| format!("{:INDENT$}  {}", "", paint(options.palette.warn, line));
+            lines.extend(words.iter().map(indented));
+        }
+        lines.extend(statement(violation, &blame.act, "", options));
+        lines.push(String::new());
+    }
+    lines.into_iter().map(|line| line + "\n").collect()
+}
+
+fn room(options: &RenderOptions) -> usize {
+    let room = options.width.saturating_sub(INDENT);
+    room.max(STATEMENT_MIN_WIDTH)
+}
+
+/// Renders the role of a statement, its place with a `remark`, its text and its result.
+fn statement(
+    violation: &Violation,
+    view: &StatementView,
+    remark: &str,
+    options: &RenderOptions,
+) -> Vec<String> {
+    let palette = options.palette;
+    let mut frame = view.frame.clone();
+    let is_long = |tone, text: &str| tone == Tone::Done && width(text) > RESULT_MAX_WIDTH;
+    if let Some(outcome) = frame.outcome.as_mut().filter(|o| is_long(o.tone, &o.text)) {
+        let rows = outcome.text.find(" (").unwrap_or(outcome.text.len());
+        outcome.text.truncate(rows);
+    }
+    let trace = violation.trace.as_deref();
+    let columns = trace.map_or_else(Vec::new, |trace| decisive_columns(trace, view.event));
+    let text = statement_and_result(&frame, &columns, Form::Full, room(options), palette);
+    // A place is never cut, so that an editor can open it.
+    let place = view.place_text().map(|place| paint(palette.strong, &place));
+    let remark = (!remark.is_empty()).then(|| paint(palette.dim, remark));
+    let heading = Vec::from_iter(place.into_iter().chain(remark)).join(" ");
+    let lines = (!heading.is_empty()).then_some(heading).into_iter();
+    let role = paint(palette.strong, &format!("{:ROLE_WIDTH$}", view.role));
+    let starts = std::iter::once(format!("  {role}")).chain(std::iter::repeat(" ".repeat(INDENT)));
+    let lines = starts.zip(lines.chain(text));
+    lines.map(|(start, text)| start + &text).collect()
+}

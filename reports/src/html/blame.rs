@@ -1,0 +1,134 @@
+//! The check and the act of a run side by side, and its wrong rows beside those of a serial run.
+
+use maud::{Markup, html};
+use rowlock_model::blame::WrongRows;
+
+use super::source;
+use super::text::{self, View};
+use crate::blame::{BlameView, StatementView};
+use crate::layout::truncate;
+use crate::shorten::{one_line, shorten, without_qualifiers};
+
+/// The width to which a statement is shortened. The player has its whole text.
+const STATEMENT_WIDTH: usize = 240;
+const RESULT_WIDTH: usize = 240;
+const ARGUMENTS_SHOWN: usize = 8;
+
+/// Renders a card for each check with its act.
+pub(super) fn render(view: &View<'_>) -> Markup {
+    html! { @for blame in &view.run.blame { (pair(view, blame)) } }
+}
+
+fn pair(view: &View<'_>, blame: &BlameView) -> Markup {
+    html! {
+        section.card.blame {
+            (statement(view, &blame.check))
+            @if let Some(interference) = &blame.interference {
+                p.interference {
+                    (view.phrase(&interference.words)) " ("
+                    (step_link(view, interference.change.step)) ")."
+                }
+            }
+            (statement(view, &blame.act))
+        }
+    }
+}
+
+fn step_link(view: &View<'_>, event: usize) -> Markup {
+    html! { a.jump href=(view.link(event + 1)) { "step\u{a0}" (event + 1) } }
+}
+
+fn statement(view: &View<'_>, blamed: &StatementView) -> Markup {
+    let frame = &blamed.frame;
+    html! {
+        div.blamed data-role=(blamed.role) {
+            header {
+                h2 { (blamed.role) }
+                span.muted { (view.session(&frame.actor)) ", " (step_link(view, blamed.event)) }
+            }
+            @if let Some(place) = &blamed.place {
+                p.place {
+                    b { (place) }
+                    @if let Some(function) = &place.function { " in " (truncate(function, 80)) }
+                }
+                @if !place.excerpt.is_empty() { (source::excerpt(place)) }
+            }
+            @if let Some(statement) = &frame.statement {
+                @let sql = without_qualifiers(&one_line(&statement.sql));
+                pre.sql { (text::sql(&shorten(&sql, STATEMENT_WIDTH))) }
+                @if !statement.args.is_empty() {
+                    p.muted {
+                        "Arguments:"
+                        @for argument in statement.args.iter().take(ARGUMENTS_SHOWN) {
+                            " " code { (truncate(&argument.to_string(), 40)) }
+                        }
+                        @if statement.args.len() > ARGUMENTS_SHOWN { " …" }
+                    }
+                }
+            }
+            @if let Some(outcome) = &frame.outcome { p { (text::outcome(outcome, RESULT_WIDTH)) } }
+        }
+    }
+}
+
+/// Renders the card with the rows that differ from those of the closest serial run, if any do.
+pub(super) fn wrong_rows(tables: &[WrongRows]) -> Markup {
+    html! {
+        @if !tables.is_empty() {
+            section.card.wrong-rows {
+                h2 { "Rows that differ at the end" }
+                @for table in tables {
+                    h3 { (table.table) }
+                    div.sides {
+                        (rows(table, "In this run", &table.concurrent, &table.serial))
+                        (rows(table, "One after another", &table.serial, &table.concurrent))
+                    }
+                    @if table.is_cut { p.muted { "Not all rows that the runs wrote are shown." } }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the indexes of the columns of a table. The first, which is nearly always the key, is followed
+/// by those that differ, which a wide table would otherwise hide.
+fn column_order(table: &WrongRows) -> Vec<usize> {
+    let mut order = Vec::from_iter(0..table.columns.len());
+    order.sort_by_key(|&at| at > 0 && !table.differing.contains(&table.columns[at]));
+    order
+}
+
+/// Renders the rows of one run. A value of a column that differs is marked unless `others` has it in the
+/// row with the same key.
+fn rows(table: &WrongRows, title: &str, own: &[Vec<String>], others: &[Vec<String>]) -> Markup {
+    let order = column_order(table);
+    let is_marked = |row: &[String], at: usize| {
+        let is_same =
+            |other: &Vec<String>| other.first() == row.first() && other.get(at) == row.get(at);
+        table.differing.contains(&table.columns[at]) && !others.iter().any(is_same)
+    };
+    let count = crate::layout::pluralize(own.len() as u64, "row");
+    html! {
+        div.side {
+            p {
+                b { (title) }
+                @if own.len() != others.len() && !table.is_cut { " " mark { (count) } }
+            }
+            div.scroll {
+                table.data {
+                    thead { tr { @for &at in &order { th scope="col" { (table.columns[at]) } } } }
+                    tbody {
+                        @for row in own {
+                            tr.first {
+                                @for &at in &order {
+                                    @let value = row.get(at).map_or("", String::as_str);
+                                    td { @if is_marked(row, at) { mark { (value) } } @else { (value) } }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
