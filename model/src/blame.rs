@@ -4,10 +4,18 @@
 //! made stale, and the *act*, which relied on that result. The source lines of a finding, its
 //! identity and its fix all follow from this pair.
 
+mod identity;
+mod place;
+#[cfg(test)]
+mod tests;
+
 use serde::{Deserialize, Serialize};
 
 use crate::call_stack::StackFrame;
 use crate::cause::Change;
+use crate::verdict::Violation;
+
+pub use identity::Identity;
 
 /// A check and its act, which the same process sent in this order.
 ///
@@ -44,6 +52,69 @@ pub struct BlamedStatement {
     /// The innermost call of its stack that is not in a shared helper. It is `None` for a step of a
     /// script, and if the stack is unknown or has no such call.
     pub place: Option<StackFrame>,
+    /// One word that tells it from the other statements of the program without a line number or a
+    /// value, such as `spend@3fa2c1`: its function or else its command, and a checksum.
+    pub signature: String,
+}
+
+impl BlamedStatement {
+    /// Creates one whose place and signature are left to
+    /// [`Violation::place_blame`](crate::verdict::Violation::place_blame).
+    pub fn new(event: usize, table: Option<String>) -> BlamedStatement {
+        BlamedStatement {
+            event,
+            table,
+            place: None,
+            signature: String::new(),
+        }
+    }
+}
+
+impl Violation {
+    /// Returns whether there is no reason to report `other` beside it. Both come from one search.
+    ///
+    /// Each check is a finding of its own, for which the violation with the worst kind stands. One
+    /// without a check is superseded by any whose finding [covers](crate::finding::Finding::covers) its own.
+    pub fn supersedes(&self, other: &Violation) -> bool {
+        let (Some(own), Some(theirs)) = (&self.finding, &other.finding) else {
+            return false;
+        };
+        match (self.blame.first(), other.blame.first()) {
+            (_, None) => own.covers(theirs),
+            (None, Some(_)) => false,
+            (Some(first), Some(second)) => {
+                // Of two symptoms, the one that reaches the checked table shows more of the race.
+                let rank = |kind, blame: &Blame| (kind, blame.act.table != blame.check.table);
+                (self.has_first_check_of(other) || other.has_first_check_of(self))
+                    && rank(own.kind, first) <= rank(theirs.kind, second)
+            }
+        }
+    }
+
+    /// Returns whether the first check of `other` is among its own. Different processes can share the
+    /// code of a check, so theirs must also have the same act.
+    fn has_first_check_of(&self, other: &Violation) -> bool {
+        let is_same = |own: &BlamedStatement, theirs: &BlamedStatement| {
+            own.table == theirs.table && self.origin(own) == other.origin(theirs)
+        };
+        let actor = |violation: &Violation, blame: &Blame| {
+            let event = violation.schedule.events.get(blame.check.event);
+            event.map(|event| event.actor.clone())
+        };
+        other.blame.first().is_some_and(|theirs| {
+            self.blame.iter().any(|own| {
+                is_same(&own.check, &theirs.check)
+                    && (actor(self, own) == actor(other, theirs) || is_same(&own.act, &theirs.act))
+            })
+        })
+    }
+
+    /// Returns what identifies the code that sent a statement: its SQL, its step's name and its stack.
+    fn origin(&self, statement: &BlamedStatement) -> Option<impl PartialEq> {
+        let event = self.schedule.events.get(statement.event)?;
+        let sql = event.statement.as_ref().map(|sent| &sent.sql);
+        Some((sql, &event.step, self.stacks.get(&statement.event)))
+    }
 }
 
 /// The rows of a table that tell the end of a run from the end of the closest serial run.
@@ -53,8 +124,13 @@ pub struct WrongRows {
     pub table: String,
     /// The names of its columns.
     pub columns: Vec<String>,
+    /// The columns whose values differ. There are none if only the number of rows does. The other
+    /// columns can still have different generated values, such as times.
+    pub differing: Vec<String>,
     /// The rows concerned at the end of the concurrent run, each with one SQL literal for each column.
     pub concurrent: Vec<Vec<String>>,
     /// The rows concerned at the end of the serial run, in the same form.
     pub serial: Vec<Vec<String>>,
+    /// Whether there are more such rows than these.
+    pub is_cut: bool,
 }

@@ -22,6 +22,25 @@ pub struct StackFrame {
     /// The file and line from which an installed package called the ORM or the driver on behalf of
     /// this line, such as `django_otp/models.py:320`. Only the innermost frame can have one.
     pub library: Option<String>,
+    /// How much of the statement its function spells out.
+    #[serde(default)]
+    pub mention: Mention,
+}
+
+/// How much of a statement the source of a function spells out, from the least to the most.
+///
+/// A helper that serves many statements, such as a wrapper of `commit()`, cannot name what its callers
+/// choose. So this tells helpers apart by one stack alone, whatever else has run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Mention {
+    /// None of its tables.
+    Nothing,
+    /// A table, but the values that are written are left to a caller.
+    Table,
+    /// A table, and a column if the statement writes values. This is assumed if the source is unknown.
+    #[default]
+    Statement,
 }
 
 /// A library that builds the statements of a program.

@@ -1,6 +1,6 @@
 //! Tests which steps of a counterexample the HTML report opens and folds, and its call stacks.
 
-use rowlock_model::call_stack::StackFrame;
+use rowlock_model::call_stack::{Mention, StackFrame};
 use rowlock_model::inspection::{ServerState, Trace, WaitEdge};
 use rowlock_model::schedule::{
     Choice, Event, ProcessId, RequestId, Schedule, SessionId, Statement,
@@ -30,7 +30,6 @@ fn violation(marks: &str) -> Violation {
         stacks: Default::default(),
         trace: None,
         finding: None,
-        blamed_event: None,
         blame: Vec::new(),
         wrong_rows: Vec::new(),
         serial_answers: Vec::new(),
@@ -127,6 +126,7 @@ fn a_statement_shows_its_stack_until_it_ends() {
         function: Some("<buy>".into()),
         orm: None,
         library: None,
+        mention: Mention::Statement,
         excerpt: (line - 1..)
             .zip(excerpt.iter().map(|&s| s.into()))
             .collect(),

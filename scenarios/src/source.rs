@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use rowlock_model::call_stack::StackFrame;
+use rowlock_model::call_stack::{Mention, StackFrame};
 use rowlock_model::redact::{self, Secrets};
 
 use crate::files::Project;
@@ -239,6 +239,7 @@ pub fn source_frame(
         excerpt,
         orm: None,
         library: None,
+        mention: Mention::Statement,
     })
 }
 
@@ -262,6 +263,7 @@ pub fn file_frame(path: &Path, line: u32, function: Option<String>) -> Option<St
             excerpt: Vec::new(),
             orm: None,
             library: None,
+            mention: Mention::Statement,
         }),
     }
 }

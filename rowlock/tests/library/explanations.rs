@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use rowlock::internals::model::call_stack::StackFrame;
+use rowlock::internals::model::call_stack::{Mention, StackFrame};
 use rowlock::internals::model::inspection::wait_cycle_through;
 use rowlock::internals::model::sql_text::statements_verbatim;
 use rowlock::internals::reports::explain::{Explanation, Piece};
@@ -572,6 +572,7 @@ fn the_short_report_shows_the_relevant_steps_with_their_source_lines() {
             excerpt: Vec::new(),
             orm: None,
             library: None,
+            mention: Mention::Statement,
         };
         violation.stacks.insert(at, vec![frame]);
     }

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::process::Command;
 
+use rowlock_model::Dialect;
 use rowlock_supervisor::Address;
 
 const HOST: &str = "127.0.0.1";
@@ -53,6 +54,14 @@ pub enum WireProtocol {
 }
 
 impl WireProtocol {
+    /// Returns the dialect in which its statements are split into tokens.
+    pub(crate) fn dialect(self) -> Dialect {
+        match self {
+            WireProtocol::Postgres => Dialect::Postgres,
+            WireProtocol::MySql => Dialect::MySql,
+        }
+    }
+
     /// Returns the port that clients assume unless they are told another.
     pub fn default_port(self) -> u16 {
         match self {

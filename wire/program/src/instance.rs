@@ -111,7 +111,7 @@ impl Instance {
             *stack_logging == StackLogging::On && !matches!(kind, Kind::Task(_));
         let shared = view.as_deref().map(PrivateView::directory);
         let stack_logger = loads_stack_logger
-            .then(|| StackLogger::create(shared))
+            .then(|| StackLogger::create(shared, protocol.dialect()))
             .transpose()?;
         let variables = stack_logger
             .as_ref()

@@ -53,7 +53,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rowlock_model::Dialect;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::{Request, Response};
 use rowlock_scenarios::scenario::{Launch, Services};
@@ -251,10 +250,7 @@ impl Program {
             Kind::Command { directory, .. } => directory.as_deref(),
             _ => None,
         };
-        let dialect = match self.1 {
-            WireProtocol::Postgres => Dialect::Postgres,
-            WireProtocol::MySql => Dialect::MySql,
-        };
+        let dialect = self.1.dialect();
         stack_logger::stack_in_comment(sql, dialect, directory.unwrap_or(Path::new("")))
     }
 

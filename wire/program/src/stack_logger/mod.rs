@@ -10,6 +10,7 @@
 
 mod comment;
 mod future;
+mod mention;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,6 +19,7 @@ use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use rowlock_model::Dialect;
 use rowlock_model::call_stack::{CallStack, Orm};
 use rowlock_scenarios::source::file_frame;
 use serde::Deserialize;
@@ -25,7 +27,11 @@ use tempfile::TempDir;
 
 pub(crate) use self::comment::stack_in_comment;
 pub(crate) use self::future::FutureStackLogger;
+use self::mention::Names;
 use crate::Endpoint;
+
+/// The absolute path, the line, the function, and the line on which that function starts.
+type Frame = (String, u32, Option<String>, u32);
 
 /// A call to a driver that is in progress.
 #[derive(Debug, Deserialize)]
@@ -35,8 +41,8 @@ struct Call {
     port: Option<u16>,
     /// The text of the statement, if it is known, with a gap between two parts for each value.
     text: Option<Vec<String>>,
-    /// The absolute path, the line and the function of each frame, innermost first.
-    stack: Option<Vec<(String, u32, Option<String>)>>,
+    /// The frames, innermost first.
+    stack: Option<Vec<Frame>>,
     /// The ORM that has made the call, if any.
     orm: Option<Orm>,
     /// See [`rowlock_model::call_stack::StackFrame::library`].
@@ -97,6 +103,7 @@ pub(crate) fn node_preload(script: &Path) -> (&'static str, OsString) {
 #[derive(Debug)]
 pub(crate) struct StackLogger {
     directory: TempDir,
+    dialect: Dialect,
     log: BufReader<File>,
     /// The part of the next line that has been written.
     line: Vec<u8>,
@@ -107,7 +114,7 @@ pub(crate) struct StackLogger {
 
 impl StackLogger {
     /// Creates the stack loggers, in the directory that a confined program `shares` with this process.
-    pub(crate) fn create(shares: Option<&Path>) -> io::Result<StackLogger> {
+    pub(crate) fn create(shares: Option<&Path>, dialect: Dialect) -> io::Result<StackLogger> {
         let parent = shares.map_or_else(std::env::temp_dir, Path::to_owned);
         let directory = tempfile::Builder::new()
             .prefix("rowlock-stack-logger-")
@@ -125,6 +132,7 @@ impl StackLogger {
         Ok(StackLogger {
             log: BufReader::new(File::open(directory.path().join("log"))?),
             directory,
+            dialect,
             line: Vec::new(),
             calls: BTreeMap::new(),
             is_damaged: false,
@@ -154,10 +162,16 @@ impl StackLogger {
         let common =
             stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
         let frames = common.filter(|_| !self.is_damaged).unwrap_or_default();
+        let names = Names::of(sql, self.dialect);
         let mut stack: CallStack = frames
             .iter()
-            .map_while(|(path, line, function)| {
-                file_frame(Path::new(path), *line, function.clone())
+            .map_while(|(path, line, function, first)| {
+                let mut frame = file_frame(Path::new(path), *line, function.clone())?;
+                // Nothing of the text is kept, so the file may be one of a package outside the project.
+                if let Ok(source) = fs::read(path) {
+                    frame.mention = names.mention(&String::from_utf8_lossy(&source), *first, *line);
+                }
+                Some(frame)
             })
             .collect();
         if let Some(innermost) = stack.first_mut() {

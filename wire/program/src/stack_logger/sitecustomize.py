@@ -29,11 +29,16 @@ INSTALLED = {}
 # The ORMs, by the start of the names of their modules. A cursor of Django takes only raw SQL.
 ORMS = (("django.db.models.", "django"), ("sqlalchemy.", "sqlalchemy"))
 
-# The functions that hand a request or a command to an application. Their callers only launch it.
+# The functions that hand a request or a command to an application. Their callers only launch it,
+# or are middleware.
 DISPATCHERS = (
-    ("django.core.handlers.base", "get_response"),
+    ("django.core.handlers.base", "_get_response"),
+    ("django.core.handlers.base", "_get_response_async"),
+    ("django.core.handlers.exception", "inner"),
     ("django.core.management.base", "execute"),
+    ("django.views.generic.base", "dispatch"),
     ("flask.app", "wsgi_app"),
+    ("starlette.routing", "handle"),
 )
 
 RUNTIME = os.path.dirname(os.__file__) + os.sep
@@ -98,19 +103,18 @@ def origin():
         if module.startswith("rowlock."):
             continue
         if (module, code.co_name) in DISPATCHERS:
-            own = own or packaged[:1]
-            if not own:
-                return {"stack": []}
+            break
         path = os.path.abspath(code.co_filename)
-        entry = (path, frame.f_lineno, None if code.co_name.startswith("<") else code.co_name)
+        function = None if code.co_name.startswith("<") else code.co_name
+        entry = (path, frame.f_lineno, function, code.co_firstlineno)
         package = module.split(".")[0]
         if package in INTERMEDIARIES and (package not in COMMON_NAMES or packaged_name(path)):
             continue
         if packaged_name(path):
+            if not own and not packaged:
+                library = "%s:%d" % (packaged_name(path), frame.f_lineno)
             packaged.append(entry)
         elif not path.startswith(RUNTIME) and os.path.dirname(path) != SCRIPTS:
-            if packaged and not own:
-                library = "%s:%d" % (packaged_name(packaged[0][0]), packaged[0][1])
             own.append(entry)
     return {"stack": own[:FRAMES_MAX] or packaged[:1], "orm": orm(), "library": library}
 

@@ -23,6 +23,9 @@ const INTERMEDIARIES = new Set(
   sequelize-pool slonik tarn tslib typeorm`.split(/\s+/),
 )
 
+// The files that hand a request to a handler. Their callers are middleware.
+const DISPATCHERS = /\/node_modules\/(express\/lib\/router\/layer|router\/lib\/layer|koa-compose\/index)\.js$/
+
 const ORMS = new Map([
   ['.prisma', 'prisma'],
   ['@mikro-orm', 'mikroorm'],
@@ -56,16 +59,22 @@ function callSites() {
 const toPath = (name) => (name.startsWith('file:') ? fileURLToPath(name) : name)
 
 // Returns the file and line that the user wrote. The line is 0 if it is unknown.
-function place(site) {
-  const name = site.getFileName()
-  const [file, line] = [toPath(name), site.getLineNumber()]
+function place(name, line, column) {
+  const file = toPath(name)
   if (file.includes('/node_modules/')) return [file, line]
-  const entry = Module.findSourceMap(name)?.findEntry(line - 1, site.getColumnNumber() - 1)
+  const entry = Module.findSourceMap(name)?.findEntry(line - 1, column - 1)
   if (entry?.originalSource) {
     return [path.resolve(path.dirname(file), toPath(entry.originalSource)), entry.originalLine + 1]
   }
   const isAsWritten = /\.[cm]?js$|\/[^./]*$/.test(file) || process.features.typescript === 'strip'
   return [file, isAsWritten ? line : 0]
+}
+
+function frameOf(site) {
+  const name = site.getFileName()
+  const [file, line] = place(name, site.getLineNumber(), site.getColumnNumber())
+  const [, first] = place(name, site.getEnclosingLineNumber() ?? 1, site.getEnclosingColumnNumber() ?? 1)
+  return [file, line, site.getFunctionName() || null, first]
 }
 
 function origin() {
@@ -78,7 +87,8 @@ function origin() {
     // A function that awaits the result need not be the one that asked for it.
     if (site.isAsync() && own.length === 0) break
     if (name === __filename || !/^(file:|\/)/.test(name)) continue
-    const frame = [...place(site), site.getFunctionName() || null]
+    if (DISPATCHERS.test(name)) break
+    const frame = frameOf(site)
     const parts = frame[0].split('/node_modules/')
     const file = parts[parts.length - 1]
     const [dependency] = file.split('/')
@@ -89,7 +99,7 @@ function origin() {
     } else if (own.length === 0) orm = ORMS.get(dependency) ?? orm
   }
   if (own.length > 0) return { stack: own.slice(0, FRAMES_MAX), isOwn: true, orm, library }
-  if (packaged && !inherited.isOwn) return { stack: [packaged], isOwn: false, orm }
+  if (packaged && !inherited.isOwn) return { stack: [packaged], isOwn: false, orm, library }
   if (!orm && !library) return inherited
   return { ...inherited, orm: inherited.orm ?? orm, library: library ?? inherited.library }
 }

@@ -1,0 +1,88 @@
+//! Chooses the frames that stand for a check and its act.
+
+use std::collections::BTreeMap;
+
+use super::BlamedStatement;
+use super::identity::signature;
+use crate::Dialect;
+use crate::call_stack::{CallStack, Mention, StackFrame};
+use crate::verdict::Violation;
+
+impl Violation {
+    /// Fills in the place and the signature of each check and act, from the schedule and the stacks of
+    /// this violation alone. Call it again if one of those changes.
+    pub fn place_blame(&mut self, dialect: Dialect) {
+        let stack = |event: usize| stack_of_call(&self.stacks, event);
+        let events = &self.schedule.events;
+        let fill = |own: &mut BlamedStatement, partner: usize| {
+            own.place = place(&stack(own.event), &stack(partner)).cloned();
+            let sent = events.get(own.event).and_then(|e| e.statement.as_ref());
+            let sql = sent.map_or("", |statement| &statement.sql);
+            own.signature = signature(own.place.as_ref(), sql, dialect);
+        };
+        for blame in &mut self.blame {
+            fill(&mut blame.check, blame.act.event);
+            fill(&mut blame.act, blame.check.event);
+        }
+    }
+}
+
+/// Returns the stack of an event, with what its frames mention of any statement of the same call. An ORM
+/// also reads and writes related tables, which the call need not name.
+pub(super) fn stack_of_call(stacks: &BTreeMap<usize, CallStack>, event: usize) -> CallStack {
+    let mut own = stacks.get(&event).cloned().unwrap_or_default();
+    for other in stacks.values() {
+        if own.len() == other.len() && own.iter().zip(other).all(|(a, b)| is_same_line(a, b)) {
+            for (frame, same) in own.iter_mut().zip(other) {
+                frame.mention = frame.mention.max(same.mention);
+            }
+        }
+    }
+    own
+}
+
+/// Returns the frame of `stack` that is responsible for its statement. `partner` is the stack of the
+/// other statement of the pair.
+///
+/// That is the innermost one that spells the statement out. Otherwise several functions put the statement
+/// together, and the outermost one that takes part has made the decision. A stack whose frames only
+/// pass a request on to a package has no place.
+pub(super) fn place<'a>(stack: &'a [StackFrame], partner: &[StackFrame]) -> Option<&'a StackFrame> {
+    let innermost = stack.first()?;
+    let fork = fork(stack, partner);
+    // The callers of the function that both checks and acts have no part in the race.
+    let frames = fork.map_or(stack, |at| &stack[..=at]);
+    let is_shared = |frame: &StackFrame| partner.iter().any(|other| is_same_line(frame, other));
+    let unshared = || frames.iter().rev().filter(|frame| !is_shared(frame));
+    let named = frames
+        .iter()
+        .find(|frame| frame.mention == Mention::Statement)
+        .or_else(|| unshared().find(|frame| frame.mention == Mention::Table))
+        .or_else(|| stack.get(fork?))
+        .or_else(|| frames.iter().find(|frame| frame.mention == Mention::Table));
+    if named.is_some() || innermost.library.is_some() {
+        return named;
+    }
+    // The source has another name for the table. One call of an ORM can send both statements, but a line
+    // that passes both to a driver is a wrapper.
+    unshared().next().or(innermost.orm.map(|_| innermost))
+}
+
+/// Returns the position in `stack` of the function that leads to both statements from different lines.
+///
+/// The stacks cannot simply be compared from their outer ends, since those are cut off at a fixed depth,
+/// and after an `await`.
+fn fork(stack: &[StackFrame], partner: &[StackFrame]) -> Option<usize> {
+    let forks = |ours: usize, theirs: usize| {
+        let (a, b) = (&stack[ours], &partner[theirs]);
+        let callers = stack.get(ours + 1).zip(partner.get(theirs + 1));
+        (&a.path, &a.function) == (&b.path, &b.function)
+            && a.line != b.line
+            && callers.is_none_or(|(a, b)| is_same_line(a, b))
+    };
+    (0..stack.len()).rfind(|&ours| (0..partner.len()).any(|theirs| forks(ours, theirs)))
+}
+
+fn is_same_line(a: &StackFrame, b: &StackFrame) -> bool {
+    (&a.path, a.line) == (&b.path, b.line)
+}

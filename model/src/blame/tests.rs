@@ -1,0 +1,141 @@
+use super::identity::signature;
+use super::place::{place, stack_of_call};
+use crate::Dialect;
+use crate::call_stack::Mention::{Nothing, Statement, Table};
+use crate::call_stack::{Mention, Orm, StackFrame};
+
+type Call = (&'static str, u32, Mention);
+
+fn frame(&(function, line, mention): &Call) -> StackFrame {
+    StackFrame {
+        path: "app.py".to_owned(),
+        line,
+        function: Some(function.to_owned()),
+        excerpt: Vec::new(),
+        orm: None,
+        library: None,
+        mention,
+    }
+}
+
+/// Returns the lines of a check and an act with these stacks.
+fn lines(check: &[Call], act: &[Call]) -> [Option<u32>; 2] {
+    let [check, act] = [check, act].map(|calls| Vec::from_iter(calls.iter().map(frame)));
+    [place(&check, &act), place(&act, &check)].map(|place| Some(place?.line))
+}
+
+#[test]
+fn the_innermost_function_that_spells_a_statement_out_is_its_place() {
+    let check = [
+        ("query", 2, Nothing),
+        ("get", 5, Statement),
+        ("view", 20, Statement),
+    ];
+    let act = [
+        ("query", 2, Nothing),
+        ("pay", 9, Statement),
+        ("view", 21, Table),
+    ];
+    assert_eq!(lines(&check, &act), [Some(5), Some(9)]);
+}
+
+#[test]
+fn a_repository_leaves_the_decision_to_its_caller() {
+    let check = [
+        ("get", 5, Statement),
+        ("spend", 20, Statement),
+        ("view", 30, Statement),
+    ];
+    let act = [
+        ("save", 9, Table),
+        ("spend", 22, Table),
+        ("view", 30, Statement),
+    ];
+    assert_eq!(lines(&check, &act), [Some(5), Some(22)]);
+}
+
+#[test]
+fn the_function_that_checks_and_acts_is_never_a_helper() {
+    let check = [
+        ("get", 2, Nothing),
+        ("upsert", 5, Nothing),
+        ("view", 20, Statement),
+    ];
+    // The outer frames are lost after an `await`.
+    let act = [("commit", 3, Nothing), ("upsert", 7, Nothing)];
+    assert_eq!(lines(&check, &act), [Some(5), Some(7)]);
+}
+
+#[test]
+fn two_lines_of_a_helper_with_different_callers_are_no_check_and_act() {
+    let check = [("query", 2, Nothing), ("validate", 10, Statement)];
+    let act = [("query", 4, Nothing), ("create", 20, Table)];
+    assert_eq!(lines(&check, &act), [Some(10), Some(20)]);
+}
+
+#[test]
+fn one_call_can_be_both_unless_it_only_passes_the_request_on() {
+    let view = ("view", 20, Statement);
+    assert_eq!(lines(&[view], &[("save", 5, Nothing), view]), [Some(20); 2]);
+    let wrapper = ("wrapper", 3, Nothing);
+    assert_eq!(lines(&[wrapper], &[wrapper]), [None; 2]);
+    assert_eq!(lines(&[wrapper], &[view, wrapper]), [None, Some(20)]);
+}
+
+#[test]
+fn a_call_of_an_orm_is_a_place_without_naming_the_table_but_a_call_of_a_package_is_not() {
+    let mut stack = [frame(&("view", 20, Nothing))];
+    stack[0].orm = Some(Orm::Prisma);
+    assert!(place(&stack, &stack).is_some());
+    stack[0].library = Some("views/generic.py:7".to_owned());
+    assert!(place(&stack, &stack).is_none());
+    assert!(place(&stack, &[]).is_none());
+}
+
+#[test]
+fn a_call_that_names_one_of_its_tables_is_no_helper_for_the_others() {
+    let stack = |mention, caller| {
+        let calls = [("get", 5, mention), ("view", caller, Statement)];
+        Vec::from_iter(calls.iter().map(frame))
+    };
+    let stacks = [stack(Statement, 20), stack(Nothing, 20), stack(Nothing, 21)];
+    let stacks = stacks.into_iter().enumerate().collect();
+    let line = |event| place(&stack_of_call(&stacks, event), &[]).map(|place| place.line);
+    assert_eq!([line(1), line(2)], [Some(5), Some(21)]);
+}
+
+#[test]
+fn a_signature_has_no_values() {
+    let of = |sql| signature(None, sql, Dialect::Postgres);
+    let first = of("UPDATE t SET a = 1.5, b = NULL WHERE id IN ($1) /* one */");
+    assert_eq!(
+        first,
+        of("update t set a = -2, b = E'x'::text where id in (7, 8)")
+    );
+    assert!(first.starts_with("UPDATE@"));
+    assert_ne!(first, of("UPDATE t SET a = 1 WHERE id IN (1)"));
+    assert_ne!(first, of("UPDATE t SET a = 1, id = 2 WHERE b IN (1)"));
+    let of = |sql| signature(None, sql, Dialect::MySql);
+    assert_eq!(
+        of(r#"SELECT `a` FROM t WHERE b = "x""#),
+        of(r"SELECT a FROM t WHERE b = 'it\'s'")
+    );
+}
+
+#[test]
+fn a_signature_outlives_moved_lines_and_new_columns_but_tells_two_calls_apart() {
+    let of = |line, source: &str, sql| {
+        let mut place = frame(&("pay", line, Statement));
+        place.excerpt = (line..).zip(source.lines().map(str::to_owned)).collect();
+        signature(Some(&place), sql, Dialect::Postgres)
+    };
+    let query = "SELECT a FROM t WHERE id = 1";
+    let first = of(5, "get(\n  payer)\nlog()", query);
+    assert!(first.starts_with("pay@"));
+    assert_eq!(
+        first,
+        of(9, "  get(payer)", "SELECT a, b FROM t WHERE id = 2")
+    );
+    assert_ne!(first, of(5, "get(\n  payee)\nlog()", query));
+    assert_ne!(first, of(5, "get(payer)", "SELECT a FROM t WHERE code = 1"));
+}
