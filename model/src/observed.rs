@@ -6,12 +6,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::Row;
 use crate::inspection::TableState;
+use crate::{Dialect, Row};
 
 /// The observed reads and writes of a run that violates a property.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observed {
+    /// The product of the server.
+    pub dialect: Dialect,
+    /// The label of a process that has ended with an unhandled error, if the judge has found one.
+    pub failed: Option<String>,
+    /// The step that opens the window of the violation, if other orders have shown it: the violation
+    /// occurs if its process pauses just after it, but not just before it.
+    pub opening: Option<usize>,
     /// The data or events that the property has checked.
     pub subject: Subject,
     /// The tables that the run may have written, without their rows.
@@ -25,11 +32,11 @@ pub struct Observed {
 /// The data or events that a violated property has checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Subject {
-    /// The committed rows of the tables with these names.
+    /// The committed rows of the tables with these names. There are none if only an answer is wrong.
     Tables(Vec<Arc<str>>),
     /// These steps, each of which led to an event or was the victim of a deadlock.
     Steps(Vec<usize>),
-    /// The failure of the process that took the last step.
+    /// The failure of [`Observed::failed`], or else of the process that took the last step.
     Failure,
     /// The waits that remain at the end of the run.
     Waits,

@@ -122,9 +122,6 @@ pub struct Violation {
     /// What distinguishes it from other violations. A property that the user states has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finding: Option<Finding>,
-    /// The index of the event that is the late write, or the statement that failed, if it is known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub blamed_event: Option<usize>,
     /// The checks and acts that explain it, the one whose act came last first. It is empty if no
     /// statement is known to have gone stale.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -142,11 +139,6 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Returns the place in the program that sent the [blamed event](Self::blamed_event).
-    pub fn blamed_frame(&self) -> Option<&crate::call_stack::StackFrame> {
-        self.stacks.get(&self.blamed_event?)?.first()
-    }
-
     /// Returns whether its verdict is `review` rather than `violated`.
     pub fn is_for_review(&self) -> bool {
         let finding = self.finding.as_ref();
@@ -396,8 +388,8 @@ impl From<Verdict> for Remainder {
 pub struct Exploration {
     /// The verdict. If there are several violations, it holds the most severe.
     pub verdict: Verdict,
-    /// The further violations, from the most severe to the least. No finding among them
-    /// [covers](Finding::covers) another.
+    /// The further violations, from the most severe to the least. None of them
+    /// [supersedes](Violation::supersedes) another.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<Violation>,
     /// The conclusion apart from the violations, if the verdict is `violated` or `review`. See
@@ -433,16 +425,12 @@ impl Exploration {
     }
 
     /// Adds violations that the search has passed on its way to the current verdict. The most severe of
-    /// all becomes the verdict. Those whose findings another one covers are dropped.
+    /// all becomes the verdict. Those that another one [supersedes](Violation::supersedes) are dropped.
     pub fn add_violations(&mut self, violations: impl IntoIterator<Item = Violation>) {
         let mut all = self.take_violations();
         for violation in violations {
-            let covers = |a: &Violation, b: &Violation| match (&a.finding, &b.finding) {
-                (Some(a), Some(b)) => a.covers(b),
-                _ => false,
-            };
-            if !all.iter().any(|known| covers(known, &violation)) {
-                all.retain(|known| !covers(&violation, known));
+            if !all.iter().any(|known| known.supersedes(&violation)) {
+                all.retain(|known| !violation.supersedes(known));
                 all.push(violation);
             }
         }
@@ -520,7 +508,6 @@ mod tests {
             stacks: BTreeMap::new(),
             trace: None,
             finding: Some(Finding::of(kind)),
-            blamed_event: None,
             blame: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),

@@ -29,7 +29,6 @@ pub fn schedule(path: &str, file: &ScheduleFile, options: &RenderOptions) -> Str
         stacks: Default::default(),
         trace: None,
         finding: file.finding(),
-        blamed_event: None,
         blame: Vec::new(),
         wrong_rows: Vec::new(),
         serial_answers: Vec::new(),

@@ -119,7 +119,11 @@ impl CaseResult {
 
     /// Returns the line of a baseline that accepts one of its violations, if any can.
     pub fn entry(&self, violation: &Violation) -> Option<Entry> {
-        Some(Entry::new(violation.finding.as_ref()?, &self.routes))
+        Some(Entry::new(
+            violation.finding.as_ref()?,
+            &violation.blame,
+            &self.routes,
+        ))
     }
 
     /// Returns a sentence for each finding besides the verdict, and for what the search has left open.
@@ -436,7 +440,6 @@ mod tests {
             stacks: Default::default(),
             trace: None,
             finding: None,
-            blamed_event: None,
             blame: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),

@@ -5,6 +5,7 @@
 mod anomalies_innodb;
 mod anomalies_sqlite;
 mod binder;
+mod blame;
 mod clock;
 mod dumps;
 mod explore_faults;

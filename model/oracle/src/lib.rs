@@ -9,6 +9,7 @@
 
 mod answer;
 mod conduct;
+mod contrast;
 mod describe;
 mod draws;
 mod failure;
@@ -31,6 +32,7 @@ mod turns;
 mod vacuity;
 pub mod varying;
 mod volatility;
+pub mod windows;
 
 use std::sync::Arc;
 
@@ -39,6 +41,7 @@ use rowlock_model::{Row, Value};
 
 pub use answer::{Answer, AnswerKind};
 pub use conduct::{Conduct, Exchange};
+pub use contrast::Contrast;
 pub use failure::{SerialFailure, output_tail};
 pub use ignore::compared_columns;
 pub use judge::{Differences, Judgment, judge};

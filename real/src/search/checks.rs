@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::redact;
 use rowlock_model::{ErrorClass, Guarantee, Property, Row, Value};
-use rowlock_oracle::Differences;
+use rowlock_oracle::{Contrast, Differences};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::monitor::{EventMonitor, EventState, MonitorResult};
 use rowlock_scenarios::scenario::{Test, When};
@@ -35,10 +35,12 @@ pub(super) struct Checks<'a> {
     baseline: &'a Baseline,
     /// The start of the run, if its outcome is compared with `baseline`.
     start: Option<Start>,
-    /// The process whose failure has been reported.
+    /// The process whose failure has been reported, or that has failed in a run with something worse.
     pub(super) failed: Option<usize>,
     /// Where the outcome differs from the closest serial one, once it has been judged.
     pub(super) differences: Differences,
+    /// The rows and the answers of that serial run, beside those of this one.
+    pub(super) contrast: Contrast,
     monitors: Vec<(EventMonitor, EventState)>,
     breach: Option<Breach>,
     /// The names of the `sometimes` properties that have been satisfied.
@@ -63,6 +65,7 @@ impl<'a> Checks<'a> {
             start: baseline.record(run)?,
             failed: None,
             differences: Differences::default(),
+            contrast: Contrast::default(),
             monitors: monitors.map(|m| (m.clone(), m.start())).collect(),
             breach: None,
             occurred: BTreeSet::new(),
@@ -174,14 +177,15 @@ impl<'a> Checks<'a> {
             judgment.finding.kind,
             FindingKind::Failed | FindingKind::Error
         );
-        self.failed = judgment.failed.filter(|_| is_error);
+        self.failed = judgment.failed;
         self.differences = judgment.differences;
+        self.contrast = judgment.contrast;
         let mut breach = Breach {
             property: Guarantee::NoRace.into(),
             detail: judgment.detail,
             finding: Some(judgment.finding),
         };
-        if let Some(process) = self.failed {
+        if let Some(process) = self.failed.filter(|_| is_error) {
             breach.property = Property::Failed;
             let label = &run.members[process].label;
             breach.detail = format!("{label}: {}", judgment.detail_without_group);

@@ -7,6 +7,7 @@
 
 mod driver;
 mod findings;
+mod pauses;
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -24,6 +25,7 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Process, StepAction, When};
 
 use self::findings::{Findings, promising_orders};
+use self::pauses::{FirstTurn, Pauses};
 use super::checks::{Breach, Checks, OBSERVABLE};
 use super::outcome::{Baseline, SerialRuns};
 use super::reduction::{Footprint, Options, Step, Trace, Tracker, Unfolding};
@@ -151,6 +153,9 @@ struct Progress {
     moves: Vec<(usize, Move)>,
     /// The index of the first event of each of them.
     first_events: Vec<usize>,
+    /// How its first process has stopped, unless it has another preemption.
+    first_turn: Option<FirstTurn>,
+    pauses: Pauses,
     /// Whether an order has had other results than an earlier run predicted.
     has_diverged: bool,
     /// Describes the first statement that could race with another process while it runs.
@@ -171,6 +176,8 @@ struct Explorer<'a> {
     promising: Vec<Vec<(usize, Move)>>,
     /// The kind of the finding whose order is being repeated.
     repeated: Option<FindingKind>,
+    /// The index of the move that opens its window, if that is known.
+    opening: Option<usize>,
     /// A description of the outcome of each run, if they are wanted.
     outcomes: Option<Vec<String>>,
     /// The observations of the last run, if it had a witness and a violation.
@@ -392,6 +399,7 @@ impl<'a> Explorer<'a> {
             reduces: true,
             promising: Vec::new(),
             repeated: None,
+            opening: None,
             outcomes: None,
             witness: None,
             serial: None,
@@ -463,6 +471,11 @@ impl<'a> Explorer<'a> {
     fn next_prefix(&mut self) -> Result<Option<Vec<(usize, Move)>>, Halt> {
         if let Some(moves) = self.failing_order() {
             return Ok(Some(moves.to_vec()));
+        }
+        if let Some(order) = self.findings.next_pause.take() {
+            // The search may know an equivalent order.
+            self.progress.fruitless_runs = 0;
+            return Ok(Some(order));
         }
         let interrupt = self.options.interrupt;
         let progress = &mut self.progress;
@@ -686,6 +699,10 @@ impl<'a> Explorer<'a> {
                 violation.stacks = run.stacks(self.options.limits.is_interrupted);
             }
             self.witness = run.finish_witness(self.case, &checks, &violation);
+            if let Some(witness) = &mut self.witness {
+                let first_events = &self.progress.first_events;
+                witness.opening = self.opening.and_then(|at| first_events.get(at).copied());
+            }
             violation.output = match run.histories.reuse {
                 // Nobody reads it, and the programs would have to run for it.
                 Reuse::Always => Vec::new(),
@@ -747,6 +764,8 @@ impl<'a> Explorer<'a> {
         run.take_step(None);
         progress.moves.clear();
         progress.first_events.clear();
+        progress.first_turn = None;
+        let mut is_first_turn = !is_lockstep;
         let mut breaches = Vec::new();
         let mut has_had_rivals = false;
         let mut since = Instant::now();
@@ -810,6 +829,21 @@ impl<'a> Explorer<'a> {
                 .1
                 .map_connection(|nth| run.connection_at(choice.0, nth));
             let chosen = chosen.expect("the options of a process name its own connections");
+            let is_switch = trace
+                .steps
+                .last()
+                .is_some_and(|last| last.choice.0 != choice.0);
+            if is_first_turn && is_switch && !choice.1.is_fault() {
+                is_first_turn = false;
+                progress.first_turn = Some(if default.0 == progress.moves[0].0 {
+                    FirstTurn::Paused(progress.moves.len())
+                } else {
+                    FirstTurn::Complete(progress.moves.len())
+                });
+            } else if choice != default && !trace.steps.is_empty() {
+                is_first_turn = false;
+                progress.first_turn = None;
+            }
             let first_event = run.events.len();
             progress.counts.transitions += 1;
             progress.moves.push(choice);

@@ -232,7 +232,7 @@ fn every_search_mode_records_without_changing_its_result() {
         counterexample(&mut plain)
             .relevant_events
             .clone_from(relevant);
-        counterexample(&mut plain).blamed_event = counterexample(&mut recorded).blamed_event;
+        counterexample(&mut plain).blame = counterexample(&mut recorded).blame.clone();
         assert_eq!(recorded, plain);
         let expected = [
             "teller-1 rw teller-2: account (id = 1)",
@@ -277,7 +277,7 @@ fn deadlocks_show_their_waits_under_another_plan_and_with_preemption() {
     let mut plain = explore(&parse(SWEEP), 0, &ExploreOptions::default());
     let relevant = &warned.plans.warnings[0].relevant_events;
     plain.plans.warnings[0].relevant_events.clone_from(relevant);
-    plain.plans.warnings[0].blamed_event = warned.plans.warnings[0].blamed_event;
+    plain.plans.warnings[0].blame = warned.plans.warnings[0].blame.clone();
     assert_eq!(warned, plain);
 }
 

@@ -502,7 +502,6 @@ impl Explorer {
                     stacks: Default::default(),
                     trace: None,
                     finding,
-                    blamed_event: None,
                     blame: Vec::new(),
                     wrong_rows: Vec::new(),
                     serial_answers: Vec::new(),

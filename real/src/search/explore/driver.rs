@@ -156,13 +156,27 @@ impl Explorer<'_> {
                 _ if has_learned => {}
                 Ok(Some(mut violation)) => {
                     self.observe(database, baseline, &mut violation);
-                    ending = Some(violation);
+                    ending = self.defer_unless_blamed(violation);
                 }
-                Ok(None) => ending = self.resolve_doubt(database, baseline),
+                Ok(None) => ending = self.resolve_doubts(database, baseline),
                 Err(Halt::Restart) => self.restart(),
+                Err(halt @ Halt::Limit(_)) => {
+                    self.end_sweep(database, baseline);
+                    if self.confirm_new_findings(database, baseline) {
+                        self.findings = Findings::default();
+                    }
+                    return self.findings.take_deferred().map(Some).ok_or(halt);
+                }
                 Err(halt) => return Err(halt),
             }
+            self.monitor.map_or(Ok(()), |monitor| monitor.check())?;
+            if ending.is_some() {
+                self.end_sweep(database, baseline);
+            } else if !has_learned && self.continue_sweep(database, baseline) {
+                continue;
+            }
             has_learned = has_learned || self.confirm_new_findings(database, baseline);
+            ending = ending.or_else(|| self.findings.take_deferred());
             self.monitor.map_or(Ok(()), |monitor| monitor.check())?;
             if has_learned {
                 self.findings = Findings::default();

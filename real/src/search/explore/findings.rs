@@ -1,17 +1,18 @@
-//! Keeps the findings of a search, and chooses the statement to blame for each.
+//! Keeps the findings of a search.
 //!
-//! A search goes on after a run that is for review, and if it is told to, after any other finding. It
-//! keeps one order for each [`Finding`] that no other covers. It runs each of those again at once,
-//! which confirms and explains it.
+//! A search goes on after a run that is for review, and if it is told to, after any other finding. A new
+//! finding starts a [sweep](super::pauses), which gives an order for each race. Those orders, and any
+//! with a finding that they do not explain, are then run again, which confirms and explains them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
-use rowlock_model::schedule::{Choice, Schedule, Statement, StatementKind};
-use rowlock_model::sql_text::{Verb, is_named};
+use rowlock_model::schedule::{Schedule, Statement};
+use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::{Verdict, Violation};
-use rowlock_model::{DbError, ErrorClass, Guarantee, Outcome, Property};
+use rowlock_model::{Guarantee, Outcome, Property};
+use rowlock_oracle::windows::{Symptoms, is_explained_by};
 
 use super::{Explorer, Move, Progress};
 use crate::proxy::database::Database;
@@ -30,8 +31,18 @@ pub(super) struct Findings {
     pending: Vec<Sighted>,
     /// Those whose repetitions had a violation, each with that.
     confirmed: Vec<(Sighted, Violation)>,
-    /// A finding of the last run that may be an artifact of reused reactions.
-    doubtful: Option<Sighted>,
+    /// The findings that may be artifacts of reused reactions, until that has been tested.
+    doubtful: Vec<Sighted>,
+    /// What is wrong with the runs in the windows that have been found.
+    explained: Vec<Symptoms>,
+    /// Whether a sweep is under way.
+    is_sweeping: bool,
+    /// The sightings of its runs, which are set aside until it ends.
+    swept: Vec<Sighted>,
+    /// The start of its next run.
+    pub(super) next_pause: Option<Vec<(usize, Move)>>,
+    /// A violation that ends the search as soon as a sweep has looked for its check.
+    unblamed: Option<Violation>,
     /// The reason if a repetition has not been as severe as its sighting.
     pub(super) unrepeated: Option<String>,
 }
@@ -40,7 +51,7 @@ impl Findings {
     /// Returns what the repetitions have shown, the most severe first.
     pub(super) fn violations(&self) -> Vec<Violation> {
         let mut all = Vec::from_iter(&self.confirmed);
-        all.sort_by_key(|(sighted, _)| &sighted.finding);
+        all.sort_by_key(|(sighted, _)| sighted.finding());
         all.into_iter().map(|(_, found)| found.clone()).collect()
     }
 
@@ -51,43 +62,57 @@ impl Findings {
         };
         self.confirmed.iter().filter_map(order).collect()
     }
+
+    fn explains(&self, finding: &Finding) -> bool {
+        is_explained_by(finding, &Vec::from_iter(&self.explained))
+    }
+
+    /// Returns the violation that has waited for a sweep, or one with a check that replaces it.
+    pub(super) fn take_deferred(&mut self) -> Option<Violation> {
+        let unblamed = self.unblamed.take()?;
+        let is_explained = unblamed.finding.iter().any(|own| self.explains(own));
+        let mut confirmed = self.violations().into_iter();
+        let blamed = confirmed.find(|found| !found.is_for_review() && !found.blame.is_empty());
+        Some(blamed.filter(|_| is_explained).unwrap_or(unblamed))
+    }
 }
 
 /// A violation after which the search has gone on, and an order that has shown it.
 #[derive(Clone, Debug)]
-struct Sighted {
+pub(super) struct Sighted {
     /// It has no schedule yet.
-    violation: Violation,
-    finding: Finding,
-    moves: Vec<(usize, Move)>,
+    pub(super) violation: Violation,
+    pub(super) symptoms: Symptoms,
+    pub(super) moves: Vec<(usize, Move)>,
+    /// The index of the move that opens its window, if a sweep has chosen it for one.
+    pub(super) opening: Option<usize>,
+    /// Whether only an answer is wrong, which may have been the text of an earlier run.
+    pub(super) is_doubtful: bool,
     /// Whether it is the lockstep, and how often a statement waits. Both make it harder to read.
-    intricacy: (bool, u64),
+    pub(super) intricacy: (bool, u64),
 }
 
 impl Sighted {
+    fn finding(&self) -> &Finding {
+        &self.symptoms.finding
+    }
+
     /// Returns whether a repetition has a finding that is at least as severe.
     fn is_borne_out_by(&self, repeated: &Violation) -> bool {
-        repeated.finding.as_ref().map(|found| found.kind) <= Some(self.finding.kind)
+        repeated.finding.as_ref().map(|found| found.kind) <= Some(self.finding().kind)
     }
 
     /// Returns whether there is no reason to report `other` beside it.
     fn supersedes(&self, other: &Sighted) -> bool {
-        if self.finding == other.finding {
+        if other.opening.is_some() {
+            let window = |own: &Sighted| (own.moves.first().copied(), own.opening);
+            window(self) == window(other) && self.finding().kind <= other.finding().kind
+        } else if self.opening.is_none() && self.finding() == other.finding() {
             self.intricacy <= other.intricacy
         } else {
-            self.finding.covers(&other.finding)
+            self.finding().covers(other.finding())
         }
     }
-}
-
-/// A statement of a run.
-struct Sent<'a> {
-    /// The event that sent it, and the one in which it completed.
-    start: usize,
-    end: usize,
-    process: usize,
-    sql: &'a str,
-    error: Option<&'a DbError>,
 }
 
 impl Execution<'_> {
@@ -101,33 +126,6 @@ impl Execution<'_> {
     }
 }
 
-fn statements<'a>(run: &'a Execution<'_>) -> Vec<Sent<'a>> {
-    let sent = |start: usize| {
-        let event = &run.events[start];
-        let statement = event
-            .statement
-            .as_ref()
-            .filter(|s| s.kind == StatementKind::Sql)?;
-        let Choice::Step(process, _) = event.choice else {
-            return None;
-        };
-        let end = run.completion(start);
-        Some(Sent {
-            start,
-            end: end.unwrap_or(run.events.len()),
-            process: process.0.into(),
-            sql: &statement.sql,
-            error: match end.and_then(|at| run.events[at].outcome.as_ref()) {
-                Some(Outcome::Failed(error)) => Some(error),
-                _ => None,
-            },
-        })
-    };
-    let mut all = Vec::from_iter((0..run.events.len()).filter_map(sent));
-    all.sort_by_key(|sent| sent.end);
-    all
-}
-
 /// Returns the tables that a statement writes, or else those that it reads.
 fn tables_of(run: &Execution<'_>, sql: &str) -> Vec<Arc<str>> {
     match run.database.analysis().map(|a| a.reach(sql)) {
@@ -137,101 +135,9 @@ fn tables_of(run: &Execution<'_>, sql: &str) -> Vec<Arc<str>> {
     }
 }
 
-/// Returns the first write to one of `tables` that the last of their writers made after the other.
-fn late_write(run: &Execution<'_>, tables: &[Arc<str>]) -> Option<usize> {
-    let mut writes = statements(run);
-    writes.retain(|sent| {
-        sent.error.is_none() && Verb::of(sent.sql, run.dialect()).is_write_or_copy()
-    });
-    let is_wrong = |sent: &Sent<'_>| {
-        let mut written = tables_of(run, sent.sql).into_iter();
-        written.any(|folded| tables.iter().any(|name| is_named(name, &folded)))
-    };
-    if writes.iter().any(is_wrong) {
-        writes.retain(is_wrong);
-    }
-    let last = writes.chunk_by(|a, b| a.process == b.process).next_back();
-    Some(last?[0].start)
-}
-
-/// Returns the first write to a table that the other process has written before.
-fn repeated_write(run: &Execution<'_>, cache: Option<&str>) -> Option<usize> {
-    let mut writers = BTreeMap::new();
-    let mut writes = statements(run)
-        .into_iter()
-        .filter(|sent| Verb::of(sent.sql, run.dialect()).is_write_or_copy());
-    let repeated = writes.find(|sent| {
-        let tables = tables_of(run, sent.sql);
-        !uses_only_cache(run, sent.sql, cache)
-            && *writers.entry(tables).or_insert(sent.process) != sent.process
-    });
-    repeated.map(|sent| sent.start)
-}
-
-/// Returns the victim of a deadlock, or the last statement of a process before it gave up.
-fn failed_statement<'a>(run: &'a Execution<'_>, process: Option<usize>) -> Option<Sent<'a>> {
-    let has_class = |sent: &Sent<'_>, class| sent.error.is_some_and(|error| error.class == class);
-    let mut all = statements(run).into_iter();
-    let Some(process) = process else {
-        return all.find(|sent| has_class(sent, ErrorClass::Deadlock));
-    };
-    let mut own = Vec::from_iter(all.filter(|sent| sent.process == process));
-    // The statements after a rollback belong to the error page.
-    let is_rollback = |sent: &Sent<'_>| {
-        let outcome = run.events.get(sent.end).and_then(|e| e.outcome.as_ref());
-        matches!(outcome, Some(Outcome::Done(result)) if &*result.tag == "ROLLBACK")
-    };
-    own.truncate(own.iter().rposition(is_rollback).unwrap_or(own.len()));
-    own.into_iter().rfind(|sent| {
-        (sent.error.is_some() || !tables_of(run, sent.sql).is_empty())
-            && !has_class(sent, ErrorClass::TransactionAborted)
-    })
-}
-
 /// Returns whether a statement uses only the table that stands in for a cache.
-fn uses_only_cache(run: &Execution<'_>, sql: &str, cache: Option<&str>) -> bool {
+pub(super) fn uses_only_cache(run: &Execution<'_>, sql: &str, cache: Option<&str>) -> bool {
     cache.is_some_and(|cache| tables_of(run, sql) == [cache.into()])
-}
-
-/// Returns the last statement that uses a table which another process has written before.
-fn late_use(run: &Execution<'_>) -> Option<usize> {
-    let all = statements(run);
-    let follows_rival = |at: &usize| {
-        let used = tables_of(run, all[*at].sql);
-        all[..*at].iter().any(|earlier| {
-            earlier.process != all[*at].process
-                && Verb::of(earlier.sql, run.dialect()).is_write_or_copy()
-                && tables_of(run, earlier.sql).iter().any(|t| used.contains(t))
-        })
-    };
-    let at = (0..all.len()).rfind(follows_rival)?;
-    Some(all[at].start)
-}
-
-/// Returns the event of the statement to blame for the breach of a built-in check.
-fn blame(
-    run: &Execution<'_>,
-    checks: &Checks<'_>,
-    breach: &Breach,
-    cache: Option<&str>,
-) -> Option<usize> {
-    let tables = &checks.differences.tables;
-    let has_extra_events = !checks.differences.events.is_empty();
-    let is_answer = |finding: &Finding| finding.kind == FindingKind::Answer;
-    match breach.property {
-        Property::Failed => Some(failed_statement(run, checks.failed)?.start),
-        Property::Guarantee(Guarantee::NoDeadlock) => Some(failed_statement(run, None)?.start),
-        Property::Guarantee(Guarantee::NoRace) => {
-            if breach.finding.as_ref().is_some_and(is_answer) {
-                late_use(run).or_else(|| late_write(run, tables))
-            } else if tables.is_empty() && has_extra_events {
-                repeated_write(run, cache)
-            } else {
-                late_write(run, tables)
-            }
-        }
-        _ => None,
-    }
 }
 
 /// Returns the orders that interrupt a process of the last run just before its first or its last write.
@@ -280,36 +186,62 @@ impl Explorer<'_> {
         breaches: Vec<Breach>,
         is_lockstep: bool,
     ) -> Option<Violation> {
-        let describe = |breach| self.describe(run, checks, breach);
+        let describe = |breach| self.describe(run, breach);
         let violations = Vec::from_iter(breaches.into_iter().map(describe));
+        let reported = |mut violation: Violation| {
+            checks.contrast.add_to(&mut violation);
+            violation
+        };
         if let Some(repeated) = self.repeated {
             let kind = |violation: &Violation| violation.finding.as_ref().map(|found| found.kind);
             let all = violations.into_iter();
-            return all.min_by_key(|violation| kind(violation) != Some(repeated));
+            let closest = all.min_by_key(|violation| kind(violation) != Some(repeated));
+            return closest.map(reported);
         }
         let mut runners = run.members.iter().filter_map(Member::runner);
         let has_reused = runners.any(|runner| runner.has_reused);
+        let is_sweeping = self.findings.is_sweeping;
+        let mut all = Vec::new();
+        let mut ending = None;
         for violation in violations {
-            let is_passed = self.options.goes_on || violation.is_for_review();
+            let is_passed = self.options.goes_on || is_sweeping || violation.is_for_review();
             let Some(finding) = violation.finding.clone().filter(|_| is_passed) else {
-                return Some(violation);
+                ending = Some(reported(violation));
+                break;
             };
-            let sighted = Sighted {
+            all.push(Sighted {
                 violation,
-                finding,
+                is_doubtful: has_reused && finding.kind == FindingKind::Answer,
+                symptoms: Symptoms {
+                    finding,
+                    has_failed: checks.failed.is_some(),
+                },
                 moves: self.progress.moves.clone(),
+                opening: None,
                 intricacy: (is_lockstep, run.waits),
-            };
-            if !self.is_new(&sighted) {
-                continue;
-            }
-            if has_reused && sighted.finding.kind == FindingKind::Answer {
-                self.findings.doubtful = Some(sighted);
-            } else if let Some(violation) = self.keep(sighted) {
-                return Some(violation);
-            }
+            });
         }
-        None
+        // The judge speaks last.
+        if self.options.trial.is_none() && ending.is_none() {
+            self.progress.add_pause(run, all.last(), self.cache());
+        }
+        if is_sweeping {
+            self.findings.swept.append(&mut all);
+        }
+        let refutation = all.into_iter().find_map(|sighted| self.consider(sighted));
+        refutation.or(ending)
+    }
+
+    /// Keeps a finding if it is new. Returns its violation instead if it refutes a fix.
+    fn consider(&mut self, sighted: Sighted) -> Option<Violation> {
+        if !self.is_new(&sighted) {
+            return None;
+        }
+        if sighted.is_doubtful {
+            self.findings.doubtful.push(sighted);
+            return None;
+        }
+        self.keep(sighted)
     }
 
     /// Returns whether a finding is neither known nor tolerated.
@@ -317,7 +249,8 @@ impl Explorer<'_> {
         let mut known = self.findings.sighted.iter();
         let mut tolerated = self.options.trial.iter().flat_map(|trial| trial.tolerated);
         !known.any(|known| known.supersedes(sighted))
-            && !tolerated.any(|finding| finding.covers(&sighted.finding))
+            && !tolerated.any(|finding| finding.covers(sighted.finding()))
+            && (sighted.opening.is_some() || !self.findings.explains(sighted.finding()))
     }
 
     /// Keeps a new finding. Returns its violation instead if it refutes a fix.
@@ -325,39 +258,90 @@ impl Explorer<'_> {
         if self.options.trial.is_some() {
             return Some(sighted.violation);
         }
-        for all in [&mut self.findings.sighted, &mut self.findings.pending] {
+        let findings = &mut self.findings;
+        findings.is_sweeping |= sighted.opening.is_none();
+        for all in [&mut findings.sighted, &mut findings.pending] {
             all.retain(|known| !sighted.supersedes(known));
             all.push(sighted.clone());
         }
         None
     }
 
-    /// Runs the last order again if only an answer was wrong in it, and that may have been the text of an
+    /// Returns a violation that ends the search, unless it has no check and a sweep may find one.
+    pub(super) fn defer_unless_blamed(&mut self, violation: Violation) -> Option<Violation> {
+        let has_events = !violation.schedule.events.is_empty();
+        let is_judged = violation.property == Guarantee::NoRace
+            || (violation.property == Property::Failed && violation.finding.is_some());
+        if !has_events || !is_judged || !violation.blame.is_empty() || self.options.trial.is_some()
+        {
+            return Some(violation);
+        }
+        self.findings.unblamed = Some(violation);
+        self.findings.is_sweeping = true;
+        None
+    }
+
+    /// Returns whether a sweep has another run, which is then the next one. Otherwise it ends any sweep.
+    pub(super) fn continue_sweep(&mut self, database: &mut Database, baseline: &Baseline) -> bool {
+        if !self.findings.is_sweeping {
+            return false;
+        }
+        self.findings.next_pause = self.progress.pauses.next_order();
+        if self.findings.next_pause.is_some() {
+            return true;
+        }
+        let mut windows = self.progress.pauses.windows();
+        windows.sort_by_key(|sighted| sighted.symptoms.rank());
+        for sighted in windows {
+            self.consider(sighted);
+        }
+        let findings = &mut self.findings;
+        findings.explained.extend(self.progress.pauses.symptoms());
+        let explained = Vec::from_iter(&findings.explained);
+        findings.pending.retain(|sighted| {
+            sighted.opening.is_some() || !is_explained_by(sighted.finding(), &explained)
+        });
+        self.resolve_doubts(database, baseline);
+        self.end_sweep(database, baseline);
+        false
+    }
+
+    /// Ends a sweep, and keeps what its runs have shown beyond its windows.
+    pub(super) fn end_sweep(&mut self, database: &mut Database, baseline: &Baseline) {
+        for sighted in std::mem::take(&mut self.findings.swept) {
+            self.consider(sighted);
+            self.resolve_doubts(database, baseline);
+        }
+        self.findings.is_sweeping = false;
+    }
+
+    /// Runs each order again in which only an answer was wrong, if that may have been the text of an
     /// earlier run. If it were kept, it would hide a true finding with the same subjects.
     /// Returns a violation that ends the search.
-    pub(super) fn resolve_doubt(
+    pub(super) fn resolve_doubts(
         &mut self,
         database: &mut Database,
         baseline: &Baseline,
     ) -> Option<Violation> {
-        let sighted = self.findings.doubtful.take()?;
-        let is_artifact = self.run_aside(database, |explorer, run| {
-            let mut checks = Checks::new(explorer.case, None, baseline, run)?;
-            run.start_processes(explorer.case)?;
-            let breaches = explorer.follow(run, &mut checks, &sighted.moves)?;
-            Ok(breaches.is_empty() && explorer.progress.moves == sighted.moves)
-        });
-        match is_artifact {
-            Ok(true) => None,
-            Ok(false) | Err(_) => self.keep(sighted),
-        }
+        let doubtful = std::mem::take(&mut self.findings.doubtful);
+        doubtful.into_iter().find_map(|sighted| {
+            let is_artifact = self.run_aside(database, |explorer, run| {
+                let mut checks = Checks::new(explorer.case, None, baseline, run)?;
+                run.start_processes(explorer.case)?;
+                let breaches = explorer.follow(run, &mut checks, &sighted.moves)?;
+                Ok(breaches.is_empty() && explorer.progress.moves == sighted.moves)
+            });
+            match is_artifact {
+                Ok(true) => None,
+                Ok(false) | Err(_) => self.keep(sighted),
+            }
+        })
     }
 
     /// Returns the violation of a run without its schedule.
-    fn describe(&self, run: &Execution<'_>, checks: &Checks<'_>, breach: Breach) -> Violation {
+    fn describe(&self, run: &Execution<'_>, breach: Breach) -> Violation {
         let answers = run.members.iter().flat_map(|member| &member.server.answers);
         Violation {
-            blamed_event: blame(run, checks, &breach, self.cache()),
             blame: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),
@@ -393,7 +377,7 @@ impl Explorer<'_> {
             let witness = self.witness.take();
             // A value that follows the clock may have been the same in all runs so far.
             let finding = repeated.as_ref().and_then(|found| found.finding.as_ref());
-            if finding == Some(&sighted.finding) {
+            if finding == Some(sighted.finding()) {
                 baseline.uphold();
             } else if self.serial_runs(database, None).reconsider(baseline) {
                 return true;
@@ -409,10 +393,20 @@ impl Explorer<'_> {
             if let Some(mut violation) = repeated {
                 self.witness = witness;
                 self.conclude(database, &mut violation);
+                // A more readable order replaces one that has no check.
+                let confirmed = &mut self.findings.confirmed;
+                confirmed
+                    .retain(|(known, found)| !found.blame.is_empty() || !sighted.supersedes(known));
+                if confirmed
+                    .iter()
+                    .any(|(_, known)| known.supersedes(&violation))
+                {
+                    continue;
+                }
+                confirmed.retain(|(_, known)| !violation.supersedes(known));
                 let verdict = Verdict::from(violation.clone());
                 (self.options.on_finding)(&self.exploration(database, verdict));
                 let confirmed = &mut self.findings.confirmed;
-                confirmed.retain(|(known, _)| !sighted.supersedes(known));
                 confirmed.push((sighted, violation));
             }
         }
@@ -427,10 +421,12 @@ impl Explorer<'_> {
         sighted: &Sighted,
         logs_stacks: bool,
     ) -> Option<Violation> {
-        self.repeated = Some(sighted.finding.kind);
+        self.repeated = Some(sighted.finding().kind);
+        self.opening = sighted.opening;
         self.policy.logs_stacks = logs_stacks;
         let repeated = self.repeat(database, baseline, &sighted.moves);
         self.repeated = None;
+        self.opening = None;
         self.policy.logs_stacks = false;
         repeated
     }
@@ -453,7 +449,7 @@ impl Explorer<'_> {
             // A body may name its instance, which cannot explain wrong data.
             baseline
                 .objection(outcome, explorer.case)
-                .is_none_or(|kind| kind == FindingKind::Answer && sighted.finding.kind != kind)
+                .is_none_or(|kind| kind == FindingKind::Answer && sighted.finding().kind != kind)
         };
         loop {
             let is_new = !database.servers.get_mut().pair(true).is_running();

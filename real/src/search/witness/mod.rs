@@ -18,9 +18,7 @@ use rowlock_model::observed::{Observed, RowChange, Subject};
 use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
 use rowlock_model::sql_text::fold;
 use rowlock_model::verdict::Violation;
-use rowlock_model::{
-    BatchResult, Dialect, ErrorClass, Guarantee, Outcome, Property, Row, Value, sql_text,
-};
+use rowlock_model::{BatchResult, Dialect, ErrorClass, Guarantee, Property, Row, Value, sql_text};
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
@@ -104,6 +102,10 @@ pub(super) struct Witness {
     sessions: Vec<(SessionId, String)>,
     tables: Vec<Watched>,
     subject: Subject,
+    /// See [`Observed::failed`].
+    failed: Option<String>,
+    /// See [`Observed::opening`].
+    pub(super) opening: Option<usize>,
     /// Whether every process has ended.
     is_finished: bool,
 }
@@ -195,6 +197,8 @@ impl Execution<'_> {
             sessions: Vec::new(),
             tables: Vec::new(),
             subject: Subject::Other,
+            failed: None,
+            opening: None,
             is_finished: false,
         });
     }
@@ -205,12 +209,6 @@ impl Execution<'_> {
         self.events
             .iter()
             .rposition(|event| event.actor.split('/').next() == Some(label))
-    }
-
-    /// Returns the step in which the statement of the step `start` has failed, if it has.
-    fn error_of(&self, start: usize) -> Option<usize> {
-        let end = self.completion(start)?;
-        matches!(self.events[end].outcome, Some(Outcome::Failed(_))).then_some(end)
     }
 
     /// Notes that a process has emitted an event of the property with this index.
@@ -232,6 +230,7 @@ impl Execution<'_> {
         let property = &violation.property;
         let mut witness = self.listeners.detach::<Witness>()?;
         witness.is_finished = self.is_finished();
+        witness.failed = checks.failed.map(|at| self.members[at].label.to_string());
         for (at, connection) in self.connections.iter().enumerate() {
             let label = connection.label.as_deref().map(str::to_owned);
             witness
@@ -247,25 +246,18 @@ impl Execution<'_> {
             .position(|p| property.is_stated_as(&p.name))
         {
             Some(at) => witness.subject_of(&case.properties[at].test, at),
-            // The run has gone on, so its last step may be that of another process.
-            None if *property == Property::Failed && violation.finding.is_some() => {
-                let error = violation.blamed_event.and_then(|at| self.error_of(at));
-                Subject::Steps(Vec::from_iter(error))
-            }
             None if *property == Property::Failed => Subject::Failure,
             None if *property == Property::Stuck => Subject::Waits,
             None if *property == Guarantee::NoDeadlock => {
                 Subject::Steps(Vec::from_iter(locks::victim(&self.events)))
             }
             None if *property == Guarantee::NoRace => match &checks.differences {
-                found if !found.tables.is_empty() => Subject::Tables(found.tables.clone()),
-                found if !found.events.is_empty() => {
+                found if found.tables.is_empty() && !found.events.is_empty() => {
                     let lines = witness.reports.iter();
                     let repeated = lines.filter(|(text, _)| found.events.contains(text));
                     Subject::Steps(repeated.map(|(_, step)| *step).collect())
                 }
-                // Only an answer differs.
-                _ => Subject::Steps(Vec::from_iter(violation.blamed_event)),
+                found => Subject::Tables(found.tables.clone()),
             },
             None => Subject::Other,
         };
@@ -525,9 +517,12 @@ impl Witness {
             .iter()
             .filter_map(|s| Some((s.end?, s.alone.clone())));
         let observed = Observed {
+            dialect: self.dialect,
+            opening: self.opening,
             accesses: self.accesses(),
             alone: BTreeMap::from_iter(alone),
             subject: self.subject,
+            failed: self.failed,
             tables: self.tables.into_iter().map(|t| t.description).collect(),
         };
         Some((trace, observed))

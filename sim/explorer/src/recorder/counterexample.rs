@@ -2,9 +2,11 @@
 
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
-use rowlock_model::cause::{Cause, Fact};
-use rowlock_model::verdict::{Exploration, Violation};
+use rowlock_model::cause::Cause;
+use rowlock_model::finding::Finding;
+use rowlock_model::verdict::{Exploration, Remainder, Violation};
 use rowlock_model::{Guarantee, Property};
+use rowlock_oracle::windows::telling_subjects;
 
 use super::tables::without_sessions;
 use super::{Recorder, Rerun, Subject};
@@ -15,9 +17,9 @@ use crate::state::global::GlobalState;
 
 impl Explorer {
     /// Records the server's rows and locks at each step of a counterexample in
-    /// [`Violation::trace`], and derives its cause, its relevant events and the blamed one. This
-    /// replays each counterexample and a few variations of it after the search, and has no effect on
-    /// the verdict or the counts.
+    /// [`Violation::trace`], and derives its cause, its relevant events and its blame. This
+    /// replays each counterexample and variations of it after the search. It has no effect on the counts,
+    /// or on whether a check passes, but it separates the races that one finding combines.
     #[must_use]
     pub fn record_traces(mut self) -> Explorer {
         self.records_traces = true;
@@ -28,7 +30,8 @@ impl Explorer {
 impl ActiveExploration {
     /// Adds a trace and the call stacks of programs to each counterexample, if traces were requested.
     /// No search may follow, because the server keeps the additional state that recording needs.
-    pub(crate) fn add_traces(&mut self, exploration: &mut Exploration) {
+    /// `unwanted` holds the findings that were tolerated from the start.
+    pub(crate) fn add_traces(&mut self, exploration: &mut Exploration, unwanted: &[Finding]) {
         if !self.records_traces {
             return;
         }
@@ -44,18 +47,38 @@ impl ActiveExploration {
                 .filter(|known| Some(*known) != own.as_ref());
             self.global.config.tolerated = others.cloned().collect();
             self.switch_plans(&violation.schedule.plans);
-            self.seeking(own, |run| {
-                run.record(violation);
-                // The time that a program takes here must not cut a trace short.
-                interrupt::suspended(|| run.add_stacks(violation));
-            });
+            self.explain(violation, None);
+        }
+        // A search that stops at its first violation promises only one race.
+        let has_stopped = exploration.remainder == Remainder::Unknown;
+        let may_hide_race = |violation: &Violation| {
+            violation.finding.is_some() && (!has_stopped || violation.blame.is_empty())
+        };
+        if !self.global.config.is_live && exploration.violations().any(may_hide_race) {
+            self.separate_races(exploration, unwanted);
         }
     }
 
+    /// Adds the trace, the stacks and the blame to a counterexample. `opening` is the step that opens its
+    /// window, if that is known.
+    pub(super) fn explain(&mut self, violation: &mut Violation, opening: Option<usize>) {
+        let sought = violation.finding.as_ref().map(|finding| Finding {
+            kind: finding.kind,
+            subjects: telling_subjects(finding).cloned().collect(),
+        });
+        self.seeking(sought, |run| {
+            run.record(violation, opening);
+            // The time that a program takes here must not cut a trace short.
+            interrupt::suspended(|| run.add_stacks(violation));
+        });
+        violation.place_blame(self.global.db.dialect());
+    }
+
     /// Adds the trace to a counterexample, unless the replay does not repeat it exactly.
-    fn record(&mut self, violation: &mut Violation) {
+    fn record(&mut self, violation: &mut Violation, opening: Option<usize>) {
         let schedule = &violation.schedule;
         let mut recorder = self.global.start_recording();
+        recorder.evidence.opening = opening;
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
         recorder.anomaly = anomalies.find(|anomaly| violation.property == *anomaly);
         let replayed = self
@@ -77,12 +100,12 @@ impl ActiveExploration {
             .is_some_and(|(name, _)| name == violation.property)
         {
             violation.relevant_events = replayed.relevant_events;
+            violation.blame = replayed.blame;
+            if let Some(contrast) = &replayed.contrast {
+                contrast.add_to(violation);
+            }
         } else if let Some(trace) = &mut violation.trace {
             trace.cause = Cause::default();
-        }
-        if !matches!(violation.property, Property::Stated(_)) {
-            let facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
-            violation.blamed_event = facts.flat_map(Fact::steps).max();
         }
     }
 }
@@ -107,6 +130,12 @@ impl GlobalState {
         checks: &mut PropertyChecker,
         replayed: &mut ReplayResult,
     ) {
+        if replayed.finding.is_some() {
+            replayed.contrast = self.race_contrast();
+        }
+        recorder.evidence.is_judged = replayed.finding.is_some();
+        let failed = self.judged_failure();
+        recorder.evidence.failed = failed.map(|at| self.config.actors[at].name.to_string());
         let subject = replayed
             .violation
             .as_ref()
@@ -122,8 +151,9 @@ impl GlobalState {
             events: &replayed.schedule.events,
             marks: &marks,
         });
-        let (trace, steps) = recorder.explain(last, sessions, subject.zip(rerun));
+        let (trace, steps, blame) = recorder.explain(last, sessions, subject.zip(rerun));
         replayed.trace = Some(Box::new(trace));
+        replayed.blame = blame;
         if !steps.is_empty() {
             replayed.relevant_events = steps;
         }
@@ -151,10 +181,7 @@ impl GlobalState {
                 Subject::Cycle(vec![*kind])
             }
             Property::Guarantee(Guarantee::NoDeadlock) => Subject::Steps(counted.to_vec()),
-            Property::Failed => {
-                let process = self.judged_failure();
-                Subject::Failure(process.map(|at| self.config.actors[at].name.to_string()))
-            }
+            Property::Failed => Subject::Failure,
             Property::Stuck => Subject::Waits,
             Property::Guarantee(_) | Property::Panic => Subject::Other,
         }

@@ -10,16 +10,18 @@ mod observed;
 mod reorder;
 pub(crate) mod stacks;
 mod tables;
+mod windows;
 
 use std::collections::BTreeSet;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Guarantee;
+use rowlock_model::blame::Blame;
 use rowlock_model::inspection::{ServerState, Trace};
 use rowlock_model::schedule::SessionId;
 
-use self::cause::{Accesses, Server, SideEffects, Subject};
+use self::cause::{Accesses, Evidence, Server, SideEffects, Subject};
 pub use self::observed::explain_observed;
 use self::reorder::Rerun;
 use self::tables::{Tables, join_updates, without_sessions};
@@ -44,6 +46,8 @@ pub struct Recorder {
     accessed_tables: BTreeSet<u32>,
     /// The anomaly whose cycle is preferred if the run has several.
     anomaly: Option<Guarantee>,
+    /// What other runs have shown about the violation.
+    evidence: Evidence,
     /// See [`Trace::local_steps`].
     local_steps: Vec<usize>,
     pub(crate) side_effects: SideEffects,
@@ -109,13 +113,14 @@ impl Recorder {
     }
 
     /// Like [`finish`](Self::finish), but also derives why the run violates a property, and returns
-    /// the steps on which that depends. `last` is the server at the end, without sessions.
+    /// the steps on which that depends and the statements to blame. `last` is the server at the end,
+    /// without sessions.
     fn explain(
         self,
         mut last: BoxedEngine,
         sessions: Vec<(SessionId, String)>,
         violation: Option<(Subject, Rerun<'_>)>,
-    ) -> (Trace, Vec<usize>) {
+    ) -> (Trace, Vec<usize>, Vec<Blame>) {
         let tables = Tables::identify(&mut last, self.states.last());
         let mut trace = Trace {
             sessions,
@@ -137,7 +142,7 @@ impl Recorder {
                 let mut log = Accesses::new(rerun.events, history, &tables, &self.times, server);
                 let steps_of_jobs = cause::focus(&subject, &trace, &mut log);
                 let simulated = Some((&mut rerun, &self.side_effects));
-                let mut found = cause::derive(&subject, &trace, &log, simulated);
+                let mut found = cause::derive(&subject, self.evidence, &trace, &log, simulated);
                 found.steps.extend(steps_of_jobs);
                 found
             });
@@ -145,6 +150,6 @@ impl Recorder {
         trace.cycle = cycle::describe(history, self.anomaly, &trace.sessions, &tables, involved);
         let found = found.unwrap_or_default();
         trace.cause = found.cause;
-        (trace, found.steps.into_iter().collect())
+        (trace, found.steps.into_iter().collect(), found.blame)
     }
 }

@@ -11,11 +11,11 @@ use rowlock_model::verdict::Violation;
 use rowlock_model::{Row, Value};
 use rowlock_oracle::Differences;
 
-use super::cause::{self, Accesses, Server, Subject};
+use super::cause::{self, Accesses, Evidence, Server, Subject};
 use super::tables::Tables;
 use crate::state::history::History;
 
-/// Adds the cause and the relevant events to a violation whose trace names its sessions.
+/// Adds the cause, the blame and the relevant events to a violation whose trace names its sessions.
 pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     let (Some(trace), events) = (&mut violation.trace, &violation.schedule.events) else {
         return;
@@ -36,7 +36,7 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     let tables = Tables::numbered(&observed.tables);
     // Only an advance of the clock makes the times matter, and a real server has none.
     let times = vec![0; events.len() + 1];
-    let server = Server::Observed(&alone);
+    let server = Server::Observed(observed.dialect, &alone);
     let log = Accesses::new(events, history.state(), &tables, &times, server);
     let subject = match &observed.subject {
         observed::Subject::Tables(names) => Subject::Outcome(Differences {
@@ -44,11 +44,16 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
             ..Differences::default()
         }),
         observed::Subject::Steps(steps) => Subject::Steps(steps.clone()),
-        observed::Subject::Failure => Subject::Failure(None),
+        observed::Subject::Failure => Subject::Failure,
         observed::Subject::Waits => Subject::Waits,
         observed::Subject::Other => Subject::Other,
     };
-    let mut found = cause::derive(&subject, trace, &log, None);
+    let evidence = Evidence {
+        is_judged: violation.finding.is_some(),
+        failed: observed.failed.clone(),
+        opening: observed.opening,
+    };
+    let mut found = cause::derive(&subject, evidence, trace, &log, None);
     // Only the locks on rows are observed. Any other one could be a gap or an upgrade.
     let is_unknown = |fact: &Fact| matches!(fact, Fact::Waits { held: None, .. });
     if found.cause.facts.iter().any(is_unknown) {
@@ -56,6 +61,8 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     }
     trace.cause = found.cause;
     violation.relevant_events = found.steps.into_iter().collect();
+    violation.blame = found.blame;
+    violation.place_blame(observed.dialect);
 }
 
 fn write(change: &RowChange) -> TraceEvent {

@@ -56,6 +56,15 @@ impl Tables {
         Some(&self.0.get(&table)?.name)
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.values().map(|table| &*table.name)
+    }
+
+    /// Returns the names of the columns of a table, or none if it is unknown.
+    pub(super) fn columns(&self, table: u32) -> &[String] {
+        self.0.get(&table).map_or(&[], |table| &table.columns)
+    }
+
     /// Returns a table unless the stored `row` has other columns, as before an `ALTER TABLE`.
     fn with_layout_of(&self, table: u32, row: &Row) -> Option<&Table> {
         self.0

@@ -22,6 +22,7 @@ impl Explorer {
         let limits = self.limits.clone();
         let scope = self.scope();
         let goes_on = self.goes_on;
+        let unwanted = self.tolerated.clone();
         let _limits = limits::enforce(&limits);
         let result = self.start().and_then(|started| match started {
             Ok(mut run) => run.describing_panics(|run| {
@@ -29,7 +30,7 @@ impl Explorer {
                     return Ok(exploration.into());
                 }
                 let mut found = run.past_findings(&limits, goes_on, search)?;
-                run.add_traces(found.as_mut());
+                run.add_traces(found.as_mut(), &unwanted);
                 let verdict = &found.as_mut().verdict;
                 if scope.has_programs
                     && matches!(verdict, Verdict::Violated(v) if v.property == Property::Failed)

@@ -179,7 +179,6 @@ impl ActiveExploration {
                     stacks: Default::default(),
                     trace: None,
                     finding: None,
-                    blamed_event: None,
                     blame: Vec::new(),
                     wrong_rows: Vec::new(),
                     serial_answers: Vec::new(),

@@ -1,5 +1,6 @@
 //! Replays a sequence of choices and records the effect of each.
 
+use rowlock_model::blame::Blame;
 use rowlock_model::finding::Finding;
 use rowlock_model::inspection::Trace;
 use rowlock_model::preemption::PausePoint;
@@ -26,8 +27,13 @@ pub struct ReplayResult {
     pub violation: Option<(Property, String)>,
     /// See [`Violation::finding`].
     pub finding: Option<Finding>,
+    /// See [`Violation::blame`]. It has no places or signatures, and only a recorded run has it.
+    pub blame: Vec<Blame>,
     /// See [`Violation::answers`].
     pub answers: Vec<String>,
+    /// The outcome beside the closest serial one, if there is a finding and a trace.
+    #[doc(hidden)]
+    pub contrast: Option<rowlock_oracle::Contrast>,
     /// The indexes of the events that are relevant to the violation.
     pub relevant_events: Vec<usize>,
     /// The label of each external program that printed something, with its output.
@@ -60,8 +66,7 @@ impl ReplayResult {
             stacks: Default::default(),
             trace: self.trace,
             finding: self.finding,
-            blamed_event: None,
-            blame: Vec::new(),
+            blame: self.blame,
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),
             answers: self.answers,

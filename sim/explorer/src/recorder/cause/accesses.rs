@@ -7,7 +7,8 @@ use rowlock_engine::database::{BoxedEngine, Progress, Request, Response};
 use rowlock_engine::trace::{ScanPredicate, TraceEvent, is_same_version};
 use rowlock_model::cause::{Change, ChangeKind};
 use rowlock_model::inspection::LockEntry;
-use rowlock_model::schedule::{Event, Statement};
+use rowlock_model::schedule::{Event, Statement, StatementKind};
+use rowlock_model::sql_text::{self, fold, is_named};
 use rowlock_model::{Dialect, Outcome, QueryResult, Row};
 
 use super::start_of;
@@ -47,8 +48,9 @@ pub(super) enum Target<'a> {
 pub(in crate::recorder) enum Server<'a> {
     /// A simulator before and after the run, without sessions.
     Simulated([&'a BoxedEngine; 2]),
-    /// A real server, of which only this is known: what the statement of a step writes if it runs alone.
-    Observed(&'a BTreeMap<usize, Vec<TraceEvent>>),
+    /// A real server, of which only this is known: its product, and what the statement of a step writes
+    /// if it runs alone.
+    Observed(Dialect, &'a BTreeMap<usize, Vec<TraceEvent>>),
 }
 
 /// A run, with the servers on which its statements can be tried.
@@ -115,7 +117,7 @@ impl<'a> Accesses<'a> {
     fn simulators(&self) -> Option<[&'a BoxedEngine; 2]> {
         match self.server {
             Server::Simulated(servers) => Some(servers),
-            Server::Observed(_) => None,
+            Server::Observed(..) => None,
         }
     }
 
@@ -173,9 +175,40 @@ impl<'a> Accesses<'a> {
         self.events[start_of(self.events, step)].statement.as_ref()
     }
 
+    /// Returns the SQL statements that a step sends or continues, of which a batch has several.
+    pub(super) fn parsed(&self, step: usize) -> impl Iterator<Item = sql_text::Statement<'a>> {
+        let dialect = match self.server {
+            Server::Simulated([db, _]) => db.dialect(),
+            Server::Observed(dialect, _) => dialect,
+        };
+        let sent = self.statement(step);
+        let sent = sent.filter(|sent| sent.kind == StatementKind::Sql);
+        sql_text::Statement::batch(sent.map_or("", |sent| &sent.sql), dialect)
+    }
+
+    /// Returns whether the statement of a step has the name of a table in it.
+    pub(super) fn names(&self, step: usize, table: &str) -> bool {
+        self.parsed(step).any(|statement| {
+            let mut names = statement.tokens().iter().filter_map(|token| token.name());
+            names.any(|name| is_named(table, &fold(name)))
+        })
+    }
+
+    /// Returns whether a step writes to a table, or tries to.
+    pub(super) fn writes_to(&self, step: usize, table: &str) -> bool {
+        let is_made = |w: &Write<'_>| w.step == step && self.tables.name(w.table) == Some(table);
+        let mut spelled = self.parsed(step).flat_map(|statement| statement.writes());
+        self.writes.iter().any(is_made) || spelled.any(|write| write.table.matches(table))
+    }
+
+    /// Returns whether every read of the run is known. A real server shows only some.
+    pub(super) fn has_all_reads(&self) -> bool {
+        self.simulators().is_some()
+    }
+
     /// Returns what the statement of a step reads and writes if it runs alone after the setup.
     pub(super) fn run_alone(&self, step: usize) -> Vec<TraceEvent> {
-        if let Server::Observed(alone) = self.server {
+        if let Server::Observed(_, alone) = self.server {
             return alone.get(&step).cloned().unwrap_or_default();
         }
         let run = |statement| trace_and_commit(&mut self.simulators()?[0].clone(), statement);

@@ -15,7 +15,7 @@ use rowlock_model::sql_text::Verb;
 use rowlock_model::{Outcome, Row};
 
 use super::accesses::{Accesses, Target};
-use super::{Subject, find_effects, process, start_of};
+use super::{Evidence, Subject, find_effects, process, start_of};
 
 /// The number of steps that are shown from each end of a longer history.
 const STEPS_PER_END: usize = 7;
@@ -239,7 +239,10 @@ impl<'a> Jobs<'a> {
         if !found.is_empty() {
             return found;
         }
-        let last = find_effects(subject, trace, log).steps.last().copied();
+        let last = find_effects(subject, Evidence::default(), trace, log)
+            .steps
+            .last()
+            .copied();
         let last = last.or(log.events.len().checked_sub(1));
         last.and_then(|at| self.in_hand(at)).into_iter().collect()
     }

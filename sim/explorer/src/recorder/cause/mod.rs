@@ -6,9 +6,11 @@
 //! property did not look at the row of such a read, other orders are tried to see which read matters
 //! (`reorder`). If the run still allows several explanations, it gives none. Without a pattern, it
 //! looks for the reason why the statement at which the property failed got its result (`results`, `locks`).
-//! In the live mode, it considers only the job concerned (`jobs`).
+//! In the live mode, it considers only the job concerned (`jobs`). The checks and acts to blame follow
+//! from the facts (`blame`).
 
 mod accesses;
+mod blame;
 mod faults;
 mod jobs;
 mod locks;
@@ -19,6 +21,7 @@ mod waits;
 use std::collections::BTreeSet;
 
 use rowlock_engine::trace::{Cascade, TraceEvent};
+use rowlock_model::blame::Blame;
 use rowlock_model::cause::{Cause, Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::inspection::Trace;
@@ -42,12 +45,24 @@ pub(crate) enum Subject {
     Outcome(Differences),
     /// These steps, which a monitor counted.
     Steps(Vec<usize>),
-    /// The failure of the process with this label, or else of the one that took the last step.
-    Failure(Option<String>),
+    /// The failure of [`Evidence::failed`], or else of the process that took the last step.
+    Failure,
     /// The waits that remain at the end of the run.
     Waits,
     /// Something that the reads, writes and waits do not explain.
     Other,
+}
+
+/// What the comparison with other runs has shown about a violation.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Evidence {
+    /// Whether the judge has found it. It compares all tables, so a stale read of one that differs can
+    /// still be a bystander.
+    pub(crate) is_judged: bool,
+    /// The label of a process that has ended with an unhandled error.
+    pub(crate) failed: Option<String>,
+    /// The step that opens its [window](rowlock_oracle::windows).
+    pub(crate) opening: Option<usize>,
 }
 
 /// What happened in a simulated run besides its reads, writes and results.
@@ -63,6 +78,9 @@ pub(crate) struct SideEffects {
 #[derive(Debug, Default)]
 pub(super) struct Derivation {
     pub(super) cause: Cause,
+    pub(super) blame: Vec<Blame>,
+    /// Whether another stale read than that of the facts may be the one that matters.
+    is_ambiguous: bool,
     /// The steps on which the violation depends.
     pub(super) steps: BTreeSet<usize>,
     /// The server's IDs of the tables whose rows the facts mention.
@@ -76,18 +94,20 @@ struct Effects<'a> {
     writes: Vec<&'a Write<'a>>,
     /// The step whose error ended a process, or violated the property.
     failure: Option<usize>,
+    evidence: Evidence,
 }
 
 /// Derives the cause of a violation. `trace`, `log` and `simulated` belong to the same run.
 pub(super) fn derive(
     subject: &Subject,
+    evidence: Evidence,
     trace: &Trace,
     log: &Accesses<'_>,
     simulated: Option<(&mut Rerun<'_>, &SideEffects)>,
 ) -> Derivation {
     let (rerun, side_effects) = simulated.unzip();
     let events = log.events;
-    let effects = find_effects(subject, trace, log);
+    let effects = find_effects(subject, evidence, trace, log);
     let last = effects.steps.last().copied();
     let victim = last.filter(|step| error_class(&events[*step]) == Some(ErrorClass::Deadlock));
     let mut found = match (subject, victim) {
@@ -113,6 +133,14 @@ pub(super) fn derive(
         run.complete(&mut found);
     }
     races::add_other_reads(&mut found, log);
+    if !found.is_ambiguous {
+        found.blame = blame::derive(&found.cause, &effects, log);
+    }
+    let blamed = found
+        .blame
+        .iter()
+        .flat_map(|b| [b.check.event, b.act.event]);
+    found.steps.extend(blamed);
     add_writes(&mut found, &effects, log);
     found.steps.extend(&effects.steps);
     if found.steps.is_empty() && found.cause.facts.is_empty() {
@@ -126,9 +154,17 @@ pub(super) fn derive(
     found
 }
 
-fn find_effects<'a>(subject: &Subject, trace: &Trace, log: &'a Accesses<'a>) -> Effects<'a> {
+fn find_effects<'a>(
+    subject: &Subject,
+    evidence: Evidence,
+    trace: &Trace,
+    log: &'a Accesses<'a>,
+) -> Effects<'a> {
     let committed = || log.writes.iter().filter(|write| write.is_committed);
-    let mut effects = Effects::default();
+    let mut effects = Effects {
+        evidence,
+        ..Effects::default()
+    };
     match subject {
         Subject::Query(sql) => {
             let reads = log.query_at_end(sql);
@@ -153,9 +189,10 @@ fn find_effects<'a>(subject: &Subject, trace: &Trace, log: &'a Accesses<'a>) -> 
             let last = steps.last().copied();
             effects.failure = last.filter(|step| error_class(&log.events[*step]).is_some());
         }
-        Subject::Failure(label) => {
-            let label = label.as_deref().or(log.events.last().map(process));
-            effects.failure = label.and_then(|label| fatal_error(trace, log.events, label));
+        Subject::Failure => {
+            let label = effects.evidence.failed.as_deref();
+            let label = label.or(log.events.last().map(process));
+            effects.failure = label.and_then(|label| fatal_error(trace, log, label));
             effects.steps.extend(effects.failure);
         }
         Subject::Cycle(_) | Subject::Waits | Subject::Other => {}
@@ -174,18 +211,24 @@ fn affects(log: &Accesses<'_>, write: &Write<'_>, read: &TraceEvent) -> bool {
     }
 }
 
-/// Returns the failed statement after which the process with this label did nothing but clean up.
-fn fatal_error(trace: &Trace, events: &[Event], label: &str) -> Option<usize> {
-    let is_work = |step: &usize| match &events[*step].outcome {
-        Some(Outcome::Failed(error)) => error.class != ErrorClass::TransactionAborted,
-        Some(Outcome::Done(result)) => {
-            !matches!(&*result.tag, "" | "ROLLBACK" | "COMMIT") && !trace.local_steps.contains(step)
+/// Returns the last failed statement of the process with this label, unless it has come back to the
+/// table since, as for a retry. What it does to other tables, such as a log, is a consequence.
+fn fatal_error(trace: &Trace, log: &Accesses<'_>, label: &str) -> Option<usize> {
+    let events = log.events;
+    let own = (0..events.len()).filter(|step| process(&events[*step]) == label);
+    let failed = own.clone().rfind(|step| {
+        error_class(&events[*step]).is_some_and(|class| class != ErrorClass::TransactionAborted)
+    })?;
+    let table = log.parsed(failed).find_map(|statement| statement.table());
+    let recovers = |step: usize| match &events[step].outcome {
+        Some(Outcome::Done(result)) if step > failed => {
+            !matches!(&*result.tag, "" | "ROLLBACK" | "COMMIT")
+                && !trace.local_steps.contains(&step)
+                && table.iter().all(|table| log.names(step, &table.name))
         }
         _ => false,
     };
-    let own = (0..events.len()).filter(|step| process(&events[*step]) == label);
-    let step = own.rev().find(is_work)?;
-    error_class(&events[step]).map(|_| step)
+    (!own.clone().any(recovers)).then_some(failed)
 }
 
 /// States who wrote the rows that the property looked at, unless the facts already do.

@@ -7,7 +7,9 @@ use rowlock_model::cause::{Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::ENQUEUE;
 use rowlock_model::schedule::Event;
+use rowlock_model::sql_text::Verb;
 use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
+use rowlock_oracle::windows::may_be_check;
 
 use super::accesses::{Accesses, Read, Target, Write};
 use super::{Derivation, Effects, error_class, faults, process, start_of};
@@ -123,38 +125,9 @@ pub(super) fn explain<'a>(
     if effects.writes.is_empty() && effects.failure.is_none() && has_jobs {
         return double_claim(effects, log).unwrap_or_default();
     }
-    // The requests that one server handles at the same time differ only in their sessions.
-    let parties: [fn(&Event) -> &str; 2] = [process, |event| &*event.actor];
-    let mut searches = parties.into_iter().map(|party| {
-        let search = Search {
-            log,
-            effects,
-            party,
-        };
-        let mut found = search.candidates();
-        // Every job arrives after some poll that has missed it.
-        found.retain(|links| !has_jobs || process(&log.events[links[0].write().step]) != ENQUEUE);
-        found
-    });
-    let mut candidates = searches.find(|found| !found.is_empty()).unwrap_or_default();
-    // The property looked at these rows, so their races need no further evidence.
-    let is_direct = |links: &Vec<Link<'_>>| {
-        let missed = links[0].write();
-        let is_counted = effects.writes.is_empty() && effects.steps.contains(&missed.step);
-        let is_read = effects.writes.iter().any(|w| w.chain == missed.chain);
-        is_read || (is_counted && links.len() > 1)
-    };
-    let has_direct = candidates.iter().any(is_direct);
-    candidates.retain(|links| !has_direct || is_direct(links));
-    let described = candidates
-        .iter()
-        .map(|links| (links[0], describe(links, log)));
-    let best = if has_direct {
-        best(described.map(|(_, found)| found))
-    } else {
-        choose(described.collect(), &reorder(), effects, log)
-    };
-    let mut found = best.unwrap_or_default();
+    let opened = effects.evidence.opening;
+    let opened = opened.and_then(|step| opened_by(step, effects, log));
+    let mut found = opened.unwrap_or_else(|| weigh(effects, log, has_jobs, reorder));
     // A stale read that is itself the last effect was not acted on.
     if let [Fact::Missed { read, .. }] = found.cause.facts[..]
         && effects.steps.last() == Some(&read)
@@ -178,6 +151,147 @@ pub(super) fn explain<'a>(
             pattern => pattern,
         };
     }
+    found
+}
+
+/// Explains effects by the step that opens their window, if that has missed a write.
+fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Derivation> {
+    let search = Search {
+        log,
+        effects,
+        party: process,
+    };
+    let is_missed = |(read, write): &(&Read<'_>, &Write<'_>)| {
+        search.party(write.step) != search.party(read.step) && log.sees(read, write) == Some(false)
+    };
+    let missed_from = |first: usize| {
+        let reads = log.reads.iter().filter(move |read| read.step >= first);
+        let own = reads.filter(|read| search.party(read.step) == search.party(step));
+        let pairs = own.flat_map(|read| log.writes.iter().map(move |write| (read, write)));
+        pairs.filter(is_missed)
+    };
+    // It may only have taken the snapshot that makes a later query stale.
+    let has_snapshot = missed_from(step + 1).any(|(read, write)| {
+        write.is_committed && write.step < read.step && log.is_query(read.step)
+    });
+    if has_snapshot {
+        return None;
+    }
+    let mut missed = Vec::from_iter(missed_from(step).take_while(|(read, _)| read.step == step));
+    let is_reflected = |(_, write): &(_, &Write<'_>)| log.reflects(step, write) != Some(false);
+    if missed.iter().any(is_reflected) {
+        missed.retain(is_reflected);
+    }
+    let described = missed.into_iter().rev().flat_map(|(read, write)| {
+        let link = Link::Missed((step, read.transaction), write);
+        let mut closing = search.closing_links(read, write);
+        // A second lookup that sees the change has not seen a part of it.
+        closing.retain(|link| !matches!(link, Link::Saw(_, seen) if seen.chain == write.chain));
+        let cycles = closing
+            .into_iter()
+            .map(move |last| describe(&[link, last], log));
+        let mut alone = describe(&[link], log);
+        let inserts_too = |own: &Write<'_>| {
+            own.step > step
+                && search.party(own.step) == search.party(step)
+                && (own.table, own.old) == (write.table, None)
+        };
+        if write.old.is_none() && log.writes.iter().any(inserts_too) {
+            alone.cause.pattern = alone.cause.pattern.and(Some(Pattern::CheckThenInsert));
+        }
+        [alone].into_iter().chain(cycles)
+    });
+    best(Vec::from_iter(described).into_iter()).or_else(|| unobserved(step, log))
+}
+
+/// Explains effects by a step on a real server that opens their window, although its reads are unknown.
+/// That is so for a write that finds no row, and for a query that sees its own transaction's writes.
+fn unobserved(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
+    let Some(Outcome::Done(result)) = &log.events[step].outcome else {
+        return None;
+    };
+    let is_check = may_be_check(log.events[step].outcome.as_ref())
+        || Verb::of_tag(&result.tag) == Verb::Delete;
+    if !is_check || log.has_all_reads() {
+        return None;
+    }
+    let write = log.writes.iter().find(|write| {
+        write.step > step
+            && process(&log.events[write.step]) != process(&log.events[step])
+            && (log.is_query(step) || write.old.is_none())
+            && (log.tables.name(write.table)).is_some_and(|table| log.names(step, table))
+    })?;
+    let mut found = Derivation::default();
+    found.cause.pattern = Some(Pattern::CheckThenAct);
+    found.cause.facts.push(Fact::Missed {
+        read: step,
+        earlier_reads: Vec::new(),
+        change: log.change(write)?,
+    });
+    found.tables.insert(write.table);
+    Some(found)
+}
+
+/// Explains effects by the likeliest of the stale reads that precede them.
+fn weigh<'a>(
+    effects: &Effects<'a>,
+    log: &'a Accesses<'a>,
+    has_jobs: bool,
+    reorder: impl FnOnce() -> Reordering,
+) -> Derivation {
+    // The requests that one server handles at the same time differ only in their sessions.
+    let parties: [fn(&Event) -> &str; 2] = [process, |event| &*event.actor];
+    let mut searches = parties.into_iter().map(|party| {
+        let search = Search {
+            log,
+            effects,
+            party,
+        };
+        let mut found = search.candidates();
+        // Every job arrives after some poll that has missed it.
+        found.retain(|links| !has_jobs || process(&log.events[links[0].write().step]) != ENQUEUE);
+        found
+    });
+    let mut candidates = searches.find(|found| !found.is_empty()).unwrap_or_default();
+    // The window was not yet open after these reads.
+    if let Some(opening) = effects.evidence.opening {
+        candidates
+            .retain(|links| !matches!(links[0], Link::Missed((read, _), _) if read < opening));
+    }
+    // The property looked at these rows, so their races need no further evidence.
+    let is_direct = |links: &Vec<Link<'_>>| {
+        let missed = links[0].write();
+        let is_counted = effects.writes.is_empty() && effects.steps.contains(&missed.step);
+        let is_read = effects.writes.iter().any(|w| w.chain == missed.chain);
+        is_read || (is_counted && links.len() > 1)
+    };
+    let described = |is_wanted: &dyn Fn(&Vec<Link<'_>>) -> bool| {
+        let wanted = candidates.iter().filter(|links| is_wanted(links));
+        Vec::from_iter(wanted.map(|links| (links[0], describe(links, log))))
+    };
+    let has_rival = |found: &Derivation| {
+        let sql = |step| log.statement(step).map(|statement| &statement.sql);
+        let named = Vec::from_iter(found.cause.facts.iter().flat_map(Fact::steps).map(sql));
+        let is_rival = |links: &Vec<Link<'_>>| matches!(links[0], Link::Missed((read, _), _) if !named.contains(&sql(read)));
+        let evidence = &effects.evidence;
+        evidence.is_judged && evidence.opening.is_none() && candidates.iter().any(is_rival)
+    };
+    let direct = best(described(&is_direct).into_iter().map(|(_, found)| found));
+    if candidates.iter().any(is_direct) && !direct.iter().any(has_rival) {
+        return direct.unwrap_or_default();
+    }
+    let reordering = reorder();
+    if let Some((step, _)) = &reordering.decisive
+        && effects.evidence.is_judged
+        && let Some(found) = opened_by(*step, effects, log)
+    {
+        return found;
+    }
+    let chosen = choose(described(&|_| true), &reordering, effects, log);
+    let is_tested = reordering.decisive.is_some() && chosen.is_some();
+    let found = if is_tested { chosen } else { direct.or(chosen) };
+    let mut found = found.unwrap_or_default();
+    found.is_ambiguous = !is_tested && has_rival(&found);
     found
 }
 
@@ -548,8 +662,13 @@ impl<'a> Search<'a, '_> {
             let reads = reads_of(writer).filter(|other| {
                 log.sees(other, own) == Some(false) && log.reflects(other.step, own) != Some(false)
             });
-            // The last read before the other party's write is the one that guarded it.
-            let other = reads.max_by_key(|other| (other.step <= missed.step, other.step))?;
+            // The last read before the other party's write is the one that guarded it, unless that party
+            // has made the same check.
+            let sql = |step| log.statement(step).map(|statement| &statement.sql);
+            let other = reads.max_by_key(|other| {
+                let is_same = self.effects.evidence.is_judged && sql(other.step) == sql(read.step);
+                (other.step <= missed.step, is_same, other.step)
+            })?;
             Some(Link::Missed((other.step, other.transaction), own))
         });
         let is_query = |own: &&Read<'_>| log.writes.iter().all(|write| write.step != own.step);

@@ -1,0 +1,227 @@
+//! Separates the races of a process by the places at which it can be paused.
+//!
+//! The process is paused after one of its statements, the others run, and then it goes on. A *fact* is
+//! one thing that is wrong with such a run, and its *window* is a stretch of pauses that all have it.
+//! The statement that opens a window is the one whose result the process should not have relied on. Most
+//! other stale reads, such as that of a session, open none.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rowlock_model::Outcome;
+use rowlock_model::finding::{Finding, FindingKind, Subject};
+use rowlock_model::sql_text::Verb;
+
+/// What is wrong with a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Symptoms {
+    /// The finding of the judge.
+    pub finding: Finding,
+    /// Whether an error was not handled, which the kind does not tell if something worse has happened.
+    pub has_failed: bool,
+}
+
+/// The result of a pause just after a statement.
+#[derive(Clone, Copy, Debug)]
+pub struct Pause<'a> {
+    /// Whether the statement [may be a check](may_be_check).
+    pub follows_check: bool,
+    /// What is wrong with the run, if anything.
+    pub symptoms: Option<&'a Symptoms>,
+}
+
+/// A race, as indexes into a list of pauses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Window {
+    /// The first pause that has its facts.
+    pub opening: usize,
+    /// The pause that has them with the fewest others, and among those with the worst kind.
+    pub clearest: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fact {
+    Differs(Subject),
+    Failure,
+}
+
+/// Returns whether another process can make the outcome of a statement stale. A write that has matched
+/// rows has checked and changed them in one step.
+pub fn may_be_check(outcome: Option<&Outcome>) -> bool {
+    let Some(Outcome::Done(result)) = outcome else {
+        return false;
+    };
+    match Verb::of_tag(&result.tag) {
+        Verb::Select => true,
+        Verb::Update | Verb::Delete => result.affected == 0,
+        _ => false,
+    }
+}
+
+/// Returns the subjects that tell races apart. Beside wrong data or an error, the text of an answer
+/// does not, since it shows whatever else the process has read.
+pub fn telling_subjects(finding: &Finding) -> impl Iterator<Item = &Subject> {
+    let is_text = |subject: &Subject| {
+        matches!(
+            subject,
+            Subject::Body(_) | Subject::Redirect | Subject::Output
+        )
+    };
+    let subjects = finding.subjects.iter();
+    subjects.filter(move |subject| finding.kind == FindingKind::Answer || !is_text(subject))
+}
+
+/// Returns whether a finding has a subject, or the whole table if that is a column.
+fn includes(finding: &Finding, subject: &Subject) -> bool {
+    let table = subject.table().map(|name| Subject::Table(Arc::clone(name)));
+    finding.subjects.contains(subject) || table.is_some_and(|t| finding.subjects.contains(&t))
+}
+
+impl Symptoms {
+    fn facts(&self) -> BTreeSet<Fact> {
+        let subjects = telling_subjects(&self.finding).cloned().map(Fact::Differs);
+        let all = subjects.chain(self.has_failed.then_some(Fact::Failure));
+        all.filter(|fact| self.has(fact)).collect()
+    }
+
+    fn has(&self, fact: &Fact) -> bool {
+        match fact {
+            Fact::Failure => self.has_failed,
+            // An error page is not a second success.
+            Fact::Differs(Subject::Status | Subject::ExitStatus) if self.has_failed => false,
+            Fact::Differs(subject) => includes(&self.finding, subject),
+        }
+    }
+
+    fn facts_beyond(&self, earlier: Option<&Symptoms>) -> BTreeSet<Fact> {
+        let mut facts = self.facts();
+        facts.retain(|fact| earlier.is_none_or(|earlier| !earlier.has(fact)));
+        facts
+    }
+
+    /// Returns a key by which the better example of a race comes first: the worse kind, and then a
+    /// process that gets as far as its act.
+    pub fn rank(&self) -> impl Ord + use<> {
+        (self.finding.kind, self.has_failed)
+    }
+
+    /// Returns whether it has a fact that the run of an earlier pause lacks.
+    pub fn exceeds(&self, earlier: Option<&Symptoms>) -> bool {
+        earlier.is_none() || !self.facts_beyond(earlier).is_empty()
+    }
+}
+
+/// Returns the windows of one process, given its pauses in the order of its statements. The pause before
+/// the first statement is a serial run, and is not among them.
+pub fn windows(pauses: &[Pause<'_>]) -> Vec<Window> {
+    let window = |opening: usize| {
+        let symptoms = pauses[opening].symptoms?;
+        let before = opening.checked_sub(1).and_then(|at| pauses[at].symptoms);
+        // A write in an open window only shows the other process a later stage of the same race.
+        let is_later_stage = !pauses[opening].follows_check
+            && before.is_some_and(|before| before.finding.kind <= symptoms.finding.kind);
+        if is_later_stage || !symptoms.exceeds(before) {
+            return None;
+        }
+        let own = symptoms.facts_beyond(before);
+        let open = (opening..pauses.len()).map_while(|at| {
+            let later = pauses[at].symptoms?;
+            own.iter().all(|fact| later.has(fact)).then(|| {
+                let others = later.facts().difference(&own).count();
+                (others, later.finding.kind, at)
+            })
+        });
+        let (.., clearest) = open.min()?;
+        Some(Window { opening, clearest })
+    };
+    (0..pauses.len()).filter_map(window).collect()
+}
+
+/// Returns whether a finding has nothing that the runs in some windows lack, and is no worse than they
+/// are. Its order then only combines their races, or shows one in a less readable way.
+pub fn is_explained_by(finding: &Finding, known: &[&Symptoms]) -> bool {
+    let is_failure = matches!(finding.kind, FindingKind::Failed | FindingKind::Error);
+    let is_known = |subject| known.iter().any(|own| includes(&own.finding, subject));
+    let is_as_bad =
+        |own: &&Symptoms| own.finding.kind <= finding.kind && (own.has_failed || !is_failure);
+    // These end a run before it is judged.
+    !matches!(finding.kind, FindingKind::Stuck | FindingKind::Leak)
+        && known.iter().any(is_as_bad)
+        && telling_subjects(finding).all(is_known)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads a kind followed by tables, `status`, `body` and `!` for a failure. An empty text holds.
+    fn symptoms(text: &str) -> Option<Symptoms> {
+        let mut words = text.split_whitespace();
+        let kind = words.next()?.parse().unwrap();
+        let subjects = words.filter_map(|word| match word {
+            "!" => None,
+            "status" => Some(Subject::Status),
+            "body" => Some(Subject::Body(None)),
+            table => Some(Subject::Table(table.into())),
+        });
+        let subjects = subjects.collect();
+        Some(Symptoms {
+            finding: Finding { kind, subjects },
+            has_failed: text.ends_with('!'),
+        })
+    }
+
+    /// Each pause is `r:` after a read or `w:` after a write, followed by its symptoms.
+    fn openings(pauses: &[&str]) -> Vec<(usize, usize)> {
+        let all = Vec::from_iter(pauses.iter().map(|text| symptoms(&text[2..])));
+        let pauses = pauses.iter().zip(&all).map(|(text, symptoms)| Pause {
+            follows_check: text.starts_with('r'),
+            symptoms: symptoms.as_ref(),
+        });
+        let found = windows(&Vec::from_iter(pauses)).into_iter();
+        found.map(|w| (w.opening, w.clearest)).collect()
+    }
+
+    #[test]
+    fn reads_before_and_inside_a_window_are_bystanders() {
+        let pauses = ["r:", "r:twice log", "r:twice log body", "w:answer body"];
+        assert_eq!(openings(&pauses), [(1, 1)]);
+    }
+
+    #[test]
+    fn equal_findings_in_separate_windows_are_two_races() {
+        let pauses = ["r:lost a", "w:", "r:lost a", "w:"];
+        assert_eq!(openings(&pauses), [(0, 0), (2, 2)]);
+    }
+
+    #[test]
+    fn a_race_inside_another_is_shown_where_the_other_has_closed() {
+        let pauses = ["r:twice a", "r:twice a b", "w:lost b", "w:"];
+        assert_eq!(openings(&pauses), [(0, 0), (1, 2)]);
+    }
+
+    #[test]
+    fn a_write_opens_a_window_only_if_none_as_bad_is_open() {
+        let failure = "w:error status !";
+        assert_eq!(openings(&["r:twice log", failure]), [(0, 0)]);
+        assert_eq!(openings(&["r:", failure]), [(1, 1)]);
+        assert_eq!(openings(&["r:differs a", "w:lost b"]), [(0, 0), (1, 1)]);
+    }
+
+    #[test]
+    fn a_second_success_is_another_fact_than_an_error_page() {
+        let pauses = ["r:twice a status !", "r:twice a status"];
+        assert_eq!(openings(&pauses), [(0, 0), (1, 1)]);
+    }
+
+    #[test]
+    fn a_finding_is_explained_unless_it_is_worse_or_has_another_subject() {
+        let known = ["lost a", "differs b"].map(|text| symptoms(text).unwrap());
+        let known = Vec::from_iter(&known);
+        let is_explained = |text| is_explained_by(&symptoms(text).unwrap().finding, &known);
+        assert!(is_explained("lost a b body"));
+        for other in ["twice a", "lost a c", "error a !", "stuck"] {
+            assert!(!is_explained(other), "{other}");
+        }
+    }
+}

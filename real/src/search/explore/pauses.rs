@@ -1,0 +1,241 @@
+//! Finds the statements that open the [windows](rowlock_oracle::windows) of a finding.
+//!
+//! Any run in which one process is paused once, and the others then run without a preemption, tells
+//! what that pause leads to. A *sweep* adds the runs that are missing: a pause after each statement that
+//! can go stale, and one before each that seems to open a window.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_model::sql_text::{Statement, TransactionControl};
+use rowlock_oracle::windows::{Pause, Symptoms, may_be_check, windows};
+
+use super::findings::{Sighted, uses_only_cache};
+use super::{Move, Progress};
+use crate::proxy::execution::Execution;
+use crate::search::reduction::Reach;
+
+/// The moves of a run, each with its process.
+type Order = Vec<(usize, Move)>;
+
+/// How the first process of a run has stopped, if no preemption has followed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FirstTurn {
+    /// It could not go on after this many moves.
+    Complete(usize),
+    /// It was paused after this many moves.
+    Paused(usize),
+}
+
+/// A move of a process that runs before all others.
+#[derive(Debug)]
+struct SoloMove {
+    choice: Move,
+    /// It is `None` if the move sends no SQL, or nothing is known about that.
+    reach: Option<Reach>,
+    may_be_check: bool,
+    ends_transaction: bool,
+    uses_only_cache: bool,
+}
+
+/// A place at which a pause can have another result than the one before it.
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    /// The index of the move that it follows.
+    after: usize,
+    /// The number of moves before the pause.
+    moves: usize,
+    follows_check: bool,
+}
+
+/// What is known about the pauses of the processes of one group.
+#[derive(Debug, Default)]
+struct Sweep {
+    /// A process of the group with its first move, and the first move of another process.
+    starts: Option<[(usize, Move); 2]>,
+    solo: Option<Vec<SoloMove>>,
+    /// The sighting of each pause that has been run, by the number of moves before it.
+    samples: BTreeMap<usize, Option<Sighted>>,
+}
+
+/// The results of the runs with at most one pause, by the group of the process that goes first.
+#[derive(Debug, Default)]
+pub(super) struct Pauses {
+    sweeps: BTreeMap<Arc<str>, Sweep>,
+    /// The tables that a process has written when it went first, or in a run with a finding.
+    written: BTreeSet<Arc<str>>,
+    /// The orders that have been asked for. A program need not follow them.
+    requested: Vec<Order>,
+}
+
+impl Sweep {
+    fn positions(&self, written: &BTreeSet<Arc<str>>) -> Vec<Position> {
+        let solo = self.solo.as_deref().unwrap_or_default();
+        let mut positions: Vec<Position> = Vec::new();
+        let mut has_written = false;
+        for (after, own) in solo.iter().enumerate() {
+            let is_shared = own.reach.as_ref().map_or(own.may_be_check, |reach| {
+                has_written |= !reach.written.is_empty();
+                reach.is_opaque || !reach.read.is_disjoint(written)
+            });
+            let publishes = own.ends_transaction && std::mem::take(&mut has_written);
+            // No process is interrupted just before it uses the cache.
+            let skipped = solo[after + 1..].iter().take_while(|m| m.uses_only_cache);
+            let moves = after + 1 + skipped.count();
+            let is_new = positions.last().is_none_or(|last| last.moves < moves);
+            if (is_shared || publishes) && is_new && moves < solo.len() {
+                positions.push(Position {
+                    after,
+                    moves,
+                    follows_check: own.may_be_check,
+                });
+            }
+        }
+        positions
+    }
+
+    /// Returns each position with the result of a pause there, or before the next one, if that is known.
+    fn results(&self, written: &BTreeSet<Arc<str>>) -> Vec<(Position, Option<Option<&Sighted>>)> {
+        let positions = self.positions(written);
+        let result = |(at, position): (usize, &Position)| {
+            let next = positions.get(at + 1).map(|next| next.after + 1);
+            let mut samples = self.samples.range(position.moves..);
+            let sample = samples
+                .next()
+                .filter(|(moves, _)| next.is_none_or(|n| **moves < n));
+            (*position, sample.map(|(_, sighted)| sighted.as_ref()))
+        };
+        positions.iter().enumerate().map(result).collect()
+    }
+
+    /// Returns the orders that remain to be run, as far as the results so far tell.
+    fn missing_orders(&self, written: &BTreeSet<Arc<str>>) -> Vec<Order> {
+        let Some([(process, first), other]) = self.starts else {
+            return Vec::new();
+        };
+        let Some(solo) = &self.solo else {
+            return vec![vec![(process, first)]];
+        };
+        let results = self.results(written);
+        let mut missing = Vec::new();
+        let mut last_known = None;
+        for (at, (position, result)) in results.iter().enumerate() {
+            let next = results
+                .get(at + 1)
+                .and_then(|(next, result)| Some((next.follows_check, &(*result)??.symptoms)));
+            let precedes_opening = next.is_some_and(|(follows_check, symptoms)| {
+                follows_check || symptoms.exceeds(last_known)
+            });
+            match result {
+                Some(sighted) => last_known = sighted.map(|sighted| &sighted.symptoms),
+                None if position.follows_check || precedes_opening => {
+                    let before = solo[..position.moves].iter();
+                    let before = before.map(|own| (process, own.choice));
+                    missing.push(before.chain([other]).collect());
+                }
+                None => {}
+            }
+        }
+        missing
+    }
+}
+
+impl Pauses {
+    /// Returns the start of the next run of a sweep, or `None` if that is complete.
+    pub(super) fn next_order(&mut self) -> Option<Order> {
+        let sweeps = self.sweeps.values();
+        let mut missing = sweeps.flat_map(|sweep| sweep.missing_orders(&self.written));
+        let order = missing.find(|order| !self.requested.contains(order))?;
+        self.requested.push(order.clone());
+        Some(order)
+    }
+
+    /// Returns the clearest sighting of each window, with its opening.
+    pub(super) fn windows(&self) -> Vec<Sighted> {
+        let mut found = Vec::new();
+        for sweep in self.sweeps.values() {
+            let results = sweep.results(&self.written).into_iter();
+            let known = Vec::from_iter(results.filter_map(|(at, result)| Some((at, result?))));
+            let pauses = known.iter().map(|(position, sighted)| Pause {
+                follows_check: position.follows_check,
+                symptoms: sighted.map(|sighted| &sighted.symptoms),
+            });
+            for window in windows(&Vec::from_iter(pauses)) {
+                found.extend(known[window.clearest].1.map(|sighted| Sighted {
+                    opening: Some(known[window.opening].0.after),
+                    ..sighted.clone()
+                }));
+            }
+        }
+        found
+    }
+
+    /// Returns what is wrong with the runs on which [`windows`](Self::windows) is based, apart from what
+    /// may be an artifact.
+    pub(super) fn symptoms(&self) -> Vec<Symptoms> {
+        let sweeps = self.sweeps.values();
+        let results = sweeps.flat_map(|sweep| sweep.results(&self.written));
+        let sighted = results.filter_map(|(_, result)| result?);
+        let certain = sighted.filter(|sighted| !sighted.is_doubtful);
+        certain.map(|sighted| sighted.symptoms.clone()).collect()
+    }
+}
+
+impl Progress {
+    /// Records the last run, which has ended with this sighting or without any.
+    pub(super) fn add_pause(
+        &mut self,
+        run: &Execution<'_>,
+        sighted: Option<&Sighted>,
+        cache: Option<&str>,
+    ) {
+        let analysis = run.database.analysis();
+        let reach = |sql: &str| Some(analysis.as_ref()?.reach(sql));
+        let pauses = &mut self.pauses;
+        if sighted.is_some() {
+            let sent = run.events.iter().filter_map(|e| e.statement.as_ref());
+            let reaches = sent.filter_map(|statement| reach(&statement.sql));
+            pauses.written.extend(reaches.flat_map(|own| own.written));
+        }
+        for (process, member) in run.members.iter().enumerate() {
+            let own = self.moves.iter().find(|(owner, _)| *owner == process);
+            let other = self.moves.iter().find(|(owner, _)| *owner != process);
+            let sweep = pauses.sweeps.entry(Arc::clone(&member.group)).or_default();
+            sweep.starts = sweep.starts.or(own.zip(other).map(|(a, b)| [*a, *b]));
+        }
+        let first = self
+            .moves
+            .first()
+            .map(|(process, _)| &run.members[*process]);
+        let Some(sweep) = first.and_then(|member| pauses.sweeps.get_mut(&member.group)) else {
+            return;
+        };
+        let describe = |at: usize| {
+            let event = run.events.get(self.first_events[at]);
+            let event =
+                event.filter(|_| self.first_events.get(at + 1) != Some(&self.first_events[at]));
+            let sql = event.and_then(|event| Some(&*event.statement.as_ref()?.sql));
+            let mut statements = Statement::batch(sql.unwrap_or_default(), run.dialect());
+            SoloMove {
+                choice: self.moves[at].1,
+                reach: sql.and_then(reach),
+                may_be_check: may_be_check(event.and_then(|event| event.outcome.as_ref())),
+                ends_transaction: statements.any(|statement| {
+                    let control = statement.transaction_control();
+                    matches!(control, Some(TransactionControl::Commit { .. }))
+                }),
+                uses_only_cache: sql.is_some_and(|sql| uses_only_cache(run, sql, cache)),
+            }
+        };
+        match self.first_turn {
+            Some(FirstTurn::Paused(moves)) => _ = sweep.samples.insert(moves, sighted.cloned()),
+            Some(FirstTurn::Complete(moves)) if sweep.solo.is_none() => {
+                let solo = sweep.solo.insert((0..moves).map(describe).collect());
+                let reaches = solo.iter().filter_map(|own| own.reach.as_ref());
+                let written = reaches.flat_map(|reach| reach.written.iter().cloned());
+                pauses.written.extend(written);
+            }
+            Some(FirstTurn::Complete(_)) | None => {}
+        }
+    }
+}

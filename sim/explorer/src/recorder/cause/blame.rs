@@ -1,0 +1,210 @@
+//! Turns the facts of a cause into checks and acts.
+//!
+//! The check is the read that the facts name, so the explanation and the source lines of a finding
+//! cannot disagree.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
+use rowlock_model::cause::{Cause, Change, Fact, Pattern};
+use rowlock_model::sql_text::{Statement, fold, is_named};
+
+use super::accesses::{Accesses, Write};
+use super::{Effects, process, start_of};
+
+/// Returns the checks and acts of a cause, the one whose act came last first.
+pub(super) fn derive(cause: &Cause, effects: &Effects<'_>, log: &Accesses<'_>) -> Vec<Blame> {
+    let stale = cause.facts.iter().filter_map(|fact| {
+        let (read, change, is_made) = match fact {
+            Fact::Missed { read, change, .. } => (*read, change, true),
+            Fact::Preceded { read, change, .. } => (*read, change, false),
+            _ => return None,
+        };
+        let stale = StaleRead {
+            read,
+            change,
+            cause,
+            effects,
+            log,
+        };
+        Some(Blame {
+            kind: BlameKind::StaleRead,
+            check: blamed(log, stale.check(), Some(&change.table)),
+            act: blamed(log, stale.act(), None),
+            interference: is_made.then(|| change.clone()),
+        })
+    });
+    let mut all = Vec::from_iter(stale.chain(acquisitions(cause, log)));
+    if let Some(first) = all.first().cloned() {
+        all.retain(|other| *other == first || !is_mirror(&first, other, cause, log));
+    }
+    all.sort_by_key(|blame| Reverse(blame.act.event));
+    all
+}
+
+/// Returns whether `other` is only what the other process has done on its way through the same code.
+/// In a write skew, each side has a check of its own all the same.
+fn is_mirror(first: &Blame, other: &Blame, cause: &Cause, log: &Accesses<'_>) -> bool {
+    let sql = |step: usize| log.statement(step).map(|statement| &statement.sql);
+    let is_skew = cause.pattern == Some(Pattern::WriteSkew)
+        && sql(first.check.event) == sql(other.check.event);
+    let is_shared = |step: usize| {
+        log.events[step].actor == log.events[first.check.event].actor
+            && sql(step) == sql(other.check.event)
+    };
+    other.kind == BlameKind::StaleRead && !is_skew && (0..log.events.len()).any(is_shared)
+}
+
+/// Describes the statement of a step. Without a `table`, it is about the first one that it names.
+fn blamed(log: &Accesses<'_>, step: usize, table: Option<&String>) -> BlamedStatement {
+    let named = || {
+        let written = log.parsed(step).flat_map(|statement| statement.writes());
+        let mut names = written
+            .map(|write| write.table)
+            .chain(log.parsed(step).filter_map(|statement| statement.table()));
+        let name = names.next()?;
+        let known = log.tables.names().find(|known| name.matches(known));
+        Some(known.map_or(name.name, str::to_owned))
+    };
+    BlamedStatement::new(start_of(log.events, step), table.cloned().or_else(named))
+}
+
+/// Returns, for each session that waits while another waits for it, the steps in which it took its lock
+/// and asked for the next.
+fn acquisitions(cause: &Cause, log: &Accesses<'_>) -> Vec<Blame> {
+    let waits = cause.facts.iter().filter_map(|fact| match *fact {
+        Fact::Waits {
+            waiter,
+            step,
+            blocker,
+            held,
+            ..
+        } => Some((waiter, step, blocker, held)),
+        _ => None,
+    });
+    let sides = waits.clone().filter_map(|(session, step, ..)| {
+        let (.., held) = waits
+            .clone()
+            .find(|(_, _, blocker, _)| *blocker == session)?;
+        let taken = held.map(|(taken, _)| taken).or_else(|| {
+            // The lock is unknown, as for a duplicate key, so one of its writes took it.
+            let mut writes = log.earlier_writes(step).into_iter();
+            let first = writes.next().filter(|first| *first < step);
+            first.filter(|_| writes.all(|later| later == step))
+        })?;
+        Some(Blame {
+            kind: BlameKind::Deadlock,
+            check: blamed(log, taken, None),
+            act: blamed(log, step, None),
+            interference: None,
+        })
+    });
+    sides.collect()
+}
+
+/// A read that has missed a change.
+struct StaleRead<'a> {
+    read: usize,
+    change: &'a Change,
+    cause: &'a Cause,
+    effects: &'a Effects<'a>,
+    log: &'a Accesses<'a>,
+}
+
+impl StaleRead<'_> {
+    /// Returns whether the reader takes a step. The requests that one server handles at the same time
+    /// differ only in their sessions.
+    fn is_own(&self, step: usize) -> bool {
+        let [reader, writer, event] =
+            [self.read, self.change.step, step].map(|at| &self.log.events[at]);
+        if process(reader) == process(writer) {
+            event.actor == reader.actor
+        } else {
+            process(event) == process(reader)
+        }
+    }
+
+    /// Returns the first of the lookups that have missed the change and search by the same columns.
+    /// Code that loads a row several times has made its decision after the first.
+    fn check(&self) -> usize {
+        let log = self.log;
+        let is_missed = |write: &&Write<'_>| log.change(write).as_ref() == Some(self.change);
+        // The value that is written back comes from one particular read.
+        let is_lookup = self.cause.pattern != Some(Pattern::LostUpdate) && log.is_query(self.read);
+        let Some(missed) = log.writes.iter().find(is_missed).filter(|_| is_lookup) else {
+            return self.read;
+        };
+        let columns = self.searched_columns(self.read, missed.table);
+        let is_same_lookup = |step: &usize| {
+            let mut reads = log.reads.iter().filter(|read| read.step == *step);
+            log.is_query(*step)
+                && reads.any(|read| log.sees(read, missed) == Some(false))
+                && log.reflects(*step, missed) != Some(false)
+                && self.searched_columns(*step, missed.table) == columns
+        };
+        let earlier = (0..self.read).rev().filter(|step| self.is_own(*step));
+        let since_write = earlier.take_while(|step| !log.writes_to(*step, &self.change.table));
+        since_write
+            .filter(is_same_lookup)
+            .last()
+            .unwrap_or(self.read)
+    }
+
+    /// Returns the columns of a table that the condition of the query in `step` names.
+    fn searched_columns(&self, step: usize, table: u32) -> BTreeSet<String> {
+        let in_condition = |query: Statement<'_>| {
+            let end = query.tokens().len();
+            let start = (0..end).find(|at| query.is(*at, &["where"])).unwrap_or(end);
+            let end = query.find(start, &["group", "order"]).unwrap_or(end);
+            let names = query.tokens()[start..end].iter().filter_map(|t| t.name());
+            Vec::from_iter(names.map(fold))
+        };
+        let columns = self.log.tables.columns(table);
+        let names = self.log.parsed(step).flat_map(in_condition);
+        names
+            .filter(|name| columns.iter().any(|column| is_named(column, name)))
+            .collect()
+    }
+
+    /// Returns the step that has relied on the read. That is the read itself if only an answer has.
+    fn act(&self) -> usize {
+        let log = self.log;
+        let effects = self.effects;
+        let table = &self.change.table;
+        let later = (self.read + 1..log.events.len()).filter(|step| self.is_own(*step));
+        let first = |is_wanted: &dyn Fn(usize) -> bool| later.clone().find(|at| is_wanted(*at));
+        let overwrites = |step: usize| {
+            let mut facts = self.cause.facts.iter();
+            facts.any(|fact| matches!(fact, Fact::Overwrote { change, .. } if change.step == step))
+        };
+        // A program fails by itself if a second lookup no longer finds its row.
+        let fatal_lookup = || {
+            let has_failed =
+                effects.evidence.failed.as_deref() == Some(process(&log.events[self.read]));
+            let is_lookup = |step: &usize| log.is_query(*step) && log.names(*step, table);
+            later.clone().rfind(is_lookup).filter(|_| has_failed)
+        };
+        let writes_what_was_read = |step: usize| {
+            let mut read = log.tables.names().filter(|name| log.names(self.read, name));
+            read.any(|name| log.writes_to(step, name))
+        };
+        let sees_other_change = |step: usize| {
+            let mut facts = self.cause.facts.iter();
+            facts.any(|fact| matches!(fact, Fact::Saw { read, .. } if *read == step))
+        };
+        let is_write = |step: usize| log.parsed(step).any(|sent| !sent.writes().is_empty());
+        effects
+            .failure
+            .filter(|step| *step >= self.read && self.is_own(*step))
+            .or_else(|| first(&overwrites))
+            .or_else(|| first(&|step| log.writes_to(step, table)))
+            .or_else(fatal_lookup)
+            .or_else(|| first(&writes_what_was_read))
+            .or_else(|| first(&|step| effects.steps.contains(&step) && is_write(step)))
+            .or_else(|| first(&|step| effects.steps.contains(&step)))
+            .or_else(|| first(&sees_other_change))
+            .or_else(|| first(&is_write))
+            .unwrap_or(self.read)
+    }
+}

@@ -1,0 +1,160 @@
+//! Finds a counterexample for each race, by pausing each process after each of its statements.
+//!
+//! A search reports the smallest run for each finding. That run can combine several races, or have
+//! several stale reads of which only one matters. [`rowlock_oracle::windows`] tells them apart.
+
+use rowlock_model::finding::Finding;
+use rowlock_model::schedule::Choice;
+use rowlock_model::verdict::{Exploration, Violation};
+use rowlock_oracle::windows::{Pause, Symptoms, is_explained_by, may_be_check, windows};
+
+use crate::explorer::ActiveExploration;
+use crate::runtime::response_outcome;
+use crate::search::replay::ReplayResult;
+use crate::state::choices::is_work;
+use crate::state::global::PathAbort;
+
+/// The number of steps that one order may take, since a process can poll forever.
+const MAX_STEPS: usize = 500;
+
+/// A run in which a process was paused after one step.
+struct Sample {
+    follows_check: bool,
+    symptoms: Option<Symptoms>,
+    path: Vec<Choice>,
+}
+
+impl ActiveExploration {
+    /// Adds a violation for each further check that goes stale, and removes those without a check that
+    /// they explain. `tolerated` holds the findings that the caller does not want.
+    pub(super) fn separate_races(&mut self, exploration: &mut Exploration, tolerated: &[Finding]) {
+        self.switch_plans(&[]);
+        self.global.config.tolerated.clear();
+        let actors = &self.global.config.actors;
+        let has_twin = |at: usize| actors[..at].iter().any(|own| own.trie == actors[at].trie);
+        let processes = Vec::from_iter((0..actors.len()).filter(|at| !has_twin(*at)));
+        let sweeps = Vec::from_iter(processes.into_iter().filter_map(|at| self.sweep(at)));
+        let mut races = Vec::new();
+        for samples in &sweeps {
+            let pauses = samples.iter().map(|sample| Pause {
+                follows_check: sample.follows_check,
+                symptoms: sample.symptoms.as_ref(),
+            });
+            for window in windows(&Vec::from_iter(pauses)) {
+                let Sample { symptoms, path, .. } = &samples[window.clearest];
+                let is_wanted = |own: &&Symptoms| !tolerated.iter().any(|t| t.covers(&own.finding));
+                let wanted = symptoms.as_ref().filter(is_wanted);
+                races.extend(wanted.map(|symptoms| (symptoms, path, window.opening)));
+            }
+        }
+        races.sort_by_key(|(symptoms, ..)| symptoms.rank());
+        let is_blamed = |finding: &Finding| {
+            let mut known = exploration.violations();
+            known.any(|known| known.finding.as_ref() == Some(finding) && !known.blame.is_empty())
+        };
+        if matches!(races[..], [(only, ..)] if is_blamed(&only.finding)) {
+            return;
+        }
+        let mut found = Vec::new();
+        for (_, path, opening) in races {
+            let replayed = self.global.replay(&mut self.checks, path).ok();
+            let Some(mut violation) = replayed.and_then(ReplayResult::into_violation) else {
+                return;
+            };
+            self.explain(&mut violation, Some(opening));
+            found.push(violation);
+        }
+        if found.is_empty() {
+            return;
+        }
+        let samples = sweeps.iter().flatten();
+        let known = Vec::from_iter(samples.filter_map(|sample| sample.symptoms.as_ref()));
+        let is_replaced = |violation: &Violation| {
+            let mut finding = violation.finding.iter();
+            violation.blame.is_empty() && finding.any(|own| is_explained_by(own, &known))
+        };
+        let mut searched = exploration.take_violations();
+        searched.retain(|violation| !is_replaced(violation));
+        exploration.add_violations(searched.into_iter().chain(found));
+    }
+
+    /// Runs a process alone, and pauses it after each step. Returns `None` if an order cannot be judged.
+    fn sweep(&mut self, process: usize) -> Option<Vec<Sample>> {
+        let start = self.global.mark();
+        let samples = self.sample_pauses(process);
+        self.global.undo_to(start);
+        samples
+    }
+
+    fn sample_pauses(&mut self, process: usize) -> Option<Vec<Sample>> {
+        let mut samples = Vec::new();
+        let mut alone = Vec::new();
+        while let Some(choice) = self.next_choice(|owner| (owner == process).then_some(0)) {
+            if alone.len() == MAX_STEPS {
+                return None;
+            }
+            self.take(choice, &mut alone).ok()?;
+            let outcome = self.global.effects.response.as_ref().map(response_outcome);
+            let paused = self.global.mark();
+            let mut path = alone.clone();
+            let symptoms = match self.run_others_first(process, &mut path) {
+                Ok(true) => None,
+                Err(PathAbort::Violation { finding, .. }) => finding.map(|finding| Symptoms {
+                    finding,
+                    has_failed: self.global.judged_failure().is_some(),
+                }),
+                Ok(false) | Err(_) => return None,
+            };
+            self.global.undo_to(paused);
+            samples.push(Sample {
+                follows_check: may_be_check(outcome.as_ref()),
+                symptoms,
+                path,
+            });
+        }
+        Some(samples)
+    }
+
+    /// Continues a run to its end, and lets `paused` go on only when no other process can. Returns
+    /// whether it gets there.
+    fn run_others_first(
+        &mut self,
+        paused: usize,
+        path: &mut Vec<Choice>,
+    ) -> Result<bool, PathAbort> {
+        for _ in 0..MAX_STEPS {
+            match self.next_choice(|owner| Some(usize::from(owner == paused))) {
+                Some(choice) => self.take(choice, path)?,
+                None => return self.checks.check_terminal(&mut self.global).map(|_| true),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns a step of the process with the lowest `rank`, or else an advance of the clock. A process
+    /// without a rank takes no step.
+    fn next_choice(&mut self, rank: impl Fn(usize) -> Option<usize>) -> Option<Choice> {
+        let mut enabled = Vec::new();
+        let has_work = self.global.choices(&mut enabled);
+        let ranked = enabled.iter().filter_map(|choice| {
+            let key = match *choice {
+                Choice::Advance(_) if !has_work => (true, 0),
+                _ if !is_work(*choice) => return None,
+                _ => (
+                    matches!(choice, Choice::Expire(_)),
+                    rank(self.global.process_of(*choice)?)?,
+                ),
+            };
+            Some((key, *choice))
+        });
+        Some(ranked.min_by_key(|(key, _)| *key)?.1)
+    }
+
+    fn take(&mut self, choice: Choice, path: &mut Vec<Choice>) -> Result<(), PathAbort> {
+        path.push(choice);
+        let committed = self.global.db.committed_version();
+        self.global.apply(choice)?;
+        self.checks
+            .check_after_step(&mut self.global, Some(committed))
+    }
+}

@@ -1,0 +1,194 @@
+//! Tests the check and the act of a violation on programs in which both are known by construction.
+
+use std::collections::BTreeSet;
+
+use rowlock_explorer::{Explorer, Worker};
+use rowlock_model::blame::{BlameKind, BlamedStatement};
+use rowlock_model::cause::Fact;
+use rowlock_model::verdict::Violation;
+use rowlock_model::{DbError, Guarantee, Session as _};
+use rowlock_postgres::Postgres;
+
+use self::Step::{Ignore, Load, Require, RequireNone, Store};
+
+const SETUP: &str = "
+    CREATE TABLE invitation (id int PRIMARY KEY); INSERT INTO invitation VALUES (1);
+    CREATE TABLE account (id int PRIMARY KEY, n int); INSERT INTO account VALUES (1, 10), (2, 20);
+    CREATE TABLE page (id int PRIMARY KEY, n int); INSERT INTO page VALUES (1, 0);
+    CREATE TABLE person (id int PRIMARY KEY, visits int); INSERT INTO person VALUES (1, 0);
+    CREATE TABLE member (id int);
+    CREATE TABLE log (n int)";
+
+/// A statement, and what the program does with its result.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Ignore(&'static str),
+    /// It stops unless the statement finds a row.
+    Require(&'static str),
+    /// It stops if the statement finds a row.
+    RequireNone(&'static str),
+    /// It keeps the row for the last `Store` that has none yet.
+    Load(&'static str),
+    Store(&'static str),
+}
+
+impl Step {
+    fn sql(self) -> &'static str {
+        let (Ignore(sql) | Require(sql) | RequireNone(sql) | Load(sql) | Store(sql)) = self;
+        sql
+    }
+}
+
+fn with_process(explorer: Explorer, name: &str, steps: &[Step]) -> Explorer {
+    let steps = steps.to_vec();
+    explorer.process(name, move |mut worker: Worker| {
+        let steps = steps.clone();
+        async move {
+            let mut session = worker.session();
+            let mut loaded = Vec::new();
+            for step in steps {
+                let args = matches!(step, Store(_)).then(|| loaded.pop()).flatten();
+                let args: Vec<_> = args.unwrap_or_default();
+                let result = session.execute(step.sql(), &args).await?;
+                match step {
+                    Require(_) if result.affected == 0 => break,
+                    RequireNone(_) if result.affected > 0 => break,
+                    Load(_) => loaded.push(result.rows[0].to_vec()),
+                    _ => {}
+                }
+            }
+            Ok::<(), DbError>(())
+        }
+    })
+}
+
+fn database() -> Explorer {
+    let explorer = Explorer::new(Postgres::new(0)).setup(SETUP);
+    explorer.guarantee(Guarantee::NoRace).record_traces()
+}
+
+fn twins(steps: &[Step]) -> Explorer {
+    with_process(database(), "worker", steps).count(2)
+}
+
+/// The SQL of each check of a violation, with that of its act.
+type Pairs = BTreeSet<(String, String)>;
+
+fn pairs(steps: &[(Step, Step)]) -> Pairs {
+    let texts = |(check, act): &(Step, Step)| (check.sql().to_owned(), act.sql().to_owned());
+    steps.iter().map(texts).collect()
+}
+
+fn blamed(violation: &Violation) -> Pairs {
+    let sql = |blamed: &BlamedStatement| {
+        let event = &violation.schedule.events[blamed.event];
+        event.statement.as_ref().unwrap().sql.to_string()
+    };
+    let facts = &violation.trace.as_ref().unwrap().cause.facts;
+    let named = BTreeSet::from_iter(facts.iter().flat_map(Fact::steps));
+    for blame in &violation.blame {
+        let is_named = named.contains(&blame.check.event);
+        assert!(is_named || blame.kind == BlameKind::Deadlock, "{facts:?}");
+    }
+    let all = violation.blame.iter();
+    all.map(|own| (sql(&own.check), sql(&own.act))).collect()
+}
+
+fn findings(explorer: Explorer) -> Vec<Pairs> {
+    let found = explorer.run().expect("the exploration runs");
+    let mut all = Vec::from_iter(found.violations().map(blamed));
+    all.sort();
+    all
+}
+
+const FIND_INVITATION: Step = Require("SELECT id FROM invitation WHERE id = 1");
+const USE_INVITATION: Step = Ignore("DELETE FROM invitation WHERE id = 1");
+const LOG: Step = Ignore("INSERT INTO log VALUES (1)");
+const FIND_MEMBER: Step = RequireNone("SELECT id FROM member WHERE id = 1");
+const TOUCH_MEMBER: Step = RequireNone("UPDATE member SET id = 1 WHERE id = 1");
+const ADD_MEMBER: Step = Ignore("INSERT INTO member VALUES (1)");
+const LOAD_ACCOUNT: Step = Load("SELECT n FROM account WHERE id = 1");
+const STORE_ACCOUNT: Step = Store("UPDATE account SET n = $1 - 1 WHERE id = 1");
+const LOAD_PAGE: Step = Load("SELECT n FROM page WHERE id = 1");
+const STORE_PAGE: Step = Store("UPDATE page SET n = $1 + 1 WHERE id = 1");
+
+#[test]
+fn a_stale_bystander_is_blamed_at_no_position() {
+    let races: [&[Step]; 4] = [
+        &[FIND_INVITATION, LOG, USE_INVITATION],
+        &[FIND_MEMBER, ADD_MEMBER],
+        &[TOUCH_MEMBER, ADD_MEMBER],
+        &[LOAD_ACCOUNT, STORE_ACCOUNT],
+    ];
+    let bystanders = [
+        "SELECT visits FROM person",
+        "SELECT count(*) FROM log",
+        "SELECT (SELECT count(*) FROM member) + sum(n) FROM account",
+    ];
+    for race in races {
+        let expected = [pairs(&[(race[0], race[race.len() - 1])])];
+        for at in 0..=race.len() {
+            let mut steps = race.to_vec();
+            steps.splice(at..at, bystanders.map(Ignore));
+            steps.push(Ignore("UPDATE person SET visits = visits + 1"));
+            assert_eq!(findings(twins(&steps)), expected, "{steps:?}");
+            if at == 1 {
+                assert_eq!(findings(twins(&steps).keep_going()), expected, "{steps:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn each_stale_read_is_its_own_finding() {
+    let account = pairs(&[(LOAD_ACCOUNT, STORE_ACCOUNT)]);
+    let page = pairs(&[(LOAD_PAGE, STORE_PAGE)]);
+    for steps in [
+        [LOAD_ACCOUNT, STORE_ACCOUNT, LOAD_PAGE, STORE_PAGE],
+        [LOAD_ACCOUNT, LOAD_PAGE, STORE_PAGE, STORE_ACCOUNT],
+        [LOAD_PAGE, LOAD_ACCOUNT, STORE_ACCOUNT, STORE_PAGE],
+    ] {
+        let found = findings(twins(&steps).keep_going());
+        assert_eq!(found, [account.clone(), page.clone()], "{steps:?}");
+    }
+
+    let load = Load("SELECT n FROM account WHERE id = 2");
+    let store = Store("UPDATE account SET n = $1 + 1 WHERE id = 2");
+    let found = findings(twins(&[LOAD_ACCOUNT, STORE_ACCOUNT, load, store]).keep_going());
+    assert_eq!(found, [account, pairs(&[(load, store)])]);
+}
+
+#[test]
+fn the_first_of_repeated_lookups_is_the_check() {
+    let again = Require("SELECT 1 FROM invitation WHERE id = 1");
+    let found = findings(twins(&[FIND_INVITATION, again, LOG, USE_INVITATION]).keep_going());
+    assert_eq!(found, [pairs(&[(FIND_INVITATION, USE_INVITATION)])]);
+
+    // A lost update depends on the read whose value it writes back.
+    let earlier = Ignore("SELECT * FROM account WHERE id = 1");
+    let found = findings(twins(&[earlier, LOAD_ACCOUNT, STORE_ACCOUNT]).keep_going());
+    assert_eq!(found, [pairs(&[(LOAD_ACCOUNT, STORE_ACCOUNT)])]);
+}
+
+#[test]
+fn a_write_skew_and_a_deadlock_have_a_pair_for_each_side() {
+    let both = |first: &[Step], second: &[Step]| {
+        let explorer = with_process(database(), "first", first);
+        findings(with_process(explorer, "second", second).keep_going())
+    };
+    let found = both(
+        &[FIND_INVITATION, ADD_MEMBER],
+        &[FIND_MEMBER, USE_INVITATION],
+    );
+    let skew = [(FIND_INVITATION, ADD_MEMBER), (FIND_MEMBER, USE_INVITATION)];
+    assert_eq!(found, [pairs(&skew)]);
+
+    let [begin, commit] = [Ignore("BEGIN"), Ignore("COMMIT")];
+    let account = Ignore("UPDATE account SET n = n + 1 WHERE id = 1");
+    let page = Ignore("UPDATE page SET n = n + 1");
+    let found = both(
+        &[begin, account, page, commit],
+        &[begin, page, account, commit],
+    );
+    assert_eq!(found, [pairs(&[(account, page), (page, account)])]);
+}
