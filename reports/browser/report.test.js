@@ -266,14 +266,17 @@ test("the source of a program's statements", async () => {
 
 test("the findings of a scan, and the view in which one opens", async () => {
   const traffic = `for (const path of ["/buy", "/sign-up"]) await fetch(process.env.BASE_URL + path, { method: "POST" })`;
+  const options = ["--real-server", "auto", "--fixes", "always"];
   const service = ["--setup", "reports/browser/shop.sql", "--server", "node reports/browser/shop.js"];
-  const { file, url } = report("scan", ...service, "--", "node", "--input-type=module", "-e", traffic);
+  const { file, url } = report("scan", ...options, ...service, "--", "node", "--input-type=module", "-e", traffic);
   assert.ok(!readFileSync(file, "utf8").includes("k3y-that"));
   await page.goto(url);
   assert.deepEqual(await texts(".findings h2"), ["Violated (1)", "Listed without failing (1)"]);
   const routes = (await texts(".findings h3")).map((text) => text.split(", in ")[1]);
   assert.deepEqual(routes, ["POST /buy", "POST /sign-up"]);
-  assert.match((await texts(".findings dl"))[1], /advice handle the duplicate key/);
+  const [lostUpdate, errorPage] = await texts(".findings dl");
+  assert.match(lostUpdate, /fix lock .* ✓ checked$/);
+  assert.match(errorPage, /advice handle the duplicate key.* \(not checked\)$/);
   const lines = async (selector) => (await texts(selector)).map((text) => text.match(/shop\.js:(\d+)/)[1]);
   assert.deepEqual(await lines(".findings .place"), ["10", "11", "16", "18"]);
   await assertFitsPhone();

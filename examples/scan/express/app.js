@@ -39,18 +39,18 @@ async function find(db, table, id) {
 }
 
 async function signUp(db, { email }) {
-  const existing = await db.query('SELECT id FROM account WHERE email = $1', [email])
+  const existing = await db.query('SELECT id FROM account WHERE email = $1', [email]) // Race: unique violation
   if (existing.rowCount > 0) throw new Refusal(409, 'This address is taken')
   const insert = `INSERT INTO account (email) VALUES ($1)${FIXED ? ' ON CONFLICT DO NOTHING' : ''} RETURNING id`
-  const { rows } = await db.query(insert, [email]) // Race: unique violation
+  const { rows } = await db.query(insert, [email])
   if (rows.length === 0) throw new Refusal(409, 'This address is taken')
   return rows[0]
 }
 
 async function deposit(db, { id, amount }) {
-  const account = await find(db, 'account', id)
+  const account = await find(db, 'account', id) // Race: lost update
   const balance = (Number(account.balance) + Number(amount)).toFixed(2)
-  await db.query('UPDATE account SET balance = $2 WHERE id = $1', [id, balance]) // Race: lost update
+  await db.query('UPDATE account SET balance = $2 WHERE id = $1', [id, balance])
   return { balance }
 }
 
@@ -66,19 +66,19 @@ async function transfer(db, { source, target, amount }) {
 
 async function book(db, { id, accountId }) {
   const concert = await find(db, 'concert', id)
-  const booked = await db.query('SELECT count(*) FROM booking WHERE concert_id = $1', [id])
+  const booked = await db.query('SELECT count(*) FROM booking WHERE concert_id = $1', [id]) // Race: limit exceeded
   if (Number(booked.rows[0].count) >= concert.seats) throw new Refusal(409, 'Sold out')
   const insert = 'INSERT INTO booking VALUES ($1, $2, $3) ON CONFLICT DO NOTHING RETURNING id'
-  const { rows } = await db.query(insert, [randomUUID(), id, accountId]) // Race: limit exceeded
+  const { rows } = await db.query(insert, [randomUUID(), id, accountId])
   if (rows.length === 0) throw new Refusal(409, 'One seat per customer')
   return rows[0]
 }
 
 async function refund(db, { id }) {
-  const payment = await find(db, 'payment', id)
+  const payment = await find(db, 'payment', id) // Race: double refund
   if (payment.status === 'refunded') throw new Refusal(409, 'Already refunded')
   const credit = 'UPDATE account SET balance = balance + $2 WHERE id = $1'
-  await db.query(credit, [payment.account_id, payment.amount]) // Race: double refund
+  await db.query(credit, [payment.account_id, payment.amount])
   await db.query("UPDATE payment SET status = 'refunded', refunded_at = $2 WHERE id = $1", [id, new Date()])
   return { status: 'refunded' }
 }

@@ -36,12 +36,12 @@ def get_or_404(db, model, key):
 
 @app.post("/accounts", status_code=201)
 def sign_up(db: Db, email: Annotated[str, Body(embed=True)]):
-    if db.scalar(select(Account).filter_by(email=email)):
+    if db.scalar(select(Account).filter_by(email=email)):  # Race: unique violation
         raise HTTPException(409, "This address is taken")
     account = Account(email=email)
     db.add(account)
     try:
-        db.commit()  # Race: unique violation
+        db.commit()
     except IntegrityError if FIXED else ():
         raise HTTPException(409, "This address is taken") from None
     return {"id": account.id}
@@ -49,9 +49,9 @@ def sign_up(db: Db, email: Annotated[str, Body(embed=True)]):
 
 @app.post("/accounts/{account_id}/deposits")
 def deposit(db: Db, account_id: int, amount: Amount):
-    account = get_or_404(db, Account, account_id)
+    account = get_or_404(db, Account, account_id)  # Race: lost update
     account.balance += amount
-    db.commit()  # Race: lost update
+    db.commit()
     return {"balance": account.balance}
 
 
@@ -69,13 +69,13 @@ def transfer(db: Db, source: AccountId, target: AccountId, amount: Amount):
 @app.post("/concerts/{concert_id}/bookings", status_code=201)
 def book(db: Db, concert_id: int, account_id: AccountId):
     concert = get_or_404(db, Concert, concert_id)
-    booked = db.scalar(select(func.count()).where(Booking.concert_id == concert_id))
-    if booked >= concert.seats:
+    booked = select(func.count()).where(Booking.concert_id == concert_id)
+    if db.scalar(booked) >= concert.seats:  # Race: limit exceeded
         raise HTTPException(409, "Sold out")
     booking = Booking(concert_id=concert_id, account_id=account_id)
     db.add(booking)
     try:
-        db.commit()  # Race: limit exceeded
+        db.commit()
     except IntegrityError:
         raise HTTPException(409, "One seat per customer") from None
     return {"id": booking.id}
@@ -83,11 +83,11 @@ def book(db: Db, concert_id: int, account_id: AccountId):
 
 @app.post("/payments/{payment_id}/refund")
 def refund(db: Db, payment_id: uuid.UUID):
-    payment = get_or_404(db, Payment, payment_id)
+    payment = get_or_404(db, Payment, payment_id)  # Race: double refund
     if payment.status is PaymentStatus.REFUNDED:
         raise HTTPException(409, "Already refunded")
     payer = update(Account).where(Account.id == payment.account_id)
-    db.execute(payer.values(balance=Account.balance + payment.amount))  # Race: double refund
+    db.execute(payer.values(balance=Account.balance + payment.amount))
     payment.status = PaymentStatus.REFUNDED
     payment.refunded_at = datetime.now(timezone.utc)
     db.commit()

@@ -14,6 +14,7 @@ use super::{Form, STATEMENT_MIN_WIDTH, decisive_columns, statement_and_result, w
 use crate::blame::{BlameView, StatementView};
 use crate::frame::Tone;
 use crate::layout::width;
+use crate::shorten::{one_line, without_qualifiers};
 use crate::style::paint;
 use crate::terminal::RenderOptions;
 
@@ -60,6 +61,9 @@ fn statement(
 ) -> Vec<String> {
     let palette = options.palette;
     let mut frame = view.frame.clone();
+    if let Some(statement) = frame.statement.as_mut().filter(|s| s.action().is_none()) {
+        statement.sql = without_qualifiers(&one_line(&statement.sql)).into();
+    }
     let is_long = |tone, text: &str| tone == Tone::Done && width(text) > RESULT_MAX_WIDTH;
     if let Some(outcome) = frame.outcome.as_mut().filter(|o| is_long(o.tone, &o.text)) {
         let rows = outcome.text.find(" (").unwrap_or(outcome.text.len());
