@@ -194,7 +194,8 @@ def _reopen_for_reading(descriptor: int, status: os.stat_result, flags: int) -> 
 
 
 def _unnamed_file(label: str = "rowlock") -> int:
-    if sys.platform == "linux":
+    # A Python that was built for an old C library lacks it, as conda-forge's does.
+    if sys.platform == "linux" and hasattr(os, "memfd_create"):
         return os.memfd_create(label)
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())
