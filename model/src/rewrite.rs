@@ -20,6 +20,9 @@ pub struct Rewrite {
     /// The statement that starts a transaction first, unless the client has one. The transaction
     /// lasts until the client ends it, sends the statement again, or has finished its work.
     pub begin: Option<&'static str>,
+    /// Whether the transaction lasts until the client has finished its work or rolls back, even if it
+    /// commits or sends the statement again. That is the effect of an outer transaction block.
+    pub encloses: bool,
     /// A statement to run before it.
     pub before: Option<String>,
     /// The text to send in its place.
@@ -37,7 +40,12 @@ pub struct TransactionState {
     is_added: bool,
     /// Whether the last statement of that transaction has failed.
     has_failed: bool,
+    /// See [`Rewrite::encloses`].
+    encloses: bool,
 }
+
+/// A statement that takes the place of the client's `BEGIN` or `COMMIT`, and has no effect.
+const NO_OP: &str = "SAVEPOINT rowlock_fix";
 
 fn upper_words(sql: &str, dialect: Dialect) -> Vec<String> {
     let words = sql_text::words(sql, dialect).take(4);
@@ -50,8 +58,18 @@ impl TransactionState {
         self.is_explicit || self.is_manual
     }
 
+    /// Returns whether `sql` is a `COMMIT` that the server does not get.
+    fn withholds(self, sql: &str, dialect: Dialect) -> bool {
+        self.encloses && upper_words(sql, dialect) == ["COMMIT"]
+    }
+
     /// Follows the statements in `sql`.
     pub fn advance(&mut self, sql: &str, dialect: Dialect) {
+        if self.withholds(sql, dialect) {
+            self.is_explicit = false;
+            self.is_added = true;
+            return;
+        }
         for range in sql_text::statements(sql, dialect) {
             let words = upper_words(&sql[range], dialect);
             match Vec::from_iter(words.iter().map(String::as_str))[..] {
@@ -60,6 +78,7 @@ impl TransactionState {
                 ["COMMIT" | "ROLLBACK" | "END" | "ABORT", ..] => {
                     self.is_explicit = false;
                     self.is_added = false;
+                    self.encloses = false;
                 }
                 ["SET", "AUTOCOMMIT", value] | ["SET", "SESSION", "AUTOCOMMIT", value] => {
                     self.is_manual = matches!(value, "0" | "OFF" | "FALSE");
@@ -74,9 +93,10 @@ impl TransactionState {
     pub fn plan(&mut self, sql: &str, rewrite: Rewrite, dialect: Dialect) -> Plan {
         let mut next = *self;
         next.advance(sql, dialect);
+        let begin = rewrite.begin.filter(|_| !self.encloses);
         let mut plan = Plan {
             end: None,
-            begin: rewrite.begin.filter(|_| !next.is_open()),
+            begin: begin.filter(|_| !next.is_open()),
             before: rewrite.before,
             sql: rewrite.sql,
             tag: None,
@@ -90,13 +110,19 @@ impl TransactionState {
             };
             if plan.tag.is_some() {
                 // The client takes the transaction over, as if it had begun it earlier.
-                plan.sql = Some("SAVEPOINT rowlock_fix".to_owned());
+                plan.sql = Some(NO_OP.to_owned());
                 self.is_added = false;
             }
         }
-        if rewrite.begin.is_some() || next.is_open() {
+        if self.withholds(sql, dialect) {
+            plan.sql = Some(NO_OP.to_owned());
+            plan.tag = Some("COMMIT");
+        }
+        if begin.is_some() || next.is_open() {
             plan.end = self.end_added();
         }
+        // MySQL also commits when `autocommit` is turned on, which cannot be withheld.
+        self.encloses |= rewrite.encloses && !next.is_manual;
         plan
     }
 
@@ -114,6 +140,7 @@ impl TransactionState {
     /// last statement has failed, as when an exception leaves a block.
     pub fn end_added(&mut self) -> Option<&'static str> {
         std::mem::take(&mut self.is_added).then(|| {
+            self.encloses = false;
             if std::mem::take(&mut self.has_failed) {
                 "ROLLBACK"
             } else {
@@ -142,6 +169,44 @@ pub struct Plan {
     pub before: Option<String>,
     /// The text to send in place of the client's.
     pub sql: Option<String>,
-    /// The command tag that the client expects, if its `BEGIN` has been replaced.
+    /// The command tag that the client expects, if its `BEGIN` or `COMMIT` has been replaced.
     pub tag: Option<&'static str>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns what the server gets if `SELECT` is to be in a transaction.
+    fn sent(statements: &str, encloses: bool) -> String {
+        let mut state = TransactionState::default();
+        let mut all = Vec::new();
+        for sql in statements.split(' ') {
+            let rewrite = (sql == "SELECT").then(|| Rewrite {
+                begin: Some("BEGIN"),
+                encloses,
+                ..Rewrite::default()
+            });
+            let plan = state.plan(sql, rewrite.unwrap_or_default(), Dialect::Postgres);
+            all.extend(plan.end.into_iter().chain(plan.begin));
+            if plan.begin.is_some() {
+                state.begin_added();
+            }
+            all.extend(plan.sql.is_none().then_some(sql));
+            state.advance(sql, Dialect::Postgres);
+        }
+        all.extend(state.end_added());
+        all.join(" ")
+    }
+
+    #[test]
+    fn an_enclosing_transaction_outlasts_commits_and_repetitions() {
+        let nested = "SELECT BEGIN INSERT COMMIT DELETE";
+        assert_eq!(sent(nested, false), "BEGIN SELECT INSERT COMMIT DELETE");
+        assert_eq!(sent(nested, true), "BEGIN SELECT INSERT DELETE COMMIT");
+        let joined = sent("BEGIN SELECT COMMIT SELECT BEGIN DELETE COMMIT", true);
+        assert_eq!(joined, "BEGIN SELECT SELECT DELETE COMMIT");
+        let undone = sent("SELECT BEGIN ROLLBACK BEGIN COMMIT", true);
+        assert_eq!(undone, "BEGIN SELECT ROLLBACK BEGIN COMMIT");
+    }
 }

@@ -76,6 +76,7 @@ impl Connection {
         let text_of = |sql: &str| rewriter.rewrite(step, sql, &[])?.sql;
         let mut new: Option<String> = None;
         let mut args: &[Value] = &[];
+        let mut is_withheld = false;
         let statement = request.statement.clone();
         if let Some(statement) = statement.as_ref().filter(|s| s.kind == StatementKind::Sql) {
             let rewrite = rewriter.rewrite(step, &statement.sql, &statement.args);
@@ -90,13 +91,19 @@ impl Connection {
                 self.transaction.begin_added();
             }
             self.transaction.advance(&statement.sql, dialect);
+            // A named statement would keep its new text. The commit then releases the lock.
+            is_withheld = plan.tag == Some("COMMIT")
+                && matches!(request.bytes[..], [b'Q', ..] | [b'P', _, _, _, _, 0, ..]);
             // On PostgreSQL, a second `BEGIN` only causes a warning.
             new = plan
                 .sql
-                .filter(|_| plan.tag.is_none() || dialect != Dialect::Postgres);
+                .filter(|_| plan.tag.is_none() || is_withheld || dialect != Dialect::Postgres);
             args = &statement.args;
         }
         let replaced = match (dialect, request.bytes.get(4)) {
+            (Dialect::Postgres, _) if is_withheld => {
+                Some(replace_sql(&request.bytes, |_| new.clone()))
+            }
             (Dialect::Postgres, _) => Some(replace_sql(&request.bytes, text_of)),
             (_, Some(&COM_QUERY)) => {
                 let sql = new.as_deref().map(|sql| interpolate(sql, args));
