@@ -12,13 +12,14 @@ fn a_program_gets_a_lock_in_a_new_transaction() {
     let (code, text) = run(directory.path(), &options, &command);
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
     let expected = [
-        "fix: with FOR UPDATE on `SELECT n FROM counter`",
-        "in one transaction with the statements after it, the check holds",
+        "fix: add FOR UPDATE to `SELECT n FROM counter`",
+        "in one transaction with the statements after it",
+        "Checked: this race is gone in every order",
     ];
     assert_eq!(text.matches("Lost update:").count(), 1, "{text}");
     assert_reports(&(code, text), 1, &expected);
     let page = fs::read_to_string(directory.path().join("report.html")).unwrap();
-    assert!(page.contains("<h2>Checked fixes</h2>"));
+    assert!(page.contains("Checked: this race is gone"));
 }
 
 #[test]
@@ -43,7 +44,7 @@ fn no_remedy_follows_the_fix_for_a_program() {
     fs::write(directory.path().join("t.toml"), text).unwrap();
     let args = ["check", "t.toml", "--allow-programs", "--fixes", "auto"];
     let checked = rowlock(directory.path(), &args);
-    assert_reports(&checked, 1, &["fix: with a new query that locks"]);
+    assert_reports(&checked, 1, &["fix: lock the row of `team`"]);
     assert!(!checked.1.contains("remedy:"), "{}", checked.1);
 }
 
@@ -64,7 +65,7 @@ fn the_search_ends_at_its_limit_on_the_runs_of_programs() {
         &shell_command(&(draws + race)),
     );
     assert_reports(&checked, 1, &["the search for a fix reached its limit"]);
-    assert!(!checked.1.contains("fix:"), "{}", checked.1);
+    assert!(!checked.1.contains("Checked:"), "{}", checked.1);
 }
 
 #[test]

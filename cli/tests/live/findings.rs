@@ -90,6 +90,23 @@ const SKEW_BY_KEY: [&str; 4] = [
 /// `no race` would also report the orders in which the keys choose another wallet than they do serially.
 const SOME_BALANCE: &str = r#"at_end = [{ name = "empty", sql = "SELECT max(balance) FROM wallet HAVING max(balance) = 0" }]"#;
 
+/// The first and the third query go stale too, but nothing depends on them.
+const AMONG_BYSTANDERS: [&str; 6] = [
+    "SELECT balance FROM wallet WHERE id = 2",
+    "SELECT n FROM fee WHERE n = 30",
+    "SELECT count(*) FROM badge",
+    "INSERT INTO badge VALUES (7) IF s1.rows == 1",
+    "DELETE FROM fee",
+    "UPDATE wallet SET balance = balance + 1 WHERE id = 2",
+];
+
+/// The check is a write that matches no row.
+const UPDATE_OR_INSERT: [&str; 3] = [
+    "SELECT count(*) FROM badge",
+    "UPDATE badge SET owner = owner + 1 WHERE owner >= 7",
+    "INSERT INTO badge VALUES (7) IF s1.affected == 0",
+];
+
 fn explains(database: &str) -> Result<(), Failed> {
     let scenarios = [
         scenario(database, NO_RACE, &LOST_UPDATE),
@@ -97,6 +114,8 @@ fn explains(database: &str) -> Result<(), Failed> {
         scenario(database, NO_RACE, &WRITE_SKEW),
         scenario(database, r#"guarantees = ["no deadlock"]"#, &LOCK_ORDER),
         scenario(database, SOME_BALANCE, &SKEW_BY_KEY),
+        scenario(database, NO_RACE, &AMONG_BYSTANDERS),
+        scenario(database, NO_RACE, &UPDATE_OR_INSERT),
     ];
     let (lines, _) = check(&scenarios, &["--on", database], 1)?;
     let patterns = [
@@ -110,6 +129,21 @@ fn explains(database: &str) -> Result<(), Failed> {
     for (case, pattern) in lines.iter().zip(patterns) {
         assert_eq!(case["pattern"], pattern, "{case}");
         assert!(!case["explanation"].to_string().contains("fee"), "{case}");
+    }
+    let pairs = [
+        (0, LOST_UPDATE[1], "UPDATE", 1),
+        (1, CHECK_THEN_INSERT[0], "INSERT", 1),
+        (2, "SELECT id", "UPDATE", 2),
+        (3, "UPDATE", "UPDATE", 2),
+        (5, AMONG_BYSTANDERS[1], AMONG_BYSTANDERS[4], 1),
+        (6, UPDATE_OR_INSERT[1], "INSERT", 1),
+    ];
+    for (at, check, act, count) in pairs {
+        let blame = &lines[at]["blame"];
+        let sql = |role: &str| blame[0][role]["sql"].as_str().unwrap_or_default();
+        assert_eq!(blame.as_array().map(Vec::len), Some(count), "{at}: {blame}");
+        assert!(sql("check").starts_with(check), "{blame}");
+        assert!(sql("act").starts_with(act), "{blame}");
     }
     Ok(())
 }
@@ -175,7 +209,7 @@ fn fixes(database: &str) -> Result<(), Failed> {
     assert_eq!(lock["new_errors"], Value::Array(Vec::new()), "{lock}");
     let text = fixes[0]["text"].as_str().unwrap_or_default();
     assert!(
-        text.contains("violation") && !text.contains("holds"),
+        text.contains(" runs.") && !text.contains("every order"),
         "{text}"
     );
     assert!(lock["left_out"].is_null(), "{lock}");

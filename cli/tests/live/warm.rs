@@ -175,7 +175,7 @@ fn scan(path: &str, fixes: &str, expected: &[&str]) -> Result<(), Failed> {
 
 /// The request needs a login, leaves a file that refuses its repetition, and gets a fix.
 fn five_starts_suffice() -> Result<(), Failed> {
-    let expected = ["5 starts of the server", "fix: with FOR UPDATE"];
+    let expected = ["5 starts of the server", "fix: add FOR UPDATE"];
     scan("/receipted", "auto", &expected)
 }
 

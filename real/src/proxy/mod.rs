@@ -155,6 +155,17 @@ impl Proxy {
         self.database.version()
     }
 
+    /// Runs a query on the database as the last run has left it.
+    ///
+    /// # Errors
+    /// Returns the error of the connection or of the query.
+    pub fn query(&self, sql: &str) -> Result<Vec<rowlock_model::Row>, DbError> {
+        let mut session = self.database.connect_observer()?;
+        let result = session.query(sql, &[]);
+        session.close(std::time::Duration::from_secs(1));
+        Ok(result?.rows.to_vec())
+    }
+
     /// Returns the work since it was opened.
     pub fn totals(&self) -> Totals {
         self.database.totals.get()

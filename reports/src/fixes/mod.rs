@@ -1,28 +1,32 @@
-//! The changes that were found to remove a violation, as text and JSON.
+//! The fix for a finding, or the advice that takes its place, as text and JSON.
 
 mod spelling;
+mod words;
 
 use anstyle::Style;
+use rowlock_model::sql_text::Verb;
 use rowlock_model::{ErrorClass, Isolation};
 use serde::Serialize;
 
 pub use rowlock_model::call_stack::Orm;
 
 use crate::json::{CaseKeys, SCHEMA, line};
-use crate::layout::{pluralize, wrap};
-use crate::shorten::{one_line, shorten};
+use crate::layout::wrap;
 use crate::style::paint;
 use crate::terminal::{Case, RenderOptions};
 
-/// The width to which a statement is shortened where it names a place.
-const STATEMENT_WIDTH: usize = 60;
-
-/// The result of trying the usual remedies on a finding.
+/// What is to be done about a finding.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Fixes {
-    /// The changes with which the check holds: first those that raise no new error, and among equals
-    /// the smallest first.
+    /// The change that has passed its trial. There is at most one, except that a scan keeps another in
+    /// reserve for an index until its last test has ended.
     pub found: Vec<Fix>,
+    /// What needs protection. It is shown only if no change was found.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unchecked: Option<Unchecked>,
+    /// Why a unique index that had passed its trial was withdrawn.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub objection: Option<Objection>,
     /// The number of changes that were searched.
     pub tried: u32,
     /// Whether a limit has kept some change from being searched completely.
@@ -87,6 +91,9 @@ pub enum Change {
     UniqueIndex {
         /// The statement that creates it.
         sql: String,
+        /// What it demands.
+        #[serde(skip)]
+        uniqueness: Uniqueness,
     },
     /// All sessions get another default isolation level.
     Isolation {
@@ -95,179 +102,162 @@ pub enum Change {
     },
 }
 
-/// A statement that a [`Fix`] changes.
+/// The demand of a unique index: no two rows that pass its filters are equal in all its columns.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Uniqueness {
+    /// The name of the table.
+    pub table: String,
+    /// The names of the columns, in lowercase.
+    pub columns: Vec<String>,
+    /// The conditions of a partial index.
+    pub filters: Vec<Filter>,
+    /// Whether a column is passed to `lower` or `upper`.
+    pub has_expression: bool,
+}
+
+/// A condition of a partial index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Filter {
+    /// The name of the column that it tests, in lowercase.
+    pub column: String,
+    /// The values that pass, as text without quotes. `None` stands for `IS NULL`.
+    pub values: Option<Vec<String>>,
+    /// Whether `NOT` precedes it.
+    pub is_negated: bool,
+}
+
+/// The reason why a scan cannot offer a unique index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Objection {
+    /// The rows of a test violate it.
+    Duplicates,
+    /// A request inserts into the table without having searched it by those columns.
+    InsertWithoutCheck,
+    /// The rows of some tests were not recorded.
+    UnknownRows,
+}
+
+/// Advice that follows from the check and the act of a finding, but has not been tried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ChangedStatement {
+pub struct Unchecked {
+    /// What the code must achieve.
+    pub need: Need,
+    /// The table of the check, if it is known.
+    pub table: Option<String>,
+    /// The check.
+    pub check: Sender,
+    /// The act.
+    pub act: Sender,
+}
+
+/// The kinds of [`Unchecked`] advice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Need {
+    /// A unique index already rejects the act, and the code must expect that.
+    HandleDuplicate,
+    /// The act has a key that it computed from the check, and must be repeated if that is taken.
+    RetryDuplicate,
+    /// The rows of the check must not change until the act.
+    KeepRows,
+    /// No row that the check would find may be added until the act.
+    KeepAbsent,
+    /// The check reads a session or a cache, and must become atomic with the act.
+    SharedRow,
+    /// The locks of a deadlock must be taken in one order.
+    LockOrder,
+}
+
+/// A statement, and the code that sends it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Sender {
     /// The name of the process that sends it in the counterexample.
     pub process: String,
     /// The name of its step, in a scenario file.
     pub step: Option<String>,
-    /// The places in the program that send it in the counterexample, each as `path:line`.
+    /// The places in the program that send it in the counterexample, each as `path:line`. The first
+    /// is the one that is blamed.
     pub locations: Vec<String>,
     /// The ORM through which the program sends it, if its call stack shows one.
     pub orm: Option<Orm>,
+    /// Its command.
+    #[serde(skip)]
+    pub verb: Verb,
+    /// Its text, as written in a scenario file or sent by a program.
+    pub sql: String,
+}
+
+/// A statement that a [`Fix`] changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ChangedStatement {
+    /// The statement before the change.
+    #[serde(flatten)]
+    pub sender: Sender,
     /// Whether it is a query for rows, as opposed to an aggregate or a write.
     #[serde(skip)]
     pub is_row_query: bool,
-    /// Its text, as written in a scenario file or sent by a program.
-    pub sql: String,
     /// Its new text, if that differs.
     pub new_sql: Option<String>,
     /// A statement to run before it.
     pub before: Option<String>,
     /// Whether it needs a new transaction, which includes the statements that follow it.
     pub adds_transaction: bool,
+    /// Whether that transaction also includes the transactions that follow it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub joins_transactions: bool,
+    /// The function that sends it, if that is not the one which acts and it needs a new transaction.
+    /// Other callers of that function may have none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub getter: Option<String>,
 }
 
-/// The description of a [`Fix`].
+/// The description of a [`Fix`] or of [`Unchecked`] advice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advice {
-    /// Whether the change is enough, as opposed to needing a retry or a handler.
+    /// Whether it is a checked change that needs neither a retry nor a handler.
     pub is_fix: bool,
-    /// One sentence without a final period, which starts in lowercase.
+    /// Whether the case was searched again with the change.
+    pub is_checked: bool,
+    /// A few words in the imperative that name no place, such as `add a unique index`.
+    pub summary: String,
+    /// One sentence in the imperative without a final period, which starts in lowercase.
     pub sentence: String,
-    /// The SQL to use, and its spelling in ORMs.
+    /// The SQL to use, its spelling in ORMs, and hints.
     pub details: Vec<String>,
+    /// A full sentence that begins with `Checked` or `Not checked`.
+    pub evidence: String,
 }
 
 impl Advice {
     /// Returns the word that precedes the sentence.
     pub fn label(&self) -> &'static str {
-        if self.is_fix { "fix" } else { "remedy" }
-    }
-}
-
-impl ChangedStatement {
-    fn name(&self) -> String {
-        match &self.step {
-            Some(step) => format!("step `{step}` of `{}`", self.process),
-            None if self.locations.is_empty() => {
-                format!("`{}`", shorten(&self.sql, STATEMENT_WIDTH))
-            }
-            // A line can send several statements.
-            None => format!(
-                "`{}` at {}",
-                shorten(&self.sql, STATEMENT_WIDTH),
-                self.locations.join(" and ")
-            ),
-        }
-    }
-}
-
-impl Fix {
-    fn adds_transaction(&self) -> bool {
-        self.statements.iter().any(|s| s.adds_transaction)
-    }
-
-    fn condition(&self) -> String {
-        let names = Vec::from_iter(self.statements.iter().map(ChangedStatement::name));
-        let place = names.join(" and ");
-        let mut change = match &self.change {
-            Change::Lock { clause } => format!("with {clause} on {place}"),
-            Change::BeginImmediate { .. } if self.adds_transaction() => {
-                format!("with BEGIN IMMEDIATE before {place}")
-            }
-            Change::BeginImmediate { .. } => format!("with BEGIN IMMEDIATE in place of {place}"),
-            Change::ParentLock { table } => {
-                format!("with a new query that locks the row of `{table}` before {place}")
-            }
-            Change::Order { column } => format!("with ORDER BY {column} in {place}"),
-            Change::UniqueIndex { .. } => "with a unique index".to_owned(),
-            Change::Isolation { level } => {
-                let level = level.name().to_uppercase();
-                format!("with every transaction at {level}")
-            }
-        };
-        if self.adds_transaction() {
-            change += ", in one transaction with the statements after it";
-        }
-        if let Change::BeginImmediate { connect: Some(sql) } = &self.change {
-            change += &format!(", and `{sql}` on every connection");
-        }
-        change
-    }
-
-    /// Describes the change. `orms` applies unless the call stacks of its statements are known.
-    pub fn advice(&self, orms: &[Orm]) -> Advice {
-        let duty = |(code, class): &(String, ErrorClass)| match class {
-            ErrorClass::Unique => format!("handle error {code} (duplicate key)"),
-            ErrorClass::Deadlock => format!("retry after error {code} (deadlock)"),
-            ErrorClass::Serialization => {
-                format!("retry after error {code} (serialization failure)")
-            }
-            _ => format!("retry after error {code} (lock not available)"),
-        };
-        let duties = Vec::from_iter(self.new_errors.iter().map(duty)).join(" and ");
-        let condition = self.condition();
-        let states = pluralize(self.states, "state");
-        let result = match self.runs {
-            Some(runs) if self.is_bounded => format!(
-                "this race is gone from every order that interrupts one request once ({})",
-                pluralize(runs, "run")
-            ),
-            Some(runs) => format!("there is no violation in {}", pluralize(runs, "run")),
-            None if duties.is_empty() => format!("the check holds ({states})"),
-            None => format!("the data is safe ({states})"),
-        };
-        let mut details = match &self.change {
-            Change::UniqueIndex { sql } => vec![sql.clone()],
-            Change::ParentLock { .. } | Change::Order { .. } => self
-                .statements
-                .iter()
-                .filter_map(|s| s.before.as_ref().or(s.new_sql.as_ref()))
-                .map(|sql| one_line(sql))
-                .collect(),
-            _ => Vec::new(),
-        };
-        details.dedup();
-        details.extend(spelling::line(self, orms));
-        let caveat = self
-            .left_out
-            .as_ref()
-            .map_or_else(String::new, |text| format!("; {text}"));
-        Advice {
-            is_fix: duties.is_empty(),
-            sentence: if duties.is_empty() {
-                format!("{condition}, {result}{caveat}")
-            } else {
-                format!("{condition}, {result}, but the code must {duties}{caveat}")
-            },
-            details,
+        match (self.is_checked, self.is_fix) {
+            (true, true) => "fix",
+            (true, false) => "remedy",
+            (false, _) => "advice",
         }
     }
 }
 
 impl Fixes {
-    /// Describes each change that was found.
-    pub fn advice(&self) -> Vec<Advice> {
-        self.found
-            .iter()
-            .map(|fix| fix.advice(&self.orms))
-            .collect()
-    }
-
-    /// Returns a sentence that says that no fix was found, if any change was tried in vain.
-    pub fn shortfall(&self) -> Option<String> {
-        let has_fix = self.found.iter().any(|fix| fix.new_errors.is_empty());
-        let tried = pluralize(self.tried.into(), "change");
-        if has_fix {
-            None
-        } else if self.is_cut_short && self.is_out_of_time {
-            Some(format!(
-                "the time limit ended the search for a fix after trying {tried}"
-            ))
-        } else if self.is_cut_short {
-            Some(format!(
-                "the search for a fix reached its limit after trying {tried}"
-            ))
-        } else if self.found.is_empty() && self.tried > 0 {
-            Some(format!("no fix found after trying {tried}"))
-        } else {
-            None
+    /// Describes the change that was found, or else what needs protection.
+    pub fn advice(&self) -> Option<Advice> {
+        if let Some(fix) = self.found.first() {
+            return Some(fix.advice(&self.orms));
         }
+        let obstacle = self.obstacle().map(|text| format!(": {text}"));
+        let evidence = format!("Not checked{}.", obstacle.unwrap_or_default());
+        Some(self.unchecked.as_ref()?.advice(evidence))
     }
 
-    /// Renders the changes for a terminal. Each line ends with a newline.
+    /// Returns a clause that says why no fix was found, if there is no [advice](Self::advice) to say so.
+    pub fn shortfall(&self) -> Option<String> {
+        let has_advice = !self.found.is_empty() || self.unchecked.is_some();
+        self.obstacle().filter(|_| !has_advice).map(str::to_owned)
+    }
+
+    /// Renders the advice for a terminal. Each line ends with a newline.
     pub fn text(&self, options: &RenderOptions) -> String {
         let palette = &options.palette;
         let mut out = String::new();
@@ -276,25 +266,22 @@ impl Fixes {
                 out += &format!("{:indent$}{}\n", "", paint(style, &line));
             }
         };
-        for advice in self.advice() {
+        if let Some(advice) = self.advice() {
             let style = if advice.is_fix {
                 palette.good
             } else {
                 palette.warn
             };
-            add(
-                &format!("{}: {}", advice.label(), advice.sentence),
-                0,
-                style,
-            );
-            advice
-                .details
-                .iter()
-                .for_each(|detail| add(detail, 2, Style::new()));
+            let sentence = format!("{}: {}", advice.label(), advice.sentence);
+            add(&sentence, 0, style);
+            for detail in &advice.details {
+                add(detail, 2, Style::new());
+            }
+            add(&advice.evidence, 2, palette.dim);
         }
-        self.shortfall()
-            .iter()
-            .for_each(|text| add(text, 0, palette.dim));
+        if let Some(text) = self.shortfall() {
+            add(&text, 0, palette.dim);
+        }
         out
     }
 

@@ -125,11 +125,30 @@ fn isolation(orm: Orm, level: Isolation) -> String {
     }
 }
 
+/// Returns one line on how to catch a duplicate key.
+pub(super) fn duplicate(orm: Orm) -> String {
+    let text = match orm {
+        Orm::Django => "catch IntegrityError around transaction.atomic(), or use get_or_create()",
+        Orm::SqlAlchemy => "catch IntegrityError around session.begin_nested()",
+        Orm::Sequelize => "catch UniqueConstraintError, or use findOrCreate()",
+        Orm::TypeOrm => "catch QueryFailedError, and test its driverError.code",
+        Orm::Drizzle => "use .onConflictDoNothing(), or .ignore() on MySQL, and test the result",
+        Orm::Knex => "use .onConflict().ignore(), and test the result",
+        Orm::MikroOrm => "catch UniqueConstraintViolationException",
+        Orm::Prisma => "catch the error with the code P2002",
+    };
+    format!("{}: {text}", spelling(orm).name)
+}
+
 /// Returns one line with the edit in the ORM of a fix. If there may be several ORMs, the line has
 /// only the essential part for each. Raw SQL needs no line.
 pub(super) fn line(fix: &Fix, orms: &[Orm]) -> Option<String> {
-    let orms = if fix.statements.iter().any(|s| !s.locations.is_empty()) {
-        BTreeSet::from_iter(fix.statements.iter().filter_map(|s| s.orm))
+    let orms = if fix
+        .statements
+        .iter()
+        .any(|s| !s.sender.locations.is_empty())
+    {
+        BTreeSet::from_iter(fix.statements.iter().filter_map(|s| s.sender.orm))
     } else {
         BTreeSet::from_iter(orms.iter().copied())
     };
@@ -159,6 +178,18 @@ fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
         Change::Order { column } => spelling
             .order
             .replace("COLUMN", column.trim_matches(['"', '`'])),
+        Change::UniqueIndex { uniqueness, .. }
+            if uniqueness.has_expression || !uniqueness.filters.is_empty() =>
+        {
+            match orm {
+                Orm::Django => {
+                    "UniqueConstraint(expressions or fields, condition=Q(...), name=...)"
+                }
+                _ if is_in_full => "run this statement in a migration",
+                _ => return None,
+            }
+            .to_owned()
+        }
         Change::UniqueIndex { .. } if is_in_full => format!("{}, and migrate", spelling.unique),
         Change::UniqueIndex { .. } => spelling.unique.to_owned(),
         Change::Isolation { level } => isolation(orm, *level),

@@ -640,8 +640,6 @@ fn a_report_with_fixes_has_at_most_40_lines_and_keeps_the_decisive_assignment() 
     let mut report = check(&scenario, &scenario.cases[0], &options);
     report.replay_hint = Some("rowlock replay test.schedule".into());
     let fixes = report.fixes.as_mut().unwrap();
-    // At most two are printed.
-    fixes.found = vec![fixes.found[0].clone(); 2];
     fixes.orms = vec![Orm::Sequelize];
     let Some(result) = &mut report.result else {
         panic!("no verdict");

@@ -25,8 +25,8 @@ fn step(keys: &[(&str, &str)]) -> Table {
 
 /// Returns the `[[variant.step]]` tables that change one statement.
 fn edits(case: &Case, change: &Change, statement: &ChangedStatement) -> Vec<Table> {
-    let group = &*statement.process;
-    let name = statement.step.as_deref().unwrap();
+    let group = &*statement.sender.process;
+    let name = statement.sender.step.as_deref().unwrap();
     let process = case.processes.iter().find(|p| *p.group == *group).unwrap();
     let at = process
         .steps()
@@ -57,10 +57,17 @@ fn edits(case: &Case, change: &Change, statement: &ChangedStatement) -> Vec<Tabl
             let is_begin = |sql: &str| matches!(sql.trim(), "BEGIN" | "START TRANSACTION");
             matches!(&step.action, StepAction::Sql(bound) if is_begin(&bound.sql))
         });
-        if let Some(begins) = begins.filter(|step| step.session == own.session) {
+        let joined = later.iter().filter(|step| {
+            let is_boundary = |sql: &str| matches!(sql.trim(), "BEGIN" | "COMMIT");
+            statement.joins_transactions
+                && matches!(&step.action, StepAction::Sql(bound) if is_boundary(&bound.sql))
+        });
+        let mut dropped = Vec::from_iter(begins.into_iter().chain(joined));
+        dropped.dedup_by_key(|step| &step.name);
+        for dropped in dropped.iter().filter(|step| step.session == own.session) {
             edits.push(step(&[
                 ("process", group),
-                ("name", &begins.name),
+                ("name", &dropped.name),
                 ("app", "continues"),
             ]));
         }
@@ -95,7 +102,7 @@ fn with_fix(scenario: &Scenario, case: &Case, fix: &Fix) -> String {
     }
     variant.insert("name".into(), "with the fix".into());
     match &fix.change {
-        Change::UniqueIndex { sql } => {
+        Change::UniqueIndex { sql, .. } => {
             let setup = case
                 .setup
                 .as_ref()
@@ -163,12 +170,17 @@ fn checked_fixes(scenario: &Scenario, case: &Case) -> (Fixes, Vec<String>) {
 
 /// Returns the fixes for two workers that run `steps`.
 fn fixes(database: &str, check: &str, steps: &str) -> Fixes {
+    fixes_with(database, "", check, steps)
+}
+
+/// Like [`fixes`], with `more` statements at the end of the setup.
+fn fixes_with(database: &str, more: &str, check: &str, steps: &str) -> Fixes {
     let text = format!(
         r#"title = "t"
         databases = ["{database}"]
         setup = """CREATE TABLE team (id int PRIMARY KEY, size int);
         CREATE TABLE member (team_id int, name varchar(9));
-        INSERT INTO team VALUES (1, 0), (2, 0)"""
+        INSERT INTO team VALUES (1, 0), (2, 0); {more}"""
         {check}
         process = [{{ name = "w", count = 2, step = [{steps}] }}]"#
     );
@@ -178,17 +190,16 @@ fn fixes(database: &str, check: &str, steps: &str) -> Fixes {
     fixes
 }
 
-/// Returns the advice for those fixes, without the numbers of states.
-fn advice(database: &str, check: &str, steps: &str) -> Vec<String> {
-    let fixes = fixes(database, check, steps);
-    let line = |fix: &Fix| {
-        let advice = fix.advice(&[]);
-        let sentence = advice
-            .sentence
-            .replace(&format!(" ({} states)", fix.states), "");
-        format!("{}: {sentence} {:?}", advice.label(), advice.details)
-    };
-    fixes.found.iter().map(line).collect()
+/// Returns the advice on one line, with its details if it is checked.
+fn words(fixes: &Fixes) -> String {
+    let advice = fixes.advice().unwrap();
+    let details = advice.details.iter().filter(|_| advice.is_checked);
+    let details = String::from_iter(details.map(|detail| format!(" [{detail}]")));
+    format!("{}: {}{details}", advice.label(), advice.sentence)
+}
+
+fn advice(database: &str, check: &str, steps: &str) -> String {
+    words(&fixes(database, check, steps))
 }
 
 const NO_RACE: &str = "guarantees = ['no race', 'no deadlock']";
@@ -200,18 +211,11 @@ fn a_lost_update_gets_a_lock_and_a_transaction_if_it_has_none() {
     let steps = format!("{{ sql = 'BEGIN' }}, {INCREMENT}, {{ sql = 'COMMIT' }}");
     assert_eq!(
         advice("postgres", NO_RACE, &steps),
-        [
-            "fix: with FOR UPDATE on step `read` of `w`, the check holds []",
-            "remedy: with every transaction at REPEATABLE READ, the data is safe, but the code \
-             must retry after error 40001 (serialization failure) []"
-        ]
+        "fix: add FOR UPDATE to step `read` of `w`"
     );
     assert_eq!(
         advice("mysql", NO_RACE, INCREMENT),
-        [
-            "fix: with FOR UPDATE on step `read` of `w`, in one transaction with the statements \
-          after it, the check holds []"
-        ]
+        "fix: add FOR UPDATE to step `read` of `w`, in one transaction with the statements after it"
     );
 }
 
@@ -220,10 +224,8 @@ fn sqlite_gets_an_immediate_transaction_and_a_timeout() {
     let sum = "at_end = [{ name = 'sum', sql = 'SELECT 1 FROM team WHERE size = 1' }]";
     assert_eq!(
         advice("sqlite", sum, INCREMENT),
-        [
-            "fix: with BEGIN IMMEDIATE before step `read` of `w`, in one transaction with the \
-          statements after it, and `PRAGMA busy_timeout = 5000` on every connection, the check holds []"
-        ]
+        "fix: send BEGIN IMMEDIATE before step `read` of `w`, in one transaction with the statements \
+         after it, and `PRAGMA busy_timeout = 5000` on every connection"
     );
 }
 
@@ -232,40 +234,104 @@ fn a_later_transaction_is_extended_to_the_read() {
     let steps = INCREMENT.replace("},", "}, { sql = 'BEGIN' },") + ", { sql = 'COMMIT' }";
     let found = advice("mysql", NO_RACE, &steps);
     assert!(
-        found[0].starts_with("fix: with FOR UPDATE on step `read`"),
-        "{found:?}"
+        found.starts_with("fix: add FOR UPDATE to step `read`"),
+        "{found}"
+    );
+}
+
+#[test]
+fn a_lock_outlasts_a_transaction_between_the_check_and_the_act() {
+    let log =
+        "}, { sql = 'BEGIN' }, { sql = 'INSERT INTO member VALUES (1)' }, { sql = 'COMMIT' },";
+    assert_eq!(
+        advice("postgres", NO_RACE, &INCREMENT.replace("},", log)),
+        "fix: add FOR UPDATE to step `read` of `w`, in one outer transaction around all the \
+         statements after it"
     );
 }
 
 const JOIN: &str = "{ name = 'count', sql = 'SELECT count(*) AS n FROM member WHERE team_id = 1' },
     { name = 'add', when = 'count.n < LIMIT', sql = 'INSERT INTO member VALUES (1, NULL)' }";
+const PARENT_LOCK: &str = "fix: lock the row of `team` before step `count` of `w`, in one \
+    transaction with the statements after it [SELECT 1 FROM team WHERE id = 1 FOR UPDATE]";
 
 #[test]
-fn check_then_insert_gets_a_lock_on_the_parent_and_an_index() {
+fn a_count_gets_a_lock_on_the_parent_and_no_index() {
     assert_eq!(
         advice("postgres", NO_RACE, &JOIN.replace("LIMIT", "1")),
-        [
-            "fix: with a new query that locks the row of `team` before step `count` of `w`, in one \
-             transaction with the statements after it, the check holds \
-             [\"SELECT 1 FROM team WHERE id = 1 FOR UPDATE\"]",
-            "remedy: with a unique index, the data is safe, but the code must handle error 23505 \
-             (duplicate key) [\"CREATE UNIQUE INDEX member_team_id_unique ON member (team_id)\"]"
-        ]
+        PARENT_LOCK
     );
 }
 
 #[test]
-fn only_the_rows_of_the_cause_and_their_parent_are_locked() {
-    let first = |join: &str| {
-        let steps =
-            format!("{{ name = 'team', sql = 'SELECT size FROM team WHERE id = 1' }}, {join}");
-        let steps = format!("{{ sql = 'BEGIN' }}, {steps}, {{ sql = 'COMMIT' }}");
-        advice("postgres", NO_RACE, &steps.replace("LIMIT", "1")).remove(0)
+fn a_foreign_key_decides_which_row_is_the_parent() {
+    let club = "CREATE TABLE club (code int PRIMARY KEY); INSERT INTO club VALUES (1);
+        ALTER TABLE member ADD FOREIGN KEY (team_id) REFERENCES club (code)";
+    for database in ["postgres", "mysql"] {
+        let found = words(&fixes_with(
+            database,
+            club,
+            NO_RACE,
+            &JOIN.replace("LIMIT", "1"),
+        ));
+        assert!(
+            found.ends_with("[SELECT 1 FROM club WHERE code = 1 FOR UPDATE]"),
+            "{found}"
+        );
+    }
+}
+
+#[test]
+fn only_a_row_that_the_check_determines_is_locked() {
+    // A lock on the team would hold, but the count has nothing to do with that team.
+    let count = JOIN.replace(" WHERE team_id = 1", "").replace("LIMIT", "1");
+    let steps = format!("{{ sql = 'SELECT size FROM team WHERE id = 1' }}, {count}");
+    assert_eq!(
+        advice("postgres", NO_RACE, &steps),
+        "advice: keep matching rows from being added to `member` between step `count` of `w` and \
+         step `add` of `w`"
+    );
+    let steps = format!("{{ sql = 'BEGIN' }}, {steps}, {{ sql = 'COMMIT' }}");
+    assert_eq!(
+        advice("postgres", NO_RACE, &steps),
+        "remedy: run every transaction at SERIALIZABLE, and retry after error 40001 (serialization \
+         failure)"
+    );
+}
+
+const SIGN_UP: &str =
+    "{ name = 'find', sql = 'SELECT 1 FROM member WHERE team_id = 1 AND CONDITION' },
+    { name = 'add', when = 'find.rows == 0', sql = 'INSERT INTO member VALUES (1, NULL)' }";
+
+#[test]
+fn an_index_covers_the_whole_condition_or_is_not_offered() {
+    let found = |condition| {
+        advice(
+            "postgres",
+            NO_RACE,
+            &SIGN_UP.replace("CONDITION", condition),
+        )
     };
-    assert!(first(JOIN).starts_with("fix: with FOR UPDATE on step `team`"));
-    // The same lock would hold here, but the count has nothing to do with that team.
-    let found = first(&JOIN.replace(" WHERE team_id = 1", ""));
-    assert!(found.starts_with("remedy: with every"), "{found}");
+    assert_eq!(
+        found("name IS NULL"),
+        "remedy: add a unique index, and handle error 23505 (duplicate key) [CREATE UNIQUE INDEX \
+         member_team_id_unique ON member (team_id) WHERE name IS NULL]"
+    );
+    let found = found("(name IS NULL OR team_id > 5)");
+    assert!(found.starts_with("fix: lock the row of `team`"), "{found}");
+}
+
+#[test]
+fn a_duplicate_key_with_the_right_rows_gets_only_advice() {
+    let index = "CREATE UNIQUE INDEX one ON member (team_id)";
+    let fixes = fixes_with(
+        "postgres",
+        index,
+        NO_RACE,
+        &SIGN_UP.replace("CONDITION", "true"),
+    );
+    assert_eq!(fixes.tried, 0);
+    assert!(words(&fixes).starts_with("advice: handle the duplicate key from step `add`"));
 }
 
 #[test]
@@ -275,7 +341,7 @@ fn a_change_is_spelled_in_the_orm_that_sent_its_statement() {
         .remove(0);
     let hints = |fix: &Fix| fix.advice(&[Orm::Django, Orm::Knex]).details.split_off(1);
     assert_eq!(hints(&fix), [""; 0]);
-    fix.statements[0].orm = Some(Orm::Django);
+    fix.statements[0].sender.orm = Some(Orm::Django);
     assert_eq!(
         hints(&fix),
         [
@@ -284,7 +350,7 @@ fn a_change_is_spelled_in_the_orm_that_sent_its_statement() {
         ]
     );
     let mut without_stack = fix.clone();
-    without_stack.statements[0].locations.clear();
+    without_stack.statements[0].sender.locations.clear();
     assert_eq!(
         hints(&without_stack),
         ["Django: .select_for_update(); Knex: .forUpdate()"]
@@ -299,7 +365,7 @@ fn a_change_is_spelled_in_the_orm_that_sent_its_statement() {
 fn nothing_is_tried_if_the_serial_outcomes_are_unknown() {
     // The serial runs stop at this violation.
     let never = r#"never = [{ name = 'n', event = "step.name == 'read'", at_most = 1 }]"#;
-    assert_eq!(fixes("postgres", never, INCREMENT), Fixes::default());
+    assert_eq!(fixes("postgres", never, INCREMENT).tried, 0);
 }
 
 #[test]
@@ -307,15 +373,9 @@ fn processes_that_cannot_run_in_turn_get_a_lock_but_no_index() {
     let steps = r#"{ when = "process == 'w-1'", signal = 'a' }, { when = "process == 'w-2'", signal = 'b' },
         { when = "process == 'w-1'", wait_for = 'b' }, { when = "process == 'w-2'", wait_for = 'a' },"#;
     let never = "never = [{ name = 'n', sql = 'SELECT 1 FROM member HAVING count(*) > 1' }]";
-    let found = advice(
-        "postgres",
-        never,
-        &(steps.to_owned() + &JOIN.replace("LIMIT", "1")),
-    );
-    assert!(
-        found.len() == 1 && found[0].starts_with("fix: with a new query that locks"),
-        "{found:?}"
-    );
+    let steps = steps.to_owned() + &SIGN_UP.replace("CONDITION", "name IS NULL");
+    let found = advice("postgres", never, &steps);
+    assert!(found.starts_with("fix: lock the row of `team`"), "{found}");
 }
 
 #[test]
@@ -335,16 +395,23 @@ fn the_finding_is_reported_before_its_fixes() {
 }
 
 #[test]
+fn an_index_that_the_setup_violates_is_not_offered() {
+    let rows = "INSERT INTO member VALUES (2, NULL), (2, NULL)";
+    let steps = SIGN_UP.replace("CONDITION", "name IS NULL");
+    let found = words(&fixes_with("postgres", rows, NO_RACE, &steps));
+    assert!(found.starts_with("fix: lock the row of `team`"), "{found}");
+}
+
+#[test]
 fn an_index_that_changes_a_serial_outcome_is_not_offered() {
-    // One after the other, both workers insert a row. The index would hide the wrong sum.
-    let steps = JOIN.replace("LIMIT", "2").replace("NULL", ":count.n");
+    // One after the other, the second worker also inserts a row, with another name.
+    let steps = r#"{ name = 'find', sql = 'SELECT 1 FROM member WHERE team_id = 1' },
+        { when = 'find.rows == 0', sql = "INSERT INTO member VALUES (1, 'first')" },
+        { when = 'find.rows > 0', sql = "INSERT INTO member VALUES (1, 'second')" }"#;
     let never =
         "never = [{ name = 'n', sql = 'SELECT 1 FROM member GROUP BY name HAVING count(*) > 1' }]";
-    let found = advice("postgres", never, &steps);
-    assert!(
-        found.len() == 1 && found[0].starts_with("fix: with a new query that locks"),
-        "{found:?}"
-    );
+    let found = advice("postgres", never, steps);
+    assert!(found.starts_with("fix: lock the row of `team`"), "{found}");
 }
 
 #[test]
@@ -353,7 +420,7 @@ fn a_deadlock_within_one_statement_gets_an_order() {
         { name = 'down', when = \"process == 'w-2'\", sql = 'SELECT id FROM team ORDER BY id DESC FOR UPDATE' }";
     let found = advice("postgres", NO_RACE, steps);
     assert!(
-        found[0].starts_with("fix: with ORDER BY id in step `down`"),
+        found.starts_with("fix: add ORDER BY id to ") && found.contains("step `down`"),
         "{found:?}"
     );
 }

@@ -137,13 +137,17 @@ impl<'a> Checker<'a> {
             let others = result.exploration.iter().flat_map(|found| &found.others);
             others.chain(&result.accepted)
         });
-        let others = Vec::from_iter(others.filter_map(|other| other.finding.clone()));
+        let others = Vec::from_iter(others.cloned());
+        let surroundings = super::fixes::Surroundings {
+            others: &others,
+            recorded_input: None,
+        };
         // The fixes come last, because everything else is printed before they are searched for.
         let result = self
             .add_all_pinned(selected, elapsed, report)
             .and_then(|()| {
                 let spent = elapsed + start.elapsed();
-                self.add_fixes(backend, selected, &others, options, spent, report)
+                self.add_fixes(backend, selected, surroundings, options, spent, report)
             });
         if let Err(failure) = result {
             add_failure(report, failure);

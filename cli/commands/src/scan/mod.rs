@@ -16,6 +16,7 @@ mod race;
 mod record;
 mod shape;
 mod state;
+mod tables;
 mod warm;
 
 use std::time::Duration;

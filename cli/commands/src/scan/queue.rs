@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::redact;
 use rowlock_program::Scanning;
 use rowlock_reports::scan::{
-    Cost, Coverage, Group, Race, RaceReport, Reason, ScanReport, Sighting,
+    Cost, Coverage, FindingKind, Identity, Race, RaceReport, Reason, ScanReport, Sighting,
 };
 
 use super::capture::{Handler, Test};
@@ -65,10 +65,10 @@ struct Queue {
     reports: BTreeMap<usize, RaceReport>,
     /// The tentative races that were skipped, each with its reason. They have no reports.
     withdrawn: Vec<(Race, String)>,
-    /// The first race that has tried fixes for each finding.
-    fixers: BTreeMap<Group, usize>,
-    /// The findings that the observer has been told of.
-    announced: BTreeSet<Group>,
+    /// The worst kind of each finding for which fixes were tried, and the first race that has done so.
+    fixers: BTreeMap<Identity, (FindingKind, usize)>,
+    /// The findings that the observer has been told of, each with the races that have shown it.
+    announced: BTreeMap<Identity, BTreeSet<usize>>,
     /// What each running race has confirmed so far.
     provisional: BTreeMap<usize, RaceReport>,
     cost: Cost,
@@ -159,11 +159,7 @@ impl Queue {
                     ..earlier
                 };
             } else {
-                let group = |sighting: &Sighting| sighting.group(&earlier.race);
-                let groups = BTreeSet::from_iter(report.sightings.iter().map(group));
-                let others = earlier.sightings.iter();
-                let others = others.filter(|sighting| !groups.contains(&group(sighting)));
-                report.sightings.extend(others.cloned());
+                report.keep_sightings(earlier.sightings);
                 // A search that has only just begun again does not undo the earlier runs.
                 report.runs = report.runs.max(earlier.runs);
             }
@@ -209,20 +205,39 @@ impl Queue {
                 self.deferred.insert(place, (at, job));
             }
         }
-        provisional.map(|report| self.retract(report))
+        provisional.map(|report| self.retract(at, report))
     }
 
-    /// Returns a report with only its announced findings that no race has anymore, and forgets those.
-    fn retract(&mut self, mut report: RaceReport) -> RaceReport {
-        let all = self.reports.values().chain(self.provisional.values());
-        let standing = BTreeSet::from_iter(
-            all.flat_map(|own| own.sightings.iter().map(|s| s.group(&own.race))),
-        );
-        report.sightings.retain(|sighting| {
-            let group = sighting.group(&report.race);
-            !standing.contains(&group) && self.announced.remove(&group)
+    /// Keeps the sightings of a running race in case it is stopped. Returns those of new findings.
+    fn announce<'a>(&mut self, at: usize, report: &'a RaceReport) -> Vec<&'a Sighting> {
+        let mut latest = report.clone();
+        if let Some(earlier) = self.provisional.remove(&at) {
+            latest.keep_sightings(earlier.sightings);
+        }
+        self.provisional.insert(at, latest);
+        let unaccepted = report.sightings.iter().filter(|s| s.report.is_some());
+        let is_new = |sighting: &&Sighting| {
+            let identity = sighting.identity(&report.race);
+            let races = self.announced.entry(identity).or_default();
+            races.insert(at) && races.len() == 1
+        };
+        unaccepted.filter(is_new).collect()
+    }
+
+    /// Reduces what a race has announced to the findings that no race has anymore, and forgets those.
+    fn retract(&mut self, at: usize, mut provisional: RaceReport) -> RaceReport {
+        let last = self.reports.get(&at).map_or(&[][..], |own| &own.sightings);
+        let race = &provisional.race;
+        provisional.sightings.retain(|sighting| {
+            let identity = sighting.identity(race);
+            let stands = last.iter().any(|own| own.identity(race) == identity);
+            let Some(races) = self.announced.get_mut(&identity).filter(|_| !stands) else {
+                return false;
+            };
+            races.remove(&at);
+            races.is_empty() && self.announced.remove(&identity).is_some()
         });
-        report
+        provisional
     }
 
     /// Ends the scan. Its report is shown only if it was also interrupted.
@@ -305,6 +320,10 @@ pub(crate) fn run(
     report.notes.extend(unknown.chain(queue.notes));
     report.cost = queue.cost;
     report.unrecorded = queue.unrecorded;
+    let has_all_tests = queue.unrecorded == 0 && !supervise::is_interrupted();
+    scan.states
+        .log()
+        .withdraw_indexes(&mut report, has_all_tests);
     match queue.failure {
         // A signal to the process group also ends the servers. That must not cost the findings.
         Some(_) if supervise::is_interrupted() && !queue.announced.is_empty() => Ok(report),
@@ -360,6 +379,9 @@ impl Scan<'_> {
     pub(crate) fn add(&self, mut test: Test, pace: Pace) {
         for request in &mut test.requests {
             request.hide_secrets(&redact::known());
+            let dialect = request.replay.as_ref().map(|replay| replay.state.database);
+            let dialect = dialect.unwrap_or(crate::Dialect::Postgres);
+            self.states.log().add_request(&request.statements, dialect);
         }
         let jobs = lock(&self.planner).plan(test);
         let own = self.update(|queue| {
@@ -462,34 +484,24 @@ impl Scan<'_> {
         self.note(racer.notes);
     }
 
-    /// Passes on the new findings of a race that is still running, and keeps them in case it is stopped.
+    /// Passes on the new findings of a race that is still running.
     fn announce(&self, at: usize, report: &RaceReport) {
         let mut queue = lock(&self.queue);
-        for sighting in report.sightings.iter().filter(|s| s.report.is_some()) {
-            if queue.announced.insert(sighting.group(&report.race)) {
-                self.progress.found(report, sighting);
-            }
+        for sighting in queue.announce(at, report) {
+            self.progress.found(report, sighting);
         }
-        let mut latest = report.clone();
-        let earlier = queue.provisional.remove(&at);
-        let group = |sighting: &Sighting| sighting.group(&report.race);
-        let groups = BTreeSet::from_iter(report.sightings.iter().map(group));
-        let others = earlier.into_iter().flat_map(|earlier| earlier.sightings);
-        latest
-            .sightings
-            .extend(others.filter(|sighting| !groups.contains(&group(sighting))));
-        queue.provisional.insert(at, latest);
     }
 
     /// Returns whether a sighting may be the one that is shown for its finding. Whichever thread is
-    /// faster, that of the first race gets fixes.
+    /// faster, the worst kind gets fixes in the first race that has it.
     fn wants_fixes(&self, at: usize, job: &Job, sighting: &Sighting) -> bool {
         // A request against itself is easier to understand than a pair.
         let rank = (job.requests.len() - 1) * (usize::MAX / 2) + at;
+        let rank = (sighting.finding.kind, rank);
         let mut queue = lock(&self.queue);
         let first = queue
             .fixers
-            .entry(sighting.group(&job.race))
+            .entry(sighting.identity(&job.race))
             .or_insert(rank);
         *first = rank.min(*first);
         *first == rank
@@ -498,8 +510,6 @@ impl Scan<'_> {
 
 #[cfg(test)]
 mod tests {
-    use rowlock_reports::scan::FindingKind;
-
     use super::super::plan::tests::{BUY, test};
     use super::*;
 
@@ -560,12 +570,14 @@ mod tests {
         };
         let sighting = Sighting {
             finding: rowlock_model::finding::Finding::of(FindingKind::Lost),
-            place: None,
+            blame: Vec::new(),
             detail: String::new(),
             answers: Vec::new(),
             report: None,
         };
-        queue.announced.insert(sighting.group(&job.race));
+        queue
+            .announced
+            .insert(sighting.identity(&job.race), [at].into());
         let confirmed = RaceReport {
             sightings: vec![sighting],
             coverage: Coverage::Complete,

@@ -29,7 +29,7 @@ use super::warm::WarmForks;
 use super::{ScanOptions, aging};
 use crate::run::backend::{Backend, Orders, SearchOptions, Server, ServerCase, Simulator};
 use crate::run::check::Checker;
-use crate::run::fixes::CACHE_TABLE;
+use crate::run::fixes::{CACHE_TABLE, Surroundings};
 use crate::run::real::{target_for, temporary_target};
 use crate::run::suite::SelectedCase;
 use crate::run::{
@@ -114,8 +114,7 @@ impl Reporter<'_> {
     /// Returns the sighting of a violation that a search has `found`, and passes it on unless it is accepted.
     fn report(&self, violation: &Violation, found: &Exploration, notes: &[Note]) -> Sighting {
         let mut sighting = Sighting::new(violation);
-        let routes = &self.empty.race.routes;
-        if self.policy.accepts(&sighting.finding, routes) {
+        if self.policy.accepts(&sighting.entry(&self.empty.race)) {
             return sighting;
         }
         let alone = Exploration {
@@ -129,6 +128,7 @@ impl Reporter<'_> {
         let elapsed = self.start.elapsed();
         self.checker
             .add_outcome(self.selected, outcome, None, elapsed, report);
+        self.checker.add_advice(self.selected.case, report);
         let server = self.empty.server.clone().filter(|_| self.are_confirmed);
         report.confirmation = server.map(|server| ConfirmationReport {
             case: case.clone(),
@@ -543,7 +543,7 @@ impl<'a> Racing<'a> {
         let elapsed = start.elapsed();
         options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
         self.report.runs = found.counts.runs();
-        let findings = Vec::from_iter(found.violations().filter_map(|v| v.finding.clone()));
+        let input = String::from_iter(self.job.requests.iter().map(|r| r.input.clone() + "\n"));
         for violation in found.violations() {
             let mut sighting = reporter.report(violation, &found, &notes);
             if sighting.report.is_some()
@@ -551,10 +551,15 @@ impl<'a> Racing<'a> {
                 && (self.wants_fixes)(&sighting)
                 && let Some(report) = &mut sighting.report
             {
+                let others = found.violations().filter(|other| *other != violation);
+                let surroundings = Surroundings {
+                    others: &Vec::from_iter(others.cloned()),
+                    recorded_input: Some(&input),
+                };
                 let fixed = reporter.checker.add_fixes(
                     backend,
                     reporter.selected,
-                    &findings,
+                    surroundings,
                     &options,
                     Duration::ZERO,
                     report,

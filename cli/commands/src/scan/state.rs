@@ -1,7 +1,7 @@
 //! The database before a request, as scripts that create it on another server.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use rowlock_model::redact;
@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::aging::Delay;
 use super::extensions;
 use super::shape::{Vocabulary, names};
+use super::tables::TableLog;
 use crate::Dialect;
 
 /// The number of versions of a large table that are kept, so that a rollback returns to a known one.
@@ -127,6 +128,7 @@ pub(crate) struct States {
     known: Mutex<Vec<Known>>,
     /// The latest versions of the large tables, most recently used first.
     large: Mutex<VecDeque<Arc<LargeTable>>>,
+    log: Mutex<TableLog>,
 }
 
 impl States {
@@ -136,7 +138,13 @@ impl States {
             ignore,
             known: Mutex::default(),
             large: Mutex::default(),
+            log: Mutex::default(),
         }
+    }
+
+    /// Returns what the tables have held in all the states that were read.
+    pub(super) fn log(&self) -> MutexGuard<'_, TableLog> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads the current state of a database of the given kind.
@@ -179,6 +187,7 @@ impl States {
         }
         let rows = read.script + additions.rows.as_deref().unwrap_or_default();
         redact::remember(|secrets| secrets.add_sql(&rows, &[], database));
+        self.log().add_rows(&rows, database);
         Ok(Arc::new(State {
             database,
             schema: Arc::clone(&schema.script),
@@ -208,6 +217,7 @@ impl States {
             None => {
                 let script = script()?;
                 redact::remember(|secrets| secrets.add_sql(&script, &[], database));
+                self.log().add_rows(&script, database);
                 Arc::new(LargeTable {
                     table: table.clone(),
                     version,

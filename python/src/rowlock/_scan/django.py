@@ -81,6 +81,7 @@ def _handle(handler: Any, request: Any) -> Any:
         try:
             response = _get_response(handler, request)
             recorded.status = response.status_code
+            recorded.read_result(_Orm())
             return response
         finally:
             _describe(recorded, request)

@@ -279,6 +279,17 @@ class Request:
         self.state = client.send({**message, "addresses": _addresses(database)}, answer)
         self.hints["target"] = target
 
+    def read_result(self, database: Database) -> None:
+        """Has the command read the rows that the request has left, which no fix may forbid."""
+        words = (sql.lstrip()[:6].upper() for sql in self.statements)
+        if self.state is None or not any(word in ("INSERT", "UPDATE") for word in words):
+            return
+        before, self.is_recording = self.state, False
+        # The request can be raced even if it has left a failed transaction.
+        with contextlib.suppress(Exception):
+            self.read_state(database)
+        self.state = before
+
     def skip(self, reason: str, remedy: str | None = None) -> None:
         """Keeps the request out of the races. The first reason is reported."""
         if self.reason is None:

@@ -9,6 +9,7 @@ mod simulator;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rowlock_model::Row;
 use rowlock_model::finding::Finding;
 use rowlock_model::rewrite::Rewriter;
 use rowlock_oracle::SerialOutcomes;
@@ -66,6 +67,9 @@ pub(crate) trait Trials {
 
     /// Returns whether the budget is used up. The last result is then meaningless.
     fn is_exhausted(&self) -> bool;
+
+    /// Returns the rows of a query on the catalog, unless it fails. It must precede the first change.
+    fn query(&mut self, sql: &str) -> Option<Vec<Row>>;
 
     /// Returns the serial outcomes and the new errors in those runs, unless they cannot run. A trial that
     /// changes anything must be that of the last search.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock::internals::run::vacuous_hint;
+use rowlock_model::Row;
 use rowlock_model::finding::Finding;
 use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::{Errors, Interrupt, Proxy, ProxyError};
@@ -349,6 +350,10 @@ impl Trials for ServerTrials<'_> {
 
     fn is_exhausted(&self) -> bool {
         self.runs_left == 0 || interruption(Duration::ZERO, self.options.deadline)().is_break()
+    }
+
+    fn query(&mut self, sql: &str) -> Option<Vec<Row>> {
+        self.proxy.query(sql).ok()
     }
 
     fn serial_runs(&mut self, trial: &Trial<'_>) -> Option<(SerialOutcomes, Errors)> {

@@ -12,6 +12,7 @@ use rowlock::internals::run::{Programs, load_programs, resume, simulator, with_d
 use rowlock_explorer::{
     CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind, ProcessSpec,
 };
+use rowlock_model::Row;
 use rowlock_model::rewrite::{Rewrite, Rewriter};
 use rowlock_oracle::{Departure, KnownTurn, SerialOutcomes, TurnResult, describe_unwritten};
 use rowlock_real::proxy::Errors;
@@ -313,6 +314,13 @@ impl Monitor for NewErrors {
     }
 }
 
+fn spec_of(specs: &[ProcessSpec], process: &Process) -> Option<ProcessSpec> {
+    specs
+        .iter()
+        .find(|spec| *spec.name == *process.group)
+        .cloned()
+}
+
 /// The searches for the fixes of one violation. They share one run of the setup command and one recording
 /// of the programs until a history is cut off, because no change shows in the replies.
 struct SimulatorTrials<'a> {
@@ -373,10 +381,7 @@ impl<'a> SimulatorTrials<'a> {
     fn explorer(&mut self, trial: &Trial<'_>, found: &Rc<RefCell<Errors>>) -> Option<Explorer> {
         let (db, specs) = self.load()?;
         self.seeds.rewrite_with(&trial.rewriter);
-        let actors = |process: &Process| {
-            let spec = specs.iter().find(|spec| *spec.name == *process.group);
-            spec.cloned().map(Ok)
-        };
+        let actors = |process: &Process| spec_of(&specs, process).map(Ok);
         let rewriter = Some(&trial.rewriter);
         let mut explorer =
             rowlock_sim::scenario::rewriting_explorer(&trial.case, db, &actors, rewriter).ok()?;
@@ -418,6 +423,13 @@ impl Trials for SimulatorTrials<'_> {
 
     fn is_exhausted(&self) -> bool {
         self.options.programs.must_stop() || self.seeds.runs() >= self.runs_max
+    }
+
+    fn query(&mut self, sql: &str) -> Option<Vec<Row>> {
+        let (db, specs) = self.load()?;
+        let actors = |process: &Process| spec_of(&specs, process).map(Ok);
+        let explorer = rowlock_sim::scenario::explorer(&self.case, db, &actors).ok()?;
+        explorer.query_setup(sql)
     }
 
     fn serial_runs(&mut self, trial: &Trial<'_>) -> Option<(SerialOutcomes, Errors)> {

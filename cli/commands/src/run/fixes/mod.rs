@@ -1,68 +1,93 @@
-//! Tries the usual remedies on a finding, and keeps those with which the case holds.
+//! Derives a fix from the check and the act of a finding, and keeps it if the race is then gone.
 //!
-//! `candidates` derives the changes from the counterexample, with the help of `statement`, and
-//! `trial` searches the case with each, on the backend of the finding. The work is bounded by
-//! counts, so the result is as reproducible as that of the finding.
+//! `derive` finds the change among the statements of the counterexample (`history`), from the condition
+//! of the check (`lookup`) and the keys of the tables. `trial` searches the case with it, on the backend of
+//! the finding. The work is bounded by counts, so the result is as reproducible as that of the finding.
 
-mod candidates;
+mod derive;
+mod edit;
+mod history;
+mod index;
+mod keys;
+mod lookup;
 mod statement;
 mod trial;
+mod unchecked;
 
 use std::collections::BTreeSet;
-use std::mem::discriminant;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::{interrupt, limits};
-use rowlock_model::finding::Finding;
-use rowlock_model::{ErrorClass, Guarantee, Outcome};
-use rowlock_oracle::SerialOutcomes;
-use rowlock_real::proxy::Errors;
 use rowlock_reports::check::CaseReport;
-use rowlock_reports::fixes::{Fix, Fixes, Orm};
-use rowlock_scenarios::scenario::{Body, Launch};
+use rowlock_reports::fixes::{Change, Fix, Fixes, Orm};
+use rowlock_scenarios::scenario::{Body, Launch, Process};
 
-use self::candidates::{Candidate, candidates};
-use self::trial::Goal;
+use self::derive::Deriver;
+use self::history::History;
+pub(crate) use self::index::may_violate;
+use self::keys::Keys;
+pub(crate) use self::lookup::searched_columns;
+use self::trial::Trier;
 use super::backend::{Backend, SearchOptions, TrialLimits, Trials};
 use super::check::Checker;
 use super::suite::SelectedCase;
 use super::{Case, Failure, TryFixes};
-use crate::{Exploration, Limits, Verdict, Violation, supervise};
+use crate::{Exploration, Limits, Violation, supervise};
 
 /// The table that stands in for a cache in a scan. The pytest plugin creates it.
 pub(crate) const CACHE_TABLE: &str = "rowlock_cache";
 
 /// The number of states that the search of one change may have: a constant, and a multiple of the
-/// states of the finding. All searches together may have `SEARCHES` times as many.
+/// states of the finding.
 const STATES: (u64, u64) = (50_000, 4);
-const SEARCHES: u64 = 3;
 
-/// The number of changes that are reported.
-const FOUND_MAX: usize = 2;
+/// What a search has shown besides the violation to be fixed.
+#[derive(Clone, Copy)]
+pub(crate) struct Surroundings<'a> {
+    /// Its other violations.
+    pub(crate) others: &'a [Violation],
+    /// The values that the requests carry, if the case is a race from a test suite.
+    pub(crate) recorded_input: Option<&'a str>,
+}
 
 impl Checker<'_> {
-    /// Adds the fixes for the violation in `report`, if they are wanted. `backend` has found it beside
-    /// the `others`, and the search has `spent` this much of the time in `options`.
-    pub(crate) fn add_fixes(
-        &self,
-        backend: &mut dyn Backend,
-        selected: &SelectedCase<'_>,
-        others: &[Finding],
-        options: &SearchOptions,
-        spent: Duration,
-        report: &mut CaseReport,
-    ) -> Result<(), Failure> {
-        // Only the author knows what the right outcome of a run for review would be.
-        let violation = report.violation().filter(|found| !found.is_for_review());
-        let (Some(result), Some(_)) = (report.result(), violation) else {
-            return Ok(());
+    /// Adds the unchecked advice for the violation in `report`. Returns whether fixes are wanted.
+    pub(crate) fn add_advice(&self, case: &Case, report: &mut CaseReport) -> bool {
+        let (Some(result), Some(violation)) = (report.result(), report.violation()) else {
+            return false;
         };
         let is_wanted = match self.config.fixes {
             TryFixes::Never => false,
             TryFixes::Auto => !result.as_expected,
             TryFixes::Always => true,
         };
+        if is_wanted {
+            let unchecked = unchecked::advice(&History::new(case, violation));
+            report.fixes = unchecked.map(|advice| Fixes {
+                unchecked: Some(advice),
+                ..Fixes::default()
+            });
+        }
+        is_wanted
+    }
+
+    /// Adds the fix for the violation in `report`, if one is wanted. `backend` has found it, and the search
+    /// has `spent` this much of the time in `options`.
+    pub(crate) fn add_fixes(
+        &self,
+        backend: &mut dyn Backend,
+        selected: &SelectedCase<'_>,
+        surroundings: Surroundings<'_>,
+        options: &SearchOptions,
+        spent: Duration,
+        report: &mut CaseReport,
+    ) -> Result<(), Failure> {
+        // Only the author knows what the right outcome of a run for review would be.
+        let is_wanted = self.add_advice(selected.case, report)
+            && report
+                .violation()
+                .is_some_and(|found| !found.is_for_review());
         let explore = &self.config.explore;
         // Each change would take all episodes of the live mode.
         let is_live = report.exploration().is_some_and(|e| e.scope.live.is_some());
@@ -70,7 +95,7 @@ impl Checker<'_> {
         if !is_wanted || is_live || (selected.case.has_programs() && !explore.allow_programs) {
             return Ok(());
         }
-        report.fixes = Some(Fixes::default());
+        let advice = report.fixes.replace(Fixes::default());
         (self.on_finding)(report)?;
         let (Some(exploration), Some(violation)) = (report.exploration(), report.violation())
         else {
@@ -91,18 +116,12 @@ impl Checker<'_> {
         };
         let _ctrl_c = supervise::watch_ctrl_c();
         let _limits = limits::enforce(&each);
-        let states = each.states * SEARCHES;
-        let goal = Goal::new(violation.finding.as_ref(), others);
         let mut fixes = supervise::catch(|| {
             let mut trials = backend.trials(exploration, &TrialLimits { each, deadline });
-            find(
-                selected.case,
-                (exploration, violation),
-                &mut *trials,
-                goal,
-                states,
-            )
+            let finding = (exploration, violation);
+            find(selected.case, finding, surroundings, &mut *trials)
         })?;
+        fixes.unchecked = advice.and_then(|advice| advice.unchecked);
         fixes.is_out_of_time =
             fixes.is_cut_short && deadline.is_some_and(|at| Instant::now() >= at);
         report.fixes = Some(fixes);
@@ -110,120 +129,67 @@ impl Checker<'_> {
     }
 }
 
-/// Tries the candidates, in searches that together have about `states_left` states at most.
+/// Tries the fix that follows from a violation, and the next one only if that fails.
 fn find(
     case: &Case,
-    finding: (&Exploration, &Violation),
+    (exploration, violation): (&Exploration, &Violation),
+    surroundings: Surroundings<'_>,
     trials: &mut dyn Trials,
-    mut goal: Goal,
-    mut states_left: u64,
 ) -> Fixes {
-    let violation = finding.1;
     let mut fixes = Fixes {
         orms: orms(case, violation),
         ..Fixes::default()
     };
     let is_stopped = |trials: &dyn Trials| trials.is_exhausted() || interrupt::is_pending();
-    let serial = goal.serial_outcomes(trials, None);
+    let trier = Trier::new(trials, (exploration, violation), surroundings.others);
     fixes.is_cut_short = is_stopped(trials);
-    let Some((serial, errors)) = serial.filter(|s| s.0.are_comparable() && !fixes.is_cut_short)
-    else {
+    let Some(trier) = trier.filter(|_| !fixes.is_cut_short) else {
         return fixes;
     };
-    goal.known = errors;
-    for event in &violation.schedule.events {
-        if let Some(Outcome::Failed(error)) = &event.outcome {
-            goal.known.insert(error.code.clone(), error.class);
-        }
-    }
-    goal.excuses_deadlocks = violation.property != Guarantee::NoDeadlock
-        && !goal.known.values().any(|c| *c == ErrorClass::Deadlock);
-    // Each further search of a program takes seconds.
-    let wanted = if case.has_programs() { 1 } else { FOUND_MAX };
-    for candidate in candidates(case, finding, &serial) {
-        let complete = || fixes.found.iter().filter(|fix| fix.new_errors.is_empty());
-        if complete().count() >= wanted {
-            break;
-        }
-        let is_alike = |fix: &Fix| discriminant(&fix.change) == discriminant(&candidate.change);
-        let statements = candidate.statements(case.database);
-        let adds_transaction = statements.iter().any(|changed| changed.adds_transaction);
-        if complete().any(is_alike) || (adds_transaction && !trials.can_add_transaction()) {
+    let requests = case.processes.iter().flat_map(Process::http_requests);
+    let input = String::from_iter(requests.map(|own| format!("{}\n{}\n", own.path, own.body)));
+    let history = History::new(case, violation);
+    let deriver = Deriver {
+        case,
+        history: &history,
+        serial: &trier.serial,
+        keys: Keys::read(case.database, |sql| trials.query(sql)),
+        input: surroundings.recorded_input.unwrap_or(&input),
+        is_whole_program: surroundings.recorded_input.is_none(),
+    };
+    for candidate in deriver.candidates() {
+        let is_isolation = matches!(candidate.change, Change::Isolation { .. });
+        // A level that needs retries everywhere is no better than a change to one place that needs one.
+        if (is_isolation && !fixes.found.is_empty())
+            || (candidate.adds_transaction() && !trials.can_add_transaction())
+        {
             continue;
         }
-        let searched = goal.search(trials, &candidate);
-        let verdict = searched.as_ref().map(|(found, _)| &found.verdict);
-        fixes.is_cut_short |= matches!(verdict, Some(Verdict::Incomplete(_)));
-        let searched = searched.filter(|(found, _)| {
-            let is_shallow = found.verdict == Verdict::Holds && !has_delays_of(finding.0, found);
-            fixes.is_cut_short |= is_shallow;
-            !is_shallow
-        });
-        let states = searched.as_ref().map_or(0, |found| found.0.counts.states);
-        states_left = states_left.saturating_sub(states);
-        let fix = searched.and_then(|found| judge(&candidate, found, &serial, &goal, trials));
+        let result = trier.try_change(trials, &candidate);
         fixes.tried += 1;
+        fixes.is_cut_short |= result.is_err() || is_stopped(trials);
         if is_stopped(trials) {
-            fixes.is_cut_short = true;
             break;
         }
-        if let Some(mut fix) = fix
-            && (fix.new_errors.is_empty() || !fixes.found.iter().any(is_alike))
-        {
-            fix.statements = statements;
+        let Ok(Some(fix)) = result else {
+            continue;
+        };
+        // A duplicate key is the purpose of an index, whereas a deadlock is a flaw of a lock.
+        let is_index = |own: &Fix| matches!(own.change, Change::UniqueIndex { .. });
+        let is_final = fix.new_errors.is_empty() || is_index(&fix);
+        // A later test may contradict an index, so a scan keeps the next change in reserve.
+        let needs_reserve = is_index(&fix) && !deriver.is_whole_program;
+        if is_final {
+            fixes.found.retain(is_index);
+        }
+        if fixes.found.iter().all(is_index) {
             fixes.found.push(fix);
         }
-        if states_left == 0 {
-            fixes.is_cut_short = true;
+        if is_final && !needs_reserve {
             break;
         }
     }
-    fixes.found.sort_by_key(|fix| !fix.new_errors.is_empty());
-    let has_fix = fixes.found.iter().any(|fix| fix.new_errors.is_empty());
     fixes
-        .found
-        .truncate(if has_fix { wanted } else { FOUND_MAX });
-    fixes
-}
-
-/// Returns whether a search has had as many delays as the finding needs. The levels beyond the first are
-/// searched only while that is cheap.
-fn has_delays_of(finding: &Exploration, found: &Exploration) -> bool {
-    let needed = finding.scope.delays.map_or(0, |level| level.count);
-    found
-        .scope
-        .delays
-        .is_none_or(|level| level.count >= needed || level.is_exhaustive)
-}
-
-/// Returns the fix, without its statements, if the search of a change shows that it is one.
-fn judge(
-    candidate: &Candidate,
-    (found, mut errors): (Exploration, Errors),
-    serial: &SerialOutcomes,
-    goal: &Goal,
-    trials: &mut dyn Trials,
-) -> Option<Fix> {
-    if found.verdict != Verdict::Holds {
-        return None;
-    }
-    let (outcomes, serial_errors) = goal.serial_outcomes(trials, Some(candidate))?;
-    let raises_errors = !errors.is_empty();
-    // That error only follows another one.
-    errors.retain(|_, class| *class != ErrorClass::TransactionAborted);
-    let is_explained = !raises_errors || !errors.is_empty();
-    let new_errors = errors
-        .iter()
-        .map(|(code, class)| (code.to_string(), *class));
-    (is_explained && serial_errors.is_empty() && serial.equal(&outcomes)).then(|| Fix {
-        change: candidate.change.clone(),
-        statements: Vec::new(),
-        new_errors: new_errors.collect(),
-        states: found.counts.states,
-        runs: found.counts.orders.map(|_| found.counts.executions),
-        is_bounded: found.scope.switches.is_some(),
-        left_out: found.notes.first().map(ToString::to_string),
-    })
 }
 
 /// Returns the ORMs in which to spell a change.

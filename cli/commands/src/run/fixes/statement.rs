@@ -7,8 +7,10 @@ use std::ops::Range;
 use rowlock_model::sql_text::{Statement, Token};
 use rowlock_model::{Dialect, Value};
 
+use super::lookup::mentions;
+
 /// The keywords that end a `WHERE` clause.
-const AFTER_WHERE: [&str; 9] = [
+pub(super) const AFTER_WHERE: [&str; 9] = [
     "group",
     "having",
     "window",
@@ -20,24 +22,19 @@ const AFTER_WHERE: [&str; 9] = [
     "returning",
 ];
 
-/// A condition `column = value` that all rows of a statement satisfy.
-#[derive(Clone, Debug)]
-pub(super) struct Equality<'a> {
-    /// The column as written, without its table.
-    pub(super) column: &'a str,
-    /// The positions of the value among the tokens.
-    value: Range<usize>,
-}
+/// The functions that merge rows.
+pub(super) const AGGREGATES: [&str; 5] = ["count", "sum", "min", "max", "avg"];
 
-/// Returns a name in the form in which names are compared: unqualified, unquoted and in lowercase.
-pub(super) fn plain(name: &str) -> String {
-    let unqualified = name.rsplit('.').next().unwrap_or(name);
-    unqualified.trim_matches(['"', '`']).to_lowercase()
-}
-
-/// Returns a name of the catalog as a statement must write it.
-pub(super) fn quote(name: &str, dialect: Dialect) -> String {
-    let is_simple = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+/// Returns a name of the catalog in the style of a statement. If that quotes any name, this one is quoted
+/// too, since it may be a reserved word.
+pub(super) fn quote(name: &str, like: &Statement<'_>) -> String {
+    let dialect = like.dialect();
+    let has_quotes = like
+        .tokens()
+        .iter()
+        .any(|token| matches!(token, Token::Quoted(_)));
+    let is_simple =
+        |c: char| !has_quotes && (c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
     let quote = |part: &str| match dialect {
         _ if part.chars().all(is_simple) && !matches!(part, "user" | "order" | "group" | "key") => {
             part.to_owned()
@@ -53,10 +50,10 @@ fn has(statement: &Statement<'_>, keywords: &[&str]) -> bool {
 }
 
 /// Returns the positions of the constant or the placeholder that starts at `at`, if there is one.
-fn value_at(statement: &Statement<'_>, at: usize) -> Option<Range<usize>> {
+pub(super) fn value_at(statement: &Statement<'_>, at: usize) -> Option<Range<usize>> {
     let end = match statement.tokens().get(at..)? {
         [Token::Text(_) | Token::Symbol('?'), ..] => at + 1,
-        [Token::Symbol('$' | ':'), Token::Word(_), ..] => at + 2,
+        [Token::Symbol('$' | ':'), Token::Word(_), ..] => statement.name_end(at + 1),
         [Token::Word(word), ..] if word.starts_with(|c: char| c.is_ascii_digit()) => {
             statement.name_end(at)
         }
@@ -86,19 +83,24 @@ pub(super) fn pattern<'a>(statement: &Statement<'a>) -> Vec<&'a str> {
 
 /// Returns the name by which the statement refers to its first table.
 fn alias<'a>(statement: &Statement<'a>) -> Option<&'a str> {
-    let next = statement.name_end(statement.table_position()?);
+    let at = alias_at(statement, statement.table_position()?);
+    Some(statement.text(at..at + 1))
+}
+
+/// Returns the position of the name by which the statement refers to the table at a position.
+pub(super) fn alias_at(statement: &Statement<'_>, table: usize) -> usize {
+    let next = statement.name_end(table);
     let followers = [
-        "left", "right", "full", "inner", "cross", "join", "where", "set", "using",
+        "left", "right", "full", "inner", "cross", "join", "where", "set", "using", "on",
     ];
     let is_name = statement.tokens().get(next).and_then(Token::name).is_some();
-    let at = if statement.is(next, &["as"]) {
+    if statement.is(next, &["as"]) {
         next + 1
     } else if !is_name || statement.is(next, &followers) || statement.is(next, &AFTER_WHERE) {
         next - 1
     } else {
         next
-    };
-    Some(statement.text(at..at + 1))
+    }
 }
 
 /// Returns the positions of the `WHERE` condition.
@@ -110,54 +112,29 @@ fn condition(statement: &Statement<'_>) -> Option<Range<usize>> {
     (start < end).then_some(start..end)
 }
 
-/// Returns the columns that the condition compares with a value, other than in an alternative.
-pub(super) fn equalities<'a>(statement: &Statement<'a>) -> Vec<Equality<'a>> {
-    let condition = condition(statement).unwrap_or_default();
-    if condition.clone().any(|at| statement.is(at, &["select"])) {
-        return Vec::new();
-    }
-    let is_alternative = |at: usize| {
-        condition
-            .clone()
-            .filter(|or| statement.is(*or, &["or"]))
-            .any(|or| {
-                let mut between = at.min(or)..=at.max(or);
-                between.all(|other| statement.depth(other) >= statement.depth(or))
-            })
-    };
-    let equality = |at: usize| {
-        let starts_term =
-            statement.is(at - 1, &["where", "and"]) || statement.is_symbol(at - 1, '(');
-        let operator = statement.name_end(at);
-        if !starts_term || !statement.is_symbol(operator, '=') || is_alternative(at) {
-            return None;
-        }
-        Some(Equality {
-            column: statement.text(operator - 1..operator),
-            value: value_at(statement, operator + 1)?,
-        })
-    };
-    condition.clone().filter_map(equality).collect()
+/// Returns whether a placeholder starts at a position.
+pub(super) fn is_placeholder(statement: &Statement<'_>, at: usize) -> bool {
+    statement.is_symbol(at, '?')
+        || (statement.is_symbol(at, '$') && value_at(statement, at).is_some())
 }
 
-impl Equality<'_> {
-    /// Returns the value as SQL. A placeholder without an argument stays as it is.
-    pub(super) fn value(&self, statement: &Statement<'_>, args: &[Value]) -> String {
-        let text = statement.text(self.value.clone());
-        let position = match text.strip_prefix('$') {
-            Some(number) => number.parse().ok().and_then(|n: usize| n.checked_sub(1)),
-            None if text == "?" => {
-                let earlier = 0..self.value.start;
-                Some(earlier.filter(|at| statement.is_symbol(*at, '?')).count())
-            }
-            None => None,
-        };
-        match position.and_then(|at| args.get(at)) {
-            None => text.to_owned(),
-            Some(Value::Null) => "NULL".to_owned(),
-            Some(Value::Int(number)) => number.to_string(),
-            Some(value) => format!("'{}'", value.to_string().replace('\'', "''")),
+/// Returns the value at some positions as SQL. A placeholder without an argument stays as it is.
+pub(super) fn literal(statement: &Statement<'_>, value: Range<usize>, args: &[Value]) -> String {
+    let text = statement.text(value.clone());
+    let position = match text.strip_prefix('$') {
+        Some(number) => number.parse().ok().and_then(|n: usize| n.checked_sub(1)),
+        None if text == "?" => {
+            let earlier = 0..value.start;
+            Some(earlier.filter(|at| statement.is_symbol(*at, '?')).count())
         }
+        None => None,
+    };
+    match position.and_then(|at| args.get(at)) {
+        None => text.to_owned(),
+        Some(Value::Null) => "NULL".to_owned(),
+        Some(Value::Bool(flag)) => flag.to_string(),
+        Some(Value::Int(number)) => number.to_string(),
+        Some(value) => format!("'{}'", value.to_string().replace('\'', "''")),
     }
 }
 
@@ -171,9 +148,8 @@ fn splice(statement: &Statement<'_>, replaced: Range<usize>, new: &str) -> Strin
 
 /// Returns whether it is a query for rows, as opposed to an aggregate or a write.
 pub(super) fn is_row_query(statement: &Statement<'_>) -> bool {
-    let aggregates = ["count", "sum", "min", "max", "avg"];
     let is_aggregate =
-        |at: usize| statement.is(at, &aggregates) && statement.is_symbol(at + 1, '(');
+        |at: usize| statement.is(at, &AGGREGATES) && statement.is_symbol(at + 1, '(');
     statement.is(0, &["select"])
         && statement
             .table_position()
@@ -201,6 +177,14 @@ pub(super) fn missing_lock(statement: &Statement<'_>) -> Option<String> {
         }
         _ => Some("FOR UPDATE".to_owned()),
     }
+}
+
+/// Returns whether the [missing lock](missing_lock) of a query applies to the rows of `table`.
+pub(super) fn locks_rows_of(statement: &Statement<'_>, table: &str) -> bool {
+    let is_first_only = statement.dialect() == Dialect::Postgres && has(statement, &["left"]);
+    mentions(statement, table).into_iter().any(|at| {
+        statement.depth(at) == 0 && (!is_first_only || Some(at) == statement.table_position())
+    })
 }
 
 /// Returns the query with this locking clause in place of its own.
@@ -279,21 +263,8 @@ fn with_ordered_subquery(statement: &Statement<'_>, key: &str) -> Option<String>
 
 #[cfg(test)]
 mod tests {
+    use super::super::lookup::Lookup;
     use super::*;
-
-    #[test]
-    fn an_alternative_hides_only_its_own_equalities() {
-        for (condition, expected) in [
-            ("(a = 1 AND (b = 2 OR c IS NULL) AND d = 3)", "ad"),
-            ("(a = 1 AND b = 2) OR (c = 3)", ""),
-            ("a = 1 AND b = 2 OR c = 3", ""),
-        ] {
-            let sql = format!("SELECT count(*) FROM t WHERE {condition}");
-            let statement = Statement::parse(&sql, Dialect::Postgres).unwrap();
-            let columns = equalities(&statement).into_iter().map(|e| e.column);
-            assert_eq!(String::from_iter(columns), expected, "{condition}");
-        }
-    }
 
     #[test]
     fn qualified_names_and_placeholders_are_read_whole() {
@@ -304,9 +275,9 @@ mod tests {
             with_lock(&query, &missing_lock(&query).unwrap()),
             r#"SELECT * FROM s."t" LEFT JOIN u ON true WHERE t.order = $1 FOR UPDATE OF "t";"#
         );
-        let equality = &equalities(&query)[0];
-        assert_eq!(equality.column, "order");
-        assert_eq!(equality.value(&query, &[Value::Int(7)]), "7");
+        let value = Lookup::of(&query, "t").unwrap().value_of("order").unwrap();
+        assert_eq!(literal(&query, value, &[Value::Int(7)]), "7");
+        assert!(locks_rows_of(&query, "t") && !locks_rows_of(&query, "u"));
         assert_eq!(
             pattern(&parse("VALUES (1.5, $2)")),
             pattern(&parse("VALUES ('a')"))

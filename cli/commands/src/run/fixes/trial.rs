@@ -1,18 +1,19 @@
-//! Turns each candidate into a trial, and runs it on a backend.
+//! Searches a case with a change, and decides whether that is a fix.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::rewrite::{Rewrite, Rewriter};
-use rowlock_model::verdict::{Exploration, Violation};
-use rowlock_model::{DbError, Dialect, Guarantee, Value};
+use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_model::{DbError, Dialect, ErrorClass, Guarantee, Outcome, Value};
 use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::Errors;
-use rowlock_reports::fixes::Change;
+use rowlock_reports::fixes::{Change, Fix};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::source::Text;
 
-use super::candidates::Candidate;
+use super::edit::Candidate;
 use crate::run::backend::{ErrorRules, Trial, Trials, is_transient};
 
 #[derive(Debug)]
@@ -38,27 +39,52 @@ impl Rewriter for Rules {
     }
 }
 
+/// A limit has kept a trial from being as thorough as the search of the finding.
+pub(super) struct CutShort;
+
 /// What all trials for one violation have in common.
-pub(super) struct Goal {
+pub(super) struct Trier<'a> {
+    /// The search that has found it.
+    exploration: &'a Exploration,
+    /// The serial outcomes without any change.
+    pub(super) serial: SerialOutcomes,
     /// The errors that occur without any change.
-    pub(super) known: Errors,
+    known: Errors,
     /// Whether a deadlock counts as a new error even if the case has the check `no deadlock`.
-    pub(super) excuses_deadlocks: bool,
+    excuses_deadlocks: bool,
     /// The findings of the case's other races, which may remain.
-    pub(super) tolerated: Vec<Finding>,
+    tolerated: Vec<Finding>,
 }
 
-impl Goal {
-    /// Returns the goal of removing `finding` from a case that has the `others` too.
-    pub(super) fn new(finding: Option<&Finding>, others: &[Finding]) -> Goal {
-        let tolerated = others
-            .iter()
-            .filter(|other| finding.is_some_and(|own| tolerates(own, other)));
-        Goal {
+impl<'t> Trier<'t> {
+    /// Runs the serial orders of a case that has the `others` too. Returns `None` if no change could be
+    /// compared with them.
+    pub(super) fn new(
+        trials: &mut dyn Trials,
+        (exploration, violation): (&'t Exploration, &Violation),
+        others: &[Violation],
+    ) -> Option<Trier<'t>> {
+        let mut trier = Trier {
+            exploration,
+            serial: SerialOutcomes {
+                tables: Arc::from([]),
+                runs: None,
+                is_endless: false,
+            },
             known: Errors::new(),
             excuses_deadlocks: false,
-            tolerated: tolerated.cloned().collect(),
+            tolerated: tolerated(violation, others),
+        };
+        let (serial, mut known) = trier.serial_outcomes(trials, None)?;
+        for event in &violation.schedule.events {
+            if let Some(Outcome::Failed(error)) = &event.outcome {
+                known.insert(error.code.clone(), error.class);
+            }
         }
+        trier.excuses_deadlocks = violation.property != Guarantee::NoDeadlock
+            && !known.values().any(|class| *class == ErrorClass::Deadlock);
+        (trier.serial, trier.known) = (serial, known);
+        trier.serial.are_comparable().then_some(trier)
     }
 
     fn trial<'a>(&'a self, case: &Case, candidate: Option<&'a Candidate>) -> Trial<'a> {
@@ -87,7 +113,7 @@ impl Goal {
             }),
             case,
             setup: match change {
-                Some(Change::UniqueIndex { sql }) => Some(sql),
+                Some(Change::UniqueIndex { sql, .. }) => Some(sql),
                 _ => None,
             },
             tolerated: &self.tolerated,
@@ -99,7 +125,7 @@ impl Goal {
     }
 
     /// Returns the serial outcomes with a change or without one, and the new errors in those runs.
-    pub(super) fn serial_outcomes(
+    fn serial_outcomes(
         &self,
         trials: &mut dyn Trials,
         candidate: Option<&Candidate>,
@@ -115,7 +141,7 @@ impl Goal {
 
     /// Searches the case with a change. Returns the result without the tolerated findings, and the new
     /// errors, unless it cannot run.
-    pub(super) fn search(
+    fn search(
         &self,
         trials: &mut dyn Trials,
         candidate: &Candidate,
@@ -127,11 +153,83 @@ impl Goal {
         found.add_violations(violations);
         Some((found, errors))
     }
+
+    /// Returns whether a search has had as many delays as the finding needs. The levels beyond the first
+    /// are searched only while that is cheap.
+    fn has_enough_delays(&self, found: &Exploration) -> bool {
+        let needed = self.exploration.scope.delays.map_or(0, |level| level.count);
+        let level = found.scope.delays;
+        level.is_none_or(|level| level.count >= needed || level.is_exhaustive)
+    }
+
+    /// Returns the fix, if a search with the change shows that it is one.
+    pub(super) fn try_change(
+        &self,
+        trials: &mut dyn Trials,
+        candidate: &Candidate,
+    ) -> Result<Option<Fix>, CutShort> {
+        let Some((found, mut errors)) = self.search(trials, candidate) else {
+            return Ok(None);
+        };
+        match found.verdict {
+            Verdict::Holds if self.has_enough_delays(&found) => {}
+            Verdict::Holds | Verdict::Incomplete(_) => return Err(CutShort),
+            _ => return Ok(None),
+        }
+        let serial = self.serial_outcomes(trials, Some(candidate));
+        let keeps_outcomes = serial
+            .is_some_and(|(outcomes, errors)| errors.is_empty() && self.serial.equal(&outcomes));
+        let raises_errors = !errors.is_empty();
+        // That error only follows another one.
+        errors.retain(|_, class| *class != ErrorClass::TransactionAborted);
+        let is_explained = !raises_errors || !errors.is_empty();
+        let new_errors = errors
+            .iter()
+            .map(|(code, class)| (code.to_string(), *class));
+        Ok((is_explained && keeps_outcomes).then(|| Fix {
+            change: candidate.change.clone(),
+            statements: candidate.statements(trials.case().database),
+            new_errors: new_errors.collect(),
+            states: found.counts.states,
+            runs: found.counts.orders.map(|_| found.counts.executions),
+            is_bounded: found.scope.switches.is_some(),
+            left_out: found.notes.first().map(ToString::to_string),
+        }))
+    }
 }
 
-/// Returns whether the fix of the violation `finding` may leave `other`. One that shares a table or another
-/// subject with it is probably the same race, unless its data is right.
-fn tolerates(finding: &Finding, other: &Finding) -> bool {
+/// Returns the findings that the fix of `own` may leave. A trial does not look for checks, so the other
+/// races are known by their findings, and none of those may cover the one to be fixed.
+fn tolerated(own: &Violation, others: &[Violation]) -> Vec<Finding> {
+    let Some(finding) = &own.finding else {
+        return Vec::new();
+    };
+    let of_other_race = |other: &Violation| {
+        let has_checks = !own.blame.is_empty() && !other.blame.is_empty();
+        let theirs = other.finding.clone();
+        theirs.filter(|theirs| has_checks || is_unrelated(finding, theirs))
+    };
+    let mut all = Vec::from_iter(others.iter().filter_map(of_other_race));
+    // A race is reported by its worst run, but has milder ones, and can coincide with a third.
+    let unrelated = all.iter().filter(|other| is_unrelated(finding, other));
+    let subjects = unrelated.flat_map(|other| &other.subjects);
+    let subjects = BTreeSet::from_iter(subjects.filter(|s| !finding.subjects.contains(s)).cloned());
+    if !subjects.is_empty() {
+        use FindingKind::{Answer, Differs, Lost, Overwrite, Twice};
+        all.extend(
+            [Twice, Lost, Overwrite, Differs, Answer].map(|kind| Finding {
+                kind,
+                subjects: subjects.clone(),
+            }),
+        );
+    }
+    all.retain(|other| !other.covers(finding));
+    all
+}
+
+/// Returns whether `other` belongs to another race than `finding`, if their checks are unknown. One that
+/// shares a table or another subject with it is probably the same race, unless its data is right.
+fn is_unrelated(finding: &Finding, other: &Finding) -> bool {
     let tables = other.tables();
     let is_related = finding.covers(other)
         || !finding.subjects.is_disjoint(&other.subjects)
@@ -153,12 +251,12 @@ mod tests {
             subjects: [Subject::Column(table.into(), column.into())].into(),
         };
         let lost = of(Lost, "account", "balance");
-        assert!(!tolerates(&lost, &lost));
-        assert!(!tolerates(&lost, &of(Differs, "account", "version")));
-        assert!(tolerates(&lost, &of(Twice, "coupon", "uses")));
+        assert!(!is_unrelated(&lost, &lost));
+        assert!(!is_unrelated(&lost, &of(Differs, "account", "version")));
+        assert!(is_unrelated(&lost, &of(Twice, "coupon", "uses")));
         let error = of(Error, "account", "balance");
-        assert!(tolerates(&lost, &error));
-        assert!(!tolerates(&of(Failed, "account", "balance"), &error));
-        assert!(!tolerates(&Finding::of(Stuck), &Finding::of(Stuck)));
+        assert!(is_unrelated(&lost, &error));
+        assert!(!is_unrelated(&of(Failed, "account", "balance"), &error));
+        assert!(!is_unrelated(&Finding::of(Stuck), &Finding::of(Stuck)));
     }
 }

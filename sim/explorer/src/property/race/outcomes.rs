@@ -1,13 +1,21 @@
 //! Collects the serial outcomes of the processes, for a comparison with those of another version.
 
 use rowlock_engine::limits;
-use rowlock_model::Guarantee;
 use rowlock_model::inconclusive::VacuousReason;
+use rowlock_model::{Guarantee, Row};
 use rowlock_oracle::SerialOutcomes;
 
 use crate::explorer::Explorer;
 
 impl Explorer {
+    /// Runs a query after the setup, in place of a search. Returns `None` if either fails.
+    pub fn query_setup(self, sql: &str) -> Option<Vec<Row>> {
+        let _limits = limits::enforce(&self.limits);
+        let mut global = self.start().ok()?.ok()?.global;
+        let query = global.db.prepare(sql);
+        global.db.query(query, &[]).ok()
+    }
+
     /// Runs the processes one after another, in place of a search. Returns `None` if they cannot be
     /// started.
     pub fn serial_outcomes(self) -> Option<SerialOutcomes> {

@@ -1,0 +1,461 @@
+//! Derives a fix from the checks and the acts of a violation.
+//!
+//! A trial shows only that a change works for the values and the users of one case. So a lock is derived
+//! only for a row that the condition of the check determines, and an index only for that whole condition.
+
+use std::sync::Arc;
+
+use rowlock_model::blame::{Blame, BlameKind};
+use rowlock_model::cause::ChangeKind;
+use rowlock_model::sql_text::{Statement, Verb, fold, is_named};
+use rowlock_model::{Dialect, ErrorClass, Isolation, Outcome};
+use rowlock_oracle::{SerialOutcomes, Table, compared_columns};
+use rowlock_reports::fixes::Change;
+use rowlock_scenarios::Case;
+
+use super::edit::{Action, Candidate, Edit};
+use super::history::{History, Sent, ends_transaction};
+use super::index::{Evidence, unique_index};
+use super::keys::{Keys, column_of};
+use super::lookup::{Lookup, mentions};
+use super::statement::{is_row_query, locks_rows_of, missing_lock, quote, with_order};
+
+/// A read, and the later statement of its process that relies on it.
+#[derive(Clone, Copy)]
+struct Span<'a> {
+    check: &'a Sent<'a>,
+    act: &'a Sent<'a>,
+    /// The table that the read has searched.
+    table: &'a Table,
+    /// What another process has done to a row of it, if that is known.
+    interference: Option<ChangeKind>,
+}
+
+impl Span<'_> {
+    /// Returns whether another process has added a row that the read would have found.
+    fn is_phantom(self) -> bool {
+        self.interference == Some(ChangeKind::Insert)
+    }
+
+    /// Returns whether the rows that went stale are ones that the read has returned.
+    fn has_stale_rows(self) -> bool {
+        !self.is_phantom() && self.check.has_rows() && is_row_query(&self.check.statement)
+    }
+}
+
+/// Returns the change of one kind that protects a span.
+type Rule<'a> = fn(&Deriver<'a>, Span<'a>) -> Option<(Change, Edit)>;
+
+pub(super) struct Deriver<'a> {
+    pub(super) case: &'a Case,
+    pub(super) history: &'a History<'a>,
+    pub(super) serial: &'a SerialOutcomes,
+    pub(super) keys: Keys,
+    /// The paths and bodies of the requests.
+    pub(super) input: &'a str,
+    /// Whether the case has all the code that a setting of every session would affect.
+    pub(super) is_whole_program: bool,
+}
+
+impl<'a> Deriver<'a> {
+    /// Returns the fix that the blame calls for, followed by those to fall back on if it fails its trial.
+    pub(super) fn candidates(&self) -> Vec<Candidate> {
+        let blames = &self.history.violation.blame;
+        let mut spans = Vec::from_iter(blames.iter().filter_map(|blame| self.span(blame)));
+        let levels = self.levels(&spans);
+        if blames.is_empty() {
+            spans.extend(self.rejected_write());
+        }
+        let rivals = Vec::from_iter(blames.iter().filter_map(|blame| self.rival(blame)));
+        // A lock holds back only those who take it too, but two that take it can deadlock.
+        let lock =
+            |rule: Rule<'a>| [&rivals[..], &[]].map(|rivals| self.apply(rule, &spans, rivals));
+        let index = spans.first().and_then(|span| self.index(*span));
+        let mut all = Vec::new();
+        if self.case.database == Dialect::Sqlite {
+            all.push(index);
+            all.extend(lock(Self::begin_immediate));
+            all.extend(blames.is_empty().then(|| self.begin_all_immediate()));
+        } else if blames.iter().any(|blame| blame.kind == BlameKind::Deadlock) {
+            all.extend(lock(Self::order));
+            all.extend(lock(Self::lock_exclusively));
+            all.extend(lock(Self::lock_parent));
+        } else {
+            all.extend(lock(Self::lock));
+            all.extend(lock(Self::lock_reread));
+            all.push(index);
+            all.extend(lock(Self::lock_parent));
+            all.extend(lock(Self::lock_range));
+        }
+        let levels = levels
+            .into_iter()
+            .map(|level| Candidate::of(Change::Isolation { level }));
+        let mut all = Vec::from_iter(all.into_iter().flatten().chain(levels));
+        all.dedup();
+        all
+    }
+
+    /// Returns a table, unless it is one that the judge does not compare. Such a table holds sessions or
+    /// stands in for a cache, and a lock on it would at best make the requests of one user take turns.
+    fn table(&self, name: &str) -> Option<&'a Table> {
+        let mut tables = self.serial.tables().iter();
+        let table = tables.find(|table| *table.name == *name || is_named(&table.name, &fold(name)));
+        table.filter(|table| !compared_columns(table, &self.case.ignore).is_empty())
+    }
+
+    fn span(&self, blame: &Blame) -> Option<Span<'a>> {
+        let check = self.history.at(blame.check.event)?;
+        let name = blame.check.table.clone();
+        let name = name.or_else(|| Some(check.statement.table()?.name))?;
+        Some(Span {
+            check,
+            act: self.history.at(blame.act.event)?,
+            table: self.table(&name)?,
+            interference: blame.interference.as_ref().map(|change| change.kind),
+        })
+    }
+
+    /// Returns the write that has made a check stale, with the last query of that table before it.
+    fn rival(&self, blame: &Blame) -> Option<Span<'a>> {
+        let own = self.span(blame)?;
+        let act = self.history.at(blame.interference.as_ref()?.step)?;
+        let queries = Vec::from_iter(self.queries_before(act, own.table));
+        let is_twin = |sent: &&Sent<'_>| own.check.site.matches(sent.site.step(), &sent.statement);
+        if queries.iter().any(is_twin) {
+            return None;
+        }
+        let check = queries.first()?;
+        Some(Span { check, act, ..own })
+    }
+
+    /// Returns the first write that has failed or matched no row because another session wrote its table,
+    /// with the query of that table before it. Such a run has no blame if the code noticed the conflict,
+    /// and then went wrong.
+    fn rejected_write(&self) -> Option<Span<'a>> {
+        let history = self.history;
+        history.statements.iter().find_map(|act| {
+            let is_rejected = match act.outcome? {
+                Outcome::Failed(error) => error.class == ErrorClass::Serialization,
+                _ => !act.has_rows(),
+            };
+            let write = act.statement.writes().into_iter().find(|_| is_rejected)?;
+            let table = self.table(&write.table.name)?;
+            let check = self.queries_before(act, table).next()?;
+            let interferes = |other: &Sent<'_>| {
+                let writes = other.statement.writes();
+                other.session != check.session && writes.iter().any(|w| w.table == write.table)
+            };
+            history.statements.iter().any(interferes).then_some(Span {
+                check,
+                act,
+                table,
+                interference: None,
+            })
+        })
+    }
+
+    /// Iterates over the queries of a table by the same process before `sent`, from the latest on.
+    fn queries_before(
+        &self,
+        sent: &'a Sent<'a>,
+        table: &'a Table,
+    ) -> impl Iterator<Item = &'a Sent<'a>> {
+        self.history.before(sent).filter(|other| {
+            other.statement.verb() == Verb::Select
+                && !mentions(&other.statement, &table.name).is_empty()
+        })
+    }
+
+    /// Applies a rule to the spans and the rivals that it suits, unless it suits none of the former.
+    fn apply(&self, rule: Rule<'a>, spans: &[Span<'a>], rivals: &[Span<'a>]) -> Option<Candidate> {
+        let (change, _) = spans.iter().find_map(|span| rule(self, *span))?;
+        let all = spans
+            .iter()
+            .chain(rivals)
+            .filter_map(|span| rule(self, *span));
+        let edits = all.filter(|(own, _)| *own == change).map(|(_, edit)| edit);
+        Some(self.candidate(change.clone(), edits))
+    }
+
+    /// Creates a candidate with the first edit of each site.
+    fn candidate(&self, change: Change, all: impl Iterator<Item = Edit>) -> Candidate {
+        let mut edits: Vec<Edit> = Vec::new();
+        for edit in all {
+            let is_known = |known: &Edit| {
+                let sent = Statement::parse(&edit.site.sql, self.case.database);
+                sent.is_some_and(|sent| known.site.matches(edit.site.step(), &sent))
+            };
+            if !edits.iter().any(is_known) {
+                edits.push(edit);
+            }
+        }
+        Candidate { change, edits }
+    }
+
+    /// Returns the change to one statement, in the transaction that it has.
+    fn edit(&self, sent: &Sent<'a>, action: Action) -> Edit {
+        let history = self.history;
+        let mut sender = history.sender(sent);
+        // The change also applies to the statements of the same form that other lines send.
+        let own = history.stack(sent);
+        for other in history.alike(sent) {
+            let frame = history
+                .stack(other)
+                .iter()
+                .find(|frame| !own.contains(frame));
+            let location = frame.map(ToString::to_string);
+            let is_new =
+                |new: &String| !sender.locations.is_empty() && !sender.locations.contains(new);
+            let location = location.filter(is_new);
+            sender.locations.extend(location);
+        }
+        Edit {
+            site: sent.site.clone(),
+            sender,
+            args: sent
+                .args
+                .iter()
+                .filter(|_| sent.site.step.is_none())
+                .cloned()
+                .collect(),
+            action,
+            begins: false,
+            encloses: false,
+            getter: None,
+        }
+    }
+
+    /// Returns the change to a check that takes a lock, with a transaction that keeps it until the act.
+    fn edit_until_act(&self, Span { check, act, .. }: Span<'a>, action: Action) -> Option<Edit> {
+        let history = self.history;
+        let begins = history.alike(check).any(|sent| sent.transaction.is_none());
+        let mut between = history
+            .before(act)
+            .take_while(|sent| sent.event > check.event);
+        let encloses = between.any(|sent| {
+            let is_repetition = begins && check.site.matches(sent.site.step(), &sent.statement);
+            sent.session == check.session && (is_repetition || ends_transaction(&sent.statement))
+        });
+        // The connections of a single server serve one request after another.
+        let has_clear_end =
+            !check.is_in_loop && !check.process.is_single_server() && self.case.bounds.cancels == 0;
+        let function = |sent| history.place(sent).and_then(|place| place.function.clone());
+        let is_getter = begins && action == Action::Lock && function(check) != function(act);
+        (has_clear_end || !(begins || encloses)).then(|| Edit {
+            begins,
+            encloses,
+            getter: function(check).filter(|_| is_getter),
+            ..self.edit(check, action)
+        })
+    }
+
+    fn lock_check(&self, span: Span<'a>) -> Option<(Change, Edit)> {
+        let statement = &span.check.statement;
+        let clause =
+            missing_lock(statement).filter(|_| locks_rows_of(statement, &span.table.name))?;
+        Some((
+            Change::Lock { clause },
+            self.edit_until_act(span, Action::Lock)?,
+        ))
+    }
+
+    fn lock(&self, span: Span<'a>) -> Option<(Change, Edit)> {
+        span.has_stale_rows().then(|| self.lock_check(span))?
+    }
+
+    /// Locks the last query of the table before the act, if the process has read it again after the check.
+    fn lock_reread(&self, span: Span<'a>) -> Option<(Change, Edit)> {
+        let check = self.queries_before(span.act, span.table).next()?;
+        let is_other = !span.check.site.matches(check.site.step(), &check.statement);
+        (is_other && check.event > span.check.event).then(|| self.lock(Span { check, ..span }))?
+    }
+
+    /// InnoDB also locks the rows that an aggregate reads, and from REPEATABLE READ on, the gaps that a
+    /// query has searched (MySQL manual, "InnoDB Locking").
+    fn lock_range(&self, span: Span<'a>) -> Option<(Change, Edit)> {
+        let is_enough = span.interference == Some(ChangeKind::Delete)
+            || span.check.process.isolation >= Isolation::RepeatableRead;
+        let applies =
+            self.case.database != Dialect::Postgres && is_enough && !span.has_stale_rows();
+        applies.then(|| self.lock_check(span))?
+    }
+
+    /// Avoids the upgrade of a shared lock.
+    fn lock_exclusively(&self, span: Span<'a>) -> Option<(Change, Edit)> {
+        let writes = span.act.statement.writes();
+        let is_upgrade = writes
+            .iter()
+            .any(|write| write.table.matches(&span.table.name));
+        is_upgrade.then(|| self.lock_check(span))?
+    }
+
+    /// Returns the row that all rows of a lookup are or belong to, as its table and key, with the column
+    /// whose value names it.
+    fn parent(&self, span: Span<'a>) -> Option<(&'a Table, &'a Arc<str>, String)> {
+        let Span { check, table, .. } = span;
+        let lookup = Lookup::of(&check.statement, &table.name)?;
+        let is_fixed = |column: &&str| lookup.value_of(column).is_some();
+        let own = self.keys.unique(table).find(is_fixed);
+        let needs_own = !span.is_phantom()
+            && !(span.has_stale_rows() && missing_lock(&check.statement).is_some());
+        if let Some(column) = own.filter(|_| needs_own) {
+            return Some((table, column_of(table, column)?, column.to_owned()));
+        }
+        let columns = lookup
+            .terms
+            .iter()
+            .map(|term| &*term.column)
+            .filter(is_fixed);
+        let parents = Vec::from_iter(columns.filter_map(|column| {
+            let (parent, key) = self.keys.parent(self.serial.tables(), table, column)?;
+            Some((self.table(&parent.name)?, key, column.to_owned()))
+        }));
+        // Each would do. The narrowest holds back the fewest requests, and the one that was read last is
+        // the object of the request rather than its user.
+        let rank = |parent: &Table| {
+            let is_wider = parents
+                .iter()
+                .any(|(other, ..)| self.keys.refers(other, parent));
+            let reads = |sent: &Sent<'_>| !mentions(&sent.statement, &parent.name).is_empty();
+            let age = self.history.before(check).position(reads);
+            (is_wider, age.unwrap_or(usize::MAX))
+        };
+        parents
+            .iter()
+            .min_by_key(|(parent, ..)| rank(parent))
+            .cloned()
+    }
+
+    fn lock_parent(&self, span: Span<'a>) -> Option<(Change, Edit)> {
+        let (parent, key, column) = self.parent(span)?;
+        let action = Action::LockParent {
+            table: quote(&parent.name, &span.check.statement),
+            key: quote(key, &span.check.statement),
+            searched: Arc::clone(&span.table.name),
+            column,
+        };
+        let table = parent.name.to_string();
+        Some((
+            Change::ParentLock { table },
+            self.edit_until_act(span, action)?,
+        ))
+    }
+
+    fn immediate(&self) -> Change {
+        // Without a timeout, the second transaction fails at once. A script may have set its own.
+        let has_script = self.case.processes.iter().any(|p| p.connect.is_some());
+        let connect = (!has_script).then(|| "PRAGMA busy_timeout = 5000".to_owned());
+        Change::BeginImmediate { connect }
+    }
+
+    fn replace_begin(&self, sent: &Sent<'a>) -> Option<Edit> {
+        let statement = &sent.statement;
+        let is_deferred =
+            statement.is(0, &["begin"]) && !statement.is(1, &["immediate", "exclusive"]);
+        is_deferred.then(|| self.edit(sent, Action::BeginImmediate))
+    }
+
+    fn begin_immediate(&self, span: Span<'a>) -> Option<(Change, Edit)> {
+        let edit = match span.check.transaction {
+            None => self.edit_until_act(span, Action::BeginImmediate)?,
+            Some(event) => self.replace_begin(self.history.at(event)?)?,
+        };
+        Some((self.immediate(), edit))
+    }
+
+    /// Changes every deferred transaction if SQLite has refused a lock. There is only one write lock,
+    /// so no check has to tell which.
+    fn begin_all_immediate(&self) -> Option<Candidate> {
+        let all = &self.history.statements;
+        let is_busy = |sent: &Sent<'_>| {
+            matches!(sent.outcome, Some(Outcome::Failed(error))
+                if matches!(error.class, ErrorClass::Contention | ErrorClass::Serialization))
+        };
+        let edits = all.iter().filter_map(|sent| self.replace_begin(sent));
+        let candidate = self.candidate(self.immediate(), edits);
+        (all.iter().any(is_busy) && !candidate.edits.is_empty()).then_some(candidate)
+    }
+
+    /// Sorts the rows of a statement that both holds a lock of a deadlock and waits for one.
+    fn order(
+        &self,
+        Span {
+            check, act, table, ..
+        }: Span<'a>,
+    ) -> Option<(Change, Edit)> {
+        let key = column_of(table, self.keys.unique(table).next()?)?;
+        let column = quote(key, &act.statement);
+        let is_target = act.statement.table()?.matches(&table.name);
+        with_order(&act.statement, &column).filter(|_| is_target && check.event == act.event)?;
+        let edit = self.edit(act, Action::Order(column.clone()));
+        Some((Change::Order { column }, edit))
+    }
+
+    fn index(&self, span: Span<'a>) -> Option<Candidate> {
+        let Span {
+            check, act, table, ..
+        } = span;
+        let adds_row = act.statement.writes().iter().any(|write| {
+            write.table.matches(&table.name) && matches!(write.verb, Verb::Insert | Verb::Update)
+        });
+        let has_index =
+            matches!(act.outcome, Some(Outcome::Failed(e)) if e.class == ErrorClass::Unique);
+        // A row can also come to match through an update. A test of existence always returns a row.
+        let has_missed_row = span.is_phantom() || !check.has_rows();
+        let is_nested = mentions(&check.statement, &table.name)
+            .iter()
+            .all(|at| check.statement.depth(*at) > 0);
+        let has_found_none = has_missed_row && (is_nested || !check.has_rows());
+        // Only the serial outcomes show that the index rejects no row that the program wants.
+        if !adds_row || has_index || !has_found_none || !self.serial.are_known() {
+            return None;
+        }
+        let columns = table.columns.iter().map(|name| fold(name));
+        let reference = |column: String| {
+            let (parent, _) = self.keys.parent(self.serial.tables(), table, &column)?;
+            let reads = |sent: &Sent<'_>| !mentions(&sent.statement, &parent.name).is_empty();
+            Some((column, self.history.before(check).any(reads)))
+        };
+        let results = self
+            .history
+            .before(check)
+            .filter_map(|sent| match sent.outcome? {
+                Outcome::Done(result) => Some(result),
+                _ => None,
+            });
+        let values = results
+            .flat_map(|result| result.rows.iter())
+            .flat_map(|row| row.iter());
+        let lines = self
+            .history
+            .stack(check)
+            .iter()
+            .flat_map(|frame| &frame.excerpt);
+        let lines = lines.map(|(_, line)| format!("{line}\n"));
+        let script = check.site.step.as_ref().map(|_| check.site.sql.to_string());
+        let evidence = Evidence {
+            primary_key: self.keys.unique(table).next(),
+            references: columns.filter_map(reference).collect(),
+            results: values.map(ToString::to_string).collect(),
+            input: self.input,
+            source: lines.chain(script).collect(),
+        };
+        unique_index(&check.statement, check.args, table, &evidence).map(Candidate::of)
+    }
+
+    /// Returns the higher isolation levels, if each check is in the transaction of its act.
+    fn levels(&self, spans: &[Span<'_>]) -> Vec<Isolation> {
+        let is_atomic = |Span { check, act, .. }: &Span<'_>| {
+            check.event == act.event
+                || (check.transaction.is_some() && check.transaction == act.transaction)
+        };
+        let applies = self.is_whole_program
+            && self.case.database != Dialect::Sqlite
+            && spans.iter().all(is_atomic);
+        let lowest = self.case.processes.iter().map(|p| p.isolation).min();
+        let levels = [Isolation::RepeatableRead, Isolation::Serializable].into_iter();
+        levels
+            .filter(|level| applies && Some(*level) > lowest)
+            .collect()
+    }
+}

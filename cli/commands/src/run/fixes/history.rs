@@ -1,0 +1,177 @@
+//! The statements of a counterexample, with what a fix needs to know about each.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rowlock_model::blame::BlamedStatement;
+use rowlock_model::call_stack::StackFrame;
+use rowlock_model::rewrite::TransactionState;
+use rowlock_model::schedule::{Choice, Event, StatementKind};
+use rowlock_model::sql_text::Statement;
+use rowlock_model::verdict::Violation;
+use rowlock_model::{Outcome, Value};
+use rowlock_reports::fixes::Sender;
+use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::{Body, Process, StepAction};
+
+use super::edit::Site;
+
+/// A statement that a script or a program has sent.
+pub(super) struct Sent<'a> {
+    /// The index of its event.
+    pub(super) event: usize,
+    pub(super) process: &'a Process,
+    /// The label of its session.
+    pub(super) session: &'a str,
+    pub(super) statement: Statement<'a>,
+    pub(super) args: &'a [Value],
+    /// How it has ended, if it has.
+    pub(super) outcome: Option<&'a Outcome>,
+    pub(super) site: Site,
+    /// The event that has begun its transaction, if it is in one.
+    pub(super) transaction: Option<usize>,
+    /// Whether it is a step in a loop.
+    pub(super) is_in_loop: bool,
+}
+
+impl Sent<'_> {
+    /// Returns whether it has returned or written a row.
+    pub(super) fn has_rows(&self) -> bool {
+        matches!(self.outcome, Some(Outcome::Done(result))
+            if result.affected > 0 || !result.rows.is_empty())
+    }
+}
+
+pub(super) struct History<'a> {
+    pub(super) violation: &'a Violation,
+    pub(super) statements: Vec<Sent<'a>>,
+}
+
+/// Returns the text of a script's step, and whether the step is in a loop.
+fn written(process: &Process, name: &str) -> Option<(Arc<str>, bool)> {
+    let step = process.steps().iter().find(|step| *step.name == *name)?;
+    let text = match &step.action {
+        StepAction::Sql(bound) => &bound.text,
+        StepAction::Batch(text) => text,
+        _ => return None,
+    };
+    Some((Arc::clone(&text.text), step.for_each.is_some()))
+}
+
+/// Returns the outcome with which the statement of the first of `events` ends.
+fn ending(events: &[Event]) -> Option<&Outcome> {
+    let own = events.iter().filter(|event| event.actor == events[0].actor);
+    let mut outcomes = own.filter_map(|event| event.outcome.as_ref());
+    outcomes.find(|outcome| matches!(outcome, Outcome::Done(_) | Outcome::Failed(_)))
+}
+
+impl<'a> History<'a> {
+    /// Leaves out the statements of actors, which cannot be changed.
+    pub(super) fn new(case: &'a Case, violation: &'a Violation) -> History<'a> {
+        let dialect = case.database;
+        let events = &violation.schedule.events;
+        let mut sessions: BTreeMap<&str, (TransactionState, usize)> = BTreeMap::new();
+        let read = |(at, event): (usize, &'a Event)| {
+            // The label of a process's second session is that of the process, a slash and a number.
+            let label = event.actor.split('/').next()?;
+            let process = case.processes.iter().find(|p| *p.label == *label)?;
+            let is_step = matches!(event.choice.uninterrupted(), Choice::Step(..));
+            let request = event.statement.as_ref();
+            let request = request.filter(|r| is_step && r.kind == StatementKind::Sql)?;
+            let (state, start) = sessions.entry(&event.actor).or_insert_with(|| {
+                let mut state = TransactionState::default();
+                let scripts = process.connect.iter();
+                scripts.for_each(|sql| state.advance(&sql.text, dialect));
+                (state, at)
+            });
+            let transaction = state.is_open().then_some(*start);
+            state.advance(&request.sql, dialect);
+            let statement = Statement::parse(&request.sql, dialect);
+            let is_end = statement.as_ref().is_some_and(ends_transaction);
+            if transaction.is_none() || is_end {
+                *start = at;
+            }
+            let (step, (sql, is_in_loop)) = match &process.body {
+                Body::External(_) => (None, (Arc::clone(&request.sql), false)),
+                _ => (event.step.clone(), written(process, event.step.as_ref()?)?),
+            };
+            Some(Sent {
+                event: at,
+                process,
+                session: &event.actor,
+                statement: statement?,
+                args: &request.args,
+                outcome: ending(&events[at..]),
+                site: Site {
+                    process: Arc::clone(&process.group),
+                    step,
+                    sql,
+                },
+                transaction,
+                is_in_loop,
+            })
+        };
+        History {
+            violation,
+            statements: events.iter().enumerate().filter_map(read).collect(),
+        }
+    }
+
+    /// Returns the statement that an event has sent or continued.
+    pub(super) fn at(&self, event: usize) -> Option<&Sent<'a>> {
+        let actor = &self.violation.schedule.events.get(event)?.actor;
+        let mut all = self.statements.iter();
+        all.rfind(|sent| sent.event <= event && *sent.session == **actor)
+    }
+
+    /// Iterates over the statements of the same process before `sent`, from the latest on.
+    pub(super) fn before<'b>(&'b self, sent: &'b Sent<'a>) -> impl Iterator<Item = &'b Sent<'a>> {
+        let all = self.statements.iter().rev();
+        all.filter(|other| other.event < sent.event && other.process.label == sent.process.label)
+    }
+
+    /// Iterates over the statements that a change to `sent` applies to.
+    pub(super) fn alike<'b>(&'b self, sent: &'b Sent<'a>) -> impl Iterator<Item = &'b Sent<'a>> {
+        let all = self.statements.iter();
+        all.filter(|other| sent.site.matches(other.site.step(), &other.statement))
+    }
+
+    pub(super) fn stack(&self, sent: &Sent<'_>) -> &'a [StackFrame] {
+        self.violation
+            .stacks
+            .get(&sent.event)
+            .map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the line that stands for a statement.
+    pub(super) fn place(&self, sent: &Sent<'_>) -> Option<&'a StackFrame> {
+        let blames = self.violation.blame.iter();
+        let mut blamed = blames.flat_map(|blame| [&blame.check, &blame.act]);
+        let is_sent = |own: &&BlamedStatement| own.event == sent.event;
+        match blamed.find(is_sent) {
+            Some(own) => own.place.as_ref(),
+            None => self.stack(sent).first(),
+        }
+    }
+
+    /// Describes who sends a statement.
+    pub(super) fn sender(&self, sent: &Sent<'_>) -> Sender {
+        Sender {
+            process: sent.site.process.to_string(),
+            step: sent.site.step.as_deref().map(str::to_owned),
+            locations: Vec::from_iter(self.place(sent).map(ToString::to_string)),
+            orm: self.stack(sent).first().and_then(|frame| frame.orm),
+            verb: sent.statement.verb(),
+            sql: sent.site.sql.to_string(),
+        }
+    }
+}
+
+/// Returns whether it is a `COMMIT` or a `ROLLBACK`.
+pub(super) fn ends_transaction(statement: &Statement<'_>) -> bool {
+    use rowlock_model::sql_text::TransactionControl::{Commit, Rollback};
+    matches!(
+        statement.transaction_control(),
+        Some(Commit { .. } | Rollback { .. })
+    )
+}

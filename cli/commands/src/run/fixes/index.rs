@@ -1,0 +1,438 @@
+//! Derives the unique index that rejects a row only if a lookup would have found another one.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use rowlock_model::sql_text::{Statement, Token};
+use rowlock_model::{Dialect, Value};
+use rowlock_oracle::Table;
+use rowlock_reports::fixes::{Change, Filter, Uniqueness};
+
+use super::keys::column_of;
+use super::lookup::{Lookup, Term, Test};
+use super::statement::{is_placeholder, literal, quote};
+
+/// The longest name of an index that all servers accept, in bytes.
+const NAME_MAX: usize = 63;
+
+/// What tells the values that vary between requests from the constants of the program. The statement
+/// alone cannot, because an ORM sends both in the same way.
+pub(super) struct Evidence<'a> {
+    /// The folded name of the primary key of the table.
+    pub(super) primary_key: Option<&'a str>,
+    /// The folded names of the columns that refer to other tables, each with whether the process has read
+    /// that table before.
+    pub(super) references: Vec<(String, bool)>,
+    /// The paths and bodies of the requests.
+    pub(super) input: &'a str,
+    /// The values that the process has got from earlier statements, as text.
+    pub(super) results: BTreeSet<String>,
+    /// The source code around the calls that have led to the statement.
+    pub(super) source: String,
+}
+
+impl Evidence<'_> {
+    /// Returns whether a column refers to a table that the process has read, if it refers to any.
+    fn reference(&self, column: &str) -> Option<bool> {
+        let found = self.references.iter().find(|(name, _)| name == column);
+        found.map(|(_, is_read)| *is_read)
+    }
+
+    /// Returns whether the source has a word as a string, or in the name of a constant.
+    fn spells(&self, word: &str) -> bool {
+        let is_quoted = |quote: char| self.source.contains(&format!("{quote}{word}{quote}"));
+        let names = self
+            .source
+            .split(|c: char| !c.is_alphanumeric() && c != '_');
+        let mut constants = names.filter(|name| !name.chars().any(char::is_lowercase));
+        is_quoted('\'') || is_quoted('"') || constants.any(|name| has_words(name, word))
+    }
+}
+
+/// The part of a term in an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Key,
+    Filter,
+}
+
+/// Returns whether the words of `phrase` follow each other in `text`, in any case and with any separators.
+fn has_words(text: &str, phrase: &str) -> bool {
+    let words = |text: &str| {
+        let all = text.split(|c: char| !c.is_alphanumeric());
+        Vec::from_iter(all.filter(|word| !word.is_empty()).map(str::to_lowercase))
+    };
+    let phrase = words(phrase);
+    !phrase.is_empty() && words(text).windows(phrase.len()).any(|own| own == phrase)
+}
+
+fn unquoted(literal: &str) -> String {
+    let inner = literal
+        .strip_prefix('\'')
+        .and_then(|l| l.strip_suffix('\''));
+    inner.map_or_else(|| literal.to_owned(), |text| text.replace("''", "'"))
+}
+
+struct Indexer<'a> {
+    statement: &'a Statement<'a>,
+    args: &'a [Value],
+    evidence: &'a Evidence<'a>,
+}
+
+impl Indexer<'_> {
+    /// Returns whether a value varies or is constant, unless that is unknown. A constant among the keys
+    /// would forbid duplicates that the application allows, such as two canceled orders. A variable in
+    /// the filter would protect only the value of the test.
+    fn role(&self, column: &str, value: &Range<usize>, is_alone: bool) -> Option<Role> {
+        let (statement, evidence) = (self.statement, self.evidence);
+        let input = evidence.input;
+        let sql = literal(statement, value.clone(), self.args);
+        let text = unquoted(&sql);
+        match &*sql.to_ascii_lowercase() {
+            "null" => return None,
+            "true" | "false" => return self.is_fixed_flag(column).then_some(Role::Filter),
+            _ => {}
+        }
+        if let Some(is_read) = evidence.reference(column) {
+            let is_known = has_words(input, &text) || (is_read && evidence.results.contains(&text));
+            return (is_known || is_alone).then_some(Role::Key);
+        }
+        let is_word = text.chars().all(|c| c.is_alphabetic() || "_- ".contains(c));
+        let varies = if text.parse::<u8>().is_ok() {
+            // A small number occurs everywhere by chance.
+            let is_named = |plural| has_words(input, &format!("{column}{plural} {text}"));
+            is_named("") || is_named("s")
+        } else {
+            has_words(input, &text) || evidence.results.contains(&text)
+        };
+        let has_placeholders =
+            (0..statement.tokens().len()).any(|at| is_placeholder(statement, at));
+        let is_inline = has_placeholders && !is_placeholder(statement, value.start);
+        let is_constant =
+            !column.ends_with("_id") && (is_inline || (is_word && evidence.spells(&text)));
+        // Zero and one are how MySQL gets a flag.
+        let is_sought = is_alone && !is_word && !matches!(&*text, "0" | "1");
+        match (varies, is_constant) {
+            (true, false) => Some(Role::Key),
+            (false, true) => Some(Role::Filter),
+            (false, false) => is_sought.then_some(Role::Key),
+            (true, true) => None,
+        }
+    }
+
+    /// Returns false if the request may choose the value of a flag.
+    fn is_fixed_flag(&self, column: &str) -> bool {
+        !has_words(self.evidence.input, column)
+    }
+
+    /// Returns whether the code may be content with several rows. It is if it picks one by an order, such
+    /// as the latest, or if it lists the rows of a parent, which it can then count.
+    fn allows_several(&self, keys: &[String]) -> bool {
+        let statement = self.statement;
+        let end = statement.tokens().len();
+        let picks_one = |at: usize| {
+            let next = statement.name_end(at + 2);
+            let column = statement.table_at(at + 2).map(|name| name.name);
+            let is_by_key = column.as_deref() == self.evidence.primary_key
+                && (next == end || statement.is(next, &["asc", "limit", "for", "fetch"]));
+            statement.is_phrase(at, &["order", "by"]) && !is_by_key
+        };
+        let is_bounded = statement.is_phrase(0, &["select", "1", "from"])
+            || (0..end).any(|at| statement.is(at, &["limit", "fetch", "exists"]));
+        let is_by_parent = keys
+            .iter()
+            .all(|key| self.evidence.reference(key).is_some());
+        let is_list = statement.is(0, &["select"]) && !is_bounded && is_by_parent;
+        (0..end).any(picks_one) || statement.has_phrase(&["offset"]) || is_list
+    }
+
+    /// Returns a term as a condition in SQL and as a filter, given the expression that it tests.
+    fn filter(&self, term: &Term, operand: &str) -> (String, Filter) {
+        let not = if term.is_negated { "NOT " } else { "" };
+        let (sql, values) = match &term.test {
+            Test::Null => (format!("{operand} IS {not}NULL"), None),
+            Test::True => (format!("{not}{operand}"), Some(vec!["true".to_owned()])),
+            Test::In(values) => {
+                let literal =
+                    |value: &Range<usize>| literal(self.statement, value.clone(), self.args);
+                let values = Vec::from_iter(values.iter().map(literal));
+                let sql = match (&values[..], term.is_negated) {
+                    ([value], false) => format!("{operand} = {value}"),
+                    ([value], true) => format!("{operand} <> {value}"),
+                    _ => format!("{operand} {not}IN ({})", values.join(", ")),
+                };
+                (sql, Some(values.iter().map(|v| unquoted(v)).collect()))
+            }
+        };
+        let filter = Filter {
+            column: term.column.clone(),
+            values,
+            is_negated: term.is_negated,
+        };
+        (sql, filter)
+    }
+}
+
+/// Returns the index for the lookup of a statement in `table`, if there is an exact one.
+pub(super) fn unique_index(
+    statement: &Statement<'_>,
+    args: &[Value],
+    table: &Table,
+    evidence: &Evidence<'_>,
+) -> Option<Change> {
+    let dialect = statement.dialect();
+    let lookup = Lookup::of(statement, &table.name).filter(|lookup| lookup.is_exact)?;
+    let indexer = Indexer {
+        statement,
+        args,
+        evidence,
+    };
+    let is_alone = lookup.terms.iter().filter_map(Term::equality).count() == 1;
+    let mut uniqueness = Uniqueness {
+        table: table.name.to_string(),
+        columns: Vec::new(),
+        filters: Vec::new(),
+        has_expression: false,
+    };
+    let mut parts = Vec::new();
+    let mut conditions = Vec::new();
+    for term in &lookup.terms {
+        let column = quote(column_of(table, &term.column)?, statement);
+        let operand = term
+            .function
+            .map_or(column.clone(), |f| format!("{f}({column})"));
+        let role = |value| indexer.role(&term.column, value, is_alone);
+        if term
+            .equality()
+            .is_some_and(|v| indexer.role(&term.column, &v, is_alone) == Some(Role::Key))
+        {
+            uniqueness.columns.push(term.column.clone());
+            uniqueness.has_expression |= term.function.is_some();
+            parts.push(match term.function {
+                Some(_) => format!("({operand})"),
+                None => operand,
+            });
+            continue;
+        }
+        let is_constant = match &term.test {
+            Test::In(values) => values.iter().all(|value| role(value) == Some(Role::Filter)),
+            Test::Null => true,
+            Test::True => indexer.is_fixed_flag(&term.column),
+        };
+        if !is_constant || term.function.is_some() {
+            return None;
+        }
+        let (condition, filter) = indexer.filter(term, &operand);
+        conditions.push(condition);
+        uniqueness.filters.push(filter);
+    }
+    if indexer.allows_several(&uniqueness.columns) {
+        return None;
+    }
+    let name = index_name(&uniqueness);
+    let condition = (!conditions.is_empty()).then(|| conditions.join(" AND "));
+    let mut clause = String::new();
+    match (dialect, condition) {
+        // It has neither partial indexes nor indexes on expressions.
+        (Dialect::MariaDb, Some(_)) => return None,
+        (Dialect::MariaDb, None) if uniqueness.has_expression => return None,
+        (_, None) => {}
+        // Keys that contain `NULL` are never duplicates (MySQL manual, "CREATE INDEX Statement").
+        (Dialect::MySql, Some(condition)) => {
+            parts.push(format!("(CASE WHEN {condition} THEN 1 END)"))
+        }
+        (_, Some(condition)) => clause = format!(" WHERE {condition}"),
+    }
+    if parts.is_empty() {
+        // At most one row may pass the filter.
+        parts.push("(1)".to_owned());
+    }
+    let sql = format!(
+        "CREATE UNIQUE INDEX {} ON {} ({}){clause}",
+        quote(&name, statement),
+        quote(&table.name, statement),
+        parts.join(", ")
+    );
+    Some(Change::UniqueIndex { sql, uniqueness })
+}
+
+fn index_name(uniqueness: &Uniqueness) -> String {
+    const SUFFIX: &str = "_unique";
+    let table = uniqueness.table.rsplit('.').next().unwrap_or_default();
+    let columns = uniqueness.columns.iter().map(|column| format!("_{column}"));
+    let mut name = table.to_lowercase() + &String::from_iter(columns);
+    while name.len() + SUFFIX.len() > NAME_MAX {
+        name.pop();
+    }
+    name + SUFFIX
+}
+
+/// Returns whether the rows that some `INSERT` statements add to an empty table may violate an index.
+/// Values are compared as text, so this errs on the side of a violation.
+pub(crate) fn may_violate(uniqueness: &Uniqueness, inserts: &str, dialect: Dialect) -> bool {
+    let mut keys = BTreeSet::new();
+    for statement in Statement::batch(inserts, dialect) {
+        let end = statement.tokens().len();
+        let opens = |at: &usize| statement.is_symbol(*at, '(') && statement.depth(*at) == 0;
+        let mut lists = (0..end).filter(opens).map(|at| statement.list(at + 1));
+        let header = lists.next().unwrap_or_default();
+        let position = |column: &str| {
+            let is_named = |item: &Range<usize>| {
+                statement
+                    .table_at(item.start)
+                    .is_some_and(|n| n.name == column)
+            };
+            header.iter().position(is_named)
+        };
+        let columns = uniqueness.columns.iter().map(|column| position(column));
+        let filters = uniqueness
+            .filters
+            .iter()
+            .map(|filter| position(&filter.column));
+        // A generated column is not inserted, so its values are unknown.
+        let (Some(columns), Some(filters)) = (
+            columns.collect::<Option<Vec<_>>>(),
+            filters.collect::<Option<Vec<_>>>(),
+        ) else {
+            return true;
+        };
+        for row in lists {
+            let value = |at: &usize| {
+                let item = row.get(*at)?.clone();
+                let is_null = matches!(&statement.tokens()[item.clone()], [word @ Token::Word(_)] if word.is("null"));
+                (!is_null).then(|| comparable(&unquoted(statement.text(item))))
+            };
+            let mut tests = uniqueness.filters.iter().zip(filters.iter().map(value));
+            if tests.all(|(filter, value)| passes(filter, value))
+                && let Some(key) = columns.iter().map(value).collect::<Option<Vec<_>>>()
+                && !keys.insert(key)
+            {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+/// Returns one form for the spellings that a collation or a type may take for equal.
+fn comparable(text: &str) -> String {
+    match &*text.trim_end().to_lowercase() {
+        "true" | "t" => "1".to_owned(),
+        "false" | "f" => "0".to_owned(),
+        other => other.to_owned(),
+    }
+}
+
+fn passes(filter: &Filter, value: Option<String>) -> bool {
+    match (&filter.values, value) {
+        (None, value) => value.is_none() != filter.is_negated,
+        (Some(_), None) => false,
+        (Some(all), Some(value)) => all.iter().any(|v| comparable(v) == value) != filter.is_negated,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn derive(dialect: Dialect, condition: &str, args: &[Value]) -> Option<Change> {
+        let columns = ["user_id", "email", "status", "kind", "active", "deleted"];
+        let table = Table {
+            name: "t".into(),
+            columns: columns.map(Into::into).into(),
+            rows: Vec::new(),
+        };
+        let evidence = Evidence {
+            primary_key: Some("id"),
+            references: vec![("user_id".to_owned(), true)],
+            results: ["5".to_owned()].into(),
+            input: "/users/1\nname=ann&kind=4&to=a@b.c",
+            source: "filter(user=user, status=STATUS_OPEN)".to_owned(),
+        };
+        let sql = format!("SELECT 1 FROM t WHERE {condition}");
+        unique_index(&Statement::parse(&sql, dialect)?, args, &table, &evidence)
+    }
+
+    fn definition(dialect: Dialect, condition: &str, args: &[Value]) -> Option<String> {
+        let Change::UniqueIndex { sql, .. } = derive(dialect, condition, args)? else {
+            return None;
+        };
+        Some(sql.split_once(" ON t ")?.1.to_owned())
+    }
+
+    #[test]
+    fn constants_go_into_the_filter_and_variables_into_the_key() {
+        for (condition, expected) in [
+            ("user_id = 5 AND email = 'a@b.c'", Some("(user_id, email)")),
+            (
+                "UPPER(email::text) = UPPER('ann')",
+                Some("((upper(email)))"),
+            ),
+            (
+                "user_id = 5 AND status = 'open'",
+                Some("(user_id) WHERE status = 'open'"),
+            ),
+            (
+                "user_id = 5 AND NOT active AND deleted IS NULL",
+                Some("(user_id) WHERE NOT active AND deleted IS NULL"),
+            ),
+            (
+                "user_id = $1 AND kind IN (2, 3)",
+                Some("(user_id) WHERE kind IN (2, 3)"),
+            ),
+            ("status = 'open'", Some("((1)) WHERE status = 'open'")),
+            ("user_id = 5 AND kind = 4", Some("(user_id, kind)")),
+            ("user_id = 5 ORDER BY id ASC LIMIT 1", Some("(user_id)")),
+            ("user_id = 5 ORDER BY id DESC LIMIT 1", None),
+            ("user_id = 5 LIMIT 1 OFFSET 2", None),
+            // Nothing shows whether these vary.
+            ("user_id = 5 AND status = 10", None),
+            ("user_id = 5 AND status = 'order.new'", None),
+            ("email = 'user'", None),
+            ("user_id = 5 AND kind = 2", None),
+            ("user_id = 5 AND active = 1", None),
+            ("user_id = 5 AND status = 'paid'", None),
+            ("email = 'a@b.c' AND user_id <> 5", None),
+            ("user_id IN (5, 6)", None),
+            ("user_id = 5 AND (email = 'ann' OR kind = 1)", None),
+            ("user_id = 5 AND deleted > now()", None),
+        ] {
+            let found = definition(Dialect::Postgres, condition, &[Value::Int(5)]);
+            assert_eq!(found.as_deref(), expected, "{condition}");
+        }
+    }
+
+    #[test]
+    fn mysql_gets_a_functional_key_part_and_mariadb_nothing() {
+        let of = |dialect| definition(dialect, "user_id = 5 AND deleted IS NULL", &[]);
+        let expected = "(user_id, (CASE WHEN deleted IS NULL THEN 1 END))";
+        assert_eq!(of(Dialect::MySql).as_deref(), Some(expected));
+        assert_eq!(of(Dialect::MariaDb), None);
+    }
+
+    #[test]
+    fn only_rows_that_pass_the_filter_can_be_duplicates() {
+        let condition = "lower(email) = 'a@b.c' AND active AND deleted IS NULL";
+        let Some(Change::UniqueIndex { uniqueness, .. }) =
+            derive(Dialect::Postgres, condition, &[])
+        else {
+            panic!("there is no index");
+        };
+        for (second, expected) in [
+            ("'A', 'true', NULL", true),
+            ("'b', '1', NULL", false),
+            ("'a', '0', NULL", false),
+            ("'a', '1', 'NULL'", false),
+            ("NULL, '1', NULL), (NULL, '1', NULL", false),
+        ] {
+            let insert =
+                |row| format!("INSERT INTO t (\"email\", active, deleted) VALUES ({row});");
+            let rows = insert("'a', '1', NULL") + &insert(second);
+            assert_eq!(
+                may_violate(&uniqueness, &rows, Dialect::Postgres),
+                expected,
+                "{second}"
+            );
+        }
+    }
+}

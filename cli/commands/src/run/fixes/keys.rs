@@ -1,0 +1,118 @@
+//! The keys of the tables, from the catalog of the server.
+
+use std::sync::Arc;
+
+use rowlock_model::sql_text::{fold, is_named};
+use rowlock_model::{Dialect, Row, Value};
+use rowlock_oracle::Table;
+
+/// Lists the table and the column of each constraint on one column, with the table and the column that a
+/// foreign key refers to. Primary keys come first.
+const POSTGRES: &str = "
+SELECT t.relname::text, a.attname::text, p.relname::text, k.attname::text
+FROM pg_catalog.pg_constraint c
+    JOIN pg_catalog.pg_class t ON t.oid = c.conrelid
+    JOIN pg_catalog.pg_attribute a ON a.attrelid = c.conrelid AND a.attnum = c.conkey[1]
+    LEFT JOIN pg_catalog.pg_class p ON p.oid = c.confrelid
+    LEFT JOIN pg_catalog.pg_attribute k ON k.attrelid = c.confrelid AND k.attnum = c.confkey[1]
+WHERE c.contype IN ('p', 'u', 'f') AND cardinality(c.conkey) = 1
+ORDER BY c.contype <> 'p', 1, 2, 3";
+
+/// Like [`POSTGRES`].
+const MYSQL: &str = "
+SELECT table_name, min(column_name), min(referenced_table_name), min(referenced_column_name)
+FROM information_schema.key_column_usage WHERE table_schema = database()
+GROUP BY table_name, constraint_name HAVING count(*) = 1
+ORDER BY constraint_name <> 'PRIMARY', 1, 2, 3";
+
+/// The folded names of a table and of its column.
+type Column = (String, String);
+
+/// The unique columns and the foreign keys of a database.
+#[derive(Debug, Default)]
+pub(super) struct Keys {
+    unique: Vec<Column>,
+    foreign: Vec<(Column, Column)>,
+}
+
+/// Returns the name that a column has in its table.
+pub(super) fn column_of<'a>(table: &'a Table, folded: &str) -> Option<&'a Arc<str>> {
+    table.columns.iter().find(|name| fold(name) == folded)
+}
+
+impl Keys {
+    /// Reads them through `query`. There are none if that fails, and SQLite needs none.
+    pub(super) fn read(dialect: Dialect, query: impl FnOnce(&str) -> Option<Vec<Row>>) -> Keys {
+        let rows = match dialect {
+            Dialect::Postgres => query(POSTGRES),
+            Dialect::MySql | Dialect::MariaDb => query(MYSQL),
+            Dialect::Sqlite => None,
+        };
+        let mut keys = Keys::default();
+        for row in rows.unwrap_or_default() {
+            let name = |at: usize| match row.get(at)? {
+                Value::Bytes(bytes) => Some(fold(&String::from_utf8_lossy(bytes))),
+                value => value.as_str().map(fold),
+            };
+            match (name(0).zip(name(1)), name(2).zip(name(3))) {
+                (Some(own), Some(parent)) => keys.foreign.push((own, parent)),
+                (own, _) => keys.unique.extend(own),
+            }
+        }
+        keys
+    }
+
+    /// Iterates over the folded names of the unique columns of a table, from its primary key on.
+    pub(super) fn unique<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = &'a str> {
+        let own = self
+            .unique
+            .iter()
+            .filter(|key| is_named(&table.name, &key.0));
+        own.map(|key| &*key.1)
+    }
+
+    /// Returns whether `child` has a foreign key to another table `parent`.
+    pub(super) fn refers(&self, child: &Table, parent: &Table) -> bool {
+        let is_between = |(from, to): &(Column, Column)| {
+            is_named(&child.name, &from.0) && is_named(&parent.name, &to.0)
+        };
+        child.name != parent.name && self.foreign.iter().any(is_between)
+    }
+
+    /// Returns the table and the column among `tables` to which a column of `child` refers.
+    ///
+    /// In a schema that declares no foreign key at all, `team_id` refers to a table such as `app_teams`.
+    pub(super) fn parent<'a>(
+        &self,
+        tables: &'a [Table],
+        child: &Table,
+        column: &str,
+    ) -> Option<(&'a Table, &'a Arc<str>)> {
+        if self.foreign.is_empty() {
+            let parent = namesake(tables, child, column)?;
+            let mut names = self.unique(parent).take(1).chain([column, "id"]);
+            return Some((parent, names.find_map(|name| column_of(parent, name))?));
+        }
+        let mut keys = self.foreign.iter();
+        let (_, (name, key)) =
+            keys.find(|(own, _)| is_named(&child.name, &own.0) && own.1 == column)?;
+        let parent = tables.iter().find(|table| is_named(&table.name, name))?;
+        Some((parent, column_of(parent, key)?))
+    }
+}
+
+/// Returns the table after which a column of `child` is named.
+fn namesake<'a>(tables: &'a [Table], child: &Table, column: &str) -> Option<&'a Table> {
+    let stem = column.strip_suffix("id").unwrap_or(column);
+    let stem = Some(stem.trim_end_matches('_')).filter(|stem| !stem.is_empty())?;
+    // Some ORMs name the table of `LineItem` `shop_lineitem`.
+    let stems = [stem.to_owned(), stem.replace('_', "")];
+    let ends = stems.map(|stem| ["", "s", "es"].map(|plural| format!("_{stem}{plural}")));
+    let others = || tables.iter().filter(|table| table.name != child.name);
+    let name = |table: &Table| format!("_{}", table.name.to_lowercase().replace('.', "_"));
+    let exact = others().find(|table| ends.iter().flatten().any(|end| name(table) == *end));
+    let mut prefixed =
+        others().filter(|table| ends.iter().flatten().any(|end| name(table).ends_with(end)));
+    // A lock on the wrong table would pass its trial, since the tests give many rows the same ID.
+    exact.or_else(|| prefixed.next().filter(|_| prefixed.next().is_none()))
+}

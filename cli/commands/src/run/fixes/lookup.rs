@@ -1,0 +1,362 @@
+//! Reads the condition by which a statement looks for the rows of one table.
+//!
+//! Whatever is not understood makes the lookup inexact, so that no index is derived from it.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use rowlock_model::sql_text::{Statement, Token, fold};
+
+use super::statement::{AFTER_WHERE, AGGREGATES, alias_at, value_at};
+
+/// The part of a statement that searches one table.
+#[derive(Clone, Debug)]
+pub(super) struct Lookup {
+    /// Conditions on the table's columns that all its rows satisfy.
+    pub(super) terms: Vec<Term>,
+    /// Whether the statement asks only if there are rows with these terms, and what they contain.
+    pub(super) is_exact: bool,
+}
+
+/// A condition on one column.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Term {
+    /// The [folded](fold) name of the column.
+    pub(super) column: String,
+    /// `lower` or `upper`, if the column is passed to one of them.
+    pub(super) function: Option<&'static str>,
+    pub(super) test: Test,
+    pub(super) is_negated: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Test {
+    /// It equals one of the constants or placeholders at these positions.
+    In(Vec<Range<usize>>),
+    Null,
+    True,
+}
+
+impl Term {
+    /// Returns the positions of the value, if the term is `column = value`.
+    pub(super) fn equality(&self) -> Option<Range<usize>> {
+        match &self.test {
+            Test::In(values) if values.len() == 1 && !self.is_negated => Some(values[0].clone()),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the positions at which a statement names `table` as a source of rows.
+pub(super) fn mentions(statement: &Statement<'_>, table: &str) -> Vec<usize> {
+    let is_source = |at: &usize| {
+        statement.is(at - 1, &["from", "join", "update"])
+            && statement.table_at(*at).is_some_and(|t| t.matches(table))
+    };
+    (1..statement.tokens().len()).filter(is_source).collect()
+}
+
+/// Returns the folded names of the columns in the condition of an [exact](Lookup::is_exact) lookup.
+pub(crate) fn searched_columns(statement: &Statement<'_>, table: &str) -> Option<BTreeSet<String>> {
+    let lookup = Lookup::of(statement, table).filter(|lookup| lookup.is_exact)?;
+    Some(lookup.terms.into_iter().map(|term| term.column).collect())
+}
+
+impl Lookup {
+    /// Returns `None` unless the statement searches the table in one place. The target of a write does not
+    /// count if a subquery searches it too.
+    pub(super) fn of(statement: &Statement<'_>, table: &str) -> Option<Lookup> {
+        let mut positions = mentions(statement, table);
+        if positions.len() > 1 && statement.verb().is_write() {
+            positions.retain(|at| Some(*at) != statement.table_position());
+        }
+        let [at] = positions[..] else {
+            return None;
+        };
+        let depth = statement.depth(at);
+        let inside = (at..statement.tokens().len()).take_while(|p| statement.depth(*p) >= depth);
+        let end = at + inside.count();
+        let find = |from: usize, keywords: &[&str]| {
+            (from..end).find(|p| statement.depth(*p) == depth && statement.is(*p, keywords))
+        };
+        if find(at, &["union", "intersect", "except"]).is_some() {
+            return None;
+        }
+        let start = find(at, &["where"])? + 1;
+        let stop = find(start, &AFTER_WHERE).or(find(start, &["on", "lock"]));
+        let condition = start..stop.unwrap_or(end);
+        let reader = Reader {
+            statement,
+            alias: fold(statement.tokens().get(alias_at(statement, at))?.name()?),
+        };
+        let parts = reader.conjuncts(condition.clone());
+        let terms = Vec::from_iter(parts.iter().filter_map(|part| reader.term(part.clone())));
+        let has_list =
+            (at..start).any(|p| statement.is_symbol(p, ',') && statement.depth(p) == depth);
+        let is_joined = has_list && !statement.is(at - 1, &["update"]);
+        Some(Lookup {
+            is_exact: terms.len() == parts.len()
+                && !is_joined
+                && is_whole_question(statement, at, start - 1),
+            terms,
+        })
+    }
+
+    /// Returns the positions of the value that the lookup requires of a column as it is stored.
+    pub(super) fn value_of(&self, column: &str) -> Option<Range<usize>> {
+        let is_plain = |term: &&Term| term.column == column && term.function.is_none();
+        self.terms.iter().filter(is_plain).find_map(Term::equality)
+    }
+}
+
+/// Returns whether nothing but the table at one position and the `WHERE` at another decides if the
+/// statement finds something. A count can be compared with any limit, so it does not qualify.
+fn is_whole_question(statement: &Statement<'_>, table: usize, clause: usize) -> bool {
+    let end = statement.tokens().len();
+    let is_guard = |at: usize| {
+        let query = at + 4..end;
+        let inside = query.take_while(|p| statement.depth(*p) > statement.depth(at));
+        let after = at + 5 + inside.count();
+        statement.is_phrase(at, &["where", "not", "exists"])
+            && (at..after).contains(&table)
+            && (after == end || statement.is(after, &["on", "returning", "limit"]))
+    };
+    let is_other_source = |at: usize| {
+        statement.is(at, &["from"]) && at + 1 != table && !statement.is(at + 1, &["dual"])
+    };
+    let others = ["join", "using", "group", "having", "over", "union"];
+    let is_other_input = |at: usize| {
+        statement.is(at, &others)
+            || is_other_source(at)
+            || (statement.is(at, &["where"]) && at != clause && !is_guard(at))
+    };
+    !(0..end).any(is_other_input) && !AGGREGATES.iter().any(|name| statement.calls(name))
+}
+
+struct Reader<'a> {
+    statement: &'a Statement<'a>,
+    /// The folded name by which the statement refers to the table.
+    alias: String,
+}
+
+impl Reader<'_> {
+    fn without_parentheses(&self, mut range: Range<usize>) -> Range<usize> {
+        let statement = self.statement;
+        while range.len() > 2
+            && statement.is_symbol(range.start, '(')
+            && (range.start + 1..range.end - 1)
+                .all(|at| statement.depth(at) > statement.depth(range.start))
+        {
+            range = range.start + 1..range.end - 1;
+        }
+        range
+    }
+
+    /// Splits a condition into parts that must all be true.
+    fn conjuncts(&self, range: Range<usize>) -> Vec<Range<usize>> {
+        let statement = self.statement;
+        let range = self.without_parentheses(range);
+        let depth = statement.depth(range.start);
+        let mut parts = Vec::new();
+        let mut start = range.start;
+        let mut is_in_between = false;
+        for at in range.clone().filter(|at| statement.depth(*at) == depth) {
+            // On MySQL, `||` is `OR`.
+            if statement.is(at, &["or", "xor", "case", "select"]) || statement.is_symbol(at, '|') {
+                return vec![range];
+            }
+            is_in_between |= statement.is(at, &["between"]);
+            if statement.is(at, &["and"]) && !std::mem::take(&mut is_in_between) {
+                parts.extend(self.conjuncts(start..at));
+                start = at + 1;
+            }
+        }
+        if start == range.start {
+            return vec![range];
+        }
+        parts.extend(self.conjuncts(start..range.end));
+        parts
+    }
+
+    /// Returns the function that is called at a position, if it changes the case of letters.
+    fn case_function(&self, at: usize) -> Option<&'static str> {
+        let mut names = ["lower", "upper"].into_iter();
+        let name = names.find(|name| self.statement.is(at, &[name]));
+        name.filter(|_| self.statement.is_symbol(at + 1, '('))
+    }
+
+    /// Returns the position after the PostgreSQL cast that starts at `at`, or `at` if there is none.
+    fn after_cast(&self, at: usize) -> usize {
+        let statement = self.statement;
+        if !statement.is_symbol(at, ':') || !statement.is_symbol(at + 1, ':') {
+            return at;
+        }
+        let mut end = statement.name_end(at + 2);
+        while statement.is(
+            end,
+            &["varying", "precision", "with", "without", "time", "zone"],
+        ) {
+            end += 1;
+        }
+        let has_length = statement.is_symbol(end, '(') && statement.is_symbol(end + 2, ')');
+        if has_length { end + 3 } else { end }
+    }
+
+    /// Returns the constant or the placeholder that a range consists of, apart from a cast.
+    fn value(&self, range: Range<usize>) -> Option<Range<usize>> {
+        let statement = self.statement;
+        let start = range.start;
+        if self.case_function(start).is_some() && statement.is_symbol(range.end - 1, ')') {
+            return self.value(start + 2..range.end - 1);
+        }
+        let end = if statement.is(start, &["true", "false"]) {
+            start + 1
+        } else if statement.is_symbol(start, '%') {
+            // A recorded statement has the placeholders of its Python driver: `%s` or `%(name)s`.
+            start
+                + if statement.is_symbol(start + 1, '(') {
+                    5
+                } else {
+                    2
+                }
+        } else {
+            value_at(
+                statement,
+                start + usize::from(statement.is_symbol(start, '-')),
+            )?
+            .end
+        };
+        (self.after_cast(end) == range.end).then_some(start..end)
+    }
+
+    /// Returns the column of the table that is named at a position, and the position after it.
+    fn column(&self, at: usize) -> Option<(String, usize)> {
+        let name = self.statement.table_at(at)?;
+        let is_own = name.schema.is_none_or(|qualifier| qualifier == self.alias);
+        let is_name = value_at(self.statement, at).is_none();
+        (is_own && is_name).then(|| (name.name, self.statement.name_end(at)))
+    }
+
+    fn term(&self, range: Range<usize>) -> Option<Term> {
+        let statement = self.statement;
+        let Range { start, end } = self.without_parentheses(range);
+        if statement.is(start, &["not"]) {
+            let mut term = self.term(start + 1..end)?;
+            term.is_negated ^= true;
+            // `NOT (a IS TRUE)` also matches `NULL`.
+            let has_is = (start..end).any(|at| statement.is(at, &["is"]));
+            return (term.test != Test::True || !has_is).then_some(term);
+        }
+        let function = self.case_function(start);
+        let (column, mut at) = self.column(start + function.map_or(0, |_| 2))?;
+        if function.is_some() {
+            at = self.after_cast(at);
+            at = statement.is_symbol(at, ')').then_some(at + 1)?;
+        }
+        let single = |from: usize| Some(Test::In(vec![self.value(from..end)?]));
+        let list = |from: usize| {
+            let depth = statement.depth(from);
+            let is_last = (from + 1..end - 1).all(|p| statement.depth(p) > depth);
+            let mut bounds = vec![from];
+            bounds.extend((from..end).filter(|p| statement.is_symbol(*p, ',')));
+            bounds.push(end - 1);
+            let values = bounds
+                .windows(2)
+                .map(|ends| self.value(ends[0] + 1..ends[1]));
+            is_last.then(|| values.collect::<Option<_>>().map(Test::In))?
+        };
+        let is = |token: &Token, word| token.is(word);
+        use Token::Symbol;
+        let (test, is_negated) = match statement.tokens().get(at..end)? {
+            [] => (Test::True, false),
+            [Symbol('='), _, ..] => (single(at + 1)?, false),
+            [Symbol('<'), Symbol('>'), _, ..] | [Symbol('!'), Symbol('='), _, ..] => {
+                (single(at + 2)?, true)
+            }
+            [a, Symbol('('), _, ..] if is(a, "in") => (list(at + 1)?, false),
+            [a, b, Symbol('('), _, ..] if is(a, "not") && is(b, "in") => (list(at + 2)?, true),
+            [a, b] if is(a, "is") && is(b, "null") => (Test::Null, false),
+            [a, b] if is(a, "is") && is(b, "true") => (Test::True, false),
+            [a, b] if is(a, "is") && is(b, "false") => (Test::True, true),
+            [_, _, _] if statement.is_phrase(at, &["is", "not", "null"]) => (Test::Null, true),
+            _ => return None,
+        };
+        Some(Term {
+            column,
+            function,
+            test,
+            is_negated,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::Dialect;
+
+    use super::*;
+
+    /// Returns the columns that are compared with one value, and whether the lookup is exact.
+    fn read(sql: &str) -> (String, bool) {
+        let statement = Statement::parse(sql, Dialect::Postgres).unwrap();
+        let lookup = Lookup::of(&statement, "t").unwrap();
+        let equalities = lookup.terms.iter().filter(|t| t.equality().is_some());
+        (equalities.map(|t| &*t.column).collect(), lookup.is_exact)
+    }
+
+    #[test]
+    fn a_condition_is_exact_only_if_every_part_is_understood() {
+        for (condition, columns, is_exact) in [
+            (
+                "(t.a = 1 AND (b = $1::VARCHAR AND c IS NULL)) LIMIT 1",
+                "ab",
+                true,
+            ),
+            (
+                "UPPER(\"t\".\"a\"::text) = UPPER('x') AND NOT b AND c IN (-1)",
+                "ac",
+                true,
+            ),
+            ("a = 1 AND NOT (b = 'x') AND c NOT IN ('y', 'z')", "a", true),
+            ("(a = 1 AND (b = 2 OR c IS NULL) AND d = 3)", "ad", false),
+            ("a = 1 AND b = 2 OR c = 3", "", false),
+            ("a = 1 AND b > now()", "a", false),
+            ("a = 1 + b AND c::date = '2020-01-01'", "", false),
+            ("a BETWEEN 1 AND b AND c = 1", "c", false),
+            ("NOT (a = 1 AND b = 2)", "", false),
+            ("a IN (1) = false", "", false),
+            ("a = 1 AND NOT (b IS TRUE)", "a", false),
+            ("a = 1 AND b IN (SELECT c FROM u WHERE d = 1)", "a", false),
+        ] {
+            let found = read(&format!("SELECT * FROM t WHERE {condition}"));
+            assert_eq!(found, (columns.to_owned(), is_exact), "{condition}");
+        }
+    }
+
+    #[test]
+    fn joins_and_aggregates_are_inexact_but_a_test_of_existence_is_not() {
+        for (sql, is_exact) in [
+            ("SELECT EXISTS (SELECT 1 FROM t WHERE a = 1)", true),
+            (
+                "INSERT INTO t SELECT 1 WHERE NOT EXISTS (SELECT FROM t WHERE a = 1)",
+                true,
+            ),
+            (
+                "INSERT INTO t SELECT 1 WHERE NOT EXISTS (SELECT FROM t WHERE a = 1) OR $1",
+                false,
+            ),
+            ("UPDATE t SET b = 1, c = 2 WHERE a = 1", true),
+            (
+                "SELECT count(*) FROM (SELECT * FROM t WHERE a = 1) AS found",
+                false,
+            ),
+            (
+                "SELECT * FROM u JOIN t AS x ON true WHERE x.a = 1 AND u.b = 2",
+                false,
+            ),
+            ("SELECT * FROM t, u WHERE a = 1", false),
+        ] {
+            assert_eq!(read(sql), ("a".to_owned(), is_exact), "{sql}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Says what needs protection, for a finding that has no checked fix.
+
+use rowlock_model::blame::BlameKind;
+use rowlock_model::cause::ChangeKind;
+use rowlock_model::{ErrorClass, Outcome};
+use rowlock_oracle::{Table, compared_columns};
+use rowlock_reports::fixes::{Need, Unchecked};
+
+use super::CACHE_TABLE;
+use super::history::History;
+use super::statement::is_row_query;
+
+/// Returns the advice for the first check and act of a violation, if it has any.
+pub(super) fn advice(history: &History<'_>) -> Option<Unchecked> {
+    let blame = history.violation.blame.first()?;
+    let check = history.at(blame.check.event)?;
+    let act = history.at(blame.act.event)?;
+    let table = blame.check.table.clone();
+    let is_duplicate =
+        matches!(act.outcome, Some(Outcome::Failed(e)) if e.class == ErrorClass::Unique);
+    // A key that follows from a count or from the last row belongs to a different row of the other process.
+    let tests_existence =
+        check.statement.has_phrase(&["exists"]) && !is_row_query(&check.statement);
+    let is_computed = check.has_rows() && !tests_existence;
+    let mut changes = blame.interference.iter();
+    let need = if blame.kind == BlameKind::Deadlock {
+        Need::LockOrder
+    } else if is_duplicate && is_computed {
+        Need::RetryDuplicate
+    } else if is_duplicate {
+        Need::HandleDuplicate
+    } else if table
+        .as_deref()
+        .is_some_and(|name| is_private(history, name))
+    {
+        Need::SharedRow
+    } else if !check.has_rows() || changes.any(|change| change.kind == ChangeKind::Insert) {
+        Need::KeepAbsent
+    } else {
+        Need::KeepRows
+    };
+    Some(Unchecked {
+        need,
+        table,
+        check: history.sender(check),
+        act: history.sender(act),
+    })
+}
+
+/// Returns whether a table holds sessions, or stands in for a cache.
+fn is_private(history: &History<'_>, name: &str) -> bool {
+    let states = history
+        .violation
+        .trace
+        .iter()
+        .filter_map(|trace| trace.states.first());
+    let mut tables = states.flat_map(|state| &state.tables);
+    let holds_sessions = tables
+        .find(|table| table.name == name)
+        .is_some_and(|table| {
+            let table = Table {
+                name: name.into(),
+                columns: table
+                    .columns
+                    .iter()
+                    .map(|column| column.as_str().into())
+                    .collect(),
+                rows: Vec::new(),
+            };
+            compared_columns(&table, &[]).is_empty()
+        });
+    holds_sessions || name == CACHE_TABLE
+}

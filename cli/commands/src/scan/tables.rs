@@ -1,0 +1,150 @@
+//! Remembers what the tests have put into each table, so that no fix forbids it.
+//!
+//! A race shows that a unique index suits two requests. Whether it suits the application is known only
+//! after the last test.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowlock_model::sql_text::{self, Statement, Verb, fold};
+use rowlock_reports::fixes::{Change, Fixes, Objection, Uniqueness};
+use rowlock_reports::scan::ScanReport;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::Dialect;
+use crate::run::fixes::{may_violate, searched_columns};
+
+/// The size of all the scripts that are kept, in bytes.
+const BYTES_MAX: usize = 128 << 20;
+
+/// What is known about the tables, each by its folded name without a schema.
+#[derive(Debug, Default)]
+pub(super) struct TableLog {
+    tables: BTreeMap<String, Contents>,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Contents {
+    /// The scripts that insert the rows that it has had, by their hashes.
+    versions: BTreeMap<u64, (Dialect, String)>,
+    /// Whether a version is missing.
+    is_incomplete: bool,
+    /// For each request that has inserted a row, the columns of each lookup in the table before that.
+    lookups: BTreeSet<BTreeSet<BTreeSet<String>>>,
+}
+
+impl TableLog {
+    /// Adds the rows of a script, which inserts all the rows of each table that it names.
+    pub(super) fn add_rows(&mut self, script: &str, dialect: Dialect) {
+        let mut tables: BTreeMap<_, String> = BTreeMap::new();
+        for range in sql_text::statements(script, dialect) {
+            let sql = &script[range];
+            let head = Statement::parse(sql.split('(').next().unwrap_or(sql), dialect);
+            let head = head.filter(|head| head.verb() == Verb::Insert);
+            if let Some(table) = head.and_then(|head| head.table()) {
+                tables.entry(table).or_default().extend([sql, ";\n"]);
+            }
+        }
+        for (table, inserts) in tables {
+            let contents = self.tables.entry(table.name).or_default();
+            let hash = xxh3_64(inserts.as_bytes());
+            if contents.versions.contains_key(&hash) {
+                continue;
+            }
+            if self.bytes + inserts.len() > BYTES_MAX {
+                contents.is_incomplete = true;
+            } else {
+                self.bytes += inserts.len();
+                contents.versions.insert(hash, (dialect, inserts));
+            }
+        }
+    }
+
+    /// Adds the statements of a request. Not every recorder sees the rows after the last one of a test.
+    pub(super) fn add_request(&mut self, statements: &[String], dialect: Dialect) {
+        let all = statements
+            .iter()
+            .flat_map(|sql| Statement::batch(sql, dialect));
+        let all = Vec::from_iter(all);
+        for (at, statement) in all.iter().enumerate() {
+            let writes = statement.writes().into_iter();
+            for write in writes.filter(|write| write.verb == Verb::Insert) {
+                let table = write.table.name;
+                let earlier = all[..=at].iter();
+                let own = earlier
+                    .filter_map(|own| searched_columns(own, &table))
+                    .collect();
+                self.tables.entry(table).or_default().lookups.insert(own);
+            }
+        }
+    }
+
+    fn objection(&self, index: &Uniqueness) -> Option<Objection> {
+        let name = index.table.rsplit('.').next().unwrap_or_default();
+        let contents = self.tables.get(&fold(name))?;
+        let violates = |(dialect, rows): &(Dialect, String)| may_violate(index, rows, *dialect);
+        let filtered = index.filters.iter().map(|filter| &filter.column);
+        let columns = BTreeSet::from_iter(index.columns.iter().chain(filtered).cloned());
+        let skips_check = |lookups: &BTreeSet<BTreeSet<String>>| !lookups.contains(&columns);
+        if contents.versions.values().any(violates) {
+            Some(Objection::Duplicates)
+        } else if contents.lookups.iter().any(skips_check) {
+            Some(Objection::InsertWithoutCheck)
+        } else {
+            contents.is_incomplete.then_some(Objection::UnknownRows)
+        }
+    }
+
+    /// Withdraws each unique index in a report that a test may violate.
+    pub(super) fn withdraw_indexes(&self, report: &mut ScanReport, has_all_tests: bool) {
+        let sightings = report.races.iter_mut().flat_map(|race| &mut race.sightings);
+        for fixes in sightings.filter_map(|sighting| sighting.report.as_mut()?.fixes.as_mut()) {
+            self.review(fixes, has_all_tests);
+        }
+    }
+
+    fn review(&self, fixes: &mut Fixes, has_all_tests: bool) {
+        if let Some(Change::UniqueIndex { uniqueness, .. }) = fixes.found.first().map(|f| &f.change)
+        {
+            let doubt = (!has_all_tests).then_some(Objection::UnknownRows);
+            fixes.objection = self.objection(uniqueness).or(doubt);
+            if fixes.objection.is_some() {
+                fixes.found.remove(0);
+            }
+        }
+        fixes.found.truncate(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_index_must_suit_every_state_and_every_request() {
+        let index = Uniqueness {
+            table: "loan".to_owned(),
+            columns: vec!["reader".to_owned()],
+            ..Uniqueness::default()
+        };
+        let objection = |states: &[&str], request: &str| {
+            let mut log = TableLog::default();
+            for rows in states {
+                let script = format!("INSERT INTO public.loan (reader) VALUES {rows}; SELECT f(1)");
+                log.add_rows(&script, Dialect::Postgres);
+            }
+            let request = format!("{request}; INSERT INTO loan (reader) VALUES (%s)");
+            log.add_request(&[request], Dialect::Postgres);
+            log.objection(&index)
+        };
+        let check = "SELECT 1 FROM loan WHERE reader = %s";
+        assert_eq!(objection(&["('1')", "('1'), ('2')"], check), None);
+        let duplicates = objection(&["('1')", "('2'), ('2')"], check);
+        assert_eq!(duplicates, Some(Objection::Duplicates));
+        let unguarded = objection(
+            &[],
+            "SELECT 1 FROM loan WHERE reader = %s AND isbn = %(isbn)s",
+        );
+        assert_eq!(unguarded, Some(Objection::InsertWithoutCheck));
+    }
+}

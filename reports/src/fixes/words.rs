@@ -1,0 +1,224 @@
+//! Puts a checked fix, and the advice that takes its place, into words.
+
+use rowlock_model::ErrorClass;
+use rowlock_model::sql_text::Verb;
+
+use super::{Advice, Change, Fix, Fixes, Need, Objection, Orm, Sender, Unchecked, spelling};
+use crate::layout::pluralize;
+use crate::shorten::{one_line, shorten};
+
+/// The width to which a statement is shortened where it names a place.
+const STATEMENT_WIDTH: usize = 60;
+
+impl Sender {
+    fn name(&self) -> String {
+        let noun = match self.verb {
+            Verb::Select => "query",
+            Verb::Other => "statement",
+            verb => verb.keyword(),
+        };
+        match &self.step {
+            Some(step) => format!("step `{step}` of `{}`", self.process),
+            None if self.locations.is_empty() => {
+                format!("`{}`", shorten(&self.sql, STATEMENT_WIDTH))
+            }
+            None => format!("the {noun} at {}", self.locations[0]),
+        }
+    }
+}
+
+impl Fix {
+    pub(super) fn adds_transaction(&self) -> bool {
+        self.statements.iter().any(|s| s.adds_transaction)
+    }
+
+    fn summary(&self) -> String {
+        match &self.change {
+            Change::Lock { .. } => "lock the rows that are checked".to_owned(),
+            Change::BeginImmediate { .. } => "use BEGIN IMMEDIATE".to_owned(),
+            Change::ParentLock { table } => format!("lock the row of `{table}`"),
+            Change::Order { .. } => "lock the rows in one order".to_owned(),
+            Change::UniqueIndex { .. } => "add a unique index".to_owned(),
+            Change::Isolation { level } => {
+                format!("run every transaction at {}", level.name().to_uppercase())
+            }
+        }
+    }
+
+    fn instruction(&self) -> String {
+        let names = Vec::from_iter(self.statements.iter().map(|s| s.sender.name()));
+        let place = names.join(" and ");
+        let mut text = match &self.change {
+            Change::Lock { clause } => format!("add {clause} to {place}"),
+            Change::BeginImmediate { .. } if self.adds_transaction() => {
+                format!("send BEGIN IMMEDIATE before {place}")
+            }
+            Change::BeginImmediate { .. } => format!("send BEGIN IMMEDIATE in place of {place}"),
+            Change::ParentLock { .. } => format!("{} before {place}", self.summary()),
+            Change::Order { column } => format!("add ORDER BY {column} to {place}"),
+            Change::UniqueIndex { .. } | Change::Isolation { .. } => self.summary(),
+        };
+        if self.statements.iter().any(|s| s.joins_transactions) {
+            text += ", in one outer transaction around all the statements after it";
+        } else if self.adds_transaction() {
+            text += ", in one transaction with the statements after it";
+        }
+        if let Change::BeginImmediate { connect: Some(sql) } = &self.change {
+            text += &format!(", and `{sql}` on every connection");
+        }
+        for (code, class) in &self.new_errors {
+            text += &match class {
+                ErrorClass::Unique => format!(", and handle error {code} (duplicate key)"),
+                ErrorClass::Deadlock => format!(", and retry after error {code} (deadlock)"),
+                ErrorClass::Serialization => {
+                    format!(", and retry after error {code} (serialization failure)")
+                }
+                _ => format!(", and retry after error {code} (lock not available)"),
+            };
+        }
+        text
+    }
+
+    fn evidence(&self) -> String {
+        let result = if self.new_errors.is_empty() {
+            "this race is gone"
+        } else {
+            "the data is safe"
+        };
+        let extent = match self.runs {
+            Some(runs) if self.is_bounded => format!(
+                "every order that interrupts one request once ({})",
+                pluralize(runs, "run")
+            ),
+            Some(runs) => pluralize(runs, "run"),
+            None => format!("every order ({})", pluralize(self.states, "state")),
+        };
+        let caveat = self.left_out.iter().map(|text| format!("; {text}"));
+        format!(
+            "Checked: {result} in {extent}{}.",
+            String::from_iter(caveat)
+        )
+    }
+
+    /// Describes the change. `orms` applies unless the call stacks of its statements are known.
+    pub fn advice(&self, orms: &[Orm]) -> Advice {
+        let mut details = match &self.change {
+            Change::UniqueIndex { sql, .. } => vec![sql.clone()],
+            Change::ParentLock { .. } | Change::Order { .. } => self
+                .statements
+                .iter()
+                .filter_map(|s| s.before.as_ref().or(s.new_sql.as_ref()))
+                .map(|sql| one_line(sql))
+                .collect(),
+            _ => Vec::new(),
+        };
+        details.dedup();
+        details.extend(spelling::line(self, orms));
+        let others = self
+            .statements
+            .iter()
+            .flat_map(|s| s.sender.locations.iter().skip(1));
+        let others = Vec::from_iter(others.map(String::as_str)).join(", ");
+        if !others.is_empty() {
+            details.push(format!(
+                "The trial also changed the same statement at {others}."
+            ));
+        }
+        let getter = self.statements.iter().find_map(|s| s.getter.as_ref());
+        details.extend(getter.map(|name| {
+            format!(
+                "If `{name}` is also called outside transactions, leave it as it is, and repeat its \
+                 check with a locking query inside the transaction."
+            )
+        }));
+        Advice {
+            is_fix: self.new_errors.is_empty(),
+            is_checked: true,
+            summary: self.summary(),
+            sentence: self.instruction(),
+            details,
+            evidence: self.evidence(),
+        }
+    }
+}
+
+impl Unchecked {
+    pub(super) fn advice(&self, evidence: String) -> Advice {
+        let (check, act) = (self.check.name(), self.act.name());
+        let table = self.table.as_ref();
+        let table = table.map_or("the table".to_owned(), |name| format!("`{name}`"));
+        let span = if self.check == self.act {
+            format!("during {check}")
+        } else {
+            format!("between {check} and {act}")
+        };
+        let (summary, rest, hint) = match self.need {
+            Need::HandleDuplicate => (
+                "handle the duplicate key".to_owned(),
+                format!("from {act}, and go on as if the check had found the row"),
+                self.act.orm.map(spelling::duplicate),
+            ),
+            Need::RetryDuplicate => (
+                "retry after the duplicate key".to_owned(),
+                format!("from {act}, starting again with {check}"),
+                None,
+            ),
+            Need::KeepRows => (
+                format!("keep the checked rows of {table} from changing"),
+                span,
+                Some(
+                    "For example, lock them in one transaction, or repeat the condition in the write \
+                     and test its row count."
+                        .to_owned(),
+                ),
+            ),
+            Need::KeepAbsent => (
+                format!("keep matching rows from being added to {table}"),
+                span,
+                Some(
+                    "For example, first lock a row that they all belong to, or take an advisory lock."
+                        .to_owned(),
+                ),
+            ),
+            Need::SharedRow => (
+                "check and change the value in one atomic step".to_owned(),
+                format!("instead of {span}"),
+                Some(
+                    "It is kept in a session or a cache, which a row lock cannot protect.".to_owned(),
+                ),
+            ),
+            Need::LockOrder => (
+                "take the locks in one order everywhere".to_owned(),
+                format!("or retry after the deadlock in {act}"),
+                None,
+            ),
+        };
+        Advice {
+            is_fix: false,
+            is_checked: false,
+            sentence: format!("{summary} {rest}"),
+            summary,
+            details: Vec::from_iter(hint),
+            evidence,
+        }
+    }
+}
+
+impl Fixes {
+    /// Returns why there is no checked fix, as a clause, unless none was looked for.
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
+        Some(match self.objection {
+            Some(Objection::Duplicates) => "a unique index would reject rows that the tests have",
+            Some(Objection::InsertWithoutCheck) => {
+                "a unique index could reject a request that inserts without this check"
+            }
+            Some(Objection::UnknownRows) => {
+                "the rows of some tests are unknown, and might violate a unique index"
+            }
+            None if self.is_out_of_time => "the time limit ended the search for a fix",
+            None if self.is_cut_short => "the search for a fix reached its limit",
+            None if self.tried > 0 => "no change has passed its trial",
+            None => return None,
+        })
+    }
+}
