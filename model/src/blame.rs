@@ -11,8 +11,11 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Outcome;
 use crate::call_stack::StackFrame;
 use crate::cause::Change;
+use crate::finding::{Finding, FindingKind, Subject};
+use crate::sql_text::Verb;
 use crate::verdict::Violation;
 
 pub use identity::Identity;
@@ -52,6 +55,9 @@ pub struct BlamedStatement {
     /// The innermost call of its stack that is not in a shared helper. It is `None` for a step of a
     /// script, and if the stack is unknown or has no such call.
     pub place: Option<StackFrame>,
+    /// The call that leads to it in the function that both checks and acts, if that is known. A getter
+    /// and a setter can serve several such functions, each of which has a race of its own.
+    pub caller: Option<StackFrame>,
     /// One word that tells it from the other statements of the program without a line number or a
     /// value, such as `spend@3fa2c1`: its function or else its command, and a checksum.
     pub signature: String,
@@ -65,6 +71,7 @@ impl BlamedStatement {
             event,
             table,
             place: None,
+            caller: None,
             signature: String::new(),
         }
     }
@@ -74,7 +81,7 @@ impl Violation {
     /// Returns whether there is no reason to report `other` beside it. Both come from one search.
     ///
     /// Each check is a finding of its own, for which the violation with the worst kind stands. One
-    /// without a check is superseded by any whose finding [covers](crate::finding::Finding::covers) its own.
+    /// without a check is superseded by any whose finding [covers](Finding::covers) its own.
     pub fn supersedes(&self, other: &Violation) -> bool {
         let (Some(own), Some(theirs)) = (&self.finding, &other.finding) else {
             return false;
@@ -82,6 +89,8 @@ impl Violation {
         match (self.blame.first(), other.blame.first()) {
             (_, None) => own.covers(theirs),
             (None, Some(_)) => false,
+            _ if self.is_near_miss_of(other) => false,
+            _ if other.is_near_miss_of(self) => true,
             (Some(first), Some(second)) => {
                 // Of two symptoms, the one that reaches the checked table shows more of the race.
                 let rank = |kind, blame: &Blame| (kind, blame.act.table != blame.check.table);
@@ -89,6 +98,28 @@ impl Violation {
                     && rank(own.kind, first) <= rank(theirs.kind, second)
             }
         }
+    }
+
+    /// Returns whether a process only words its answer differently here, because a later query has caught
+    /// the change that its check missed, while in `other` it misses that change up to its write.
+    fn is_near_miss_of(&self, other: &Violation) -> bool {
+        let is_wording = |finding: &Finding| {
+            finding.kind == FindingKind::Answer && !finding.subjects.contains(&Subject::Status)
+        };
+        let describe = |violation: &Violation| {
+            let blame = violation.blame.first()?;
+            let change = blame.interference.as_ref()?;
+            let act = violation.schedule.events.get(blame.act.event)?;
+            let is_query = matches!(&act.outcome,
+                Some(Outcome::Done(result)) if Verb::of_tag(&result.tag) == Verb::Select);
+            Some((
+                is_query,
+                (act.actor.clone(), change.table.clone(), change.kind),
+            ))
+        };
+        self.finding.as_ref().is_some_and(is_wording)
+            && matches!((describe(self), describe(other)),
+                (Some((true, own)), Some((false, theirs))) if own == theirs)
     }
 
     /// Returns whether the first check of `other` is among its own. Different processes can share the

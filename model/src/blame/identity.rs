@@ -1,6 +1,7 @@
 //! Tells one race from another: within a command by its lines, and over time by its signatures.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,8 +18,8 @@ pub struct Identity(BTreeSet<(Site, Option<String>, Site)>);
 /// A statement of a program.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Site {
-    /// The path and the line of its place.
-    Line(String, u32),
+    /// The path and the line of its place, and of its caller.
+    Lines(Vec<(String, u32)>),
     /// Its signature, if it has no place.
     Unplaced(String),
 }
@@ -26,7 +27,10 @@ enum Site {
 impl Site {
     fn of(statement: &BlamedStatement) -> Site {
         match &statement.place {
-            Some(place) => Site::Line(place.path.clone(), place.line),
+            Some(place) => {
+                let frames = [place].into_iter().chain(&statement.caller);
+                Site::Lines(frames.map(|own| (own.path.clone(), own.line)).collect())
+            }
             None => Site::Unplaced(statement.signature.clone()),
         }
     }
@@ -46,25 +50,31 @@ impl Identity {
 /// here needs a new version of that file.
 ///
 /// The checksum covers the command, the table and the names in the condition. With a place, it also covers
-/// the text of that call, which tells two races in one function apart. Only without one does it cover the
-/// other names, since an ORM lists every column, and a new column is not a new race.
-pub(super) fn signature(place: Option<&StackFrame>, sql: &str, dialect: Dialect) -> String {
-    let mut covered = place.map_or(String::new(), call_text);
+/// the text of that call and of its caller, which tells two races in one function apart. Only without one
+/// does it cover the columns that are written, since an ORM may list all, and a new column is not a new race.
+pub(super) fn signature(blamed: &BlamedStatement, sql: &str, dialect: Dialect) -> String {
+    let place = blamed.place.as_ref();
+    let mut parts = Vec::new();
+    for frame in place.into_iter().chain(&blamed.caller) {
+        parts.extend([frame.function.clone().unwrap_or_default(), call_text(frame)]);
+    }
     for statement in Statement::batch(sql, dialect) {
-        let end = statement.tokens().len();
-        let condition = (0..end).find(|&at| statement.is(at, &["where"]));
-        let condition = condition.unwrap_or(end);
+        let condition = condition(&statement);
         let table = statement.table().map(|table| table.name);
-        let mut parts = vec![
+        parts.extend([
             statement.verb().keyword().to_owned(),
             table.unwrap_or_default(),
-            names(&statement, condition..end),
-        ];
+            names(&statement, condition.clone()),
+        ]);
         if place.is_none() {
-            parts.push(names(&statement, 0..condition));
+            let start = match statement.verb() {
+                Verb::Select => statement.find(0, &["from"]).unwrap_or(0),
+                _ => 0,
+            };
+            parts.push(names(&statement, start..condition.start));
         }
-        covered += &format!(";{}", parts.join(";"));
     }
+    let covered = parts.join(";");
     let label = match (place, Verb::of(sql, dialect)) {
         (Some(place), _) => {
             let file = place.path.rsplit('/').next();
@@ -75,6 +85,24 @@ pub(super) fn signature(place: Option<&StackFrame>, sql: &str, dialect: Dialect)
     };
     let label = label.replace(|c: char| !c.is_alphanumeric() && c != '.', "_");
     format!("{label}@{:06x}", xxh3_64(covered.as_bytes()) >> 40)
+}
+
+/// Returns the positions of the main `WHERE` clause, or else of the first one in a subquery. Without any,
+/// the range is empty, and starts where the clause would.
+fn condition(statement: &Statement<'_>) -> Range<usize> {
+    const LATER_CLAUSES: [&str; 5] = ["group", "order", "limit", "for", "returning"];
+    let all = statement.tokens().len();
+    let nested = || (0..all).find(|&at| statement.is(at, &["where"]));
+    let Some(start) = statement.find(0, &["where"]).or_else(nested) else {
+        let end = statement.find(0, &LATER_CLAUSES).unwrap_or(all);
+        return end..end;
+    };
+    let depth = statement.depth(start);
+    let ends = |&at: &usize| {
+        statement.depth(at) < depth
+            || (statement.depth(at) == depth && statement.is(at, &LATER_CLAUSES))
+    };
+    start..(start..all).find(ends).unwrap_or(all)
 }
 
 /// Returns the line of a frame without white space, and those that follow while a bracket is open.
@@ -91,7 +119,7 @@ fn call_text(frame: &StackFrame) -> String {
 
 /// Returns the distinct keywords and names among some tokens, so that neither a value nor the length of a
 /// list has an effect.
-fn names(statement: &Statement<'_>, positions: std::ops::Range<usize>) -> String {
+fn names(statement: &Statement<'_>, positions: Range<usize>) -> String {
     let tokens = statement.tokens();
     let has_quoted_strings = matches!(statement.dialect(), Dialect::MySql | Dialect::MariaDb);
     let is_value = |at: usize| match &tokens[at] {

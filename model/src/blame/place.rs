@@ -15,10 +15,12 @@ impl Violation {
         let stack = |event: usize| stack_of_call(&self.stacks, event);
         let events = &self.schedule.events;
         let fill = |own: &mut BlamedStatement, partner: usize| {
-            own.place = place(&stack(own.event), &stack(partner)).cloned();
+            let (ours, theirs) = (stack(own.event), stack(partner));
+            own.place = place(&ours, &theirs).cloned();
+            own.caller = fork(&ours, &theirs).map(|at| ours[at].clone());
             let sent = events.get(own.event).and_then(|e| e.statement.as_ref());
             let sql = sent.map_or("", |statement| &statement.sql);
-            own.signature = signature(own.place.as_ref(), sql, dialect);
+            own.signature = signature(own, sql, dialect);
         };
         for blame in &mut self.blame {
             fill(&mut blame.check, blame.act.event);
@@ -52,6 +54,7 @@ pub(super) fn place<'a>(stack: &'a [StackFrame], partner: &[StackFrame]) -> Opti
     let fork = fork(stack, partner);
     // The callers of the function that both checks and acts have no part in the race.
     let frames = fork.map_or(stack, |at| &stack[..=at]);
+    let frames = &frames[wrappers(frames, partner)..];
     let is_shared = |frame: &StackFrame| partner.iter().any(|other| is_same_line(frame, other));
     let unshared = || frames.iter().rev().filter(|frame| !is_shared(frame));
     let named = frames
@@ -66,6 +69,12 @@ pub(super) fn place<'a>(stack: &'a [StackFrame], partner: &[StackFrame]) -> Opti
     // The source has another name for the table. One call of an ORM can send both statements, but a line
     // that passes both to a driver is a wrapper.
     unshared().next().or(innermost.orm.map(|_| innermost))
+}
+
+/// Returns the number of innermost frames that the other statement also passes, from another caller.
+fn wrappers(stack: &[StackFrame], partner: &[StackFrame]) -> usize {
+    let mut pairs = stack.iter().zip(partner);
+    pairs.position(|(a, b)| !is_same_line(a, b)).unwrap_or(0)
 }
 
 /// Returns the position in `stack` of the function that leads to both statements from different lines.

@@ -1,5 +1,5 @@
-use super::identity::signature;
 use super::place::{place, stack_of_call};
+use super::{Blame, BlameKind, BlamedStatement, Identity, identity};
 use crate::Dialect;
 use crate::call_stack::Mention::{Nothing, Statement, Table};
 use crate::call_stack::{Mention, Orm, StackFrame};
@@ -16,6 +16,14 @@ fn frame(&(function, line, mention): &Call) -> StackFrame {
         library: None,
         mention,
     }
+}
+
+fn signature(place: Option<&StackFrame>, sql: &str, dialect: Dialect) -> String {
+    let blamed = BlamedStatement {
+        place: place.cloned(),
+        ..BlamedStatement::new(0, None)
+    };
+    identity::signature(&blamed, sql, dialect)
 }
 
 /// Returns the lines of a check and an act with these stacks.
@@ -138,4 +146,50 @@ fn a_signature_outlives_moved_lines_and_new_columns_but_tells_two_calls_apart() 
     );
     assert_ne!(first, of(5, "get(\n  payee)\nlog()", query));
     assert_ne!(first, of(5, "get(payer)", "SELECT a FROM t WHERE code = 1"));
+}
+
+#[test]
+fn the_columns_that_a_statement_returns_are_no_part_of_its_signature() {
+    let of = |sql: &str| signature(None, sql, Dialect::Postgres);
+    for sql in [
+        "UPDATE t SET a = 1 WHERE id = 1 RETURNING COLUMNS",
+        "INSERT INTO t (a) VALUES (1) RETURNING COLUMNS",
+        "SELECT COLUMNS FROM t WHERE id = 1 GROUP BY COLUMNS",
+    ] {
+        assert_eq!(
+            of(&sql.replace("COLUMNS", "x")),
+            of(&sql.replace("COLUMNS", "x, y")),
+            "{sql}"
+        );
+    }
+}
+
+#[test]
+fn a_line_that_sends_both_statements_for_different_callers_is_a_wrapper_whatever_it_names() {
+    let wrapper = ("run", 2, Statement);
+    let check = [wrapper, ("validate", 10, Statement)];
+    let act = [wrapper, ("create", 20, Statement)];
+    assert_eq!(lines(&check, &act), [Some(10), Some(20)]);
+}
+
+#[test]
+fn two_functions_that_use_one_getter_and_one_setter_have_two_races() {
+    let race = |function, line| {
+        let statement = |place: Call, line| BlamedStatement {
+            place: Some(frame(&place)),
+            caller: Some(frame(&(function, line, Table))),
+            ..BlamedStatement::new(0, None)
+        };
+        let blame = Blame {
+            kind: BlameKind::StaleRead,
+            check: statement(("get", 2, Statement), line),
+            act: statement(("save", 5, Statement), line + 1),
+            interference: None,
+        };
+        let signature = identity::signature(&blame.act, "COMMIT", Dialect::Postgres);
+        (Identity::of(&[blame]), signature)
+    };
+    let (first, second) = (race("withdraw", 10), race("redeem", 20));
+    assert_ne!(first.0, second.0);
+    assert_ne!(first.1, second.1);
 }
