@@ -1,5 +1,6 @@
 //! The words for a finding, which all formats share.
 
+use rowlock_model::blame::Blame;
 use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::verdict::Violation;
 use serde::Serialize;
@@ -57,11 +58,11 @@ pub(crate) struct FindingKeys {
 }
 
 impl FindingKeys {
-    pub(crate) fn new(finding: &Finding, routes: &[String]) -> FindingKeys {
+    pub(crate) fn new(finding: &Finding, blame: &[Blame], routes: &[String]) -> FindingKeys {
         FindingKeys {
             kind: finding.kind.name(),
             subjects: finding.subjects.iter().map(ToString::to_string).collect(),
-            key: crate::policy::Entry::new(finding, routes).to_string(),
+            key: crate::policy::Entry::new(finding, blame, routes).to_string(),
         }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use rowlock_model::blame::Blame;
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::verdict::{Exploration, Violation};
 
@@ -65,7 +66,7 @@ impl FromStr for FailOn {
     }
 }
 
-/// A line of a baseline, such as `differs outbox.attempts app`.
+/// A line of a baseline, such as `differs outbox.attempts app | poll@3fa2c1 > send@91bc02`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
     kind: FindingKind,
@@ -73,24 +74,30 @@ pub struct Entry {
     subjects: BTreeSet<String>,
     /// Each is a method with a route, the group of a process, or `*`. There is at least one.
     routes: BTreeSet<String>,
+    /// The signatures of each check and its act. There are none for a finding without a known check, and
+    /// it is `None` for a `*`, which stands for any.
+    pairs: Option<BTreeSet<(String, String)>>,
 }
 
 impl Entry {
     /// Returns the entry that accepts a finding among these routes or groups of processes.
-    pub fn new(finding: &Finding, routes: &[String]) -> Entry {
+    pub fn new(finding: &Finding, blame: &[Blame], routes: &[String]) -> Entry {
+        let pair = |own: &Blame| (own.check.signature.clone(), own.act.signature.clone());
         Entry {
             kind: finding.kind,
             subjects: finding.subjects.iter().map(ToString::to_string).collect(),
             routes: routes.iter().map(|route| escape(route)).collect(),
+            pairs: Some(blame.iter().map(pair).collect()),
         }
     }
 
     /// Returns whether it accepts the finding for which `other` was created: the kinds are equal, it lists
-    /// all the subjects, and the routes are the same ones.
+    /// all the subjects, and the routes, the checks and the acts are the same ones.
     pub fn accepts(&self, other: &Entry) -> bool {
         self.kind == other.kind
             && self.subjects.is_superset(&other.subjects)
             && self.has_routes(&other.routes)
+            && (self.pairs.is_none() || self.pairs == other.pairs)
     }
 
     /// A race between two routes is not the race of one of them with itself, so none may be left over
@@ -105,7 +112,8 @@ impl Entry {
 /// Encodes the characters that end a route in a line.
 fn escape(route: &str) -> String {
     let words = Vec::from_iter(route.split_whitespace());
-    words.join(" ").replace('#', "%23").replace(',', "%2C")
+    let route = words.join(" ").replace('#', "%23");
+    route.replace(',', "%2C").replace('|', "%7C")
 }
 
 /// Returns whether the route of an entry stands for `route`. Only a scan is told where the parameters
@@ -140,7 +148,15 @@ impl fmt::Display for Entry {
         } else {
             join(&self.subjects, ",")
         };
-        write!(f, "{} {subjects} {}", self.kind, join(&self.routes, ", "))
+        write!(f, "{} {subjects} {}", self.kind, join(&self.routes, ", "))?;
+        let Some(pairs) = &self.pairs else {
+            return f.write_str(" | *");
+        };
+        for (at, (check, act)) in pairs.iter().enumerate() {
+            let separator = if at == 0 { " |" } else { "," };
+            write!(f, "{separator} {check} > {act}")?;
+        }
+        Ok(())
     }
 }
 
@@ -150,7 +166,11 @@ impl FromStr for Entry {
     /// Parses a line without its comment.
     fn from_str(line: &str) -> Result<Entry, String> {
         let words = Vec::from_iter(line.split_whitespace());
-        let [kind, subjects, routes @ ..] = &words[..] else {
+        let (words, pairs) = match words.iter().position(|word| *word == "|") {
+            Some(at) => (&words[..at], parse_pairs(&words[at + 1..].join(" "))?),
+            None => (&words[..], Some(BTreeSet::new())),
+        };
+        let [kind, subjects, routes @ ..] = words else {
             return Err("expected a kind, subjects and routes".to_owned());
         };
         let kind = kind.parse()?;
@@ -169,8 +189,24 @@ impl FromStr for Entry {
             kind,
             subjects,
             routes,
+            pairs,
         })
     }
+}
+
+/// Parses what follows the `|` of an entry.
+fn parse_pairs(text: &str) -> Result<Option<BTreeSet<(String, String)>>, String> {
+    if text == "*" {
+        return Ok(None);
+    }
+    let parse = |pair: &str| match Vec::from_iter(pair.split_whitespace())[..] {
+        [check, ">", act] => Ok((check.to_owned(), act.to_owned())),
+        _ => Err("expected `CHECK > ACT` or `*` after the `|`".to_owned()),
+    };
+    text.split(',')
+        .map(parse)
+        .collect::<Result<_, _>>()
+        .map(Some)
 }
 
 /// What a project has decided about its findings. By default, none is accepted and all fail.
@@ -185,10 +221,9 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Returns whether a finding among these routes is accepted.
-    pub fn accepts(&self, finding: &Finding, routes: &[String]) -> bool {
-        let own = Entry::new(finding, routes);
-        self.accepts_all || self.entries.iter().any(|entry| entry.accepts(&own))
+    /// Returns whether the finding for which an entry was created is accepted.
+    pub fn accepts(&self, found: &Entry) -> bool {
+        self.accepts_all || self.entries.iter().any(|entry| entry.accepts(found))
     }
 
     /// Returns whether a search among these routes must go on after a violation, which may be accepted.
@@ -207,7 +242,8 @@ impl Policy {
     ) -> Vec<Violation> {
         let is_accepted = |violation: &Violation| {
             let finding = violation.finding.as_ref();
-            finding.is_some_and(|finding| self.accepts(finding, routes))
+            finding
+                .is_some_and(|finding| self.accepts(&Entry::new(finding, &violation.blame, routes)))
         };
         if !exploration.violations().any(is_accepted) {
             return Vec::new();
@@ -238,6 +274,28 @@ mod tests {
         assert!(!accepts("differs a app", "differs a.x app"));
         assert!(!accepts("differs a.x app", "lost a.x app"));
         assert!(!accepts("differs a.x app", "differs a.x worker"));
+    }
+
+    #[test]
+    fn an_entry_accepts_only_its_own_checks_and_acts() {
+        let line = |pairs| format!("lost t.n POST /a{pairs}");
+        let all = [
+            "",
+            " | f@1 > f@2",
+            " | f@3 > f@2",
+            " | f@1 > f@2, g@4 > g@5",
+        ];
+        for found in all {
+            for listed in all {
+                assert_eq!(accepts(&line(listed), &line(found)), listed == found);
+            }
+            assert!(accepts(&line(" | *"), &line(found)));
+            let entry: Entry = line(found).parse().unwrap();
+            assert_eq!(entry.to_string(), line(found));
+        }
+        for invalid in [" |", " | f@1", " | f@1 > f@2,"] {
+            assert!(line(invalid).parse::<Entry>().is_err(), "{invalid}");
+        }
     }
 
     #[test]
@@ -276,7 +334,7 @@ mod tests {
             kind: FindingKind::Answer,
             subjects: [Subject::Status, Subject::Table("order lines".into())].into(),
         };
-        let entry = Entry::new(&finding, &["PUT /b,c#d".into(), "POST /a".into()]);
+        let entry = Entry::new(&finding, &[], &["PUT /b,c#d".into(), "POST /a".into()]);
         let line = "answer order%20lines,response:status POST /a, PUT /b%2Cc%23d";
         assert_eq!(entry.to_string(), line);
         assert_eq!(line.parse(), Ok(entry));

@@ -11,10 +11,10 @@ use crate::run::{Failure, Source};
 
 /// The words with which the version line starts.
 const SIGNATURE: &str = "rowlock baseline";
-const VERSION: &str = "1";
+const VERSION: &str = "2";
 
 const INTRODUCTION: &str = "\
-# The findings that are accepted, each as KIND SUBJECTS ROUTES.
+# The findings that are accepted, each as KIND SUBJECTS ROUTES | CHECK > ACT.
 # Add a reason after a `#`. Delete a line to have its finding reported again.
 ";
 
@@ -129,6 +129,14 @@ impl Baseline {
 fn check_version(line: &str) -> Result<(), (String, String)> {
     match line.strip_prefix(SIGNATURE).map(str::trim) {
         Some(VERSION) => Ok(()),
+        // Its lines would have to accept every race with the same routes and subjects.
+        Some("1") => Err((
+            "this baseline is of version 1, whose lines cannot tell two races apart".to_owned(),
+            format!(
+                "change this line to `{SIGNATURE} {VERSION}`, and run with --update-baseline; review \
+                 the lines that it adds, and delete the old ones that they replace"
+            ),
+        )),
         Some(_) => Err((
             format!("this Rowlock reads only version {VERSION} of the baseline"),
             "upgrade Rowlock to the version that wrote this file".to_owned(),
@@ -148,7 +156,9 @@ fn parse_entry(line: &str) -> Result<Entry, (String, String)> {
     line.parse().map_err(|error| {
         (
             format!("this is not an entry of a baseline: {error}"),
-            "an entry is KIND SUBJECTS ROUTES, such as `differs cart.total POST /cart`".to_owned(),
+            "an entry is KIND SUBJECTS ROUTES | CHECK > ACT, as --update-baseline writes it; \
+             `differs cart.total POST /cart | *` accepts any check and act"
+                .to_owned(),
         )
     })
 }
@@ -164,14 +174,14 @@ mod tests {
     #[test]
     fn an_update_keeps_the_comments_and_adds_only_what_is_not_accepted() {
         let mut baseline =
-            parse("# ours\nrowlock baseline 1\nlost a.n *  # a counter\n# why\ntwice b app\n# end")
+            parse("# ours\nrowlock baseline 2\nlost a.n *  # a counter\n# why\ntwice b app\n# end")
                 .unwrap();
         let found = ["lost a.n POST /a", "differs c.x app", "differs c.x app"];
         let found = found.into_iter().map(|line| line.parse().unwrap());
         assert_eq!(baseline.add(found), 1);
         assert_eq!(
             baseline.into_text(),
-            "# ours\nrowlock baseline 1\n# why\ntwice b app\nlost a.n *  # a counter\n\
+            "# ours\nrowlock baseline 2\n# why\ntwice b app\nlost a.n *  # a counter\n\
              differs c.x app\n# end\n"
         );
     }
@@ -179,7 +189,7 @@ mod tests {
     #[test]
     fn a_file_without_entries_gets_a_version() {
         let text = parse("# ours\n").unwrap().into_text();
-        assert_eq!(text, "rowlock baseline 1\n# ours\n");
+        assert_eq!(text, "rowlock baseline 2\n# ours\n");
     }
 
     #[test]
@@ -187,9 +197,10 @@ mod tests {
         for (before, line, message) in [
             ("# old\n", "wrong-rows a a.py:f", "no version line"),
             ("", "error a a.py:f", "no version line"),
-            ("", "rowlock baseline 2", "reads only version 1"),
-            ("rowlock baseline 1\n", "wrong-rows a *", "unknown kind"),
-            ("rowlock baseline 1\n", "lost a.n", "expected a route"),
+            ("", "rowlock baseline 3", "reads only version 2"),
+            ("", "rowlock baseline 1", "cannot tell two races apart"),
+            ("rowlock baseline 2\n", "wrong-rows a *", "unknown kind"),
+            ("rowlock baseline 2\n", "lost a.n", "expected a route"),
         ] {
             let problem = parse(&format!("{before}{line}\n")).unwrap_err();
             assert!(problem.title.contains(message), "{}", problem.title);

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::call_stack::StackFrame;
+use rowlock_model::finding::Subject;
 use rowlock_model::verdict::Violation;
 
-use super::{Coverage, FindingKind, Group, Race, RaceReport, Reason, ScanReport, Sighting};
+use super::{Coverage, FindingKind, Identity, Race, RaceReport, Reason, ScanReport, Sighting};
 use crate::explain::Explanation;
 use crate::finding;
-use crate::location::decisive_frame;
 use crate::policy::{Entry, FailOn, Policy};
 use crate::status::Status;
 
@@ -22,7 +22,7 @@ impl Race {
     }
 }
 
-/// The sightings of one [`Group`].
+/// The sightings with one [`Identity`].
 #[derive(Clone, Debug)]
 pub struct Finding<'a> {
     /// The race of `sighting`.
@@ -36,18 +36,18 @@ pub struct Finding<'a> {
 }
 
 impl<'a> Finding<'a> {
-    /// Chooses the sighting that a reader learns most from, and among equals the first.
+    /// Chooses the sighting of the worst kind that a reader learns most from, and among equals the first.
     fn new(mut all: Vec<(&'a RaceReport, &'a Sighting)>, fail_on: FailOn) -> Option<Finding<'a>> {
         all.sort_by_key(|(race, sighting)| {
             let report = sighting.report.as_ref();
             let confirmation = report.and_then(|report| report.confirmation.as_ref());
             let fixes = report.and_then(|report| report.fixes.as_ref());
             (
-                !fail_on.fails(&sighting.finding),
+                sighting.finding.kind,
                 confirmation.is_none_or(|c| c.status() != Status::Pass),
                 fixes.is_none_or(|fixes| fixes.found.is_empty()),
                 race.race.routes.len(),
-                fixes.is_none(),
+                fixes.is_none_or(|fixes| fixes.tried == 0),
             )
         });
         let mut all = all.into_iter();
@@ -64,11 +64,17 @@ impl<'a> Finding<'a> {
         self.sighting.report.as_ref()?.violation()
     }
 
+    /// Returns the place of its check, or else of its act.
     pub(super) fn place(&self) -> Option<&'a StackFrame> {
-        self.sighting
-            .place
-            .as_ref()
-            .or_else(|| decisive_frame(self.violation()?))
+        let blame = self.sighting.blame.first()?;
+        blame.check.place.as_ref().or(blame.act.place.as_ref())
+    }
+
+    /// Returns its position in a report: by its kind, and within one by what it affects.
+    fn rank(&self) -> (FindingKind, Harm) {
+        let others = self.others.iter().map(|(_, other)| Harm::of(other));
+        let harm = others.fold(Harm::of(self.sighting), Harm::min);
+        (self.sighting.finding.kind, harm)
     }
 
     /// Returns the file and the line at which a CI service shows it: its place, or else the file with
@@ -141,19 +147,42 @@ impl<'a> Finding<'a> {
     }
 }
 
-/// Returns the group of a sighting among `all`. Without a source line, that of a pair joins the same
-/// finding for one of its routes alone.
-fn shared_group(race: &Race, sighting: &Sighting, all: &BTreeSet<Group>) -> Group {
-    let own = sighting.group(race);
-    let Group::Routes(kind, routes, subjects) = &own else {
-        return own;
-    };
-    let alone = |route: &String| Group::Routes(*kind, vec![route.clone()], subjects.clone());
-    let shared = routes.iter().map(alone).find(|group| all.contains(group));
-    shared.unwrap_or(own)
+/// What a race affects, from the most likely to matter to the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Harm {
+    /// What the check was there to protect: an effect, its own table, or the rows of a request that
+    /// should have been refused.
+    Guarded,
+    /// Only other rows, such as those of a log.
+    OtherRows,
+    /// No rows.
+    Answers,
 }
 
-/// A scan as it is reported. Each list is ordered by kind, and then by place or route.
+impl Harm {
+    fn of(sighting: &Sighting) -> Harm {
+        let subjects = &sighting.finding.subjects;
+        let mut tables = subjects.iter().filter_map(Subject::table).peekable();
+        let has_rows = tables.peek().is_some();
+        let is_checked = |table: &str| {
+            let mut checked = sighting.blame.iter().flat_map(|own| &own.check.table);
+            checked.any(|own| own == table)
+        };
+        if subjects.iter().any(|own| matches!(own, Subject::Effect(_)))
+            || tables.any(|table| is_checked(table))
+            || (has_rows && subjects.contains(&Subject::Status))
+        {
+            Harm::Guarded
+        } else if has_rows {
+            Harm::OtherRows
+        } else {
+            Harm::Answers
+        }
+    }
+}
+
+/// A scan as it is reported. Each list is ordered by kind, then by what is affected, and then by place or
+/// route.
 #[derive(Clone, Debug)]
 pub struct Findings<'a> {
     /// The scan.
@@ -171,18 +200,12 @@ pub struct Findings<'a> {
 impl<'a> Findings<'a> {
     /// Groups the sightings.
     pub fn new(scan: &'a ScanReport, policy: &Policy) -> Findings<'a> {
-        let mut groups: BTreeMap<(FindingKind, Group), [Vec<_>; 2]> = BTreeMap::new();
-        let of_race = |race: &'a RaceReport| race.sightings.iter().map(|s| s.group(&race.race));
-        let all = BTreeSet::from_iter(scan.races.iter().flat_map(of_race));
+        let mut groups: BTreeMap<Identity, [Vec<_>; 2]> = BTreeMap::new();
         for race in &scan.races {
             for sighting in &race.sightings {
-                // The kind comes first, because it ranks the findings.
-                let group = groups.entry((
-                    sighting.finding.kind,
-                    shared_group(&race.race, sighting, &all),
-                ));
-                let is_accepted = policy.accepts(&sighting.finding, &race.race.routes);
-                group.or_default()[usize::from(is_accepted)].push((race, sighting));
+                let group = groups.entry(sighting.identity(&race.race)).or_default();
+                let is_accepted = policy.accepts(&sighting.entry(&race.race));
+                group[usize::from(is_accepted)].push((race, sighting));
             }
         }
         let mut new = Vec::new();
@@ -194,7 +217,8 @@ impl<'a> Findings<'a> {
                 new.extend(Finding::new(unknown, policy.fail_on));
             }
         }
-        new.sort_by_key(|finding| finding.status.is_success());
+        new.sort_by_key(Finding::rank);
+        accepted.sort_by_key(Finding::rank);
         let found = Vec::from_iter(scan.entries());
         let is_unmatched = |entry: &&Entry| !found.iter().any(|own| entry.accepts(own));
         Findings {

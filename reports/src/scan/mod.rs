@@ -5,10 +5,9 @@ pub mod formats;
 mod reason;
 pub mod text;
 
-use std::collections::BTreeSet;
 use std::ops::AddAssign;
 
-use rowlock_model::call_stack::StackFrame;
+use rowlock_model::blame::{self, Blame};
 use rowlock_model::finding;
 pub use rowlock_model::finding::FindingKind;
 use rowlock_model::verdict::Violation;
@@ -101,7 +100,7 @@ pub struct Race {
 pub struct RaceReport {
     /// The requests.
     pub race: Race,
-    /// The violations that differ in their kind or their subjects.
+    /// The violations that differ in their kind, their subjects or their blame.
     pub sightings: Vec<Sighting>,
     /// How far the search has come.
     pub coverage: Coverage,
@@ -125,6 +124,19 @@ impl RaceReport {
             cost: Cost::default(),
         }
     }
+
+    /// Adds those sightings of an earlier report on the same race that tell more than its own.
+    pub fn keep_sightings(&mut self, earlier: Vec<Sighting>) {
+        for sighting in earlier {
+            let identity = sighting.identity(&self.race);
+            let replaces = |own: &Sighting| {
+                own.finding.covers(&sighting.finding) && own.identity(&self.race) == identity
+            };
+            if !self.sightings.iter().any(replaces) {
+                self.sightings.push(sighting);
+            }
+        }
+    }
 }
 
 /// How far the search of a race has come.
@@ -143,8 +155,8 @@ pub enum Coverage {
 pub struct Sighting {
     /// What distinguishes it from the other violations.
     pub finding: finding::Finding,
-    /// The line of the late write, or of the statement that failed, if it is known.
-    pub place: Option<StackFrame>,
+    /// Its checks and acts, if they are known.
+    pub blame: Vec<Blame>,
     /// The difference from the serial orders, in one sentence.
     pub detail: String,
     /// The answer that each of the two requests got in the concurrent run, in the order of the routes:
@@ -154,13 +166,13 @@ pub struct Sighting {
     pub report: Option<CaseReport>,
 }
 
-/// The key that the sightings of one finding share.
+/// What the sightings of one finding have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Group {
-    /// The kind, and the path and number of a source line.
-    Line(FindingKind, String, u32),
-    /// The kind, the routes, and the subjects.
-    Routes(FindingKind, Vec<String>, BTreeSet<finding::Subject>),
+pub enum Identity {
+    /// The checks, their tables and the acts.
+    Blamed(blame::Identity),
+    /// The routes and what has happened. Without a check, nothing shows that two routes share a cause.
+    Unexplained(Vec<String>, finding::Finding),
 }
 
 impl Sighting {
@@ -169,24 +181,23 @@ impl Sighting {
         let finding = violation.finding.clone();
         Sighting {
             finding: finding.unwrap_or_else(|| finding::Finding::of(FindingKind::Failed)),
-            place: violation.blamed_frame().cloned(),
+            blame: violation.blame.clone(),
             detail: violation.detail.clone(),
             answers: violation.answers.clone(),
             report: None,
         }
     }
 
-    /// Returns the finding to which it belongs.
-    pub fn group(&self, race: &Race) -> Group {
-        let finding::Finding { kind, subjects } = &self.finding;
-        match &self.place {
-            Some(place) => Group::Line(*kind, place.path.clone(), place.line),
-            None => Group::Routes(*kind, race.routes.clone(), subjects.clone()),
+    /// Returns the identity of the finding to which it belongs.
+    pub fn identity(&self, race: &Race) -> Identity {
+        match blame::Identity::of(&self.blame) {
+            Some(identity) => Identity::Blamed(identity),
+            None => Identity::Unexplained(race.routes.clone(), self.finding.clone()),
         }
     }
 
     /// Returns the line of a baseline that accepts it.
     pub fn entry(&self, race: &Race) -> Entry {
-        Entry::new(&self.finding, &race.routes)
+        Entry::new(&self.finding, &self.blame, &race.routes)
     }
 }
