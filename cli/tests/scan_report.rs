@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use expect_test::expect;
-use rowlock::internals::model::call_stack::StackFrame;
+use rowlock::Verdict;
+use rowlock::internals::model::blame::{Blame, BlameKind, BlamedStatement};
+use rowlock::internals::model::call_stack::{Mention, StackFrame};
 use rowlock::internals::model::finding::{Finding, Subject};
 use rowlock::internals::reports::html;
 use rowlock::run::{Scenario, Source};
@@ -46,23 +48,45 @@ fn lost_update() -> CaseReport {
         fixes: TryFixes::Always,
         ..CheckOptions::default()
     };
-    check(&scenario, &scenario.cases[0], &options)
+    let mut report = check(&scenario, &scenario.cases[0], &options);
+    // The steps of the script stand in for the lines of a program.
+    let exploration = report.result.as_mut().unwrap().exploration.as_mut();
+    let Verdict::Violated(violation) = &mut exploration.unwrap().verdict else {
+        panic!("the update should be lost");
+    };
+    let blame = &mut violation.blame[0];
+    for statement in [&mut blame.check, &mut blame.act] {
+        statement.place = Some(violation.stacks[&statement.event][0].clone());
+    }
+    report
 }
 
 fn sighting(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Sighting {
+    let statement = |line, function: &str| BlamedStatement {
+        place: Some(StackFrame {
+            path: "bank.py".to_owned(),
+            line,
+            function: Some(function.to_owned()),
+            excerpt: vec![(12, "    account.save()".to_owned())],
+            orm: None,
+            library: None,
+            mention: Mention::Statement,
+        }),
+        signature: format!("{function}@1"),
+        ..BlamedStatement::new(0, Some("account".to_owned()))
+    };
+    let blame = |(line, function)| Blame {
+        kind: BlameKind::StaleRead,
+        check: statement(line, function),
+        act: statement(line + 1, function),
+        interference: None,
+    };
     Sighting {
         finding: Finding {
             kind,
             subjects: [Subject::Table(table.into())].into(),
         },
-        place: place.map(|(line, function)| StackFrame {
-            path: "bank.py".to_owned(),
-            line,
-            function: Some(function.to_owned()).filter(|name| !name.is_empty()),
-            excerpt: vec![(12, "    account.save()".to_owned())],
-            orm: None,
-            library: None,
-        }),
+        blame: Vec::from_iter(place.map(blame)),
         detail: format!("{table} differs"),
         answers: vec!["200".to_owned(), "200".to_owned()],
         report: None,
@@ -115,7 +139,11 @@ fn bank(shift: u32) -> ScanReport {
     scan_of(vec![
         race(
             &["POST /users"],
-            vec![sighting(FindingKind::Error, "users", Some((3 + shift, "")))],
+            vec![sighting(
+                FindingKind::Error,
+                "users",
+                Some((3 + shift, "join")),
+            )],
         ),
         race(&["POST /deposit", "POST /withdraw"], vec![wrong("ledger")]),
         race(&["POST /withdraw"], vec![explained]),
@@ -154,41 +182,37 @@ fn findings_are_grouped_by_line_and_ranked() {
     let findings = Findings::new(&scan, &policy(Vec::new()));
     assert_eq!(findings.status(), Status::Fail);
     expect![[r#"
-        1. Reported success, but its write is lost (lost update), in POST /withdraw, at bank.py:12
-          account differs
-          code: account.save()
-          test: test_bank.py::test_it
-          sent twice at once, request-1 got 200 and request-2 got 200
+        1. Reported success, but its write is lost (lost update), in POST /withdraw
+          Sent twice at once, both requests got 200.
+          Account differs.
 
-          request-1 read `account` in step 2, before request-2 updated the `account` row with `id = 1` in
-            step 5.
-          request-1 updated the `account` row with `id = 1` in step 7, overwriting the `balance` that
-            request-2 set in step 5.
+          check  bank.py:12 (request-1)
+                 SELECT balance FROM account WHERE id = 1 → 1 row (100)
+                   request-2 runs in between, and updates the `account` row with `id = 1`
+          act    bank.py:13
+                 UPDATE account SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
 
-           2  bank.py:12  request-1  SELECT balance FROM account WHERE id = 1 → 1 row (100)
-           4  bank.py:12  request-2  SELECT balance FROM account WHERE id = 1 → 1 row (100)
-           5  bank.py:13  request-2  UPDATE account SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
-           7  bank.py:13  request-1  UPDATE account SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
-
+          fix: add FOR UPDATE to step `read` of `request`
+            Checked: this race is gone in every order (19 states).
           found on PostgreSQL 18.1
-          fix: with FOR UPDATE on step `read` of `request`, the check holds (19 states)
           also in: POST /deposit with POST /withdraw
           also affects: ledger
+          test: test_bank.py::test_it
           repeat it: pytest --rowlock-scan --rowlock-only 'POST /withdraw'
 
         2. [REVIEW] Check this: the answer differs, in DELETE /cards/{id}
-          card differs
-          test: test_bank.py::test_it
-          sent twice at once, request-1 got 200 and request-2 got 200
+          Sent twice at once, both requests got 200.
+          Card differs.
           If this is harmless, accept it in the baseline:
             answer card DELETE /cards/{id}
+          test: test_bank.py::test_it
           repeat it: pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'
 
-        3. [REVIEW] Unhandled error; the data is right, in POST /users, at bank.py:3
-          users differs
-          test: test_bank.py::test_it
-          sent twice at once, request-1 got 200 and request-2 got 200
+        3. [REVIEW] Unhandled error; the data is right, in POST /users
+          Sent twice at once, both requests got 200.
+          users differs.
           This does not fail the scan; with --fail-on error, every finding does.
+          test: test_bank.py::test_it
           repeat it: pytest --rowlock-scan --rowlock-only 'POST /users'
 
         Raced: 4 of 5 distinct requests that write, and 1 pair
@@ -204,6 +228,40 @@ fn findings_are_grouped_by_line_and_ranked() {
         3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use
           --update-baseline (with pytest, --rowlock-update-baseline).
     "#]].assert_eq(&render(&findings, false));
+}
+
+#[test]
+fn each_check_is_one_finding_of_its_worst_kind_and_is_accepted_alone() {
+    let scan = scan_of(vec![
+        race(
+            &["POST /a"],
+            vec![
+                sighting(FindingKind::Error, "account", Some((12, "withdraw"))),
+                sighting(FindingKind::Lost, "audit", Some((3, "log"))),
+            ],
+        ),
+        race(
+            &["POST /b"],
+            vec![
+                sighting(FindingKind::Lost, "account", Some((12, "withdraw"))),
+                sighting(FindingKind::Lost, "account", Some((20, "charge"))),
+            ],
+        ),
+    ]);
+    let new = |entries| {
+        let findings = Findings::new(&scan, &policy(entries)).new.into_iter();
+        Vec::from_iter(findings.map(|own| own.sighting.entry(&own.race.race).to_string()))
+    };
+    let all = new(Vec::new());
+    assert_eq!(
+        all,
+        [
+            "lost account POST /b | withdraw@1 > withdraw@1",
+            "lost account POST /b | charge@1 > charge@1",
+            "lost audit POST /a | log@1 > log@1",
+        ]
+    );
+    assert!(new(vec![all[0].parse().unwrap()]).contains(&all[1]));
 }
 
 #[test]
@@ -344,7 +402,10 @@ fn a_check_goes_on_after_a_violation_that_the_baseline_accepts() {
     assert_reports(&check(&[]), 1, &["Reported success, but its write is lost"]);
     assert_reports(&check(&["--update-baseline"]), 0, &["Added 1 line"]);
     let text = fs::read_to_string(directory.path().join(Baseline::FILE)).unwrap();
-    assert!(text.ends_with("\nlost account.balance request\n"), "{text}");
+    assert!(
+        text.contains("\nlost account.balance request | SELECT@"),
+        "{text}"
+    );
     assert_reports(&check(&[]), 0, &["holds; 1 finding accepted"]);
 }
 
@@ -356,6 +417,7 @@ fn the_formats_for_tools_point_at_the_source_line() {
     let heads = annotations.map(|a| format!("{} {:?} {:?} {}\n", a.level, a.file, a.line, a.title));
     expect![[r#"
         error Some("bank.py") Some(12) Reported success, but its write is lost (lost update), in POST /withdraw
+        notice Some("bank.py") Some(13) The act of: Reported success, but its write is lost (lost update), in POST /withdraw
         error Some("test_bank.py") None Check this: the answer differs, in DELETE /cards/{id}
         warning Some("bank.py") Some(3) Unhandled error; the data is right, in POST /users
         notice None None Some requests were skipped or cut short
@@ -369,14 +431,22 @@ fn the_formats_for_tools_point_at_the_source_line() {
     let place = &result["locations"][0]["physicalLocation"];
     assert_eq!(place["region"]["startLine"], 12);
     assert!(result["codeFlows"].is_array());
+    let related = result["relatedLocations"].as_array().unwrap().iter();
+    let lines = related.map(|place| &place["physicalLocation"]["region"]["startLine"]);
+    assert_eq!(Vec::from_iter(lines), [12, 13]);
 
     let junit = formats::junit(&findings);
     let tags = junit.lines().map(str::trim);
-    let tags = tags.filter(|tag| tag.starts_with("<test") || tag.starts_with("<skipped"));
+    let tags = tags.filter(|tag| {
+        let shown = ["<test", "<skipped", "<property"];
+        shown.iter().any(|start| tag.starts_with(start))
+    });
     expect![[r#"
         <testsuites name="rowlock" tests="5" skipped="1" failures="2" errors="0">
         <testsuite name="rowlock scan" tests="5" skipped="1" errors="0" failures="2">
         <testcase name="Reported success, but its write is lost (lost update), in POST /withdraw, at bank.py:12" classname="test_bank.py::test_it" file="bank.py" line="12">
+        <property name="check" value="bank.py:12"/>
+        <property name="act" value="bank.py:13"/>
         <testcase name="Check this: the answer differs, in DELETE /cards/{id}" classname="test_bank.py::test_it" file="test_bank.py">
         <testcase name="Unhandled error; the data is right, in POST /users, at bank.py:3" classname="test_bank.py::test_it" file="bank.py" line="3">
         <testcase name="POST /upload" classname="test_bank.py::test_it">
@@ -387,10 +457,14 @@ fn the_formats_for_tools_point_at_the_source_line() {
     let (first, rest) = json.split_once('\n').unwrap();
     let first: Value = serde_json::from_str(first).unwrap();
     assert_eq!(first["pattern"], "lost update");
+    assert_eq!(first["blame"][0]["check"]["location"]["line"], 12);
+    assert_eq!(first["blame"][0]["act"]["location"]["line"], 13);
+    assert_eq!(first["wrong_rows"][0]["concurrent"][0][1], "70");
+    assert_eq!(first["wrong_rows"][0]["serial"][0][1], "40");
     assert_eq!(first["fixes"]["found"][0]["kind"], "lock");
     expect![[r#"
         {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"answer","subjects":["card"],"key":"answer card DELETE /cards/{id}","fails":true,"routes":["DELETE /cards/{id}"],"test":"test_bank.py::test_it","detail":"card differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'"}
-        {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"error","subjects":["users"],"key":"error users POST /users","fails":false,"routes":["POST /users"],"test":"test_bank.py::test_it","location":{"file":"bank.py","line":3},"detail":"users differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'POST /users'"}
+        {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"error","subjects":["users"],"key":"error users POST /users | join@1 > join@1","fails":false,"routes":["POST /users"],"test":"test_bank.py::test_it","location":{"file":"bank.py","line":3,"function":"join"},"detail":"users differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'POST /users'"}
         {"all_runs":0,"routes":["POST /users"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"routes":["POST /deposit","POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"routes":["POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
@@ -401,7 +475,7 @@ fn the_formats_for_tools_point_at_the_source_line() {
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));
-    for part in ["3 findings", "bank.py:12", "it hangs", "Checked fixes"] {
+    for part in ["3 findings", "bank.py:12", "it hangs", "Checked: "] {
         assert!(page.contains(part), "{part}");
     }
 }
@@ -413,8 +487,8 @@ fn a_baseline_survives_new_lines_and_partial_updates() {
     assert_eq!(Baseline::update(&path, bank(0).entries()).unwrap(), 4);
     let text = fs::read_to_string(&path).unwrap();
     let edited = text.replace(
-        "lost ledger POST /deposit, POST /withdraw",
-        "# See the ticket.\r\nlost  ledger POST /withdraw,POST /deposit  # rare",
+        "lost ledger POST /deposit, POST /withdraw | withdraw@1 > withdraw@1",
+        "# See the ticket.\r\nlost  ledger POST /withdraw,POST /deposit | *  # rare",
     );
     fs::write(&path, edited).unwrap();
     let accepted = policy(Baseline::read(&path).unwrap().entries());
@@ -427,7 +501,7 @@ fn a_baseline_survives_new_lines_and_partial_updates() {
         &["POST /a#b"],
         vec![
             sighting(FindingKind::Lost, "audit", Some((12, "withdraw"))),
-            sighting(FindingKind::Error, "users", Some((40, ""))),
+            sighting(FindingKind::Error, "users", Some((40, "join"))),
             sighting(FindingKind::Twice, "mail", Some((50, "send"))),
         ],
     )]);
@@ -435,17 +509,17 @@ fn a_baseline_survives_new_lines_and_partial_updates() {
     Baseline::update(&path, partial.entries()).unwrap();
     assert_eq!(Baseline::update(&path, partial.entries()).unwrap(), 0);
     expect![[r#"
-        rowlock baseline 1
-        # The findings that are accepted, each as KIND SUBJECTS ROUTES.
+        rowlock baseline 2
+        # The findings that are accepted, each as KIND SUBJECTS ROUTES | CHECK > ACT.
         # Add a reason after a `#`. Delete a line to have its finding reported again.
-        twice mail POST /a%23b
-        lost account POST /withdraw
-        lost audit POST /a%23b
+        twice mail POST /a%23b | send@1 > send@1
+        lost account POST /withdraw | withdraw@1 > withdraw@1
+        lost audit POST /a%23b | withdraw@1 > withdraw@1
         # See the ticket.
-        lost  ledger POST /withdraw,POST /deposit  # rare
+        lost  ledger POST /withdraw,POST /deposit | *  # rare
         answer card DELETE /cards/{id}
-        error users POST /a%23b
-        error users POST /users
+        error users POST /a%23b | join@1 > join@1
+        error users POST /users | join@1 > join@1
     "#]]
     .assert_eq(&fs::read_to_string(&path).unwrap());
 }
@@ -496,7 +570,7 @@ fn a_mistake_in_a_file_is_reported_at_its_place_before_anything_runs() {
         ),
         (
             Baseline::FILE,
-            "rowlock baseline 1\n<<<<<<< HEAD",
+            "rowlock baseline 2\n<<<<<<< HEAD",
             ["rowlock-baseline.txt:2:1", "not an entry"],
         ),
         (

@@ -49,8 +49,10 @@ def by_route(objects, kind):
     return {each["routes"][0]: each for each in objects if each["type"] == kind}
 
 
-def source_of(finding):
-    return (SOURCE / "shop/urls.py").read_text().splitlines()[finding["location"]["line"] - 1]
+def source_of(finding, role):
+    """Returns the source line of the ``check`` or the ``act`` of a finding."""
+    line = finding["blame"][0][role]["location"]["line"]
+    return (SOURCE / "shop/urls.py").read_text().splitlines()[line - 1]
 
 
 def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
@@ -67,8 +69,12 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
         "POST /spend": ("lost", "confirmed"),
         "POST /items/{key}/close": ("twice", "confirmed"),
     }
-    assert source_of(found["POST /items/{key}/buy"]).endswith("# lost update")
-    assert source_of(found["POST /items/{key}/restock"]).endswith("# lost asynchronous update")
+    buy, restock = found["POST /items/{key}/buy"], found["POST /items/{key}/restock"]
+    assert source_of(buy, "check").endswith(".get(pk=key)")
+    assert source_of(buy, "act").endswith("# lost update")
+    assert source_of(restock, "check").endswith("(Item.objects.get)(pk=key)")
+    assert source_of(restock, "act").endswith("# lost asynchronous update")
+    assert buy["location"] == buy["blame"][0]["check"]["location"]
     command = found["POST /items/{key}/buy"]["command"]
     assert command.replace(" -Wignore::DeprecationWarning", "").startswith(
         "pytest suite.py::Shop::test_buy -prowlock.pytest_plugin -q -Werror --rowlock-scan "

@@ -101,7 +101,9 @@ def assert_finds_the_lost_update(tmp_path):
         assert (finding["kind"], finding["confirmation"]) == ("lost", "confirmed")
         assert "7 instead of 9" in finding["detail"]
         lines = (SOURCE / "counters.py").read_text().splitlines()
-        assert lines[finding["location"]["line"] - 1].endswith("# The late write")
+        assert "session.get(Counter" in lines[finding["location"]["line"] - 1]
+        act = finding["blame"][0]["act"]
+        assert lines[act["location"]["line"] - 1].endswith("# The act")
         # Three are the pairs of the routes that update the counter.
         assert summary["raced"] == 7
 

@@ -11,6 +11,7 @@ use crate::explain::{self, Phrase};
 use crate::frame::{Frame, OutcomeText, Tone};
 use crate::layout::truncate;
 use crate::shorten::{one_line, shorten, without_qualifiers};
+use crate::terminal::highlighted_events;
 
 /// The width of the text and of the result of a statement in [`StatementView::line`].
 const LINE_PART_WIDTH: usize = 120;
@@ -93,13 +94,14 @@ impl StatementView {
         })
     }
 
-    /// Returns its place with its function, such as `views.py:11, in accept`.
+    /// Returns its place with its function, such as `views.py:11, in accept`, and the line of an
+    /// installed package that has sent it on behalf of that place.
     pub(crate) fn place_text(&self) -> Option<String> {
         let place = self.place.as_ref()?;
-        Some(match &place.function {
-            Some(function) => format!("{place}, in {function}"),
-            None => place.to_string(),
-        })
+        let mut text = place.to_string();
+        text.extend(place.function.iter().map(|name| format!(", in {name}")));
+        text.extend(place.library.iter().map(|line| format!(", through {line}")));
+        Some(text)
     }
 
     /// Returns its role, its place, its session, its text and its result, on one line.
@@ -125,10 +127,26 @@ fn place<'a>(violation: &'a Violation, blamed: &'a BlamedStatement) -> Option<&'
 }
 
 /// Returns the source line at which a violation is reported: that of its first check, or else that of
-/// the act. A violation without a blame has none.
+/// the act. Without a blame, only a stated property has one: the last of its [`offending_steps`].
 pub(crate) fn location(violation: &Violation) -> Option<&StackFrame> {
-    let blame = violation.blame.first()?;
+    let Some(blame) = violation.blame.first() else {
+        return offending_steps(violation).pop().map(|(_, call)| call);
+    };
     place(violation, &blame.check).or_else(|| place(violation, &blame.act))
+}
+
+/// Returns the statements that break a property which the user has stated, each with its source line.
+/// No result need have gone stale for that. A finding of the built-in checks has none.
+pub(crate) fn offending_steps(violation: &Violation) -> Vec<(&Event, &StackFrame)> {
+    if violation.finding.is_some() {
+        return Vec::new();
+    }
+    let (steps, _) = highlighted_events(violation);
+    let located = |at: usize| {
+        let call = violation.stacks.get(&at)?.first()?;
+        Some((violation.schedule.events.get(at)?, call))
+    };
+    steps.into_iter().filter_map(located).collect()
 }
 
 impl BlameView {
@@ -213,7 +231,7 @@ fn join(answers: &[String]) -> String {
 
 /// Returns a sentence with the answers of the serial run, after a space. It is empty unless the same
 /// requests got other answers in it.
-pub(crate) fn serial_answers(answers: &[String], serial: &[String]) -> String {
+fn serial_answers(answers: &[String], serial: &[String]) -> String {
     let sorted = |answers: &[String]| {
         let mut sorted = answers.to_vec();
         sorted.sort_unstable();
@@ -226,15 +244,25 @@ pub(crate) fn serial_answers(answers: &[String], serial: &[String]) -> String {
     }
 }
 
-/// Says what the HTTP requests of a violation got, and what they get in the closest serial run.
-pub(crate) fn answers(violation: &Violation) -> Option<String> {
-    let concurrent = match &violation.answers[..] {
-        [] | [_] => return None,
-        [first, second] if first == second => format!("both requests got {first}"),
-        all => format!("the requests got {}", join(all)),
+/// Says what concurrent HTTP requests got, and what they get in the closest serial run.
+///
+/// `routes` are those of a race of a scan, whose requests have the labels `request-1` and `request-2`.
+/// Otherwise there are none.
+pub(crate) fn answers(routes: &[String], answers: &[String], serial: &[String]) -> Option<String> {
+    let concurrent = match (routes, answers) {
+        ([a, b], [x, y]) if a != b => {
+            format!("request-1 ({a}) got {x}, and request-2 ({b}) got {y}")
+        }
+        (_, [x, y]) if x == y => format!("both requests got {x}"),
+        ([_, ..], [x, y]) => format!("request-1 got {x} and request-2 got {y}"),
+        (_, [_, _, ..]) => format!("the requests got {}", join(answers)),
+        ([a, b], _) => format!("request-1 is {a}, and request-2 is {b}"),
+        ([_], _) => return Some("The request was sent twice at once.".to_owned()),
+        _ => return None,
     };
-    let serial = serial_answers(&violation.answers, &violation.serial_answers);
-    Some(format!("Sent at once, {concurrent}.{serial}"))
+    let times = if routes.len() == 1 { " twice" } else { "" };
+    let serial = serial_answers(answers, serial);
+    Some(format!("Sent{times} at once, {concurrent}.{serial}"))
 }
 
 #[cfg(test)]

@@ -339,7 +339,13 @@ fn interleavings(count: Interleavings) -> String {
 pub fn case(result: &CaseResult) -> String {
     let exploration = result.exploration.as_ref();
     let violation = exploration.and_then(|e| e.verdict.violation());
-    let keys = |v: &Violation| Some(FindingKeys::new(v.finding.as_ref()?, &v.blame, &result.routes));
+    let keys = |v: &Violation| {
+        Some(FindingKeys::new(
+            v.finding.as_ref()?,
+            &v.blame,
+            &result.routes,
+        ))
+    };
     let (verdict, reason) = match exploration.map(|e| &e.verdict) {
         None => ("unsupported", result.reason.clone()),
         Some(Verdict::Holds) => ("holds", None),
@@ -506,9 +512,10 @@ fn step<'a>(
 }
 
 /// Converts a SQL value to JSON. Null, booleans and integers use JSON's types; other values become
-/// the text that `psql` would print.
+/// the text that `psql` would print. So does an integer that is a secret, because only strings are masked.
 pub fn value(value: &Value) -> serde_json::Value {
     match value {
+        Value::Int(i) if !redact::known().find(&i.to_string()).is_empty() => i.to_string().into(),
         Value::Null => serde_json::Value::Null,
         Value::Bool(b) => (*b).into(),
         Value::Int(i) => (*i).into(),
@@ -776,6 +783,17 @@ mod tests {
                 outcome: None,
             },
         ]
+    }
+
+    #[test]
+    fn a_secret_number_is_masked() {
+        let passcode = Value::Int(48_392_017);
+        redact::remember(|secrets| secrets.add_column("", "passcode", &passcode));
+        let text = line(&[value(&passcode), value(&Value::Int(7))]);
+        assert!(
+            text.starts_with("[\"***") && text.ends_with(",7]"),
+            "{text}"
+        );
     }
 
     #[test]

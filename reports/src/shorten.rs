@@ -103,12 +103,32 @@ fn quotes_names_doubly(sql: &str, tokens: &[Token]) -> bool {
     })
 }
 
+/// Returns whether a statement names more than one table, also in a subquery.
+fn has_several_tables(sql: &str, tokens: &[Token]) -> bool {
+    const LIST_ENDS: [&str; 6] = ["SET", "VALUES", "WHERE", "GROUP", "ORDER", "RETURNING"];
+    let mut tables = 0;
+    // The depth of the list of tables that the current token is in.
+    let mut list = None;
+    for (at, &token) in tokens.iter().enumerate() {
+        let is = |words: &[&str]| is_keyword(sql, token, words);
+        if is(&["FROM", "INTO", "JOIN", "USING"]) || (at == 0 && is(&["UPDATE"])) {
+            tables += 1;
+            list = Some(token.depth);
+        } else if is(&LIST_ENDS) {
+            list = None;
+        } else if is(&[","]) && list == Some(token.depth) {
+            tables += 1;
+        }
+    }
+    tables > 1
+}
+
 /// Removes what an ORM adds to the names in a statement that is on one line: their quotes, and the
-/// tables before the columns unless it has a `JOIN`.
+/// tables before the columns unless it has several.
 pub(crate) fn without_qualifiers(sql: &str) -> String {
     let sql = &mask(sql);
     let tokens = tokens(sql);
-    let has_join = tokens.iter().any(|t| is_keyword(sql, *t, &["JOIN"]));
+    let keeps_tables = has_several_tables(sql, &tokens);
     let quote = if quotes_names_doubly(sql, &tokens) {
         '"'
     } else {
@@ -124,7 +144,7 @@ pub(crate) fn without_qualifiers(sql: &str) -> String {
         };
         out.push_str(&sql[from..token.start]);
         from = token.end;
-        if !has_join && sql[from..].starts_with('.') {
+        if !keeps_tables && sql[from..].starts_with('.') {
             from += 1;
         } else {
             out.push_str(name);
@@ -378,6 +398,18 @@ mod tests {
             without_qualifiers(r#"INSERT INTO "job" ("state") VALUES ('ready')"#),
             "INSERT INTO job (state) VALUES ('ready')"
         );
+    }
+
+    #[test]
+    fn columns_keep_their_tables_if_there_are_several() {
+        for head in [
+            r#"UPDATE "a" SET n = 1 FROM "b""#,
+            r#"SELECT 1 FROM "a", "b""#,
+            r#"DELETE FROM "a" USING "b""#,
+        ] {
+            let text = without_qualifiers(&format!(r#"{head} WHERE "a"."id" = "b"."id""#));
+            assert!(text.ends_with("WHERE a.id = b.id"), "{text}");
+        }
     }
 
     #[test]

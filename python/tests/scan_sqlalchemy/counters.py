@@ -47,7 +47,7 @@ def increase(session, key, amount, action):
     counter = session.get(Counter, key, with_for_update=action == "locked" or None)
     counter.value += amount
     if action not in UNFLUSHED:
-        session.flush()  # The late write
+        session.flush()  # The act
     return counter.value
 
 

@@ -169,7 +169,8 @@ fn blamed_counterexample(
 ) -> String {
     let headline = Explanation::from_violation(violation).headline;
     let headline = headline.map(|text| (text.to_string(), options.palette.strong));
-    let answers = crate::blame::answers(violation).map(|text| (format!("  {text}"), Style::new()));
+    let answers = crate::blame::answers(&[], &violation.answers, &violation.serial_answers);
+    let answers = answers.map(|text| (format!("  {text}"), Style::new()));
     let paragraphs = headline.into_iter().chain(answers);
     let mut out: String = paragraphs
         .map(|(text, style)| paragraph(&text, style, options) + "\n")

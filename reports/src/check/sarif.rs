@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use super::RunReport;
 use super::github::{self, Annotation};
-use crate::blame::{BlameView, StatementView};
+use crate::blame::{BlameView, StatementView, offending_steps};
+use crate::shorten::one_line;
 
 /// The characters that are escaped in the path of a URI.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
@@ -71,6 +72,9 @@ pub(crate) fn result(
         Vec::from_iter(statements.filter_map(|blamed| blamed_location(blamed, resolve)))
     };
     let mut threads = Vec::from_iter(blames.iter().map(located));
+    if blames.is_empty() {
+        threads.extend(violation.map(|violation| offending_locations(violation, resolve)));
+    }
     threads.retain(|locations| !locations.is_empty());
     if !threads.is_empty() {
         let flow = |locations: &Vec<Value>| {
@@ -102,6 +106,20 @@ fn blamed_location(blamed: &StatementView, resolve: Resolver<'_>) -> Option<Valu
     let mut found = location(&place.path, Some(place.line as usize), resolve)?;
     found["message"] = message(&blamed.line());
     Some(found)
+}
+
+/// Returns the locations of the statements that break a stated property, in the order of the run.
+fn offending_locations(violation: &Violation, resolve: Resolver<'_>) -> Vec<Value> {
+    let steps = offending_steps(violation).into_iter();
+    let steps = steps.filter_map(|(event, frame)| {
+        let mut step = location(&frame.path, Some(frame.line as usize), resolve)?;
+        step["message"] = message(&match &event.statement {
+            Some(statement) => format!("{}: {}", event.actor, one_line(&statement.sql)),
+            None => event.actor.to_string(),
+        });
+        Some(step)
+    });
+    steps.collect()
 }
 
 /// Square brackets would begin a link (section 3.11.6).

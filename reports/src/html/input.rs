@@ -218,7 +218,7 @@ impl Run {
                 sql: None,
             }),
             blame: BlameView::summary(violation),
-            answers: blame::answers(violation),
+            answers: blame::answers(&[], &violation.answers, &violation.serial_answers),
             wrong_rows: violation.wrong_rows.clone(),
             output: violation.output.clone(),
             ..Run::default()

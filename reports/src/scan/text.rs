@@ -160,22 +160,8 @@ pub(super) fn tolerance(finding: &Finding<'_>) -> Option<&'static str> {
 /// in the closest serial run.
 pub(super) fn answers(finding: &Finding<'_>) -> String {
     let routes = &finding.race.race.routes;
-    let answers = &finding.sighting.answers;
-    let concurrent = match (&routes[..], &answers[..]) {
-        ([a, b], [x, y]) if a == b && x == y => format!("Sent at once, both requests got {x}."),
-        ([a, b], [x, y]) if a == b => {
-            format!("Sent at once, request-1 got {x} and request-2 got {y}.")
-        }
-        ([a, b], [x, y]) => {
-            format!("Sent at once, request-1 ({a}) got {x}, and request-2 ({b}) got {y}.")
-        }
-        ([a, b], _) => format!("Sent at once, request-1 is {a}, and request-2 is {b}."),
-        (_, [x, y]) if x == y => format!("Sent twice at once, both requests got {x}."),
-        (_, [x, y]) => format!("Sent twice at once, request-1 got {x} and request-2 got {y}."),
-        _ => "The request was sent twice at once.".to_owned(),
-    };
     let serial = finding.violation().map_or(&[][..], |v| &v.serial_answers);
-    concurrent + &blame::serial_answers(answers, serial)
+    blame::answers(routes, &finding.sighting.answers, serial).unwrap_or_default()
 }
 
 /// Says how the outcome differs from that of a serial run, unless the [`answers`] say everything.
