@@ -11,7 +11,7 @@ use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Property};
 
-use super::evidence::Evidence;
+use super::evidence::{Evidence, REPETITIONS_MAX};
 use super::places::{self, Place};
 use super::plan::{
     Arrival, Fault, FaultKind, MILLISECOND, Plan, SECOND, SETTLING, Sampler, Wakener,
@@ -30,9 +30,6 @@ const RESTART_DELAY: i64 = SECOND;
 /// The number of steps after which time passes although the workers have not slept, at first and
 /// from then on. Some poll without ever sleeping.
 const BUSY_STEPS: (usize, usize) = (500, 20);
-
-/// How often the same event counts as progress. A heartbeat may be reported forever.
-const REPETITIONS_MAX: u32 = 8;
 
 /// The greatest number of the point at which a statement is preempted.
 const PREEMPTION_POINT_MAX: usize = 8;
@@ -365,7 +362,7 @@ impl<'a> Episode<'a> {
         let mut next = job_step(self.global, producer);
         self.arrivals.pop_front();
         self.tally.counts.jobs += 1;
-        self.deployment.evidence.has_jobs = true;
+        self.deployment.evidence.note_arrival();
         while let Some(choice) = next {
             self.apply(choice)?;
             self.check_end()?;
@@ -550,6 +547,7 @@ impl<'a> Episode<'a> {
             return Ok(());
         };
         self.track_instance(process, choice);
+        let earlier_events = self.deployment.evidence.events();
         if has_written {
             self.deployment
                 .commits
@@ -574,7 +572,8 @@ impl<'a> Episode<'a> {
             }
             self.note_event(process, line);
         }
-        self.tally.counts.events += self.deployment.evidence.take_events();
+        self.tally.counts.events += self.deployment.evidence.events();
+        self.tally.counts.events -= earlier_events;
         Ok(())
     }
 
