@@ -79,7 +79,7 @@ pub(super) enum Input {
 }
 
 /// The program's behavior after one history.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Step {
     /// The behavior, with placeholders for generated values.
     pub(super) behavior: Behavior,
@@ -95,6 +95,17 @@ pub(super) struct Step {
 }
 
 impl Step {
+    fn new(behavior: Behavior) -> Step {
+        Step {
+            behavior,
+            symbols: Vec::new(),
+            readings: Vec::new(),
+            wakeups: 0,
+            is_repeated: false,
+            content: 0,
+        }
+    }
+
     /// Returns a hash of what the program does, without the values that it sends.
     pub(super) fn kind(&self) -> u64 {
         effects::hash_of(effects::effects(&self.behavior, false))
@@ -206,7 +217,7 @@ impl Recording {
         supervision: Supervision,
     ) -> Recording {
         let root = Node {
-            step: Some(Rc::default()),
+            step: Some(Rc::new(Step::new(Behavior::empty(greeting.dialect)))),
             ..Node::default()
         };
         Recording {
@@ -639,10 +650,9 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
         .collect();
     readings.sort_by_key(|reading| times(reading.number));
     Ok(Step {
-        behavior,
         symbols: bindings.symbols_from(known_symbols),
         readings,
-        ..Step::default()
+        ..Step::new(behavior)
     })
 }
 

@@ -46,8 +46,10 @@ const BUSY_FACTOR: u32 = 6;
 const FILE_LOCK_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The actions of a program between two replies.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Behavior {
+    /// The dialect of its statements.
+    pub(super) dialect: Dialect,
     /// The new requests, in ascending order of session. Sessions are numbered by their first
     /// request, so a connection that a pool opens but never uses is not part of the model.
     pub(super) requests: Vec<(usize, ClientRequest)>,
@@ -90,6 +92,32 @@ pub(super) struct Behavior {
 }
 
 impl Behavior {
+    /// Returns the behavior of a program that does nothing.
+    pub(super) fn empty(dialect: Dialect) -> Behavior {
+        Behavior {
+            dialect,
+            requests: Vec::new(),
+            stacks: Vec::new(),
+            calls: Vec::new(),
+            closed: Vec::new(),
+            exit: None,
+            responses: Vec::new(),
+            arrivals: Vec::new(),
+            has_received_request: false,
+            is_between_requests: false,
+            drops_work: false,
+            output: String::new(),
+            stdout: Arc::default(),
+            events: Vec::new(),
+            waking: Waking::default(),
+            silent_timers: 0,
+            has_read_clock: false,
+            has_read_monotonic_clock: false,
+            next_timer: None,
+            slept: Duration::ZERO,
+        }
+    }
+
     /// Returns whether the program has exited unsuccessfully or responded with a server error.
     pub(super) fn has_failed(&self) -> bool {
         has_failed(self.exit.as_ref(), &self.responses)
@@ -493,6 +521,7 @@ impl Run {
         self.printed = all_output.len();
         let stdout = exit.is_some().then(|| self.instance.stdout());
         Behavior {
+            dialect: self.greeting.dialect,
             requests,
             stacks,
             calls: self.take_calls(),

@@ -106,7 +106,7 @@ fn deliver(
 fn are_alike(a: &Behavior, b: &Behavior) -> bool {
     let form = |behavior: &Behavior| {
         let requests = behavior.requests.iter();
-        let requests = requests.map(|(at, request)| (*at, kind_of(request)));
+        let requests = requests.map(|(at, request)| (*at, kind_of(request, behavior.dialect)));
         (Vec::from_iter(requests), behavior.calls.len())
     };
     form(a) == form(b)

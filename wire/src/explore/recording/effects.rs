@@ -4,8 +4,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use rowlock_engine::database::Response;
 use rowlock_engine::protocol::ClientRequest;
-use rowlock_model::QueryResult;
-use rowlock_model::sql_text::Verb;
+use rowlock_model::sql_text::{self, Verb};
+use rowlock_model::{Dialect, QueryResult};
 use rowlock_program::Exit;
 
 use super::{Input, NodeId, Recording};
@@ -36,43 +36,51 @@ fn timeless<T: Tokens>(data: &T) -> T {
     })
 }
 
-/// Returns the words of a statement that are no values.
-fn names(request: &ClientRequest) -> Vec<&str> {
-    let outside_quotes = sql_of(request).split('\'').step_by(2);
-    let words = outside_quotes.flat_map(|text| text.split(|c: char| !c.is_alphanumeric()));
-    let is_name = |word: &&str| !word.is_empty() && word.chars().all(char::is_alphabetic);
-    words.filter(is_name).collect()
+/// Returns whether a token of [`sql_text::tokens`] is a string constant.
+fn is_string(token: &str, dialect: Dialect) -> bool {
+    match dialect {
+        Dialect::Postgres => token.starts_with('\'') || (token.starts_with('$') && token != "$"),
+        Dialect::MySql | Dialect::MariaDb => token.starts_with(['\'', '"']),
+        Dialect::Sqlite => token.starts_with('\''),
+    }
 }
 
-/// Hashes a request without its values.
-pub(in crate::explore) fn kind_of(request: &ClientRequest) -> u64 {
-    hash_of(names(request))
+/// Hashes a request without its values, and without the numbers in its names.
+pub(in crate::explore) fn kind_of(request: &ClientRequest, dialect: Dialect) -> u64 {
+    let words = sql_text::tokens(sql_of(request), dialect)
+        .filter(|token| !is_string(token, dialect))
+        .flat_map(|token| token.split(|c: char| !c.is_alphanumeric()));
+    let is_name = |word: &&str| !word.is_empty() && word.chars().all(char::is_alphabetic);
+    hash_of(Vec::from_iter(words.filter(is_name)))
 }
 
 /// Hashes the arguments, strings and numbers of a request, apart from tokens. Names are left out,
 /// because drivers number their savepoints, cursors and prepared statements.
-pub(super) fn values(request: &ClientRequest) -> u64 {
+fn values(request: &ClientRequest, dialect: Dialect) -> u64 {
     let mut hasher = DefaultHasher::new();
     let request = request.masked();
     if let ClientRequest::Extended(_, arguments) = &request {
         arguments.hash(&mut hasher);
     }
-    let parts = || sql_of(&request).split('\'');
-    let words = parts()
-        .step_by(2)
-        .flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_'));
-    let numbers = words.filter(|word| word.starts_with(|c: char| c.is_ascii_digit()));
-    let strings = parts().skip(1).step_by(2);
-    numbers
-        .chain(strings)
-        .for_each(|value| value.hash(&mut hasher));
+    for token in sql_text::tokens(sql_of(&request), dialect) {
+        if is_string(token, dialect) {
+            token.hash(&mut hasher);
+            continue;
+        }
+        let words = token.split(|c: char| !c.is_alphanumeric() && c != '_');
+        let numbers = words.filter(|word| word.starts_with(|c: char| c.is_ascii_digit()));
+        numbers.for_each(|number| number.hash(&mut hasher));
+    }
     hasher.finish()
 }
 
 /// Hashes each effect of a behavior, on whichever connection.
 pub(super) fn effects(behavior: &Behavior, compares_values: bool) -> Vec<u64> {
     let requests = behavior.requests.iter().map(|(_, request)| request);
-    let requests = requests.map(|r| hash_of((kind_of(r), compares_values.then(|| values(r)))));
+    let requests = requests.map(|request| {
+        let values = compares_values.then(|| values(request, behavior.dialect));
+        hash_of((kind_of(request, behavior.dialect), values))
+    });
     let events = behavior.events.iter().map(|line| hash_of(line.masked()));
     let calls = behavior.calls.iter().map(|call| hash_of(call.form()));
     let statuses = http::statuses(&behavior.responses).into_iter().map(hash_of);
@@ -122,5 +130,30 @@ impl Recording {
             other => hash_of(other),
         };
         hash_of((stimulus, effects(behavior, true)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statements_that_differ_only_in_their_values_are_of_one_kind() {
+        let pairs = [
+            (Dialect::Postgres, "0.25, 'it''s'", "0.5, 'other'"),
+            (Dialect::Postgres, "$a$it's$a$", "$a$other$a$"),
+            (Dialect::MySql, r"'it\'s one'", r"'it\'s another'"),
+            (Dialect::MySql, r#""one""#, r#""another""#),
+        ];
+        for (dialect, first, second) in pairs {
+            let insert = |table: &str, row: &str| {
+                ClientRequest::Query(format!("INSERT INTO {table} VALUES ({row})").into())
+            };
+            let [first, second, elsewhere] =
+                [insert("a", first), insert("a", second), insert("b", first)];
+            assert_eq!(kind_of(&first, dialect), kind_of(&second, dialect));
+            assert_ne!(values(&first, dialect), values(&second, dialect));
+            assert_ne!(kind_of(&first, dialect), kind_of(&elsewhere, dialect));
+        }
     }
 }

@@ -25,7 +25,7 @@ fn differ_in_values(a: &Behavior, b: &Behavior) -> bool {
         let requests = behavior.requests.iter().map(|(session, request)| {
             (
                 *session,
-                kind_of(request),
+                kind_of(request, behavior.dialect),
                 describe_request(&request.masked()).len(),
             )
         });

@@ -220,7 +220,7 @@ impl Recording {
         let behavior = &self.recorded(id).behavior;
         let (answered, gets_time) = match input {
             Input::Reply(session, reply) => (
-                kind_of(self.request_of(*parent, *session)),
+                kind_of(self.request_of(*parent, *session), behavior.dialect),
                 reply.tokens().iter().any(is_time),
             ),
             _ => (0, false),
