@@ -168,6 +168,11 @@ fn a_pause_is_explored_wherever_the_server_inspects_a_time() {
          ON CONFLICT DO NOTHING RETURNING 1",
     );
     assert_reports(&key, 1, &["`--max-delay` below"]);
+    let stored_key = check(
+        "CREATE TABLE job (at timestamptz UNIQUE);",
+        "INSERT INTO job VALUES (:now) ON CONFLICT DO NOTHING RETURNING 1",
+    );
+    assert_reports(&stored_key, 1, &["`--max-delay` below"]);
     let routine = check(
         "CREATE TABLE job (at timestamptz); INSERT INTO job VALUES ('2000-01-01');
          CREATE FUNCTION claim(p timestamptz) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN

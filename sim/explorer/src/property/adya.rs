@@ -335,3 +335,35 @@ fn shortest_cycle(
     }
     best
 }
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use super::*;
+
+    struct Expired;
+
+    impl interrupt::Watcher for Expired {
+        fn poll(&self, _: usize) -> Option<String> {
+            Some("1 s".to_owned())
+        }
+    }
+
+    #[test]
+    fn the_search_for_a_cycle_stops_at_the_time_limit() {
+        const COUNT: usize = 2_000;
+        let ring = Vec::from_iter((0..COUNT).map(|from| Edge {
+            from,
+            to: (from + 1) % COUNT,
+            kind: DependencyKind::Ww,
+            chain: 0,
+            events: (0, 0),
+        }));
+        let search = || shortest_cycle(&ring, COUNT, &|edge| edge.from == 0, &|_| true);
+        assert_eq!(search().map(|cycle| cycle.len()), Some(COUNT));
+        let _limit = interrupt::watch(Rc::new(Expired));
+        assert!(search().is_none());
+        assert!(interrupt::is_pending());
+    }
+}
