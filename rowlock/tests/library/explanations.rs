@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use rowlock::internals::model::call_stack::StackFrame;
+use rowlock::internals::model::call_stack::{Mention, StackFrame};
 use rowlock::internals::model::inspection::wait_cycle_through;
 use rowlock::internals::model::sql_text::statements_verbatim;
 use rowlock::internals::reports::explain::{Explanation, Piece};
@@ -572,6 +572,7 @@ fn the_short_report_shows_the_relevant_steps_with_their_source_lines() {
             excerpt: Vec::new(),
             orm: None,
             library: None,
+            mention: Mention::Statement,
         };
         violation.stacks.insert(at, vec![frame]);
     }
@@ -639,8 +640,6 @@ fn a_report_with_fixes_has_at_most_40_lines_and_keeps_the_decisive_assignment() 
     let mut report = check(&scenario, &scenario.cases[0], &options);
     report.replay_hint = Some("rowlock replay test.schedule".into());
     let fixes = report.fixes.as_mut().unwrap();
-    // At most two are printed.
-    fixes.found = vec![fixes.found[0].clone(); 2];
     fixes.orms = vec![Orm::Sequelize];
     let Some(result) = &mut report.result else {
         panic!("no verdict");

@@ -17,6 +17,7 @@ mod race;
 mod record;
 mod shape;
 mod state;
+mod tables;
 mod warm;
 
 use std::time::Duration;

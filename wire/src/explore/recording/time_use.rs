@@ -41,7 +41,7 @@ fn numeric_offsets(request: &ClientRequest, now: i64) -> Vec<f64> {
     times.map(|time| time.micros - now as f64).collect()
 }
 
-/// What the late runs of a program have shown.
+/// The results of the late runs of a program.
 #[derive(Default)]
 pub(in crate::explore) struct TimeFindings {
     /// See [`TimeUse`].
@@ -218,7 +218,7 @@ impl Recording {
         let behavior = &self.recorded(id).behavior;
         let (answered, gets_time) = match input {
             Input::Reply(session, reply) => (
-                kind_of(self.request_of(*parent, *session)),
+                kind_of(self.request_of(*parent, *session), behavior.dialect),
                 reply.tokens().iter().any(is_time),
             ),
             _ => (0, false),
