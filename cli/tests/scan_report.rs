@@ -191,7 +191,7 @@ fn findings_are_grouped_by_line_and_ranked() {
           This does not fail the scan; with --fail-on error, every finding does.
           repeat it: pytest --rowlock-scan --rowlock-only 'POST /users'
 
-        Raced: 4 of 5 distinct requests that write, and 1 pair
+        Raced: 4 of 5 distinct requests that write (1 cut short), and 1 pair
         Recorded: 20 requests from 4 tests; 9 writing
         Cost: 48 runs and 5 starts of the server
         Skipped: 1 of 6 races; -v lists the routes
@@ -220,7 +220,7 @@ fn a_pass_states_its_bound_and_its_gaps() {
           Check this: the answer differs, in DELETE /cards/{id}: card differs
           Unhandled error; the data is right, in POST /users, at bank.py:3: users differs
 
-        Raced: 4 of 5 distinct requests that write, and 1 pair
+        Raced: 4 of 5 distinct requests that write (1 cut short), and 1 pair
         Recorded: 20 requests from 4 tests; 9 writing
         Cost: 48 runs and 5 starts of the server
         Skipped: 1 of 6 races

@@ -207,8 +207,18 @@ fn raced(findings: &Findings<'_>) -> String {
     };
     let is_shard = findings.scan.is_shard;
     let shard = if is_shard { " in this shard" } else { "" };
+    let is_cut_copy = |race: &&RaceReport| race.race.routes.len() == 1 && cut(race).is_some();
+    let cut_copies = findings.raced().filter(is_cut_copy);
+    let cut_short = match BTreeSet::from_iter(cut_copies.map(|race| race.race.identity)).len() {
+        0 => String::new(),
+        count => format!(" ({} cut short)", number(count)),
+    };
+    let unrecorded = match findings.scan.unrecorded {
+        0 => String::new(),
+        count => format!("; {} not recorded", pluralize(count as u64, "test")),
+    };
     format!(
-        "Raced: {} of {} distinct {requests}{shard}, and {}",
+        "Raced: {} of {} distinct {requests}{shard}{cut_short}, and {}{unrecorded}",
         number(raced),
         number(all),
         pluralize(pairs.count() as u64, "pair"),
