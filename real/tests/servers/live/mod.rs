@@ -10,6 +10,7 @@ mod mariadb;
 mod mysql_harness;
 mod pooler;
 mod reduction;
+mod trials;
 mod sandbox;
 mod servers;
 mod session_traits;
@@ -62,6 +63,7 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
     ];
     let mut trials = sandbox::trials(found);
     trials.extend(reduction::trials(found));
+    trials.extend(trials::trials(found));
     for (name, test) in on_postgres.concat() {
         let trial = Trial::test(format!("live::postgres::{name}"), test);
         trials.push(needs(trial, Dialect::Postgres, found));
