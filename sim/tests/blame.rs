@@ -164,10 +164,34 @@ fn the_first_of_repeated_lookups_is_the_check() {
     let found = findings(twins(&[FIND_INVITATION, again, LOG, USE_INVITATION]).keep_going());
     assert_eq!(found, [pairs(&[(FIND_INVITATION, USE_INVITATION)])]);
 
-    // A lost update depends on the read whose value it writes back.
+    // The values of a row come from one particular read.
     let earlier = Ignore("SELECT * FROM account WHERE id = 1");
     let found = findings(twins(&[earlier, LOAD_ACCOUNT, STORE_ACCOUNT]).keep_going());
     assert_eq!(found, [pairs(&[(LOAD_ACCOUNT, STORE_ACCOUNT)])]);
+}
+
+#[test]
+fn a_lost_update_hides_no_deadlock() {
+    let [begin, commit] = [Ignore("BEGIN"), Ignore("COMMIT")];
+    let page = Ignore("UPDATE page SET n = n + 1");
+    let first = [begin, LOAD_ACCOUNT, STORE_ACCOUNT, page, commit];
+    let second = [begin, LOAD_ACCOUNT, page, STORE_ACCOUNT, commit];
+    let explorer = with_process(with_process(database(), "first", &first), "second", &second);
+    let found = findings(explorer.keep_going());
+    assert!(
+        found.contains(&pairs(&[(LOAD_ACCOUNT, STORE_ACCOUNT)])),
+        "{found:?}"
+    );
+    let deadlock = pairs(&[(STORE_ACCOUNT, page), (page, STORE_ACCOUNT)]);
+    assert!(found.contains(&deadlock), "{found:?}");
+}
+
+#[test]
+fn the_statement_that_failed_is_the_act() {
+    let find = RequireNone("SELECT id FROM page WHERE id = 2");
+    let add = Ignore("INSERT INTO page VALUES (2, 0)");
+    let found = findings(twins(&[find, LOG, add]).keep_going());
+    assert_eq!(found, [pairs(&[(find, add)])]);
 }
 
 #[test]

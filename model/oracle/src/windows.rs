@@ -37,6 +37,9 @@ pub struct Window {
     pub opening: usize,
     /// The pause that has them with the fewest others, and among those with the worst kind.
     pub clearest: usize,
+    /// Whether a write opens it while a window that is at least as bad is open. Unless it has a check
+    /// of its own, the other process then only meets a later stage of the same race.
+    pub is_later_stage: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,14 +64,16 @@ pub fn may_be_check(outcome: Option<&Outcome>) -> bool {
 /// Returns the subjects that tell races apart. Beside wrong data or an error, the text of an answer
 /// does not, since it shows whatever else the process has read.
 pub fn telling_subjects(finding: &Finding) -> impl Iterator<Item = &Subject> {
-    let is_text = |subject: &Subject| {
-        matches!(
+    let subjects = finding.subjects.iter();
+    subjects.filter(|subject| is_telling(finding, subject))
+}
+
+fn is_telling(finding: &Finding, subject: &Subject) -> bool {
+    finding.kind == FindingKind::Answer
+        || !matches!(
             subject,
             Subject::Body(_) | Subject::Redirect | Subject::Output
         )
-    };
-    let subjects = finding.subjects.iter();
-    subjects.filter(move |subject| finding.kind == FindingKind::Answer || !is_text(subject))
 }
 
 /// Returns whether a finding has a subject, or the whole table if that is a column.
@@ -89,7 +94,9 @@ impl Symptoms {
             Fact::Failure => self.has_failed,
             // An error page is not a second success.
             Fact::Differs(Subject::Status | Subject::ExitStatus) if self.has_failed => false,
-            Fact::Differs(subject) => includes(&self.finding, subject),
+            Fact::Differs(subject) => {
+                is_telling(&self.finding, subject) && includes(&self.finding, subject)
+            }
         }
     }
 
@@ -99,15 +106,19 @@ impl Symptoms {
         facts
     }
 
+    fn is_worse_than(&self, earlier: Option<&Symptoms>) -> bool {
+        earlier.is_none_or(|earlier| self.finding.kind < earlier.finding.kind)
+    }
+
     /// Returns a key by which the better example of a race comes first: the worse kind, and then a
     /// process that gets as far as its act.
     pub fn rank(&self) -> impl Ord + use<> {
         (self.finding.kind, self.has_failed)
     }
 
-    /// Returns whether it has a fact that the run of an earlier pause lacks.
+    /// Returns whether it has a fact that the run of an earlier pause lacks, or a worse kind.
     pub fn exceeds(&self, earlier: Option<&Symptoms>) -> bool {
-        earlier.is_none() || !self.facts_beyond(earlier).is_empty()
+        self.is_worse_than(earlier) || !self.facts_beyond(earlier).is_empty()
     }
 }
 
@@ -117,22 +128,24 @@ pub fn windows(pauses: &[Pause<'_>]) -> Vec<Window> {
     let window = |opening: usize| {
         let symptoms = pauses[opening].symptoms?;
         let before = opening.checked_sub(1).and_then(|at| pauses[at].symptoms);
-        // A write in an open window only shows the other process a later stage of the same race.
-        let is_later_stage = !pauses[opening].follows_check
-            && before.is_some_and(|before| before.finding.kind <= symptoms.finding.kind);
-        if is_later_stage || !symptoms.exceeds(before) {
+        if !symptoms.exceeds(before) {
             return None;
         }
         let own = symptoms.facts_beyond(before);
+        let is_worse = symptoms.is_worse_than(before);
         let open = (opening..pauses.len()).map_while(|at| {
             let later = pauses[at].symptoms?;
-            own.iter().all(|fact| later.has(fact)).then(|| {
-                let others = later.facts().difference(&own).count();
-                (others, later.finding.kind, at)
-            })
+            let is_open = own.iter().all(|fact| later.has(fact))
+                && (!is_worse || later.finding.kind <= symptoms.finding.kind);
+            let others = later.facts().difference(&own).count();
+            is_open.then_some((others, later.finding.kind, at))
         });
         let (.., clearest) = open.min()?;
-        Some(Window { opening, clearest })
+        Some(Window {
+            opening,
+            clearest,
+            is_later_stage: !is_worse && !pauses[opening].follows_check,
+        })
     };
     (0..pauses.len()).filter_map(window).collect()
 }
@@ -172,6 +185,7 @@ mod tests {
     }
 
     /// Each pause is `r:` after a read or `w:` after a write, followed by its symptoms.
+    /// The result lacks the later stages.
     fn openings(pauses: &[&str]) -> Vec<(usize, usize)> {
         let all = Vec::from_iter(pauses.iter().map(|text| symptoms(&text[2..])));
         let pauses = pauses.iter().zip(&all).map(|(text, symptoms)| Pause {
@@ -179,7 +193,10 @@ mod tests {
             symptoms: symptoms.as_ref(),
         });
         let found = windows(&Vec::from_iter(pauses)).into_iter();
-        found.map(|w| (w.opening, w.clearest)).collect()
+        found
+            .filter(|w| !w.is_later_stage)
+            .map(|w| (w.opening, w.clearest))
+            .collect()
     }
 
     #[test]
@@ -206,6 +223,11 @@ mod tests {
         assert_eq!(openings(&["r:twice log", failure]), [(0, 0)]);
         assert_eq!(openings(&["r:", failure]), [(1, 1)]);
         assert_eq!(openings(&["r:differs a", "w:lost b"]), [(0, 0), (1, 1)]);
+    }
+
+    #[test]
+    fn a_worse_kind_opens_a_window_without_a_new_subject() {
+        assert_eq!(openings(&["r:differs a", "r:lost a"]), [(0, 0), (1, 1)]);
     }
 
     #[test]

@@ -169,6 +169,7 @@ impl Explorer<'_> {
                 }
                 Err(halt) => return Err(halt),
             }
+            has_learned = has_learned || self.confirm_new_findings(database, baseline);
             self.monitor.map_or(Ok(()), |monitor| monitor.check())?;
             if ending.is_some() {
                 self.end_sweep(database, baseline);

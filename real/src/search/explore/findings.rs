@@ -1,8 +1,8 @@
 //! Keeps the findings of a search.
 //!
-//! A search goes on after a run that is for review, and if it is told to, after any other finding. A new
-//! finding starts a [sweep](super::pauses), which gives an order for each race. Those orders, and any
-//! with a finding that they do not explain, are then run again, which confirms and explains them.
+//! A search goes on after a run that is for review, and if it is told to, after any other finding. It runs
+//! the order of a new finding again at once, which confirms and explains it, so that no limit can lose it.
+//! A [sweep](super::pauses) then gives an order for each race, and those take its place.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,8 +33,6 @@ pub(super) struct Findings {
     confirmed: Vec<(Sighted, Violation)>,
     /// The findings that may be artifacts of reused reactions, until that has been tested.
     doubtful: Vec<Sighted>,
-    /// What is wrong with the runs in the windows that have been found.
-    explained: Vec<Symptoms>,
     /// Whether a sweep is under way.
     is_sweeping: bool,
     /// The sightings of its runs, which are set aside until it ends.
@@ -63,8 +61,20 @@ impl Findings {
         self.confirmed.iter().filter_map(order).collect()
     }
 
+    /// Returns whether the windows that have been kept leave nothing of a finding to report.
     fn explains(&self, finding: &Finding) -> bool {
-        is_explained_by(finding, &Vec::from_iter(&self.explained))
+        let windows = self.sighted.iter().filter(|own| own.opening.is_some());
+        is_explained_by(finding, &Vec::from_iter(windows.map(|own| &own.symptoms)))
+    }
+
+    /// Removes the violations that were confirmed before a sweep, if those of its windows explain them.
+    fn drop_provisional(&mut self) {
+        let confirmed = self.confirmed.iter().map(|(sighted, _)| sighted);
+        let windows = confirmed.filter(|own| own.opening.is_some());
+        let known = Vec::from_iter(windows.map(|own| own.symptoms.clone()));
+        let known = Vec::from_iter(&known);
+        self.confirmed
+            .retain(|(own, _)| own.opening.is_some() || !is_explained_by(own.finding(), &known));
     }
 
     /// Returns the violation that has waited for a sweep, or one with a check that replaces it.
@@ -86,6 +96,8 @@ pub(super) struct Sighted {
     pub(super) moves: Vec<(usize, Move)>,
     /// The index of the move that opens its window, if a sweep has chosen it for one.
     pub(super) opening: Option<usize>,
+    /// See [`Window::is_later_stage`](rowlock_oracle::windows::Window::is_later_stage).
+    pub(super) is_later_stage: bool,
     /// Whether only an answer is wrong, which may have been the text of an earlier run.
     pub(super) is_doubtful: bool,
     /// Whether it is the lockstep, and how often a statement waits. Both make it harder to read.
@@ -200,17 +212,10 @@ impl Explorer<'_> {
         }
         let mut runners = run.members.iter().filter_map(Member::runner);
         let has_reused = runners.any(|runner| runner.has_reused);
-        let is_sweeping = self.findings.is_sweeping;
-        let mut all = Vec::new();
-        let mut ending = None;
-        for violation in violations {
-            let is_passed = self.options.goes_on || is_sweeping || violation.is_for_review();
-            let Some(finding) = violation.finding.clone().filter(|_| is_passed) else {
-                ending = Some(reported(violation));
-                break;
-            };
-            all.push(Sighted {
-                violation,
+        let sight = |violation: &Violation| {
+            let finding = violation.finding.clone()?;
+            Some(Sighted {
+                violation: violation.clone(),
                 is_doubtful: has_reused && finding.kind == FindingKind::Answer,
                 symptoms: Symptoms {
                     finding,
@@ -218,18 +223,28 @@ impl Explorer<'_> {
                 },
                 moves: self.progress.moves.clone(),
                 opening: None,
+                is_later_stage: false,
                 intricacy: (is_lockstep, run.waits),
-            });
+            })
+        };
+        let sightings = Vec::from_iter(violations.iter().map(sight));
+        if self.options.trial.is_none() {
+            // The judge speaks last.
+            let judged = sightings.last().and_then(Option::as_ref);
+            self.progress.add_pause(run, judged, self.cache());
         }
-        // The judge speaks last.
-        if self.options.trial.is_none() && ending.is_none() {
-            self.progress.add_pause(run, all.last(), self.cache());
+        for (violation, sighted) in violations.into_iter().zip(sightings) {
+            match sighted {
+                Some(sighted) if self.findings.is_sweeping => self.findings.swept.push(sighted),
+                Some(sighted) if self.options.goes_on || violation.is_for_review() => {
+                    if let Some(refutation) = self.consider(sighted) {
+                        return Some(refutation);
+                    }
+                }
+                _ => return Some(reported(violation)),
+            }
         }
-        if is_sweeping {
-            self.findings.swept.append(&mut all);
-        }
-        let refutation = all.into_iter().find_map(|sighted| self.consider(sighted));
-        refutation.or(ending)
+        None
     }
 
     /// Keeps a finding if it is new. Returns its violation instead if it refutes a fix.
@@ -295,12 +310,6 @@ impl Explorer<'_> {
         for sighted in windows {
             self.consider(sighted);
         }
-        let findings = &mut self.findings;
-        findings.explained.extend(self.progress.pauses.symptoms());
-        let explained = Vec::from_iter(&findings.explained);
-        findings.pending.retain(|sighted| {
-            sighted.opening.is_some() || !is_explained_by(sighted.finding(), &explained)
-        });
         self.resolve_doubts(database, baseline);
         self.end_sweep(database, baseline);
         false
@@ -393,24 +402,33 @@ impl Explorer<'_> {
             if let Some(mut violation) = repeated {
                 self.witness = witness;
                 self.conclude(database, &mut violation);
-                // A more readable order replaces one that has no check.
-                let confirmed = &mut self.findings.confirmed;
-                confirmed
-                    .retain(|(known, found)| !found.blame.is_empty() || !sighted.supersedes(known));
-                if confirmed
-                    .iter()
-                    .any(|(_, known)| known.supersedes(&violation))
-                {
-                    continue;
-                }
-                confirmed.retain(|(_, known)| !violation.supersedes(known));
-                let verdict = Verdict::from(violation.clone());
-                (self.options.on_finding)(&self.exploration(database, verdict));
-                let confirmed = &mut self.findings.confirmed;
-                confirmed.push((sighted, violation));
+                self.add_confirmed(database, sighted, violation);
             }
         }
         false
+    }
+
+    /// Keeps the violation of a repetition, and passes it on unless a sweep is about to improve on it.
+    fn add_confirmed(&mut self, database: &Database, sighted: Sighted, violation: Violation) {
+        let confirmed = &mut self.findings.confirmed;
+        if sighted.is_later_stage && violation.blame.is_empty() && !confirmed.is_empty() {
+            return;
+        }
+        // A more readable order replaces one that has no check.
+        confirmed.retain(|(known, found)| !found.blame.is_empty() || !sighted.supersedes(known));
+        let is_redundant = |(known, found): &(Sighted, Violation)| {
+            let is_provisional = known.opening.is_none() && sighted.opening.is_some();
+            found.supersedes(&violation) && !(is_provisional && violation.supersedes(found))
+        };
+        if confirmed.iter().any(is_redundant) {
+            return;
+        }
+        confirmed.retain(|(_, known)| !violation.supersedes(known));
+        confirmed.push((sighted, violation.clone()));
+        self.findings.drop_provisional();
+        if !self.findings.is_sweeping {
+            (self.options.on_finding)(&self.exploration(database, Verdict::from(violation)));
+        }
     }
 
     /// Runs the order of a finding again. Returns `None` if nothing is wrong then.

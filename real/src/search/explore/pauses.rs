@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::sql_text::{Statement, TransactionControl};
-use rowlock_oracle::windows::{Pause, Symptoms, may_be_check, windows};
+use rowlock_oracle::windows::{Pause, may_be_check, windows};
 
 use super::findings::{Sighted, uses_only_cache};
 use super::{Move, Progress};
@@ -163,21 +163,12 @@ impl Pauses {
             for window in windows(&Vec::from_iter(pauses)) {
                 found.extend(known[window.clearest].1.map(|sighted| Sighted {
                     opening: Some(known[window.opening].0.after),
+                    is_later_stage: window.is_later_stage,
                     ..sighted.clone()
                 }));
             }
         }
         found
-    }
-
-    /// Returns what is wrong with the runs on which [`windows`](Self::windows) is based, apart from what
-    /// may be an artifact.
-    pub(super) fn symptoms(&self) -> Vec<Symptoms> {
-        let sweeps = self.sweeps.values();
-        let results = sweeps.flat_map(|sweep| sweep.results(&self.written));
-        let sighted = results.filter_map(|(_, result)| result?);
-        let certain = sighted.filter(|sighted| !sighted.is_doubtful);
-        certain.map(|sighted| sighted.symptoms.clone()).collect()
     }
 }
 

@@ -44,7 +44,7 @@ impl ActiveExploration {
                 let Sample { symptoms, path, .. } = &samples[window.clearest];
                 let is_wanted = |own: &&Symptoms| !tolerated.iter().any(|t| t.covers(&own.finding));
                 let wanted = symptoms.as_ref().filter(is_wanted);
-                races.extend(wanted.map(|symptoms| (symptoms, path, window.opening)));
+                races.extend(wanted.map(|symptoms| (symptoms, path, window)));
             }
         }
         races.sort_by_key(|(symptoms, ..)| symptoms.rank());
@@ -56,19 +56,21 @@ impl ActiveExploration {
             return;
         }
         let mut found = Vec::new();
-        for (_, path, opening) in races {
+        let mut known = Vec::new();
+        for (symptoms, path, window) in races {
             let replayed = self.global.replay(&mut self.checks, path).ok();
             let Some(mut violation) = replayed.and_then(ReplayResult::into_violation) else {
-                return;
+                continue;
             };
-            self.explain(&mut violation, Some(opening));
-            found.push(violation);
+            self.explain(&mut violation, Some(window.opening));
+            known.push(symptoms);
+            if !window.is_later_stage || !violation.blame.is_empty() {
+                found.push(violation);
+            }
         }
         if found.is_empty() {
             return;
         }
-        let samples = sweeps.iter().flatten();
-        let known = Vec::from_iter(samples.filter_map(|sample| sample.symptoms.as_ref()));
         let is_replaced = |violation: &Violation| {
             let mut finding = violation.finding.iter();
             violation.blame.is_empty() && finding.any(|own| is_explained_by(own, &known))

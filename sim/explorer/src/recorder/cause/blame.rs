@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
-use rowlock_model::cause::{Cause, Change, Fact, Pattern};
+use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
 use rowlock_model::sql_text::{Statement, fold, is_named};
 
 use super::accesses::{Accesses, Write};
@@ -126,12 +126,12 @@ impl StaleRead<'_> {
     }
 
     /// Returns the first of the lookups that have missed the change and search by the same columns.
-    /// Code that loads a row several times has made its decision after the first.
+    /// Code that looks for a row several times has decided after the first whether it exists.
     fn check(&self) -> usize {
         let log = self.log;
         let is_missed = |write: &&Write<'_>| log.change(write).as_ref() == Some(self.change);
-        // The value that is written back comes from one particular read.
-        let is_lookup = self.cause.pattern != Some(Pattern::LostUpdate) && log.is_query(self.read);
+        // The values of a row are taken from one particular read, and not from that of a middleware.
+        let is_lookup = self.change.kind != ChangeKind::Update && log.is_query(self.read);
         let Some(missed) = log.writes.iter().find(is_missed).filter(|_| is_lookup) else {
             return self.read;
         };
@@ -178,13 +178,11 @@ impl StaleRead<'_> {
             let mut facts = self.cause.facts.iter();
             facts.any(|fact| matches!(fact, Fact::Overwrote { change, .. } if change.step == step))
         };
+        let is_lookup = |step: &usize| log.is_query(*step) && log.names(*step, table);
+        let last_lookup = later.clone().rfind(is_lookup);
         // A program fails by itself if a second lookup no longer finds its row.
-        let fatal_lookup = || {
-            let has_failed =
-                effects.evidence.failed.as_deref() == Some(process(&log.events[self.read]));
-            let is_lookup = |step: &usize| log.is_query(*step) && log.names(*step, table);
-            later.clone().rfind(is_lookup).filter(|_| has_failed)
-        };
+        let has_failed =
+            effects.evidence.failed.as_deref() == Some(process(&log.events[self.read]));
         let writes_what_was_read = |step: usize| {
             let mut read = log.tables.names().filter(|name| log.names(self.read, name));
             read.any(|name| log.writes_to(step, name))
@@ -199,12 +197,13 @@ impl StaleRead<'_> {
             .filter(|step| *step >= self.read && self.is_own(*step))
             .or_else(|| first(&overwrites))
             .or_else(|| first(&|step| log.writes_to(step, table)))
-            .or_else(fatal_lookup)
+            .or(last_lookup.filter(|_| has_failed))
             .or_else(|| first(&writes_what_was_read))
             .or_else(|| first(&|step| effects.steps.contains(&step) && is_write(step)))
             .or_else(|| first(&|step| effects.steps.contains(&step)))
             .or_else(|| first(&sees_other_change))
             .or_else(|| first(&is_write))
+            .or(last_lookup)
             .unwrap_or(self.read)
     }
 }

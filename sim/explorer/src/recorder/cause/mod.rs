@@ -192,7 +192,9 @@ fn find_effects<'a>(
         Subject::Failure => {
             let label = effects.evidence.failed.as_deref();
             let label = label.or(log.events.last().map(process));
-            effects.failure = label.and_then(|label| fatal_error(trace, log, label));
+            // An error before the opening also occurs without the race, so it is handled.
+            let failure = label.and_then(|label| fatal_error(trace, log, label));
+            effects.failure = failure.filter(|step| Some(*step) >= effects.evidence.opening);
             effects.steps.extend(effects.failure);
         }
         Subject::Cycle(_) | Subject::Waits | Subject::Other => {}

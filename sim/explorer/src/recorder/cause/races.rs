@@ -182,11 +182,21 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
     if missed.iter().any(is_reflected) {
         missed.retain(is_reflected);
     }
+    // This process sends the same statement, which has opened no window here.
+    let is_bystander = |other: usize| {
+        let sql = |step| log.statement(step).map(|statement| &statement.sql);
+        let mut own = (0..log.events.len()).filter(|at| search.party(*at) == search.party(step));
+        sql(other) != sql(step) && own.any(|at| sql(at) == sql(other))
+    };
     let described = missed.into_iter().rev().flat_map(|(read, write)| {
         let link = Link::Missed((step, read.transaction), write);
         let mut closing = search.closing_links(read, write);
-        // A second lookup that sees the change has not seen a part of it.
-        closing.retain(|link| !matches!(link, Link::Saw(_, seen) if seen.chain == write.chain));
+        closing.retain(|link| match *link {
+            // A second lookup that sees the change has not seen a part of it.
+            Link::Saw(_, seen) => seen.chain != write.chain,
+            Link::Missed((other, _), _) => !is_bystander(other),
+            Link::Overwrote(..) => true,
+        });
         let cycles = closing
             .into_iter()
             .map(move |last| describe(&[link, last], log));
@@ -272,9 +282,18 @@ fn weigh<'a>(
     let has_rival = |found: &Derivation| {
         let sql = |step| log.statement(step).map(|statement| &statement.sql);
         let named = Vec::from_iter(found.cause.facts.iter().flat_map(Fact::steps).map(sql));
-        let is_rival = |links: &Vec<Link<'_>>| matches!(links[0], Link::Missed((read, _), _) if !named.contains(&sql(read)));
-        let evidence = &effects.evidence;
-        evidence.is_judged && evidence.opening.is_none() && candidates.iter().any(is_rival)
+        let stale = candidates.iter().filter_map(|links| match links[0] {
+            Link::Missed((read, _), _) => Some(read),
+            _ => None,
+        });
+        let end = effects.steps.last().copied().unwrap_or_default();
+        let unknown = (0..end).filter(|step| unobserved(*step, log).is_some());
+        effects.evidence.is_judged
+            && !effects
+                .evidence
+                .opening
+                .is_some_and(|step| log.is_query(step))
+            && stale.chain(unknown).any(|step| !named.contains(&sql(step)))
     };
     let direct = best(described(&is_direct).into_iter().map(|(_, found)| found));
     if candidates.iter().any(is_direct) && !direct.iter().any(has_rival) {
