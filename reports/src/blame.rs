@@ -70,10 +70,10 @@ fn final_outcome(events: &[Event], start: usize) -> Option<&Outcome> {
     last
 }
 
-/// Returns whether a call is a step of a scenario file.
+/// Returns whether a call is a step of a scenario file or of an isolation spec.
 pub(crate) fn is_script_step(call: &StackFrame) -> bool {
     let extension = std::path::Path::new(&call.path).extension();
-    extension.is_some_and(|extension| extension == "toml")
+    extension.is_some_and(|extension| extension == "toml" || extension == "spec")
 }
 
 impl StatementView {

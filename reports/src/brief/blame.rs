@@ -41,10 +41,20 @@ pub(crate) fn render(
                 |line: &String| format!("{:INDENT$}  {}", "", paint(options.palette.warn, line));
             lines.extend(words.iter().map(indented));
         }
-        lines.extend(statement(violation, &blame.act, "", options));
+        if blame.act.event == blame.check.event {
+            lines.push(role(&blame.act, options) + "the same statement");
+        } else {
+            lines.extend(statement(violation, &blame.act, "", options));
+        }
         lines.push(String::new());
     }
     lines.into_iter().map(|line| line + "\n").collect()
+}
+
+/// Returns the first [`INDENT`] columns of the first line of a statement.
+fn role(view: &StatementView, options: &RenderOptions) -> String {
+    let role = format!("{:ROLE_WIDTH$}", view.role);
+    format!("  {}", paint(options.palette.strong, &role))
 }
 
 fn room(options: &RenderOptions) -> usize {
@@ -77,8 +87,7 @@ fn statement(
     let remark = (!remark.is_empty()).then(|| paint(palette.dim, remark));
     let heading = Vec::from_iter(place.into_iter().chain(remark)).join(" ");
     let lines = (!heading.is_empty()).then_some(heading).into_iter();
-    let role = paint(palette.strong, &format!("{:ROLE_WIDTH$}", view.role));
-    let starts = std::iter::once(format!("  {role}")).chain(std::iter::repeat(" ".repeat(INDENT)));
+    let starts = std::iter::once(role(view, options)).chain(std::iter::repeat(" ".repeat(INDENT)));
     let lines = starts.zip(lines.chain(text));
     lines.map(|(start, text)| start + &text).collect()
 }
