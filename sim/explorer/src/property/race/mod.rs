@@ -12,7 +12,7 @@ use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_model::{Guarantee, Property};
-use rowlock_oracle::{AnswerKind, Differences, Judgment, Oracle, SerialRun, judge};
+use rowlock_oracle::{AnswerKind, Contrast, Differences, Judgment, Oracle, SerialRun, judge};
 
 use self::serial::SerialRuns;
 use crate::error::ExploreError;
@@ -141,6 +141,12 @@ impl GlobalState {
     /// Returns the parts of the current outcome that [`check_race`](Self::check_race) objects to.
     pub(crate) fn race_differences(&mut self) -> Option<Differences> {
         Some(self.judge_current_run().ok()??.differences)
+    }
+
+    /// Returns the current outcome beside the closest serial one, if the run has ended and is wrong.
+    pub(crate) fn race_contrast(&mut self) -> Option<Contrast> {
+        self.is_complete().then_some(())?;
+        Some(self.judge_current_run().ok()??.contrast)
     }
 
     /// Returns the process with an unhandled error for which [`check_race`](Self::check_race) fails.
