@@ -322,16 +322,25 @@ fn an_index_covers_the_whole_condition_or_is_not_offered() {
 }
 
 #[test]
-fn a_duplicate_key_with_the_right_rows_gets_only_advice() {
-    let index = "CREATE UNIQUE INDEX one ON member (team_id)";
-    let fixes = fixes_with(
-        "postgres",
-        index,
-        NO_RACE,
-        &SIGN_UP.replace("CONDITION", "true"),
+fn a_duplicate_key_is_to_be_handled_unless_the_key_was_computed() {
+    let index = "CREATE UNIQUE INDEX one ON member (name)";
+    let never = r#"never = [{ name = 'n', event = "step.error == '23505'" }]"#;
+    let found = |query: &str, when: &str| {
+        let steps = format!(
+            r#"{{ name = 'find', sql = "{query}" }}, {{ name = 'add', when = '{when}', on_error = 'continue', sql = "INSERT INTO member VALUES (1, 'a')" }}"#
+        );
+        words(&fixes_with("postgres", index, never, &steps))
+    };
+    let lookup = found("SELECT 1 FROM member WHERE name = 'a'", "find.rows == 0");
+    assert!(
+        lookup.starts_with("advice: handle the duplicate key from step `add`"),
+        "{lookup}"
     );
-    assert_eq!(fixes.tried, 0);
-    assert!(words(&fixes).starts_with("advice: handle the duplicate key from step `add`"));
+    let count = found("SELECT count(*) AS n FROM member", "find.n == 0");
+    assert!(
+        count.starts_with("advice: retry after the duplicate key"),
+        "{count}"
+    );
 }
 
 #[test]

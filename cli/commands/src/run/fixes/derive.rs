@@ -212,12 +212,6 @@ impl<'a> Deriver<'a> {
         Edit {
             site: sent.site.clone(),
             sender,
-            args: sent
-                .args
-                .iter()
-                .filter(|_| sent.site.step.is_none())
-                .cloned()
-                .collect(),
             action,
             begins: false,
             encloses: false,

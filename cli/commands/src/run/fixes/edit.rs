@@ -21,8 +21,6 @@ pub(super) struct Candidate {
 pub(super) struct Edit {
     pub(super) site: Site,
     pub(super) sender: Sender,
-    /// The arguments of the site's text in the counterexample.
-    pub(super) args: Vec<Value>,
     pub(super) action: Action,
     /// Whether the statement needs a transaction that the code does not begin.
     pub(super) begins: bool,
@@ -72,7 +70,8 @@ impl Site {
 }
 
 impl Edit {
-    fn apply(&self, statement: &Statement<'_>, args: &[Value]) -> Option<Rewrite> {
+    /// Returns the change to a statement with these arguments, or without any, in the form for a report.
+    fn apply(&self, statement: &Statement<'_>, args: Option<&[Value]>) -> Option<Rewrite> {
         let mut rewrite = Rewrite {
             begin: self.begins.then(|| match statement.dialect() {
                 Dialect::Sqlite => "BEGIN IMMEDIATE",
@@ -92,7 +91,11 @@ impl Edit {
                 column,
             } => {
                 let value = Lookup::of(statement, searched)?.value_of(column)?;
-                let value = literal(statement, value, args);
+                let value = match (args, &self.site.step) {
+                    // The value of one run would mean nothing in a program.
+                    (None, None) => format!(":{column}"),
+                    _ => literal(statement, value, args.unwrap_or_default()),
+                };
                 let sql = format!("SELECT 1 FROM {table} WHERE {key} = {value} FOR UPDATE");
                 rewrite.before = Some(sql);
             }
@@ -125,14 +128,14 @@ impl Candidate {
         let statement = Statement::parse(sql, dialect)?;
         let mut edits = self.edits.iter();
         let edit = edits.find(|edit| edit.site.matches(step, &statement))?;
-        edit.apply(&statement, args)
+        edit.apply(&statement, Some(args))
     }
 
     /// Describes the changes to the statements.
     pub(super) fn statements(&self, dialect: Dialect) -> Vec<ChangedStatement> {
         let describe = |edit: &Edit| {
             let statement = Statement::parse(&edit.site.sql, dialect)?;
-            let rewrite = edit.apply(&statement, &edit.args)?;
+            let rewrite = edit.apply(&statement, None)?;
             Some(ChangedStatement {
                 sender: edit.sender.clone(),
                 is_row_query: is_row_query(&statement),

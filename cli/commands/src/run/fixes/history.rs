@@ -149,8 +149,9 @@ impl<'a> History<'a> {
         let mut blamed = blames.flat_map(|blame| [&blame.check, &blame.act]);
         let is_sent = |own: &&BlamedStatement| own.event == sent.event;
         match blamed.find(is_sent) {
-            Some(own) => own.place.as_ref(),
-            None => self.stack(sent).first(),
+            // The stack of a step is its line in the file.
+            Some(own) if sent.site.step.is_none() => own.place.as_ref(),
+            _ => self.stack(sent).first(),
         }
     }
 

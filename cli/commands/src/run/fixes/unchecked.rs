@@ -7,7 +7,7 @@ use rowlock_oracle::{Table, compared_columns};
 use rowlock_reports::fixes::{Need, Unchecked};
 
 use super::CACHE_TABLE;
-use super::history::History;
+use super::history::{History, Sent};
 use super::statement::is_row_query;
 
 /// Returns the advice for the first check and act of a violation, if it has any.
@@ -29,10 +29,7 @@ pub(super) fn advice(history: &History<'_>) -> Option<Unchecked> {
         Need::RetryDuplicate
     } else if is_duplicate {
         Need::HandleDuplicate
-    } else if table
-        .as_deref()
-        .is_some_and(|name| is_private(history, name))
-    {
+    } else if table.as_deref().is_some_and(|name| is_private(name, check)) {
         Need::SharedRow
     } else if !check.has_rows() || changes.any(|change| change.kind == ChangeKind::Insert) {
         Need::KeepAbsent
@@ -47,27 +44,17 @@ pub(super) fn advice(history: &History<'_>) -> Option<Unchecked> {
     })
 }
 
-/// Returns whether a table holds sessions, or stands in for a cache.
-fn is_private(history: &History<'_>, name: &str) -> bool {
-    let states = history
-        .violation
-        .trace
-        .iter()
-        .filter_map(|trace| trace.states.first());
-    let mut tables = states.flat_map(|state| &state.tables);
-    let holds_sessions = tables
-        .find(|table| table.name == name)
-        .is_some_and(|table| {
-            let table = Table {
-                name: name.into(),
-                columns: table
-                    .columns
-                    .iter()
-                    .map(|column| column.as_str().into())
-                    .collect(),
-                rows: Vec::new(),
-            };
-            compared_columns(&table, &[]).is_empty()
-        });
-    holds_sessions || name == CACHE_TABLE
+/// Returns whether the table of a check stands in for a cache, or has the name and the columns of a
+/// framework's sessions.
+fn is_private(name: &str, check: &Sent<'_>) -> bool {
+    let Some(Outcome::Done(result)) = check.outcome else {
+        return false;
+    };
+    let columns = result.columns.iter().map(|column| (*column.name).into());
+    let table = Table {
+        name: name.into(),
+        columns: columns.collect(),
+        rows: Vec::new(),
+    };
+    name == CACHE_TABLE || (!table.columns.is_empty() && compared_columns(&table, &[]).is_empty())
 }
