@@ -112,20 +112,14 @@
 //!          1 row: (1)
 //!
 //! Lost update: worker-1 overwrote a change that it had not seen
-//!   worker-1 read `job` in step 1, before worker-2 updated the `job` row with `id = 1` in step 3.
-//!   worker-1 updated the `job` row with `id = 1` in step 4, overwriting the `state` that worker-2 set
-//!     in step 3.
 //!
-//!    1  src/workers/claims.rs:12  worker-1  SELECT id FROM job WHERE state = 'ready' LIMIT 1
-//!                                           → 1 row (1)
-//!    2  src/workers/claims.rs:12  worker-2  SELECT id FROM job WHERE state = 'ready' LIMIT 1
-//!                                           → 1 row (1)
-//!    3  src/workers/claims.rs:17  worker-2  UPDATE job SET state = 'running', … WHERE id = $1 [1]
-//!                                           → 1 affected
-//!    4  src/workers/claims.rs:17  worker-1  UPDATE job SET state = 'running', … WHERE id = $1 [1]
-//!                                           → 1 affected
+//!   check  src/workers/claims.rs:12 (worker-1)
+//!          SELECT id FROM job WHERE state = 'ready' LIMIT 1 → 1 row (1)
+//!            worker-2 runs in between, and updates the `job` row with `id = 1`
+//!   act    src/workers/claims.rs:17
+//!          UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1 [1] → 1 affected
 //!
-//!   the HTML report shows the statements in full
+//!   the HTML report shows all 4 steps
 //! ```
 //!
 //! The message ends with two commands. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule
