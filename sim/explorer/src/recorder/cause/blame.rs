@@ -36,11 +36,24 @@ pub(super) fn derive(cause: &Cause, effects: &Effects<'_>, log: &Accesses<'_>) -
         })
     });
     let mut all = Vec::from_iter(stale.chain(acquisitions(cause, log)));
+    let missed = Vec::from_iter(all.iter().filter_map(|blame| blame.interference.clone()));
+    all.retain(|blame| !is_first_writer(blame, &missed));
     if let Some(first) = all.first().cloned() {
         all.retain(|other| *other == first || !is_mirror(&first, other, cause, log));
     }
     all.sort_by_key(|blame| Reverse(blame.act.event));
     all
+}
+
+/// Returns whether both processes have written one row, and that of `blame` first. Its check was then
+/// still true when it acted. `missed` are the changes that any check has missed.
+fn is_first_writer(blame: &Blame, missed: &[Change]) -> bool {
+    let own = blame.interference.as_ref();
+    let own = own.filter(|own| own.step > blame.act.event && !own.key.is_empty());
+    own.is_some_and(|own| {
+        let mut earlier = missed.iter().filter(|other| other.step < own.step);
+        earlier.any(|other| other.table == own.table && other.key == own.key)
+    })
 }
 
 /// Returns whether `other` is only what the other process has done on its way through the same code.
