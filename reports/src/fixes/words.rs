@@ -144,7 +144,8 @@ impl Fix {
 
 impl Unchecked {
     pub(super) fn advice(&self, evidence: String) -> Advice {
-        let (check, act) = (self.check.name(), self.act.name());
+        let check = self.check.name();
+        let act = self.act.name();
         let table = self.table.as_ref();
         let table = table.map_or("the table".to_owned(), |name| format!("`{name}`"));
         let span = if self.check == self.act {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use rowlock_model::sql_text::{Statement, Token};
+use rowlock_model::sql_text::Statement;
 use rowlock_model::{Dialect, Value};
 use rowlock_oracle::Table;
 use rowlock_reports::fixes::{Change, Filter, Uniqueness};
@@ -84,7 +84,8 @@ impl Indexer<'_> {
     /// would forbid duplicates that the application allows, such as two canceled orders. A variable in
     /// the filter would protect only the value of the test.
     fn role(&self, column: &str, value: &Range<usize>, is_alone: bool) -> Option<Role> {
-        let (statement, evidence) = (self.statement, self.evidence);
+        let statement = self.statement;
+        let evidence = self.evidence;
         let input = evidence.input;
         let sql = literal(statement, value.clone(), self.args);
         let text = unquoted(&sql);
@@ -299,7 +300,7 @@ pub(crate) fn may_violate(uniqueness: &Uniqueness, inserts: &str, dialect: Diale
         for row in lists {
             let value = |at: &usize| {
                 let item = row.get(*at)?.clone();
-                let is_null = matches!(&statement.tokens()[item.clone()], [word @ Token::Word(_)] if word.is("null"));
+                let is_null = item.len() == 1 && statement.is(item.start, &["null"]);
                 (!is_null).then(|| comparable(&unquoted(statement.text(item))))
             };
             let mut tests = uniqueness.filters.iter().zip(filters.iter().map(value));

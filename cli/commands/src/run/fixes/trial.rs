@@ -83,7 +83,8 @@ impl<'t> Trier<'t> {
         }
         trier.excuses_deadlocks = violation.property != Guarantee::NoDeadlock
             && !known.values().any(|class| *class == ErrorClass::Deadlock);
-        (trier.serial, trier.known) = (serial, known);
+        trier.serial = serial;
+        trier.known = known;
         trier.serial.are_comparable().then_some(trier)
     }
 
