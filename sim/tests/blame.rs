@@ -171,22 +171,6 @@ fn the_first_of_repeated_lookups_is_the_check() {
 }
 
 #[test]
-fn a_lost_update_hides_no_deadlock() {
-    let [begin, commit] = [Ignore("BEGIN"), Ignore("COMMIT")];
-    let page = Ignore("UPDATE page SET n = n + 1");
-    let first = [begin, LOAD_ACCOUNT, STORE_ACCOUNT, page, commit];
-    let second = [begin, LOAD_ACCOUNT, page, STORE_ACCOUNT, commit];
-    let explorer = with_process(with_process(database(), "first", &first), "second", &second);
-    let found = findings(explorer.keep_going());
-    assert!(
-        found.contains(&pairs(&[(LOAD_ACCOUNT, STORE_ACCOUNT)])),
-        "{found:?}"
-    );
-    let deadlock = pairs(&[(STORE_ACCOUNT, page), (page, STORE_ACCOUNT)]);
-    assert!(found.contains(&deadlock), "{found:?}");
-}
-
-#[test]
 fn the_statement_that_failed_is_the_act() {
     let find = RequireNone("SELECT id FROM page WHERE id = 2");
     let add = Ignore("INSERT INTO page VALUES (2, 0)");

@@ -69,9 +69,10 @@ impl Findings {
 
     /// Removes the violations that were confirmed before a sweep, if those of its windows explain them.
     fn drop_provisional(&mut self) {
-        let confirmed = self.confirmed.iter().map(|(sighted, _)| sighted);
-        let windows = confirmed.filter(|own| own.opening.is_some());
-        let known = Vec::from_iter(windows.map(|own| own.symptoms.clone()));
+        let confirmed = self.confirmed.iter();
+        let windows =
+            confirmed.filter(|(own, found)| own.opening.is_some() && !found.blame.is_empty());
+        let known = Vec::from_iter(windows.map(|(own, _)| own.symptoms.clone()));
         let known = Vec::from_iter(&known);
         self.confirmed
             .retain(|(own, _)| own.opening.is_some() || !is_explained_by(own.finding(), &known));

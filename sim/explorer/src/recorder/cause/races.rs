@@ -182,6 +182,12 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
     if missed.iter().any(is_reflected) {
         missed.retain(is_reflected);
     }
+    let acts_on = |table: u32| {
+        let mut later =
+            (step..log.events.len()).filter(|at| search.party(*at) == search.party(step));
+        let name = log.tables.name(table);
+        name.is_some_and(|name| later.any(|at| log.writes_to(at, name)))
+    };
     // This process sends the same statement, which has opened no window here.
     let is_bystander = |other: usize| {
         let sql = |step| log.statement(step).map(|statement| &statement.sql);
@@ -192,8 +198,8 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
         let link = Link::Missed((step, read.transaction), write);
         let mut closing = search.closing_links(read, write);
         closing.retain(|link| match *link {
-            // A second lookup that sees the change has not seen a part of it.
-            Link::Saw(_, seen) => seen.chain != write.chain,
+            // Neither a second lookup nor a process that acts on the checked table mixes two states.
+            Link::Saw(_, seen) => seen.chain != write.chain && !acts_on(write.table),
             Link::Missed((other, _), _) => !is_bystander(other),
             Link::Overwrote(..) => true,
         });
