@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
-use rowlock_model::cause::{Cause, Change, Fact, Pattern};
+use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
 use rowlock_model::sql_text::{Statement, fold, is_named};
 
 use super::accesses::{Accesses, Write};
@@ -36,11 +36,24 @@ pub(super) fn derive(cause: &Cause, effects: &Effects<'_>, log: &Accesses<'_>) -
         })
     });
     let mut all = Vec::from_iter(stale.chain(acquisitions(cause, log)));
+    let missed = Vec::from_iter(all.iter().filter_map(|blame| blame.interference.clone()));
+    all.retain(|blame| !is_first_writer(blame, &missed));
     if let Some(first) = all.first().cloned() {
         all.retain(|other| *other == first || !is_mirror(&first, other, cause, log));
     }
     all.sort_by_key(|blame| Reverse(blame.act.event));
     all
+}
+
+/// Returns whether both processes have written one row, and that of `blame` first. Its check was then
+/// still true when it acted. `missed` are the changes that any check has missed.
+fn is_first_writer(blame: &Blame, missed: &[Change]) -> bool {
+    let own = blame.interference.as_ref();
+    let own = own.filter(|own| own.step > blame.act.event && !own.key.is_empty());
+    own.is_some_and(|own| {
+        let mut earlier = missed.iter().filter(|other| other.step < own.step);
+        earlier.any(|other| other.table == own.table && other.key == own.key)
+    })
 }
 
 /// Returns whether `other` is only what the other process has done on its way through the same code.
@@ -126,12 +139,12 @@ impl StaleRead<'_> {
     }
 
     /// Returns the first of the lookups that have missed the change and search by the same columns.
-    /// Code that loads a row several times has made its decision after the first.
+    /// Code that looks for a row several times has decided after the first whether it exists.
     fn check(&self) -> usize {
         let log = self.log;
         let is_missed = |write: &&Write<'_>| log.change(write).as_ref() == Some(self.change);
-        // The value that is written back comes from one particular read.
-        let is_lookup = self.cause.pattern != Some(Pattern::LostUpdate) && log.is_query(self.read);
+        // The values of a row are taken from one particular read, and not from that of a middleware.
+        let is_lookup = self.change.kind != ChangeKind::Update && log.is_query(self.read);
         let Some(missed) = log.writes.iter().find(is_missed).filter(|_| is_lookup) else {
             return self.read;
         };
@@ -178,13 +191,11 @@ impl StaleRead<'_> {
             let mut facts = self.cause.facts.iter();
             facts.any(|fact| matches!(fact, Fact::Overwrote { change, .. } if change.step == step))
         };
+        let is_lookup = |step: &usize| log.is_query(*step) && log.names(*step, table);
+        let last_lookup = later.clone().rfind(is_lookup);
         // A program fails by itself if a second lookup no longer finds its row.
-        let fatal_lookup = || {
-            let has_failed =
-                effects.evidence.failed.as_deref() == Some(process(&log.events[self.read]));
-            let is_lookup = |step: &usize| log.is_query(*step) && log.names(*step, table);
-            later.clone().rfind(is_lookup).filter(|_| has_failed)
-        };
+        let has_failed =
+            effects.evidence.failed.as_deref() == Some(process(&log.events[self.read]));
         let writes_what_was_read = |step: usize| {
             let mut read = log.tables.names().filter(|name| log.names(self.read, name));
             read.any(|name| log.writes_to(step, name))
@@ -199,12 +210,13 @@ impl StaleRead<'_> {
             .filter(|step| *step >= self.read && self.is_own(*step))
             .or_else(|| first(&overwrites))
             .or_else(|| first(&|step| log.writes_to(step, table)))
-            .or_else(fatal_lookup)
+            .or(last_lookup.filter(|_| has_failed))
             .or_else(|| first(&writes_what_was_read))
             .or_else(|| first(&|step| effects.steps.contains(&step) && is_write(step)))
             .or_else(|| first(&|step| effects.steps.contains(&step)))
             .or_else(|| first(&sees_other_change))
             .or_else(|| first(&is_write))
+            .or(last_lookup)
             .unwrap_or(self.read)
     }
 }
