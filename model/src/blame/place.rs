@@ -80,16 +80,19 @@ fn wrappers(stack: &[StackFrame], partner: &[StackFrame]) -> usize {
 /// Returns the position in `stack` of the function that leads to both statements from different lines.
 ///
 /// The stacks cannot simply be compared from their outer ends, since those are cut off at a fixed depth,
-/// and after an `await`.
-fn fork(stack: &[StackFrame], partner: &[StackFrame]) -> Option<usize> {
+/// and after an `await`. The anonymous functions of a file look alike, so the innermost match counts, and
+/// none with a line that both statements pass.
+pub(super) fn fork(stack: &[StackFrame], partner: &[StackFrame]) -> Option<usize> {
+    let has = |frames: &[StackFrame], frame| frames.iter().any(|own| is_same_line(own, frame));
     let forks = |ours: usize, theirs: usize| {
         let (a, b) = (&stack[ours], &partner[theirs]);
         let callers = stack.get(ours + 1).zip(partner.get(theirs + 1));
         (&a.path, &a.function) == (&b.path, &b.function)
-            && a.line != b.line
+            && !has(partner, a)
+            && !has(stack, b)
             && callers.is_none_or(|(a, b)| is_same_line(a, b))
     };
-    (0..stack.len()).rfind(|&ours| (0..partner.len()).any(|theirs| forks(ours, theirs)))
+    (0..stack.len()).find(|&ours| (0..partner.len()).any(|theirs| forks(ours, theirs)))
 }
 
 fn is_same_line(a: &StackFrame, b: &StackFrame) -> bool {

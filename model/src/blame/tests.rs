@@ -1,4 +1,4 @@
-use super::place::{place, stack_of_call};
+use super::place::{fork, place, stack_of_call};
 use super::{Blame, BlameKind, BlamedStatement, Identity, identity};
 use crate::Dialect;
 use crate::call_stack::Mention::{Nothing, Statement, Table};
@@ -192,4 +192,18 @@ fn two_functions_that_use_one_getter_and_one_setter_have_two_races() {
     let (first, second) = (race("withdraw", 10), race("redeem", 20));
     assert_ne!(first.0, second.0);
     assert_ne!(first.1, second.1);
+}
+
+#[test]
+fn an_anonymous_wrapper_that_an_await_has_lost_does_not_check_and_act() {
+    let anonymous = |line| StackFrame {
+        function: None,
+        ..frame(&("", line, Nothing))
+    };
+    let spend = |line| frame(&("spend", line, Statement));
+    let (handler, wrapper) = (anonymous(26), anonymous(21));
+    let check = [spend(23), handler.clone(), wrapper.clone()];
+    let act = [spend(24), handler.clone()];
+    assert_eq!([fork(&check, &act), fork(&act, &check)], [Some(0); 2]);
+    assert_eq!(fork(&[anonymous(29), wrapper], &[anonymous(30)]), Some(0));
 }
