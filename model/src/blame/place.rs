@@ -15,7 +15,8 @@ impl Violation {
         let stack = |event: usize| stack_of_call(&self.stacks, event);
         let events = &self.schedule.events;
         let fill = |own: &mut BlamedStatement, partner: usize| {
-            let (ours, theirs) = (stack(own.event), stack(partner));
+            let ours = stack(own.event);
+            let theirs = stack(partner);
             own.place = place(&ours, &theirs).cloned();
             own.caller = fork(&ours, &theirs).map(|at| ours[at].clone());
             let sent = events.get(own.event).and_then(|e| e.statement.as_ref());
@@ -85,7 +86,8 @@ fn wrappers(stack: &[StackFrame], partner: &[StackFrame]) -> usize {
 pub(super) fn fork(stack: &[StackFrame], partner: &[StackFrame]) -> Option<usize> {
     let has = |frames: &[StackFrame], frame| frames.iter().any(|own| is_same_line(own, frame));
     let forks = |ours: usize, theirs: usize| {
-        let (a, b) = (&stack[ours], &partner[theirs]);
+        let a = &stack[ours];
+        let b = &partner[theirs];
         let callers = stack.get(ours + 1).zip(partner.get(theirs + 1));
         (&a.path, &a.function) == (&b.path, &b.function)
             && !has(partner, a)

@@ -189,7 +189,8 @@ fn two_functions_that_use_one_getter_and_one_setter_have_two_races() {
         let signature = identity::signature(&blame.act, "COMMIT", Dialect::Postgres);
         (Identity::of(&[blame]), signature)
     };
-    let (first, second) = (race("withdraw", 10), race("redeem", 20));
+    let first = race("withdraw", 10);
+    let second = race("redeem", 20);
     assert_ne!(first.0, second.0);
     assert_ne!(first.1, second.1);
 }
@@ -201,7 +202,8 @@ fn an_anonymous_wrapper_that_an_await_has_lost_does_not_check_and_act() {
         ..frame(&("", line, Nothing))
     };
     let spend = |line| frame(&("spend", line, Statement));
-    let (handler, wrapper) = (anonymous(26), anonymous(21));
+    let handler = anonymous(26);
+    let wrapper = anonymous(21);
     let check = [spend(23), handler.clone(), wrapper.clone()];
     let act = [spend(24), handler.clone()];
     assert_eq!([fork(&check, &act), fork(&act, &check)], [Some(0); 2]);
