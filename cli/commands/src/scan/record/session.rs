@@ -44,9 +44,10 @@ const NOT_LISTENING: &str = "the server did not listen on 127.0.0.1. It gets a p
 
 const NO_REQUEST: &str = "the traffic command sent no HTTP request to the address that it gets in \
     the variable `BASE_URL`, and in place of `{url}`; if it has a fixed address, pass its port in \
-    --port. Tests that call the application in their own process are recorded only for Node.js, and \
-    for Python with `pytest --rowlock-scan`. For those of Rails, PHP, Go, Java or .NET, pass a command \
-    that sends HTTP requests instead, such as end-to-end tests or a script of `curl` calls";
+    --port. Tests that call the application in their own process are recorded only if they use \
+    supertest, Fastify's `inject` or a Fetch `Request`, or run under `pytest --rowlock-scan`. For others, \
+    as with hapi, Rails, PHP, Go, Java or .NET, pass a command that sends HTTP requests instead, such as \
+    end-to-end tests or a script of `curl` calls";
 
 #[derive(Clone, Copy)]
 struct Patience {
