@@ -10,7 +10,6 @@ mod mariadb;
 mod mysql_harness;
 mod pooler;
 mod reduction;
-mod trials;
 mod sandbox;
 mod servers;
 mod session_traits;
@@ -18,6 +17,7 @@ mod soak;
 mod specs;
 mod sqlite;
 mod sqlx_backend;
+mod trials;
 mod values;
 mod worker;
 

@@ -232,10 +232,11 @@ fn unobserved(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
         return None;
     }
     let write = log.writes.iter().find(|write| {
+        let table = log.tables.name(write.table);
         write.step > step
             && process(&log.events[write.step]) != process(&log.events[step])
             && (log.is_query(step) || write.old.is_none())
-            && (log.tables.name(write.table)).is_some_and(|table| log.names(step, table))
+            && table.is_some_and(|table| log.names(step, table))
     })?;
     let mut found = Derivation::default();
     found.cause.pattern = Some(Pattern::CheckThenAct);
