@@ -57,7 +57,7 @@ pub struct Interference {
 }
 
 /// Returns the outcome with which the statement of `events[start]` has ended, or else its last wait.
-fn final_outcome(events: &[Event], start: usize) -> Option<&Outcome> {
+pub fn final_outcome(events: &[Event], start: usize) -> Option<&Outcome> {
     let own = events[start..].iter();
     let own = own.filter(|event| event.actor == events[start].actor);
     let mut last = None;

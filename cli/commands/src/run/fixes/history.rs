@@ -10,6 +10,7 @@ use rowlock_model::schedule::{Choice, Event, StatementKind};
 use rowlock_model::sql_text::Statement;
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Value};
+use rowlock_reports::blame::final_outcome;
 use rowlock_reports::fixes::Sender;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, StepAction};
@@ -58,13 +59,6 @@ fn written(process: &Process, name: &str) -> Option<(Arc<str>, bool)> {
     Some((Arc::clone(&text.text), step.for_each.is_some()))
 }
 
-/// Returns the outcome with which the statement of the first of `events` ends.
-fn ending(events: &[Event]) -> Option<&Outcome> {
-    let own = events.iter().filter(|event| event.actor == events[0].actor);
-    let mut outcomes = own.filter_map(|event| event.outcome.as_ref());
-    outcomes.find(|outcome| matches!(outcome, Outcome::Done(_) | Outcome::Failed(_)))
-}
-
 impl<'a> History<'a> {
     /// Leaves out the statements of actors, which cannot be changed.
     pub(super) fn new(case: &'a Case, violation: &'a Violation) -> History<'a> {
@@ -101,7 +95,8 @@ impl<'a> History<'a> {
                 session: &event.actor,
                 statement: statement?,
                 args: &request.args,
-                outcome: ending(&events[at..]),
+                outcome: final_outcome(events, at)
+                    .filter(|outcome| matches!(outcome, Outcome::Done(_) | Outcome::Failed(_))),
                 site: Site {
                     process: Arc::clone(&process.group),
                     step,
