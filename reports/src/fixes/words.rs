@@ -156,7 +156,7 @@ impl Unchecked {
         let (summary, rest, hint) = match self.need {
             Need::HandleDuplicate => (
                 "handle the duplicate key".to_owned(),
-                format!("from {act}, and go on as if the check had found the row"),
+                format!("from {act}, and do what the code does when the check finds the row"),
                 self.act.orm.map(spelling::duplicate),
             ),
             Need::RetryDuplicate => (
@@ -216,6 +216,7 @@ impl Fixes {
             Some(Objection::UnknownRows) => {
                 "the rows of some tests are unknown, and might violate a unique index"
             }
+            None if self.is_postponed => "the scan ended before its turn; repeat this race alone",
             None if self.is_out_of_time => "the time limit ended the search for a fix",
             None if self.is_cut_short => "the search for a fix reached its limit",
             None if self.tried > 0 => "no change has passed its trial",
