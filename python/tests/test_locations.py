@@ -172,6 +172,71 @@ def test_the_orm_is_the_package_that_calls_the_driver(tmp_path, package):
     assert orms(tmp_path, sys.executable, "program.py") == [package] * (package != "other")
 
 
+FLUSHING = """\
+import os, sqlalchemy as sa, sqlalchemy.orm
+class Counter(sa.orm.declarative_base()):
+    __tablename__ = "counter"
+    n = sa.Column(sa.Integer, primary_key=True)
+def increase(row):
+    row.n = 2  # UPDATE
+url = sa.make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql+psycopg")
+session, spare = sa.orm.Session(sa.create_engine(url)), Counter(n=-1)
+session.add(spare)  # INSERT
+row = session.get(Counter, 0)
+session.delete(spare)  # DELETE
+session.query(Counter).count()
+increase(row)
+session.commit()
+"""
+
+
+def marks(source):
+    """Returns the number of each line that ends with a comment, by that comment."""
+    lines = enumerate(source.splitlines(), 1)
+    return {line.split("# ")[1]: at for at, line in lines if "# " in line}
+
+
+def test_a_write_of_sqlalchemy_is_located_at_the_change_instead_of_a_later_flush(tmp_path):
+    (tmp_path / "program.py").write_text(FLUSHING)
+    steps = map(json.loads, output_of(tmp_path, sys.executable, "program.py").splitlines())
+    found = {step["sql"][:6]: step["stack"][0]["line"] for step in steps if step.get("stack")}
+    assert marks(FLUSHING).items() <= found.items()
+
+
+GUARDED = """\
+import os, psycopg
+connection = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+FIND, ADD = "SELECT n FROM counter WHERE n = 1", "INSERT INTO counter (n) VALUES (1)"
+def bystander():
+    connection.execute(FIND)
+def once(view):
+    def wrapper(*args, counter=None, n=None):
+        bystander()
+        if not connection.execute(FIND).fetchall():  # check
+            view(*args)
+    return wrapper
+@once
+def add():
+    connection.execute(ADD)  # act
+"""
+
+
+def test_neither_an_earlier_lookup_elsewhere_nor_the_call_of_a_decorator_is_blamed(tmp_path):
+    (tmp_path / "program.py").write_text(GUARDED)
+    (tmp_path / "schema.sql").write_text(SCHEMA)
+    options = ["--setup=schema.sql", "--format=json", "--fixes=never"]
+    command = [sys.executable, "-c", "import program; program.add()"]
+    finished = subprocess.run(
+        [find_binary(), "run", *options, "--", *command],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+    )
+    objects = map(json.loads, finished.stdout.splitlines())
+    blame = next(each["blame"][0] for each in objects if each.get("blame"))
+    assert {role: blame[role]["location"]["line"] for role in ("check", "act")} == marks(GUARDED)
+
+
 NODE = """\
 const pool = new (require('pg').Pool)({ connectionString: process.env.DATABASE_URL, max: size })
 async function main() {

@@ -70,6 +70,11 @@ impl ActiveExploration {
             run.record(violation, opening);
             // The time that a program takes here must not cut a trace short.
             interrupt::suspended(|| run.add_stacks(violation));
+            // The functions on the stacks can tell which of several lookups is the check.
+            let mut frames = violation.stacks.values().flatten();
+            if !violation.blame.is_empty() && frames.any(|frame| frame.function.is_some()) {
+                run.record(violation, opening);
+            }
         });
         violation.place_blame(self.global.db.dialect());
     }
@@ -79,6 +84,7 @@ impl ActiveExploration {
         let schedule = &violation.schedule;
         let mut recorder = self.global.start_recording();
         recorder.evidence.opening = opening;
+        recorder.evidence.stacks.clone_from(&violation.stacks);
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
         recorder.anomaly = anomalies.find(|anomaly| violation.property == *anomaly);
         let replayed = self

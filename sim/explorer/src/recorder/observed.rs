@@ -52,6 +52,7 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
         is_judged: violation.finding.is_some(),
         failed: observed.failed.clone(),
         opening: observed.opening,
+        stacks: violation.stacks.clone(),
     };
     let mut found = cause::derive(&subject, evidence, trace, &log, None);
     // Only the locks on rows are observed. Any other one could be a gap or an upgrade.

@@ -81,8 +81,8 @@ impl Names {
         }
     }
 
-    /// Returns whether a call only passes a method of the table's own model on to its base class. Every
-    /// caller's change goes through it, whichever columns it sets itself.
+    /// Returns whether a call only passes a method of the table's own model, or of a base of models, on to
+    /// its base class. Every caller's change goes through it, whichever columns it sets itself.
     fn is_override(&self, headers: &[&str], call: &str) -> bool {
         let is_model = |class: &str| {
             let class = stem(&words(class).concat());
@@ -91,16 +91,49 @@ impl Names {
             };
             self.tables.iter().any(names)
         };
-        let class = |header: &&str| {
-            let mut rest = identifiers(header).skip_while(|word| *word != "class");
-            rest.nth(1).map(str::to_owned)
+        let is_base = |class: &str| words(class).last().is_some_and(|word| word == "model");
+        let opens_model = |header: &&str| {
+            // The arguments of a generic base class are not bases.
+            let bases = header.split(['[', '<']).next()?;
+            let mut rest = identifiers(bases).skip_while(|word| *word != "class");
+            let name = rest.nth(1)?;
+            Some(is_model(name) || is_base(name) || rest.any(is_base))
         };
         identifiers(call).any(|word| word == "super")
-            && headers
-                .iter()
-                .find_map(class)
-                .is_some_and(|name| is_model(&name))
+            && headers.iter().find_map(opens_model).unwrap_or(false)
     }
+}
+
+/// Returns whether the call on `line`, which is numbered from 1, only hands parameters on to a function that
+/// is itself a parameter, as a decorator or a middleware does. It cannot know which statements that sends,
+/// whatever tables it names for its own purposes.
+pub(super) fn is_relay(source: &str, line: u32) -> bool {
+    let lines = Vec::from_iter(source.lines());
+    let at = (line as usize).saturating_sub(1).min(lines.len());
+    let call = lines[at..at + call_length(&lines[at..])].join(" ");
+    let Some((before, rest)) = call.split_once('(') else {
+        return false;
+    };
+    let Some((arguments, after)) = rest.rsplit_once(')') else {
+        return false;
+    };
+    let opens_function = |header: &&str| {
+        header.contains("=>") || identifiers(header).any(|word| ["def", "function"].contains(&word))
+    };
+    let headers = enclosing_lines(&lines, at).into_iter();
+    let lists = headers
+        .filter(opens_function)
+        .map(|header| header.split_once('(').map_or(header, |(_, list)| list));
+    let parameters = BTreeSet::from_iter(lists.flat_map(identifiers));
+    let callee = before.rsplit([' ', '\t', '=']).next().unwrap_or_default();
+    let mut items = arguments.split(',').map(str::trim);
+    let has_rest = items
+        .clone()
+        .any(|item| item.starts_with('*') || item.starts_with("..."));
+    let is_only_call = !arguments.contains(['(', ')']) && !after.starts_with('.');
+    parameters.contains(callee)
+        && is_only_call
+        && (has_rest || items.all(|item| item.is_empty() || parameters.contains(item)))
 }
 
 /// Returns the lines that open the blocks around a line, such as that of its class, innermost first.
@@ -269,8 +302,29 @@ mod tests {
         };
         assert_eq!(mention(UPDATE, &of("GiftCard(Model)")), Mention::Nothing);
         assert_eq!(
-            mention(UPDATE, &of("GiftCardForm(Form)")),
+            mention(UPDATE, &of("AbstractGiftCard(models.Model)")),
+            Mention::Nothing
+        );
+        assert_eq!(
+            mention(UPDATE, &of("GiftCardForm(ModelForm[BaseModel])")),
             Mention::Statement
         );
+    }
+
+    #[test]
+    fn a_relay_hands_its_parameters_to_a_function_that_it_was_given() {
+        let python = |call| format!("def guard(f):\n  def inner(request, *args):\n    {call}");
+        let node = |call| format!("function f(query) {{\n  return (req, next) => {{\n    {call}");
+        for (source, expected) in [
+            (python("return f(*args, user=user)"), true),
+            (python("response = f(request)"), true),
+            (python("return pay(*args)"), false),
+            (python("return request.f(*args)"), false),
+            (python("return f(*args).save()"), false),
+            (node("await next();"), true),
+            (node("await query('SELECT 1', req)"), false),
+        ] {
+            assert_eq!(is_relay(&source, 3), expected, "{source}");
+        }
     }
 }

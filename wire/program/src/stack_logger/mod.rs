@@ -27,7 +27,7 @@ use tempfile::TempDir;
 
 pub(crate) use self::comment::stack_in_comment;
 pub(crate) use self::future::FutureStackLogger;
-use self::mention::Names;
+use self::mention::{Names, is_relay};
 use crate::Endpoint;
 
 /// The absolute path, the line, the function, and the line on which that function starts.
@@ -163,17 +163,21 @@ impl StackLogger {
             stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
         let frames = common.filter(|_| !self.is_damaged).unwrap_or_default();
         let names = Names::of(sql, self.dialect);
-        let mut stack: CallStack = frames
-            .iter()
-            .map_while(|(path, line, function, first)| {
-                let mut frame = file_frame(Path::new(path), *line, function.clone())?;
-                // Nothing of the text is kept, so the file may be one of a package outside the project.
-                if let Ok(source) = fs::read(path) {
-                    frame.mention = names.mention(&String::from_utf8_lossy(&source), *first, *line);
+        let mut stack = CallStack::new();
+        for (path, line, function, first) in frames {
+            let Some(mut frame) = file_frame(Path::new(path), *line, function.clone()) else {
+                break;
+            };
+            // Nothing of the text is kept, so the file may be one of a package outside the project.
+            if let Ok(source) = fs::read(path) {
+                let source = String::from_utf8_lossy(&source);
+                if is_relay(&source, *line) {
+                    continue;
                 }
-                Some(frame)
-            })
-            .collect();
+                frame.mention = names.mention(&source, *first, *line);
+            }
+            stack.push(frame);
+        }
         if let Some(innermost) = stack.first_mut() {
             let libraries = calls.clone().map(|call| call.library.as_ref());
             let library = libraries.reduce(|a, b| a.filter(|_| a == b));

@@ -7,6 +7,7 @@ globals of the module that calls the function. It must work on old versions of P
 import io
 import os
 import sys
+import weakref
 
 DIRECTORY = os.path.abspath(os.environ["ROWLOCK_STACK_LOGGER"])
 SERVER_PORT = int(os.environ["ROWLOCK_STACK_LOGGER_PORT"])
@@ -46,6 +47,17 @@ SCRIPTS = os.path.dirname(sys.executable or "")
 
 # Once asgiref is imported, a context variable with the stack that awaits the current thread.
 AWAITING = []
+
+# The functions in which a flush of SQLAlchemy writes, each with its caller's list of the objects.
+FLUSHES = {
+    "_emit_insert_statements": "states_to_insert",
+    "_emit_update_statements": "states_to_update",
+    "_emit_delete_statements": "states_to_delete",
+}
+
+# The origins of the changes to each object of SQLAlchemy: by the name of an attribute, or for the
+# whole object, by the function of `FLUSHES` that sends the change.
+CHANGES = weakref.WeakKeyDictionary()
 
 
 def callers():
@@ -92,7 +104,7 @@ def packaged_name(path):
     return None
 
 
-def origin():
+def current_origin():
     own, packaged, library = [], [], None
     for frame in callers():
         code = frame.f_code
@@ -117,6 +129,47 @@ def origin():
         elif not path.startswith(RUNTIME) and os.path.dirname(path) != SCRIPTS:
             own.append(entry)
     return {"stack": own[:FRAMES_MAX] or packaged[:1], "orm": orm(), "library": library}
+
+
+def origin():
+    """Returns the current stack, or during a flush, that of the change which it sends.
+
+    A flush speaks for a change only if the function that has made it is still running, and the
+    flush was asked for. Otherwise its line is an unrelated query, or the end of the request.
+    """
+    call = current_origin()
+    if not CHANGES or not call["stack"]:
+        return call
+    changes, is_automatic = [], False
+    for frame in callers():
+        module, name = frame.f_globals.get("__name__"), frame.f_code.co_name
+        if (os.path.abspath(frame.f_code.co_filename), frame.f_lineno) == call["stack"][0][:2]:
+            break
+        if module == "sqlalchemy.orm.persistence" and name in FLUSHES:
+            for state, *_ in frame.f_back.f_locals.get(FLUSHES[name], ()):
+                changes.extend(origins_of_change(state, name)[:1])
+        is_automatic |= (module, name) == ("sqlalchemy.orm.session", "_autoflush")
+    if not changes or not changes[0]["stack"] or any(each != changes[0] for each in changes):
+        return dict(call, stack=[]) if is_automatic else call
+    is_running = function_of(changes[0]) in [(path, first) for path, _, _, first in call["stack"]]
+    return call if is_running and not is_automatic else changes[0]
+
+
+def origins_of_change(state, flush):
+    """Returns the origins of what a function of `FLUSHES` sends for an object."""
+    known = CHANGES.get(state, {})
+    if flush != "_emit_update_statements":
+        return [known[flush]] if flush in known else []
+    assigned = [key for key in known if key in state.committed_state and key in state.attrs]
+    changed = [key for key in assigned if state.attrs[key].history.has_changes()]
+    functions = {function_of(known[key]) for key in changed}
+    # The line must not depend on which of a function's assignments have stored a new value.
+    return [known[key] for key in assigned if function_of(known[key]) in functions]
+
+
+def function_of(call):
+    """Returns the path and the first line of the innermost function of an origin, if it has one."""
+    return next(((path, first) for path, _, _, first in call["stack"]), None)
 
 
 def orm():
@@ -260,7 +313,37 @@ def watch_asgiref(module):
     module.SyncToAsync.__call__ = call
 
 
+def watch_sqlalchemy_session(module):
+    def watched(name, flush):
+        original = getattr(module.Session, name)
+
+        def call(self, state, *args, **kwargs):
+            # A helper may add an object again before it commits.
+            if flush == "_emit_delete_statements" or state.session_id is None:
+                CHANGES.setdefault(state, {})[flush] = origin()
+            return original(self, state, *args, **kwargs)
+
+        setattr(module.Session, name, call)
+
+    watched("_save_impl", "_emit_insert_statements")
+    watched("_delete_impl", "_emit_delete_statements")
+
+
+def watch_sqlalchemy_state(module):
+    original = module.InstanceState._modified_event
+
+    def modified(self, values, attribute, *args, **kwargs):
+        # A new object is inserted as a whole, and a collection is stored in other rows.
+        if self.key and not getattr(attribute, "collection", True):
+            CHANGES.setdefault(self, {})[attribute.key] = origin()
+        return original(self, values, attribute, *args, **kwargs)
+
+    module.InstanceState._modified_event = modified
+
+
 WATCHERS = {
+    "sqlalchemy.orm.session": watch_sqlalchemy_session,
+    "sqlalchemy.orm.state": watch_sqlalchemy_state,
     "asgiref.sync": watch_asgiref,
     "socket": lambda module: watch_writes(module.socket, "send", "sendall", "sendmsg"),
     "ssl": lambda module: watch_writes(module.SSLSocket, "send", "write"),

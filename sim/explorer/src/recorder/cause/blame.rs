@@ -139,7 +139,8 @@ impl StaleRead<'_> {
     }
 
     /// Returns the first of the lookups that have missed the change and search by the same columns.
-    /// Code that looks for a row several times has decided after the first whether it exists.
+    /// Code that has found a row relies on it from then on, whereas a lookup that has found none counts
+    /// only if it [leads to the read](Self::leads_to_read).
     fn check(&self) -> usize {
         let log = self.log;
         let is_missed = |write: &&Write<'_>| log.change(write).as_ref() == Some(self.change);
@@ -155,6 +156,7 @@ impl StaleRead<'_> {
                 && reads.any(|read| log.sees(read, missed) == Some(false))
                 && log.reflects(*step, missed) != Some(false)
                 && self.searched_columns(*step, missed.table) == columns
+                && (self.change.kind == ChangeKind::Delete || self.leads_to_read(*step))
         };
         let earlier = (0..self.read).rev().filter(|step| self.is_own(*step));
         let since_write = earlier.take_while(|step| !log.writes_to(*step, &self.change.table));
@@ -162,6 +164,19 @@ impl StaleRead<'_> {
             .filter(is_same_lookup)
             .last()
             .unwrap_or(self.read)
+    }
+
+    /// Returns whether the function that has sent an earlier lookup is still running at the read, which is
+    /// assumed without stacks. One that has returned may have had any purpose, whereas the read is known to
+    /// stop the process if it sees the change.
+    fn leads_to_read(&self, lookup: usize) -> bool {
+        let stacks = &self.effects.evidence.stacks;
+        let stack = |step: usize| stacks.get(&start_of(self.log.events, step));
+        let sender = stack(lookup).and_then(|frames| frames.first());
+        sender.zip(stack(self.read)).is_none_or(|(sender, frames)| {
+            let mut running = frames.iter();
+            running.any(|frame| frame.path == sender.path && frame.function == sender.function)
+        })
     }
 
     /// Returns the columns of a table that the condition of the query in `step` names.

@@ -18,10 +18,11 @@ mod races;
 mod results;
 mod waits;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_engine::trace::{Cascade, TraceEvent};
 use rowlock_model::blame::Blame;
+use rowlock_model::call_stack::CallStack;
 use rowlock_model::cause::{Cause, Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::inspection::Trace;
@@ -53,7 +54,7 @@ pub(crate) enum Subject {
     Other,
 }
 
-/// What the comparison with other runs has shown about a violation.
+/// What other runs have shown about a violation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Evidence {
     /// Whether the judge has found it. It compares all tables, so a stale read of one that differs can
@@ -63,6 +64,8 @@ pub(crate) struct Evidence {
     pub(crate) failed: Option<String>,
     /// The step that opens its [window](rowlock_oracle::windows).
     pub(crate) opening: Option<usize>,
+    /// The call stacks that are known, by step.
+    pub(crate) stacks: BTreeMap<usize, CallStack>,
 }
 
 /// What happened in a simulated run besides its reads, writes and results.
