@@ -34,6 +34,9 @@ pub struct Fixes {
     /// Whether the time limit has done so.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_out_of_time: bool,
+    /// Whether a scan with a time budget has left the trials to a later race, which has not taken place.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_postponed: bool,
     /// The ORMs that have sent the statements on which the violation depends. If no call stack is
     /// known, the common ones of the programs' language.
     pub orms: Vec<Orm>,

@@ -632,6 +632,9 @@ impl<'a> Racing<'a> {
                     report.fixes = None;
                 }
             }
+            if let Some(fixes) = sighting.report.as_mut().and_then(|own| own.fixes.as_mut()) {
+                fixes.is_postponed = self.effort.is_brief && !violation.is_for_review();
+            }
             self.report.sightings.push(sighting);
         }
         let reason = match found.verdict_without_violations() {
