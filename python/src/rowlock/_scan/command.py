@@ -73,6 +73,8 @@ class Command:
             if socket.exists() or self._process.poll() is not None:
                 break
             _sleep(_POLL_SECONDS)
+        if not socket.exists() and self._process.poll() is not None:
+            raise RowlockError("rowlock has ended with the error above")
         if not socket.exists():
             raise RowlockError("rowlock did not start")
         return self._client
