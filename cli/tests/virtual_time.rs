@@ -169,7 +169,7 @@ fn a_pause_is_explored_wherever_the_server_inspects_a_time() {
     );
     assert_reports(&key, 1, &["`--max-delay` below"]);
     let stored_key = check(
-        "CREATE TABLE job (at timestamptz UNIQUE);",
+        "CREATE TABLE job (at timestamptz(0) UNIQUE);",
         "INSERT INTO job VALUES (:now) ON CONFLICT DO NOTHING RETURNING 1",
     );
     assert_reports(&stored_key, 1, &["`--max-delay` below"]);

@@ -25,7 +25,7 @@ test("CommonJS gets the same functions", () => {
 test("a race fails assertHolds with the counterexample", async () => {
   const error = await assertHolds(claim).catch((error) => error);
   assert.match(error.message, /^expected holds, found violated: never/);
-  assert.match(error.message, /claim\.js:10 .*UPDATE job/);
+  assert.match(error.message, /act +drivers\/claim\.js:10\s+UPDATE job/);
   const [, report] = error.message.match(/\nHTML report: (.*)$/);
   assert.ok(existsSync(report));
   rmSync(dirname(report), { recursive: true });

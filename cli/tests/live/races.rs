@@ -269,7 +269,7 @@ fn on_a_server() -> Result<(), Failed> {
         "violates unique constraint \"member_pkey\"",
         "2 findings: 1 violated, 1 listed without failing",
         "confirmed on PostgreSQL",
-        "this race is gone from every order that interrupts one request once",
+        "this race is gone in every order that interrupts one request once",
         "POST /warm got status 200 in the test, but status 401 when it was sent again: cold",
     ];
     let options = ["--fixes", "auto", "--ignore", "no_such_table"];

@@ -224,8 +224,10 @@ fn noise_is_no_symptom() -> Result<(), Failed> {
 /// With a budget, the first request makes way for the second when it turns out to need new processes.
 fn a_slow_race_waits() -> Result<(), Failed> {
     let words = scan_all(&["/cached", "/plain"], &["--max-time", "10min"], "never")?;
-    let (_, announced) = words.split_once("Found: ").unwrap();
-    let position = |route: &str| announced.find(route).unwrap();
-    assert!(position("/plain") < position("/cached"), "{words}");
+    // Both have the same check and act, so only the race that shows them first is announced.
+    let (report, announced) = words.split_once("Found: ").unwrap();
+    assert!(announced.contains("in POST /plain"), "{words}");
+    assert!(!announced.contains("/cached"), "{words}");
+    assert!(report.contains("every run of `POST /cached`"), "{words}");
     Ok(())
 }
