@@ -290,8 +290,8 @@ impl<'a> Deriver<'a> {
         let lookup = Lookup::of(&check.statement, &table.name)?;
         let is_fixed = |column: &&str| lookup.value_of(column).is_some();
         let own = self.keys.unique(table).find(is_fixed);
-        let needs_own = !span.is_phantom()
-            && !(span.has_stale_rows() && missing_lock(&check.statement).is_some());
+        let can_lock_rows = span.has_stale_rows() && missing_lock(&check.statement).is_some();
+        let needs_own = !span.is_phantom() && !can_lock_rows;
         if let Some(column) = own.filter(|_| needs_own) {
             return Some((table, column_of(table, column)?, column.to_owned()));
         }
