@@ -147,7 +147,8 @@ def origin():
             break
         if module == "sqlalchemy.orm.persistence" and name in FLUSHES:
             for state, *_ in frame.f_back.f_locals.get(FLUSHES[name], ()):
-                changes.extend(origins_of_change(state, name)[:1])
+                # The last assignment completes the change.
+                changes.extend(origins_of_change(state, name)[-1:])
         is_automatic |= (module, name) == ("sqlalchemy.orm.session", "_autoflush")
     if not changes or not changes[0]["stack"] or any(each != changes[0] for each in changes):
         return dict(call, stack=[]) if is_automatic else call
