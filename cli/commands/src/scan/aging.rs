@@ -109,25 +109,41 @@ impl Delay {
 }
 
 /// Runs a race from rows that are as old as they were in the test. If the requests then behave
-/// differently, as when one carries a signature of such a time, it runs from the recorded rows.
+/// differently, the times that they name move too, since a request may only repeat a deadline that it
+/// depends on. The last resort is the recorded rows, as for a request with a signature of such a time.
 pub(super) fn race(
     job: &Job,
     mut run: impl FnMut(&Job) -> Result<RaceReport, Failure>,
 ) -> Result<RaceReport, Failure> {
+    let mut attempt = |state: State| {
+        let state = Arc::new(state);
+        run(&Job {
+            state,
+            ..job.clone()
+        })
+    };
     let delay = Delay::of(job);
     let state = job.state.delayed(delay.clone());
     let has_moved = state.rows != job.state.rows || (delay.seconds > 0 && !state.large.is_empty());
-    let delayed = Job {
-        state: Arc::new(state),
-        ..job.clone()
+    let unquoted = Delay {
+        quoted: Arc::default(),
+        ..delay
     };
-    let report = run(&delayed)?;
-    if !(has_moved && may_blame_rows(&report)) {
-        return Ok(report);
+    let all_moved = job.state.delayed(unquoted);
+    let alternatives = [
+        (all_moved.rows != state.rows).then_some(all_moved),
+        has_moved.then(|| State::clone(&job.state)),
+    ];
+    let mut report = attempt(state)?;
+    for state in alternatives.into_iter().flatten() {
+        if !may_blame_rows(&report) {
+            break;
+        }
+        let earlier_cost = report.cost;
+        report = attempt(state)?;
+        report.cost += earlier_cost;
     }
-    let mut second = run(job)?;
-    second.cost += report.cost;
-    Ok(second)
+    Ok(report)
 }
 
 /// Returns whether a race has failed in a way that other rows could prevent. That includes a
