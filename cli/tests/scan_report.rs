@@ -589,3 +589,23 @@ fn a_mistake_in_a_file_is_reported_at_its_place_before_anything_runs() {
         assert_reports(&scan(directory.path()), 2, &expected);
     }
 }
+
+#[test]
+fn a_race_that_is_cut_short_does_not_repeat_a_finding_without_its_lines() {
+    let findings_with = |coverage, table| {
+        let unexplained = RaceReport {
+            coverage,
+            ..race(&["POST /a"], vec![sighting(FindingKind::Lost, table, None)])
+        };
+        let explained = sighting(FindingKind::Lost, "account", Some((12, "withdraw")));
+        let scan = scan_of(vec![unexplained, race(&["POST /a"], vec![explained])]);
+        let findings = Findings::new(&scan, &Policy::default()).new;
+        let mut checks = Vec::from_iter(findings.iter().map(|own| own.sighting.blame.len()));
+        checks.sort_unstable();
+        checks
+    };
+    let cut_short = || Coverage::CutShort(Reason::OutOfTime);
+    assert_eq!(findings_with(cut_short(), "account"), [1]);
+    assert_eq!(findings_with(cut_short(), "entry"), [0, 1]);
+    assert_eq!(findings_with(Coverage::Complete, "account"), [0, 1]);
+}

@@ -44,6 +44,7 @@ impl<'a> Finding<'a> {
             let fixes = report.and_then(|report| report.fixes.as_ref());
             (
                 sighting.finding.kind,
+                sighting.blame.is_empty(),
                 confirmation.is_none_or(|c| c.status() != Status::Pass),
                 fixes.is_none_or(|fixes| fixes.found.is_empty()),
                 race.race.routes.len(),
@@ -181,6 +182,22 @@ impl Harm {
     }
 }
 
+/// Returns a sighting with a check that accounts for one without, as [`Violation::supersedes`] does
+/// within one race. A race that is cut short may not have come to look for the check.
+fn explanation<'a>(
+    scan: &'a ScanReport,
+    race: &RaceReport,
+    own: &Sighting,
+) -> Option<&'a Sighting> {
+    if !own.blame.is_empty() || cut(race).is_none() {
+        return None;
+    }
+    let races = scan.races.iter();
+    let alike = races.filter(|other| other.race.routes == race.race.routes);
+    let mut sightings = alike.flat_map(|other| &other.sightings);
+    sightings.find(|other| !other.blame.is_empty() && other.finding.covers(&own.finding))
+}
+
 /// A scan as it is reported. Each list is ordered by kind, then by what is affected, and then by place or
 /// route.
 #[derive(Clone, Debug)]
@@ -203,7 +220,8 @@ impl<'a> Findings<'a> {
         let mut groups: BTreeMap<Identity, [Vec<_>; 2]> = BTreeMap::new();
         for race in &scan.races {
             for sighting in &race.sightings {
-                let group = groups.entry(sighting.identity(&race.race)).or_default();
+                let explained = explanation(scan, race, sighting).unwrap_or(sighting);
+                let group = groups.entry(explained.identity(&race.race)).or_default();
                 let is_accepted = policy.accepts(&sighting.entry(&race.race));
                 group[usize::from(is_accepted)].push((race, sighting));
             }

@@ -114,6 +114,10 @@ fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
             out += &format!("\n{steps}");
         }
     }
+    if sighting.blame.is_empty() && cut(finding.race).is_some() {
+        let text = "Its lines are unknown. The race was cut short, so repeating it may find them.";
+        out += &line(text, Style::new());
+    }
     if let Some(fixes) = sighting.report.as_ref().and_then(|r| r.fixes.as_ref()) {
         let width = options.width.saturating_sub(2);
         let text = fixes.text(&RenderOptions { width, ..*options });
