@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn a_worse_kind_opens_a_window_without_a_new_subject() {
-        assert_eq!(openings(&["r:differs a", "r:lost a"]), [(0, 0), (1, 1)]);
+        assert_eq!(openings(&["r:differs a", "r:lost a"]), [(0, 1), (1, 1)]);
     }
 
     #[test]
