@@ -222,7 +222,33 @@ def add():
 
 
 def test_neither_an_earlier_lookup_elsewhere_nor_the_call_of_a_decorator_is_blamed(tmp_path):
-    (tmp_path / "program.py").write_text(GUARDED)
+    assert blamed_lines(tmp_path, GUARDED) == marks(GUARDED)
+
+
+REVALIDATED = """\
+import os, psycopg
+connection = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+FIND, ADD = "SELECT n FROM counter WHERE n = 1", "INSERT INTO counter (n) VALUES (1)"
+def is_new_counter():
+    return not connection.execute(FIND).fetchall()  # check
+def passes_generic_validation():
+    return not connection.execute(FIND).fetchall()
+def insert_counter(n=1):
+    connection.execute(ADD)  # act
+def add():
+    if is_new() and passes_generic_validation():
+        insert()
+is_new, insert = is_new_counter, insert_counter
+"""
+
+
+def test_a_lookup_that_generic_code_repeats_is_blamed_where_it_is_spelled_out(tmp_path):
+    assert blamed_lines(tmp_path, REVALIDATED) == marks(REVALIDATED)
+
+
+def blamed_lines(tmp_path, source):
+    """Returns the lines of the check and the act in a race of the function `add` of a module."""
+    (tmp_path / "program.py").write_text(source)
     (tmp_path / "schema.sql").write_text(SCHEMA)
     options = ["--setup=schema.sql", "--format=json", "--fixes=never"]
     command = [sys.executable, "-c", "import program; program.add()"]
@@ -234,7 +260,7 @@ def test_neither_an_earlier_lookup_elsewhere_nor_the_call_of_a_decorator_is_blam
     )
     objects = map(json.loads, finished.stdout.splitlines())
     blame = next(each["blame"][0] for each in objects if each.get("blame"))
-    assert {role: blame[role]["location"]["line"] for role in ("check", "act")} == marks(GUARDED)
+    return {role: blame[role]["location"]["line"] for role in ("check", "act")}
 
 
 NODE = """\

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
+use rowlock_model::call_stack::{Mention, StackFrame};
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
 use rowlock_model::sql_text::{Statement, fold, is_named};
 
@@ -168,14 +169,16 @@ impl StaleRead<'_> {
 
     /// Returns whether the function that has sent an earlier lookup is still running at the read, which is
     /// assumed without stacks. One that has returned may have had any purpose, whereas the read is known to
-    /// stop the process if it sees the change.
+    /// stop the process if it sees the change. That does not hold for a read which no function spells out:
+    /// there, a framework repeats the application's own test.
     fn leads_to_read(&self, lookup: usize) -> bool {
         let stacks = &self.effects.evidence.stacks;
         let stack = |step: usize| stacks.get(&start_of(self.log.events, step));
         let sender = stack(lookup).and_then(|frames| frames.first());
         sender.zip(stack(self.read)).is_none_or(|(sender, frames)| {
-            let mut running = frames.iter();
-            running.any(|frame| frame.path == sender.path && frame.function == sender.function)
+            let is_sender =
+                |frame: &StackFrame| frame.path == sender.path && frame.function == sender.function;
+            frames.iter().any(is_sender) || frames.iter().all(|own| own.mention == Mention::Nothing)
         })
     }
 
