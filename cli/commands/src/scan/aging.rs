@@ -115,33 +115,34 @@ pub(super) fn race(
     job: &Job,
     mut run: impl FnMut(&Job) -> Result<RaceReport, Failure>,
 ) -> Result<RaceReport, Failure> {
-    let mut attempt = |state: State| {
-        let state = Arc::new(state);
+    let mut attempt = |state: Arc<State>| {
         run(&Job {
             state,
             ..job.clone()
         })
     };
     let delay = Delay::of(job);
-    let state = job.state.delayed(delay.clone());
+    let state = Arc::new(job.state.delayed(delay.clone()));
     let has_moved = state.rows != job.state.rows || (delay.seconds > 0 && !state.large.is_empty());
-    let unquoted = Delay {
+    let mut report = attempt(Arc::clone(&state))?;
+    if !may_blame_rows(&report) {
+        return Ok(report);
+    }
+    let all_moved = job.state.delayed(Delay {
         quoted: Arc::default(),
         ..delay
-    };
-    let all_moved = job.state.delayed(unquoted);
+    });
     let alternatives = [
-        (all_moved.rows != state.rows).then_some(all_moved),
-        has_moved.then(|| State::clone(&job.state)),
+        (all_moved.rows != state.rows).then(|| Arc::new(all_moved)),
+        has_moved.then(|| Arc::clone(&job.state)),
     ];
-    let mut report = attempt(state)?;
     for state in alternatives.into_iter().flatten() {
-        if !may_blame_rows(&report) {
-            break;
-        }
         let earlier_cost = report.cost;
         report = attempt(state)?;
         report.cost += earlier_cost;
+        if !may_blame_rows(&report) {
+            break;
+        }
     }
     Ok(report)
 }
