@@ -160,10 +160,9 @@ impl<'a> Deriver<'a> {
         sent: &'a Sent<'a>,
         table: &'a Table,
     ) -> impl Iterator<Item = &'a Sent<'a>> {
-        self.history.before(sent).filter(|other| {
-            other.statement.verb() == Verb::Select
-                && !mentions(&other.statement, &table.name).is_empty()
-        })
+        self.history
+            .before(sent)
+            .filter(|other| other.statement.verb() == Verb::Select && other.reads(&table.name))
     }
 
     /// Applies a rule to the spans and the rivals that it suits, unless it suits none of the former.
@@ -310,7 +309,7 @@ impl<'a> Deriver<'a> {
             let is_wider = parents
                 .iter()
                 .any(|(other, ..)| self.keys.refers(other, parent));
-            let reads = |sent: &Sent<'_>| !mentions(&sent.statement, &parent.name).is_empty();
+            let reads = |sent: &Sent<'_>| sent.reads(&parent.name);
             let age = self.history.before(check).position(reads);
             (is_wider, age.unwrap_or(usize::MAX))
         };
@@ -407,7 +406,7 @@ impl<'a> Deriver<'a> {
         let columns = table.columns.iter().map(|name| fold(name));
         let reference = |column: String| {
             let (parent, _) = self.keys.parent(self.serial.tables(), table, &column)?;
-            let reads = |sent: &Sent<'_>| !mentions(&sent.statement, &parent.name).is_empty();
+            let reads = |sent: &Sent<'_>| sent.reads(&parent.name);
             Some((column, self.history.before(check).any(reads)))
         };
         let results = self

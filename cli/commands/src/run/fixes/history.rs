@@ -16,6 +16,7 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, StepAction};
 
 use super::edit::Site;
+use super::lookup::mentions;
 
 /// A statement that a script or a program has sent.
 pub(super) struct Sent<'a> {
@@ -36,6 +37,11 @@ pub(super) struct Sent<'a> {
 }
 
 impl Sent<'_> {
+    /// Returns whether it names a table as a source of rows.
+    pub(super) fn reads(&self, table: &str) -> bool {
+        !mentions(&self.statement, table).is_empty()
+    }
+
     /// Returns whether it has returned or written a row.
     pub(super) fn has_rows(&self) -> bool {
         matches!(self.outcome, Some(Outcome::Done(result))

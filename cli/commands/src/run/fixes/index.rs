@@ -202,10 +202,10 @@ pub(super) fn unique_index(
         let operand = term
             .function
             .map_or(column.clone(), |f| format!("{f}({column})"));
-        let role = |value| indexer.role(&term.column, value, is_alone);
+        let role = |value: &Range<usize>| indexer.role(&term.column, value, is_alone);
         if term
             .equality()
-            .is_some_and(|v| indexer.role(&term.column, &v, is_alone) == Some(Role::Key))
+            .is_some_and(|value| role(&value) == Some(Role::Key))
         {
             uniqueness.columns.push(term.column.clone());
             uniqueness.has_expression |= term.function.is_some();
