@@ -32,7 +32,7 @@ pub struct BlameView {
 /// A check or an act.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatementView {
-    /// What a report calls it: `check` or `act`, and in a deadlock `lock` or `wait`.
+    /// Its name in a report: `check` or `act`, and in a deadlock `lock` or `wait`.
     pub role: &'static str,
     /// The index of the event that sent it.
     pub event: usize,
@@ -50,7 +50,7 @@ pub struct StatementView {
 pub struct Interference {
     /// The label of the session that wrote.
     pub session: String,
-    /// What it wrote.
+    /// The write.
     pub change: Change,
     /// The same in words, without a final period.
     pub words: Phrase,

@@ -194,7 +194,7 @@ impl FromStr for Entry {
     }
 }
 
-/// Parses what follows the `|` of an entry.
+/// Parses the signatures after the `|` of an entry.
 fn parse_pairs(text: &str) -> Result<Option<BTreeSet<(String, String)>>, String> {
     if text == "*" {
         return Ok(None);

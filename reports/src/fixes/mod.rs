@@ -15,7 +15,7 @@ use crate::layout::wrap;
 use crate::style::paint;
 use crate::terminal::{Case, RenderOptions};
 
-/// What is to be done about a finding.
+/// The checked fix or the advice for a finding.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Fixes {
     /// The change that has passed its trial. There is at most one, except that a scan keeps another in

@@ -35,7 +35,7 @@ pub struct ScanFinding {
     pub status: Status,
     /// Its kind and its routes, such as `Done twice, in POST /orders`.
     pub title: String,
-    /// What the requests got, in a sentence or two.
+    /// The responses to the requests, in a sentence or two.
     pub answers: String,
     /// How the outcome differs from that of a serial run, unless the answers say everything.
     pub difference: Option<String>,
@@ -104,7 +104,7 @@ pub struct Run {
     pub violation: Option<Finding>,
     /// The checks and acts to show before the steps. The run opens at the first check.
     pub blame: Vec<BlameView>,
-    /// What the HTTP requests got in this run and in the closest serial one, in a sentence or two.
+    /// The HTTP responses in this run and in the closest serial one, in a sentence or two.
     pub answers: Option<String>,
     /// The rows that differ from those of the closest serial run.
     pub wrong_rows: Vec<WrongRows>,

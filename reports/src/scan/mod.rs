@@ -166,7 +166,7 @@ pub struct Sighting {
     pub report: Option<CaseReport>,
 }
 
-/// What the sightings of one finding have in common.
+/// The key that the sightings of one finding share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Identity {
     /// The checks, their tables and the acts.

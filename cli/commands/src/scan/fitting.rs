@@ -76,14 +76,14 @@ fn table_of(statement: &Statement<'_>) -> Option<String> {
     table.map(|table| table.name)
 }
 
-/// Returns whether a statement adds only what SQLite does not enforce by default, or nothing at all.
+/// Returns whether a statement adds a plain index, or a foreign key, which SQLite does not enforce by default.
 fn is_dispensable(statement: &Statement<'_>) -> bool {
     statement.is_phrase(0, &["create", "index"])
         || (statement.is(0, &["alter"]) && statement.has_phrase(&["foreign", "key"]))
 }
 
 impl Fitting {
-    /// Forgets what has depended on the rows of one state.
+    /// Forgets the tables that were left out only because of the rows of one state.
     pub(super) fn forget_rows(&mut self) {
         self.unfilled.clear();
         self.dependent.clear();
@@ -174,7 +174,7 @@ impl Fitting {
         self.omitted().any(|(own, _)| own == table)
     }
 
-    /// Returns a state without what the server has refused.
+    /// Returns a state without the statements that the server has refused.
     pub(super) fn apply(&self, state: &State) -> State {
         let keep = |script: &str| {
             let mut kept = String::new();

@@ -256,7 +256,7 @@ impl Queue {
         unaccepted.filter(is_new).collect()
     }
 
-    /// Reduces what a race has announced to the findings that no race has anymore, and forgets those.
+    /// Returns the report of a race with only the announced findings that no race has anymore, and forgets those.
     fn retract(&mut self, at: usize, mut provisional: RaceReport) -> RaceReport {
         let last = self.reports.get(&at).map_or(&[][..], |own| &own.sightings);
         let race = &provisional.race;

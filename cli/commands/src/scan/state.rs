@@ -169,7 +169,7 @@ impl States {
         }
     }
 
-    /// Returns what the tables have held in all the states that were read.
+    /// Returns the rows that the tables have held in all the states that were read.
     pub(super) fn log(&self) -> MutexGuard<'_, TableLog> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,4 @@
-//! Remembers what the tests have put into each table, so that no fix forbids it.
+//! Remembers the rows that the tests have put into each table, so that no fix forbids them.
 //!
 //! A race shows that a unique index suits two requests. Whether it suits the application is known only
 //! after the last test.
@@ -16,7 +16,7 @@ use crate::run::fixes::{may_violate, searched_columns};
 /// The size of all the scripts that are kept, in bytes.
 const BYTES_MAX: usize = 128 << 20;
 
-/// What is known about the tables, each by its folded name without a schema.
+/// The recorded rows and lookups of the tables, each by its folded name without a schema.
 #[derive(Debug, Default)]
 pub(super) struct TableLog {
     tables: BTreeMap<String, Contents>,

@@ -27,7 +27,7 @@ struct Span<'a> {
     act: &'a Sent<'a>,
     /// The table that the read has searched.
     table: &'a Table,
-    /// What another process has done to a row of it, if that is known.
+    /// The kind of another process's write to a row of it, if that is known.
     interference: Option<ChangeKind>,
 }
 

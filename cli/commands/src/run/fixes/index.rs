@@ -15,8 +15,8 @@ use super::statement::{is_placeholder, literal, quote};
 /// The longest name of an index that all servers accept, in bytes.
 const NAME_MAX: usize = 63;
 
-/// What tells the values that vary between requests from the constants of the program. The statement
-/// alone cannot, because an ORM sends both in the same way.
+/// The facts that tell the values that vary between requests from the constants of the program. The
+/// statement alone cannot, because an ORM sends both in the same way.
 pub(super) struct Evidence<'a> {
     /// The folded name of the primary key of the table.
     pub(super) primary_key: Option<&'a str>,

@@ -42,7 +42,7 @@ pub(crate) const CACHE_TABLE: &str = "rowlock_cache";
 /// states of the finding.
 const STATES: (u64, u64) = (50_000, 4);
 
-/// What a search has shown besides the violation to be fixed.
+/// The other violations of a search, and the input of its requests.
 #[derive(Clone, Copy)]
 pub(crate) struct Surroundings<'a> {
     /// Its other violations.
