@@ -14,8 +14,8 @@ use rowlock::run::{Scenario, Source};
 use rowlock_commands::baseline::Baseline;
 use rowlock_commands::report::policy::{Entry, FailOn, Policy};
 use rowlock_commands::report::scan::{
-    Cost, Coverage, FindingKind, Findings, Race, RaceReport, Reason, ScanReport, Sighting, formats,
-    text,
+    Basis, Cost, Coverage, FindingKind, Findings, Opponent, Race, RaceReport, Reason, Replacement,
+    ScanReport, Sighting, formats, text,
 };
 use rowlock_commands::report::{CaseReport, Palette, RenderOptions, Status};
 use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
@@ -95,6 +95,7 @@ fn sighting(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Sight
 
 fn race(routes: &[&str], sightings: Vec<Sighting>) -> RaceReport {
     let race = Race {
+        basis: Basis::default(),
         routes: routes.iter().map(ToString::to_string).collect(),
         identity: routes.concat().bytes().map(u64::from).sum(),
         test: "test_bank.py::test_it".to_owned(),
@@ -118,6 +119,7 @@ fn scan_of(races: Vec<RaceReport>) -> ScanReport {
         cost: Cost {
             all_runs: 48,
             server_starts: 5,
+            ..Cost::default()
         },
         alike: 3,
         races,
@@ -264,6 +266,125 @@ fn each_check_is_one_finding_of_its_worst_kind_and_is_accepted_alone() {
     assert!(new(vec![all[0].parse().unwrap()]).contains(&all[1]));
 }
 
+fn race_with(basis: Basis, route: &str, sightings: Vec<Sighting>) -> RaceReport {
+    let mut report = race(&[route], sightings);
+    report.race.basis = basis;
+    report
+}
+
+#[test]
+fn a_finding_says_how_its_race_came_about() {
+    let seen = |kind, table, line, function| vec![sighting(kind, table, Some((line, function)))];
+    let at_limit = Basis {
+        limit: Some(19),
+        ..Basis::default()
+    };
+    let rival = Basis {
+        opponent: Opponent::Rival(vec![Replacement {
+            column: "member.email".to_owned(),
+            value: "ann@example.com".to_owned(),
+            substitute: "ano@example.com".to_owned(),
+        }]),
+        ..Basis::default()
+    };
+    let call = Basis {
+        is_call: [true, true],
+        ..Basis::default()
+    };
+    let mut returned = seen(FindingKind::Twice, "invoice", 3, "bill");
+    returned[0].answers = vec!["203".to_owned(); 2];
+    let scan = scan_of(vec![
+        race(&["POST /keys"], Vec::new()),
+        race_with(
+            at_limit,
+            "POST /keys",
+            seen(FindingKind::Twice, "key", 1, "add"),
+        ),
+        race(&["POST /join"], seen(FindingKind::Twice, "log", 2, "join")),
+        race_with(
+            rival,
+            "POST /join",
+            seen(FindingKind::Lost, "member", 2, "join"),
+        ),
+        race_with(call, "call shop.bill", returned),
+    ]);
+    let findings = Findings::new(&scan, &policy(Vec::new()));
+    expect![[r#"
+        1. Done twice, in POST /keys after 19 such requests
+          At a limit: after 19 such requests, two more both succeed. The test stops short of that, so the
+            scan added the changes of 19 such requests to its rows. Sent twice at once, both requests got
+            200.
+          Key differs.
+          test: test_bank.py::test_it
+          repeat it: pytest --rowlock-scan --rowlock-only 'POST /keys'
+
+        2. Done twice, in call shop.bill
+          If it runs twice at once, both calls return None.
+          Invoice differs.
+          test: test_bank.py::test_it
+          repeat it: pytest --rowlock-scan --rowlock-only 'call shop.bill'
+
+        3. Reported success, but its write is lost, in POST /join with another value
+          No test sends request-2: the scan made it from request-1, by substituting `ano@example.com` for
+            `ann@example.com` in `member.email`. Sent at once, both requests got 200.
+          Member differs.
+          also affects: log
+          test: test_bank.py::test_it
+          repeat it: pytest --rowlock-scan --rowlock-only 'POST /join'
+
+        Raced: 2 of 2 distinct requests that write, 1 of 1 direct call, 1 at a limit, 1 against another
+          value, and 0 pairs
+        Recorded: 20 requests from 4 tests; 9 writing
+        Cost: 48 runs and 5 starts of the server
+
+        3 findings: 3 violated. To accept what you will not fix, use --update-baseline
+          (with pytest, --rowlock-update-baseline).
+    "#]].assert_eq(&render(&findings, false));
+}
+
+#[test]
+fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
+    let skipped = |route| {
+        let basis = Basis {
+            is_call: [true, true],
+            ..Basis::default()
+        };
+        RaceReport {
+            coverage: Coverage::Skipped("an argument is a model object".to_owned().into()),
+            ..race_with(basis, route, Vec::new())
+        }
+    };
+    let request = race(&["POST /a"], Vec::new());
+    let scan = scan_of(vec![request, skipped("call b"), skipped("call c")]);
+    let findings = Findings::new(&scan, &policy(Vec::new()));
+    assert_eq!(findings.status(), Status::Pass);
+    expect![[r#"
+        Raced: 1 of 1 distinct request that writes, 0 of 2 direct calls, and 0 pairs
+        Recorded: 20 requests from 4 tests; 9 writing
+        Cost: 48 runs and 5 starts of the server
+        Skipped direct calls: 2 of 2 races; -v lists the routes
+          2: an argument is a model object
+            remedy: none is known; to leave the route out, use --ignore-route
+
+        No race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
+          Skipped or cut short: 2 of 3 races. Left out as similar to an earlier one: 3 requests
+          (see --thorough, or --rowlock-thorough).
+    "#]].assert_eq(&render(&findings, false));
+}
+
+#[test]
+fn a_pair_that_departs_from_its_test_has_a_remedy_of_its_own() {
+    let mut pair = race(&["POST /a", "POST /b"], Vec::new());
+    pair.race.basis.opponent = Opponent::SameTest;
+    pair.coverage = Coverage::Skipped(Reason::Departed("it got status 302".to_owned()));
+    let scan = scan_of(vec![pair]);
+    let text = render(&Findings::new(&scan, &policy(Vec::new())), false);
+    assert!(
+        text.contains("remedy: a pair starts from the rows"),
+        "{text}"
+    );
+}
+
 #[test]
 fn a_pass_states_its_bound_and_its_gaps() {
     let scan = bank(0);
@@ -292,9 +413,8 @@ fn a_pass_states_its_bound_and_its_gaps() {
         Baseline: 3 findings accepted; 1 line matched nothing in this scan
 
         No new race found in 4 of 5 requests, on PostgreSQL 18.1, with two requests at a time, one of which
-          is interrupted once. Races between two users need a test in which both act. Skipped or cut short:
-          2 of 6 races. Left out as similar to an earlier one: 3 requests
-          (see --thorough, or --rowlock-thorough).
+          is interrupted once. Skipped or cut short: 2 of 6 races. Left out as similar to an earlier one: 3
+          requests (see --thorough, or --rowlock-thorough).
     "#]].assert_eq(&render(&findings, true));
 }
 
@@ -463,15 +583,15 @@ fn the_formats_for_tools_point_at_the_source_line() {
     assert_eq!(first["wrong_rows"][0]["serial"][0][1], "40");
     assert_eq!(first["fixes"]["found"][0]["kind"], "lock");
     expect![[r#"
-        {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"answer","subjects":["card"],"key":"answer card DELETE /cards/{id}","fails":true,"routes":["DELETE /cards/{id}"],"test":"test_bank.py::test_it","detail":"card differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'"}
-        {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"error","subjects":["users"],"key":"error users POST /users | join@1 > join@1","fails":false,"routes":["POST /users"],"test":"test_bank.py::test_it","location":{"file":"bank.py","line":3,"function":"join"},"detail":"users differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'POST /users'"}
-        {"all_runs":0,"routes":["POST /users"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
-        {"all_runs":0,"routes":["POST /deposit","POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
-        {"all_runs":0,"routes":["POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
-        {"all_runs":0,"routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
-        {"all_runs":0,"cause":"other","reason":"it hangs","remedy":"none is known; to leave the route out, use --ignore-route","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
-        {"all_runs":0,"cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
-        {"accepted":0,"all_runs":48,"cut_short":1,"distinct":5,"distinct_raced":4,"exit_code":1,"failed":0,"failed_routes":[],"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"server_starts":5,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unrecorded":0,"writing":9}
+        {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"answer","subjects":["card"],"key":"answer card DELETE /cards/{id}","fails":true,"routes":["DELETE /cards/{id}"],"basis":"plain","test":"test_bank.py::test_it","detail":"card differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"other_bases":[],"command":"pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'"}
+        {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"error","subjects":["users"],"key":"error users POST /users | join@1 > join@1","fails":false,"routes":["POST /users"],"basis":"plain","test":"test_bank.py::test_it","location":{"file":"bank.py","line":3,"function":"join"},"detail":"users differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"other_bases":[],"command":"pytest --rowlock-scan --rowlock-only 'POST /users'"}
+        {"all_runs":0,"basis":"plain","routes":["POST /users"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
+        {"all_runs":0,"basis":"plain","routes":["POST /deposit","POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
+        {"all_runs":0,"basis":"plain","routes":["POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
+        {"all_runs":0,"basis":"plain","routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
+        {"all_runs":0,"basis":"plain","cause":"other","reason":"it hangs","remedy":"none is known; to leave the route out, use --ignore-route","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
+        {"all_runs":0,"basis":"plain","cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
+        {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"exit_code":1,"failed":0,"failed_routes":[],"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unrecorded":0,"writing":9}
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));

@@ -16,8 +16,10 @@ impl Race {
     /// Returns its routes as one phrase.
     pub(super) fn name(&self) -> String {
         match &self.routes[..] {
-            [first, second] if first == second => format!("{first} with another such request"),
-            routes => routes.join(" with "),
+            [first, second] if first == second => {
+                format!("{first} with another such {}", self.basis.noun())
+            }
+            routes => routes.join(" with ") + &self.basis.qualifier(),
         }
     }
 }
@@ -37,16 +39,25 @@ pub struct Finding<'a> {
 
 impl<'a> Finding<'a> {
     /// Chooses the sighting of the worst kind that a reader learns most from, and among equals the first.
+    /// A violation with a rival leads if it has wrong rows that the others lack: two different values that
+    /// both get through matter more than a repetition.
     fn new(mut all: Vec<(&'a RaceReport, &'a Sighting)>, fail_on: FailOn) -> Option<Finding<'a>> {
+        let without_rival = all.iter().filter(|(race, _)| !race.race.basis.has_rival());
+        let subjects = without_rival.flat_map(|(_, sighting)| &sighting.finding.subjects);
+        let known = BTreeSet::from_iter(subjects.filter_map(Subject::table));
         all.sort_by_key(|(race, sighting)| {
+            let mut tables = sighting.finding.subjects.iter().filter_map(Subject::table);
+            let adds_rows = tables.any(|table| !known.contains(table));
             let report = sighting.report.as_ref();
             let confirmation = report.and_then(|report| report.confirmation.as_ref());
             let fixes = report.and_then(|report| report.fixes.as_ref());
             (
+                !(adds_rows && sighting.finding.kind.is_violation()),
                 sighting.finding.kind,
                 sighting.blame.is_empty(),
                 confirmation.is_none_or(|c| c.status() != Status::Pass),
                 fixes.is_none_or(|fixes| fixes.found.is_empty()),
+                !race.race.basis.is_plain(),
                 race.race.routes.len(),
                 fixes.is_none_or(|fixes| fixes.tried == 0),
             )
@@ -89,7 +100,12 @@ impl<'a> Finding<'a> {
 
     /// Returns its headline and the pattern of a violation, such as `Done twice (check then act)`.
     pub(super) fn kind(&self) -> String {
-        let words = finding::headline(&self.sighting.finding);
+        let mut outcome = self.sighting.finding.clone();
+        // A call has no page.
+        if self.race.race.basis.has_call() {
+            outcome.subjects.remove(&Subject::Status);
+        }
+        let words = finding::headline(&outcome);
         let violation = self.violation().filter(|v| !v.is_for_review());
         match violation.and_then(|v| Explanation::from_violation(v).pattern) {
             Some(pattern) => format!("{words} ({})", pattern.name()),
@@ -270,8 +286,17 @@ impl<'a> Findings<'a> {
 
     /// Returns how many distinct requests were raced against themselves, and how many should have been.
     pub(super) fn raced_requests(&self) -> (usize, usize) {
+        self.repeated(false)
+    }
+
+    /// Returns the same for the direct calls.
+    pub(super) fn raced_calls(&self) -> (usize, usize) {
+        self.repeated(true)
+    }
+
+    fn repeated(&self, is_call: bool) -> (usize, usize) {
         let distinct = |races: &mut dyn Iterator<Item = &RaceReport>| {
-            let copies = races.filter(|race| race.race.routes.len() == 1);
+            let copies = races.filter(|race| race.race.repeats(is_call));
             BTreeSet::from_iter(copies.map(|race| race.race.identity)).len()
         };
         (
@@ -299,7 +324,7 @@ impl<'a> Findings<'a> {
 
     /// Returns whether there are requests to race, but all belong to other shards.
     pub(super) fn is_empty_shard(&self) -> bool {
-        self.scan.distinct > 0 && self.scan.races.is_empty()
+        self.scan.distinct + self.scan.distinct_calls > 0 && self.scan.races.is_empty()
     }
 
     /// Returns whether all requests were recorded, and the scan was left to finish.

@@ -1,11 +1,13 @@
 //! A scan in the formats for other tools, and as the input of the HTML report.
 
+use std::collections::BTreeSet;
+
 use quick_junit::{Report, TestCase, TestCaseStatus, TestSuite};
 use serde::Serialize;
 use serde_json::json;
 
 use super::findings::{cut, skip};
-use super::{Finding, Findings, RaceReport, text};
+use super::{Basis, Finding, Findings, Opponent, RaceReport, text};
 use crate::blame::BlameView;
 use crate::check::detail::embedded;
 use crate::check::github::Annotation;
@@ -121,6 +123,28 @@ pub fn junit(findings: &Findings<'_>) -> String {
 }
 
 #[derive(Serialize)]
+struct BasisKeys<'a> {
+    basis: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replaced: Option<Vec<&'a String>>,
+}
+
+impl<'a> BasisKeys<'a> {
+    fn new(basis: &'a Basis) -> BasisKeys<'a> {
+        BasisKeys {
+            basis: basis.name(),
+            after: basis.limit,
+            replaced: match &basis.opponent {
+                Opponent::Rival(all) => Some(Vec::from_iter(all.iter().map(|own| &own.column))),
+                _ => None,
+            },
+        }
+    }
+}
+
+#[derive(Serialize)]
 struct FindingObject<'a> {
     schema: u32,
     r#type: &'static str,
@@ -130,6 +154,8 @@ struct FindingObject<'a> {
     keys: FindingKeys,
     fails: bool,
     routes: &'a [String],
+    #[serde(flatten)]
+    basis: BasisKeys<'a>,
     test: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     location: Option<FrameObject<'a>>,
@@ -143,6 +169,7 @@ struct FindingObject<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     fixes: Option<&'a Fixes>,
     other_routes: Vec<String>,
+    other_bases: BTreeSet<&'static str>,
     command: &'a str,
 }
 
@@ -157,6 +184,8 @@ fn fixes<'a>(finding: &Finding<'a>) -> Option<&'a Fixes> {
 fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
     let race = &finding.race.race;
     let sighting = finding.sighting;
+    let others = finding.others.iter();
+    let bases = others.map(|(other, _)| other.race.basis.name());
     line(&FindingObject {
         schema: SCHEMA,
         r#type: "finding",
@@ -165,6 +194,7 @@ fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
         keys: FindingKeys::new(&sighting.finding, &sighting.blame, &race.routes),
         fails: !is_accepted && !finding.status.is_success(),
         routes: &race.routes,
+        basis: BasisKeys::new(&race.basis),
         test: &race.test,
         location: finding.place().map(FrameObject::new),
         detail: &sighting.detail,
@@ -174,6 +204,7 @@ fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
         confirmation: confirmation(finding).map(ConfirmationReport::verdict),
         fixes: fixes(finding),
         other_routes: finding.other_races(),
+        other_bases: bases.filter(|name| *name != race.basis.name()).collect(),
         command: &race.command,
     })
 }
@@ -187,6 +218,7 @@ fn race_object(race: &RaceReport, option_prefix: &str) -> String {
     let mut object = json!({
         "schema": SCHEMA,
         "type": kind,
+        "basis": race.race.basis.name(),
         "routes": race.race.routes,
         "test": race.race.test,
         "runs": race.runs,
@@ -195,7 +227,7 @@ fn race_object(race: &RaceReport, option_prefix: &str) -> String {
     if let Some(reason) = reason {
         object["cause"] = reason.name().into();
         object["reason"] = reason.as_str().into();
-        object["remedy"] = reason.remedy(option_prefix).into();
+        object["remedy"] = race.race.remedy(reason, option_prefix).into();
     }
     line(&object)
 }
@@ -227,11 +259,16 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
         "writing": scan.writing,
         "distinct": scan.distinct,
         "distinct_raced": findings.raced_requests().0,
+        "calls": scan.calls,
+        "distinct_calls": scan.distinct_calls,
+        "distinct_calls_raced": findings.raced_calls().0,
         "raced": findings.raced().count(),
         "skipped": scan.races.iter().filter_map(skip).count(),
         "cut_short": scan.races.iter().filter_map(cut).count(),
         "runs": scan.races.iter().map(|race| race.runs).sum::<u64>(),
         "all_runs": scan.cost.all_runs,
+        "runs_by_basis": scan.runs_by_basis,
+        "probe_runs": {"limit": scan.cost.probe_runs, "rival": scan.cost.rival_probe_runs},
         "server_starts": scan.cost.server_starts,
         "new": findings.new.len(),
         "accepted": findings.accepted.len(),

@@ -1,10 +1,13 @@
 //! The results of `rowlock scan`, and their renderers.
 
+mod basis;
+mod calls;
 mod findings;
 pub mod formats;
 mod reason;
 pub mod text;
 
+use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
 use rowlock_model::blame::{self, Blame};
@@ -15,6 +18,7 @@ use rowlock_model::verdict::Violation;
 use crate::check::CaseReport;
 use crate::policy::Entry;
 
+pub use basis::{Basis, Opponent, Replacement};
 pub use findings::{Finding, Findings};
 pub use reason::Reason;
 
@@ -25,6 +29,10 @@ pub struct ScanReport {
     pub tests: usize,
     /// The number of tests that were not recorded, because the time budget had been spent.
     pub unrecorded: usize,
+    /// The number of recorded direct calls. They count as requests only in `alike`.
+    pub calls: usize,
+    /// The number of writing calls that differ in their function or in the shapes of their statements.
+    pub distinct_calls: usize,
     /// The number of recorded requests.
     pub requests: usize,
     /// The number of those that got an error status, or no response.
@@ -46,6 +54,8 @@ pub struct ScanReport {
     pub races: Vec<RaceReport>,
     /// The cost of the recording and of all races, even those that have no report.
     pub cost: Cost,
+    /// The runs of the races in `cost`, by the [name](Basis::name) of their basis. Probes are left out.
+    pub runs_by_basis: BTreeMap<&'static str, u64>,
     /// Remarks on how the races were run, such as the absence of a server.
     pub notes: Vec<String>,
     /// Why requests may be missing, such as a failure of the traffic command, followed by its output.
@@ -70,6 +80,10 @@ impl ScanReport {
 pub struct Cost {
     /// The number of runs, including the serial ones and those for confirmations and fixes.
     pub all_runs: u64,
+    /// The number of those that have looked for a limit.
+    pub probe_runs: u64,
+    /// The number of those that have tried whether a rival is worth a race.
+    pub rival_probe_runs: u64,
     /// How often the command of the application's server was started.
     pub server_starts: u64,
 }
@@ -77,6 +91,8 @@ pub struct Cost {
 impl AddAssign for Cost {
     fn add_assign(&mut self, other: Cost) {
         self.all_runs += other.all_runs;
+        self.probe_runs += other.probe_runs;
+        self.rival_probe_runs += other.rival_probe_runs;
         self.server_starts += other.server_starts;
     }
 }
@@ -89,10 +105,32 @@ pub struct Race {
     pub routes: Vec<String>,
     /// Identifies the routes together with the kinds of their writes. Races that are alike share it.
     pub identity: u64,
+    /// How it came about.
+    pub basis: Basis,
     /// The name of the test that has sent them.
     pub test: String,
     /// The command line that repeats this race alone.
     pub command: String,
+}
+
+impl Race {
+    /// Returns whether it races a request, or a call if `is_call` is set, against an exact copy, from the
+    /// rows of its test.
+    fn repeats(&self, is_call: bool) -> bool {
+        self.routes.len() == 1 && self.basis.is_repetition() && self.basis.has_call() == is_call
+    }
+
+    /// Returns what the user can do about a reason for which it was not completed, as [`Reason::remedy`] does.
+    fn remedy(&self, reason: &Reason, prefix: &str) -> String {
+        match reason {
+            Reason::Departed(_) if self.basis.opponent == Opponent::SameTest => {
+                "a pair starts from the rows before one of its requests, so let the test create the \
+                 users and the rows of both before it sends the first"
+                    .to_owned()
+            }
+            _ => reason.remedy(prefix),
+        }
+    }
 }
 
 /// The result of one race.

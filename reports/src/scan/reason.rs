@@ -74,7 +74,7 @@ impl Reason {
         match self {
             Reason::OutOfTime => format!("raise {budget}, or {sharding}"),
             Reason::CrowdedOut => format!("scan without {budget}, or {sharding}"),
-            Reason::Interrupted => format!("let the scan finish, or shorten it with {budget}"),
+            Reason::Interrupted => format!("let the scan finish, or set a shorter {budget}"),
             Reason::Obstacle {
                 remedy: Some(remedy),
                 ..

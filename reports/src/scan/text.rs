@@ -7,7 +7,7 @@ use anstyle::Style;
 use rowlock_model::finding::{FindingKind, Subject};
 
 use super::findings::{cut, skip};
-use super::{Finding, Findings, RaceReport, Reason, ScanReport, Sighting};
+use super::{Finding, Findings, RaceReport, Reason, ScanReport, Sighting, calls};
 use crate::blame::{self, BlameView};
 use crate::brief;
 use crate::check::detail::{embedded, paragraph};
@@ -160,20 +160,36 @@ pub(super) fn tolerance(finding: &Finding<'_>) -> Option<&'static str> {
     finding.status.is_success().then_some(text)
 }
 
-/// Says what the requests got, under the labels that they have in a counterexample, and what they get
-/// in the closest serial run.
+/// Says how the race came about, what the requests got under the labels that they have in a
+/// counterexample, and what they get in the closest serial run.
 pub(super) fn answers(finding: &Finding<'_>) -> String {
-    let routes = &finding.race.race.routes;
+    let race = &finding.race.race;
+    let answers = &finding.sighting.answers;
     let serial = finding.violation().map_or(&[][..], |v| &v.serial_answers);
-    blame::answers(routes, &finding.sighting.answers, serial).unwrap_or_default()
+    let is_success = |answer: &String| answer.starts_with(['2', '3']);
+    let have_succeeded = answers.len() == 2 && answers.iter().all(is_success);
+    let mut sentences = race.basis.explanations(have_succeeded);
+    if race.basis.has_call() {
+        sentences.push(calls::answers(race, answers, serial));
+    } else if race.basis.has_rival() {
+        // It is not sent twice, although there is only one route.
+        let routes = [&race.routes[..], &race.routes[..]].concat();
+        sentences.extend(blame::answers(&routes, answers, serial));
+    } else {
+        sentences.extend(blame::answers(&race.routes, answers, serial));
+    }
+    sentences.join(" ")
 }
 
 /// Says how the outcome differs from that of a serial run, unless the [`answers`] say everything.
 pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
     let sighting = finding.sighting;
     let has_status = sighting.finding.subjects.contains(&Subject::Status);
+    // The status of a call is Rowlock's own code for its result.
+    let is_result = finding.race.race.basis.has_call() && sighting.finding.subjects.len() == 1;
     let mut text = sighting.detail.clone() + ".";
     match sighting.finding.kind {
+        _ if is_result && has_status && sighting.answers.len() == 2 => return None,
         FindingKind::Error if has_status && sighting.answers.len() == 2 => return None,
         // These begin with the label of a request.
         FindingKind::Error | FindingKind::Failed | FindingKind::Stuck | FindingKind::Leak => {}
@@ -217,7 +233,7 @@ fn raced(findings: &Findings<'_>) -> String {
     };
     let is_shard = findings.scan.is_shard;
     let shard = if is_shard { " in this shard" } else { "" };
-    let is_cut_copy = |race: &&RaceReport| race.race.routes.len() == 1 && cut(race).is_some();
+    let is_cut_copy = |race: &&RaceReport| race.race.repeats(false) && cut(race).is_some();
     let cut_copies = findings.raced().filter(is_cut_copy);
     let cut_short = match BTreeSet::from_iter(cut_copies.map(|race| race.race.identity)).len() {
         0 => String::new(),
@@ -227,8 +243,30 @@ fn raced(findings: &Findings<'_>) -> String {
         0 => String::new(),
         count => format!("; {} not recorded", pluralize(count as u64, "test")),
     };
+    let mut others = match findings.raced_calls() {
+        (_, 0) => String::new(),
+        (raced, all) => format!(
+            ", {} of {}",
+            number(raced),
+            pluralize(all as u64, "direct call")
+        ),
+    };
+    let bases = || findings.raced().map(|race| &race.race.basis);
+    let made = [
+        (
+            bases().filter(|basis| basis.limit.is_some()).count(),
+            "at a limit",
+        ),
+        (
+            bases().filter(|basis| basis.has_rival()).count(),
+            "against another value",
+        ),
+    ];
+    for (count, words) in made.into_iter().filter(|(count, _)| *count > 0) {
+        others += &format!(", {} {words}", number(count));
+    }
     format!(
-        "Raced: {} of {} distinct {requests}{shard}{cut_short}, and {}{unrecorded}",
+        "Raced: {} of {} distinct {requests}{shard}{cut_short}{others}, and {}{unrecorded}",
         number(raced),
         number(all),
         pluralize(pairs.count() as u64, "pair"),
@@ -244,6 +282,9 @@ fn recorded(scan: &ScanReport) -> String {
     );
     if scan.failed > 0 {
         line += &format!(", {} with an error status", number(scan.failed));
+    }
+    if scan.calls > 0 {
+        line += &format!("; {}", pluralize(scan.calls as u64, "direct call"));
     }
     line
 }
@@ -279,8 +320,13 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
         let remedy = Reason::OutOfTime.remedy(scan.option_prefix);
         lines.push(format!("    remedy: {remedy}"));
     }
-    lines.extend(reasons("Skipped", scan, skip, is_verbose));
-    lines.extend(reasons("Cut short", scan, cut, is_verbose));
+    let all = Vec::from_iter(&scan.races);
+    let (calls, requests): (Vec<_>, Vec<_>) =
+        all.iter().partition(|race| race.race.basis.has_call());
+    let list = |title, races, reason| reasons(title, races, reason, scan.option_prefix, is_verbose);
+    lines.extend(list("Skipped", &requests, skip));
+    lines.extend(list("Skipped direct calls", &calls, skip));
+    lines.extend(list("Cut short", &all, cut));
     lines.extend(scan.notes.iter().cloned());
     if !findings.accepted.is_empty() || findings.unmatched > 0 {
         let unmatched = match findings.unmatched {
@@ -299,12 +345,13 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
 /// Counts the races that have a reason, and lists the reasons, the most frequent first.
 fn reasons(
     title: &str,
-    scan: &ScanReport,
+    races: &[&RaceReport],
     reason: fn(&RaceReport) -> Option<&Reason>,
+    option_prefix: &str,
     is_verbose: bool,
 ) -> Vec<String> {
-    let races = &scan.races;
-    let remedy = |reason: &Reason| reason.remedy(scan.option_prefix);
+    let remedy =
+        |(reason, races): &(&Reason, Vec<&RaceReport>)| races[0].race.remedy(reason, option_prefix);
     let mut groups: BTreeMap<&Reason, Vec<&RaceReport>> = BTreeMap::new();
     for (reason, race) in races.iter().filter_map(|race| Some((reason(race)?, race))) {
         groups.entry(reason).or_default().push(race);
@@ -330,9 +377,9 @@ fn reasons(
     };
     let rest = groups.split_off(shown.min(groups.len()));
     // Reasons that have the same remedy stand together, and it follows the last of them.
-    let remedies = Vec::from_iter(groups.iter().map(|(reason, _)| remedy(reason)));
-    groups.sort_by_key(|(reason, _)| remedies.iter().position(|other| *other == remedy(reason)));
-    for alike in groups.chunk_by(|(a, _), (b, _)| remedy(a) == remedy(b)) {
+    let remedies = Vec::from_iter(groups.iter().map(remedy));
+    groups.sort_by_key(|group| remedies.iter().position(|other| *other == remedy(group)));
+    for alike in groups.chunk_by(|a, b| remedy(a) == remedy(b)) {
         for (reason, races) in alike {
             // The further lines of a reason quote the output of the application.
             let mut reason = reason.as_str().lines();
@@ -344,7 +391,7 @@ fn reasons(
                 lines.extend(races.iter().map(name));
             }
         }
-        lines.push(format!("    remedy: {}", remedy(alike[0].0)));
+        lines.push(format!("    remedy: {}", remedy(&alike[0])));
     }
     let rest: usize = rest.iter().map(|(_, races)| races.len()).sum();
     lines.extend((rest > 0).then(|| format!("  {}: other reasons", number(rest))));
@@ -442,8 +489,8 @@ fn bound(findings: &Findings<'_>) -> String {
         ),
     };
     format!(
-        "{requests}{servers}with two requests at a time, one of which is interrupted once. Races \
-         between two users need a test in which both act.{failed}{gaps}{unrecorded}{alike}"
+        "{requests}{servers}with two requests at a time, one of which is interrupted once.\
+         {failed}{gaps}{unrecorded}{alike}"
     )
 }
 
@@ -457,7 +504,7 @@ fn hint(findings: &Findings<'_>) -> String {
         "every request was skipped, for the reasons above"
     } else if findings.is_empty_shard() {
         "all races belong to other shards"
-    } else if scan.requests == 0 {
+    } else if scan.requests == 0 && scan.calls == 0 {
         "no request was recorded. The tests must pass, and send HTTP requests to the application"
     } else if scan.writing == 0 && scan.failed > 0 {
         "no request wrote to the database. Check those that got an error status, and that the \
