@@ -1,26 +1,24 @@
 //! Selects the races that the requests of each test call for.
 
+mod pairs;
+mod start;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_oracle::{KnownTurn, TurnPosition};
 use rowlock_program::shell_word;
-use rowlock_reports::layout::pluralize;
-use rowlock_reports::scan::{Race, RaceReport, ScanReport};
+use rowlock_real::proxy::Swap;
+use rowlock_reports::scan::{Basis, Opponent, Race, RaceReport, ScanReport};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::ScanOptions;
 use super::capture::{Captured, Origin, Test};
+use super::probe::Probing;
 use super::race::Job;
-use super::shape::{Shape, Usage, Vocabulary};
-
-/// The number of earlier requests of its test with which a request is paired, at most. The same goes
-/// for those of other tests.
-const WINDOW: usize = 8;
-
-/// The number of pairs that are raced if they are alike and both of their requests have the same
-/// route. Such pairs differ in their arguments, as two transfers in opposite directions do.
-const PAIRS_OF_ONE_ROUTE: usize = 3;
+use super::rival;
+use super::shape::{Shape, Usage, Vocabulary, outline};
+use pairs::Pairs;
 
 /// Remembers what has been raced.
 #[derive(Debug)]
@@ -28,8 +26,12 @@ pub(super) struct Planner<'a> {
     options: &'a ScanOptions,
     /// The counts so far.
     report: ScanReport,
-    /// The identity of each distinct request that can be sent again.
-    distinct: BTreeSet<String>,
+    /// The identity of each distinct request that can be sent again, and whether it is a call.
+    distinct: BTreeSet<(String, bool)>,
+    /// A hash of each request that has been probed, with its reads and its settings.
+    probed: BTreeSet<u64>,
+    /// The probes that have been planned, until they are taken.
+    probes: Vec<Probing>,
     /// The requests that write but cannot be sent again, by their endpoints and statements. Their
     /// identities depend on names that a later request may reveal.
     unrepeatable: BTreeMap<(String, Vec<String>), (Origin, Arc<Captured>)>,
@@ -39,24 +41,11 @@ pub(super) struct Planner<'a> {
     last_vocabulary: Arc<Vocabulary>,
     /// Whether a request has succeeded, for the endpoint of each action.
     successes: BTreeMap<String, bool>,
-    /// The number of pairs with each identity.
-    pairs: BTreeMap<String, usize>,
     /// The routes of the pages that have made each write.
     page_writes: BTreeMap<Shape, BTreeSet<String>>,
-    /// The latest edits of earlier tests. Each may hold a process.
-    edits: Vec<(Origin, Arc<Candidate>)>,
-    /// The tables that the edits of each route update.
-    updated: BTreeMap<String, BTreeSet<String>>,
-    /// The races that have been planned for each set of routes, in any shard.
-    paired: BTreeMap<BTreeSet<String>, Pairing>,
-}
-
-/// The races between the requests of two routes.
-#[derive(Debug, Default)]
-struct Pairing {
-    planned: usize,
-    /// The reason for each that was tentative, and has been skipped.
-    withdrawn: Vec<String>,
+    pairs: Pairs<'a>,
+    /// The tentative races that were skipped, each with its reason.
+    withdrawn: Vec<(Race, String)>,
 }
 
 /// A request that can be sent again.
@@ -69,11 +58,6 @@ struct Candidate {
 impl Candidate {
     fn writes(&self) -> bool {
         !self.usage.writes.is_empty() || self.request.was_denied
-    }
-
-    /// Returns whether both write a common table that is compared.
-    fn overlaps(&self, other: &Candidate) -> bool {
-        !self.usage.written.is_disjoint(&other.usage.written)
     }
 
     /// Returns how it must behave as `process` if it starts from the rows that it had in its test.
@@ -89,35 +73,8 @@ impl Candidate {
         }
     }
 
-    /// Returns whether it is a successful action that updates rows.
-    fn is_edit(&self) -> bool {
-        !self.is_page() && self.request.status < 400 && !self.usage.updated.is_empty()
-    }
-
-    /// Returns whether both were sent to the same rows, at the same time and with the same settings.
-    fn shares_start(&self, other: &Candidate) -> bool {
-        self.request.environment == other.request.environment
-            && matches!((&self.request.replay, &other.request.replay), (Ok(own), Ok(other))
-                if own.state.fingerprint == other.state.fingerprint)
-    }
-
     fn is_page(&self) -> bool {
         matches!(&*self.request.method, "GET" | "HEAD" | "OPTIONS")
-    }
-
-    /// Returns whether a race with another request is worth its time. Most pages read tables that some
-    /// request writes, but change nothing because of what they read.
-    fn may_race(&self, other: &Candidate, is_thorough: bool) -> bool {
-        // One that has written nothing may have been refused because of the other.
-        let is_action = |each: &Candidate| {
-            !each.is_page() && (!each.usage.written.is_empty() || each.request.status >= 400)
-        };
-        !self.usage.conflicts(&other.usage).is_empty()
-            && self.request.environment == other.request.environment
-            && (is_thorough
-                || self.request.endpoint() == other.request.endpoint()
-                || self.overlaps(other) && !(self.is_page() && other.is_page())
-                || is_action(self) && is_action(other))
     }
 }
 
@@ -142,12 +99,20 @@ fn is_named(patterns: &[String], request: &Captured) -> bool {
     })
 }
 
-/// Returns the text that a request shares with those that are like it.
+/// Returns the text that a request shares with those that are like it. A copy of a request can affect it
+/// only through the tables that it writes, so its other reads do not count.
 fn identity(request: &Captured, usage: &Usage) -> String {
-    format!("{} {:?}", request.endpoint(), usage.writes)
+    let Usage { writes, checks, .. } = usage;
+    format!("{} {writes:?} {checks:?}", request.endpoint())
 }
 
-fn race(test: &Origin, requests: &[&Arc<Captured>], identity: &str) -> Race {
+/// Returns whether the race with an identity belongs to this shard.
+fn owns(options: &ScanOptions, identity: &str) -> bool {
+    let hash = xxh3_64(identity.as_bytes());
+    options.shard.is_none_or(|shard| shard.owns(hash))
+}
+
+fn race(test: &Origin, requests: &[&Arc<Captured>], opponent: Opponent, identity: &str) -> Race {
     let routes = Vec::from_iter(requests.iter().map(|request| request.endpoint()));
     let option = test.route_option;
     let only = |route: &String| format!(" {option} {}", shell_word(route));
@@ -157,6 +122,11 @@ fn race(test: &Origin, requests: &[&Arc<Captured>], identity: &str) -> Race {
         test: test.name.clone(),
         identity: xxh3_64(identity.as_bytes()),
         routes,
+        basis: Basis {
+            opponent,
+            limit: None,
+            is_call: [0, requests.len() - 1].map(|at| requests[at].is_call()),
+        },
     }
 }
 
@@ -166,15 +136,15 @@ impl<'a> Planner<'a> {
             options,
             report: ScanReport::default(),
             distinct: BTreeSet::new(),
+            probed: BTreeSet::new(),
+            probes: Vec::new(),
             unrepeatable: BTreeMap::new(),
             vocabularies: BTreeMap::new(),
             last_vocabulary: Arc::new(Vocabulary::of_tables(&[], &[])),
             successes: BTreeMap::new(),
-            pairs: BTreeMap::new(),
             page_writes: BTreeMap::new(),
-            edits: Vec::new(),
-            updated: BTreeMap::new(),
-            paired: BTreeMap::new(),
+            pairs: Pairs::new(options),
+            withdrawn: Vec::new(),
         }
     }
 
@@ -186,10 +156,10 @@ impl<'a> Planner<'a> {
             let usage = Usage::of(&request.statements, self.vocabulary(request), |_| false);
             let identity = identity(request, &usage);
             if let Err(reason) = &request.replay
-                && distinct.insert(identity.clone())
-                && self.owns(&identity)
+                && distinct.insert((identity.clone(), request.is_call()))
+                && owns(self.options, &identity)
             {
-                let race = race(test, &[request], &identity);
+                let race = race(test, &[request], Opponent::Copy, &identity);
                 races.push(RaceReport::skipped(race, reason.clone()));
             }
         }
@@ -197,79 +167,21 @@ impl<'a> Planner<'a> {
             .successes
             .iter()
             .filter(|(_, has_succeeded)| !**has_succeeded);
+        let distinct_calls = distinct.iter().filter(|(_, is_call)| *is_call).count();
         ScanReport {
-            distinct: distinct.len(),
+            distinct: distinct.len() - distinct_calls,
+            distinct_calls,
             failed_routes: failed.map(|(route, _)| route.clone()).collect(),
             is_shard: self.options.shard.is_some(),
             races,
-            notes: self
-                .unpaired()
-                .into_iter()
-                .chain(self.withdrawn())
-                .collect(),
+            notes: self.pairs.notes(&self.withdrawn),
             ..self.report.clone()
         }
     }
 
-    /// Returns a remark on the routes that could overwrite each other's updates, but have not met.
-    fn unpaired(&self) -> Option<String> {
-        let all = || self.updated.iter();
-        let pairs = all().flat_map(|first| all().map(move |second| (first, second)));
-        let mut pairs = pairs.filter(|((a, ours), (b, theirs))| {
-            a < b
-                && !ours.is_disjoint(theirs)
-                && !self
-                    .paired
-                    .contains_key(&BTreeSet::from([a, b].map(|r| r.to_string())))
-        });
-        let ((a, _), (b, _)) = pairs.next()?;
-        Some(format!(
-            "Not raced: {} of routes that update the same table in separate tests, such \
-             as `{a}` with `{b}`. To race two requests, send both in one test.",
-            pluralize(pairs.count() as u64 + 1, "pair")
-        ))
-    }
-
     /// Notes that a tentative race has been skipped, and has no report.
     pub(super) fn withdraw(&mut self, race: &Race, reason: String) {
-        let routes = race.routes.iter().cloned().collect();
-        let pairing = self.paired.entry(routes).or_default();
-        pairing.withdrawn.push(reason);
-    }
-
-    /// Returns a remark on the routes whose races have all been withdrawn.
-    fn withdrawn(&self) -> Option<String> {
-        let all = self.paired.iter();
-        let mut pairs = all.filter(|(_, pairing)| pairing.withdrawn.len() == pairing.planned);
-        let (routes, pairing) = pairs.next()?;
-        // The order of the reasons depends on the speed of the threads.
-        let reason = pairing.withdrawn.iter().min()?;
-        Some(format!(
-            "Not raced: {} of routes that could not be sent together, such as `{}` with `{}`: {reason}",
-            pluralize(pairs.count() as u64 + 1, "pair"),
-            routes.first()?,
-            routes.last()?
-        ))
-    }
-
-    fn owns(&self, identity: &str) -> bool {
-        self.options
-            .shard
-            .is_none_or(|shard| shard.owns(xxh3_64(identity.as_bytes())))
-    }
-
-    /// Counts a pair of requests, and returns whether this shard races it. Unless the scan is thorough,
-    /// only `limit` pairs with one identity are raced.
-    fn admit(&mut self, requests: [&Arc<Captured>; 2], identity: &str, limit: usize) -> bool {
-        let is_own = self.owns(identity);
-        let count = self.pairs.entry(identity.to_owned()).or_default();
-        *count += 1;
-        if *count > limit && !self.options.is_thorough {
-            return false;
-        }
-        let routes = requests.map(|request| request.endpoint()).into();
-        self.paired.entry(routes).or_default().planned += 1;
-        is_own
+        self.withdrawn.push((race.clone(), reason));
     }
 
     /// Returns the races of a test that are not like an earlier one.
@@ -277,43 +189,33 @@ impl<'a> Planner<'a> {
         let options = self.options;
         let origin = test.origin;
         self.report.tests += 1;
-        self.report.requests += test.requests.len();
         let mut jobs = Vec::new();
-        let mut earlier = Vec::<Candidate>::new();
+        let mut values = Vec::new();
         for request in test.requests.into_iter().map(Arc::new) {
             let candidate = self.examine(request);
             let request = &candidate.request;
+            values.extend(rival::carried(&request.input, &request.route));
             let has_failed = !(100..400).contains(&request.status);
-            self.report.failed += usize::from(has_failed);
-            self.report.writing += usize::from(candidate.writes());
-            self.report.failed_writing += usize::from(has_failed && candidate.writes());
+            if request.is_call() {
+                self.report.calls += 1;
+            } else {
+                self.report.requests += 1;
+                self.report.failed += usize::from(has_failed);
+                self.report.writing += usize::from(candidate.writes());
+                self.report.failed_writing += usize::from(has_failed && candidate.writes());
+            }
             if is_named(&options.ignored_routes, request)
                 || !(options.only.is_empty() || is_named(&options.only, request))
             {
                 continue;
             }
-            if !candidate.is_page() {
+            if !candidate.is_page() && !request.is_call() {
                 *self.successes.entry(request.endpoint()).or_default() |= !has_failed;
             }
-            jobs.extend(self.against_itself(&origin, &candidate));
-            if request.replay.is_ok() {
-                let is_rival = |first: &&Candidate| first.may_race(&candidate, options.is_thorough);
-                let rivals = Vec::from_iter(earlier.iter().filter(is_rival));
-                for (at, first) in rivals.iter().enumerate().rev().take(WINDOW) {
-                    jobs.extend(self.pair(&origin, [first, &candidate], at + 1 < rivals.len()));
-                }
-                jobs.extend(self.with_other_tests(&origin, &candidate));
-                earlier.push(candidate);
-            }
+            jobs.extend(self.against_itself(&origin, &candidate, &values));
+            jobs.extend(self.pairs.add(&origin, candidate));
         }
-        for edit in earlier.into_iter().filter(Candidate::is_edit) {
-            let is_like = |old: &Candidate| {
-                old.shares_start(&edit) && old.request.endpoint() == edit.request.endpoint()
-            };
-            self.edits.retain(|(_, old)| !is_like(old));
-            self.edits.push((origin.clone(), Arc::new(edit)));
-        }
-        self.edits.drain(..self.edits.len().saturating_sub(WINDOW));
+        self.pairs.end_test();
         jobs
     }
 
@@ -347,7 +249,8 @@ impl<'a> Planner<'a> {
         candidate
     }
 
-    fn against_itself(&mut self, test: &Origin, candidate: &Candidate) -> Option<Job> {
+    /// `values` are those that the requests of the test have carried so far.
+    fn against_itself(&mut self, test: &Origin, candidate: &Candidate, values: &[String]) -> Option<Job> {
         let Candidate { request, usage } = Some(candidate).filter(|c| c.writes())?;
         let Ok(replay) = &request.replay else {
             let key = (request.endpoint(), request.statements.clone());
@@ -356,109 +259,35 @@ impl<'a> Planner<'a> {
             return None;
         };
         let identity = identity(request, usage);
-        let is_wanted = self.distinct.insert(identity.clone()) || self.options.is_thorough;
+        let is_wanted =
+            self.distinct.insert((identity.clone(), request.is_call())) || self.options.is_thorough;
         self.report.alike += usize::from(!is_wanted);
-        (is_wanted && self.owns(&identity)).then(|| Job {
-            race: race(test, &[request], &identity),
+        let job = owns(self.options, &identity).then(|| Job {
+            race: race(test, &[request], Opponent::Copy, &identity),
             requests: vec![Arc::clone(request)],
             state: Arc::clone(&replay.state),
             known_turns: vec![candidate.first_turn(0)],
             is_tentative: false,
-        })
+            swap: Swap::default(),
+        })?;
+        // Often only a later test configures a limit, which shows in nothing but a read or a setting.
+        let statements = request.statements.iter().map(String::as_str);
+        let outline = outline(statements, &replay.state.vocabulary);
+        let details = format!("{identity} {outline:?} {}", request.environment);
+        let is_new = self.probed.insert(xxh3_64(details.as_bytes())) || self.options.is_thorough;
+        if is_new && !usage.written.is_empty() {
+            self.probes.push(Probing {
+                job: job.clone(),
+                is_raced: is_wanted,
+                values: values.to_vec(),
+            });
+        }
+        is_wanted.then_some(job)
     }
 
-    /// Returns the races of an edit with those of earlier tests that have the same fixture, update the
-    /// same table, and have another route. Many suites send only one request in each test.
-    fn with_other_tests(&mut self, test: &Origin, second: &Candidate) -> Vec<Job> {
-        let mut jobs = Vec::new();
-        let (Ok(replay), true) = (&second.request.replay, second.is_edit()) else {
-            return jobs;
-        };
-        let updated = self.updated.entry(second.request.endpoint()).or_default();
-        updated.extend(second.usage.updated.iter().cloned());
-        for (other, first) in &self.edits.clone() {
-            let requests = [&first.request, &second.request];
-            let routes = BTreeSet::from(requests.map(|request| request.endpoint()));
-            let is_unrelated = first.usage.updated.is_disjoint(&second.usage.updated);
-            if routes.len() < 2 || is_unrelated || !first.shares_start(second) {
-                continue;
-            }
-            let writes = &first.usage.writes | &second.usage.writes;
-            let identity = format!("{routes:?} {writes:?}");
-            if self.admit(requests, &identity, 1) {
-                let mut both = test.clone();
-                both.name = format!("{} and {}", other.name, test.name);
-                both.command
-                    .extend(other.selector.iter().map(|s| format!(" {}", shell_word(s))));
-                let second_turn = KnownTurn {
-                    position: TurnPosition::First,
-                    ..second.first_turn(1)
-                };
-                jobs.push(Job {
-                    race: race(&both, &requests, &identity),
-                    requests: requests.map(Arc::clone).to_vec(),
-                    state: Arc::clone(&replay.state),
-                    known_turns: vec![first.first_turn(0), second_turn],
-                    is_tentative: true,
-                });
-            }
-        }
-        jobs
-    }
-
-    /// Returns the races of two requests, from the state before each. `has_gap` is whether a request
-    /// between them may have affected the second one.
-    fn pair(&mut self, test: &Origin, [first, second]: [&Candidate; 2], has_gap: bool) -> Vec<Job> {
-        let (Ok(before_first), Ok(before_second)) = (&first.request.replay, &second.request.replay)
-        else {
-            return Vec::new();
-        };
-        let is_thorough = self.options.is_thorough;
-        let conflicts = first.usage.conflicts(&second.usage);
-        let describe = |Candidate { request, usage }: &Candidate| {
-            let endpoint = request.endpoint();
-            let is_refused = request.status >= 400;
-            let written = &usage.written & &conflicts;
-            format!("{endpoint} {is_refused} {written:?}")
-        };
-        let requests = [&first.request, &second.request];
-        let has_one_route = requests[0].endpoint() == requests[1].endpoint();
-        let limit = if has_one_route { PAIRS_OF_ONE_ROUTE } else { 1 };
-        let has_succeeded = second.request.status < 400 && !second.usage.written.is_empty();
-        let may_depend = has_succeeded && !has_one_route && !is_thorough;
-        let next_turn = KnownTurn {
-            // It may use a result of the first, such as the link in a mail, and cannot precede that.
-            position: if may_depend {
-                TurnPosition::AsListedOrFirst
-            } else {
-                TurnPosition::AsListed
-            },
-            writes: false,
-            targets: Vec::new(),
-            ..second.first_turn(1)
-        };
-        let mut starts = vec![(before_first, vec![first.first_turn(0), next_turn])];
-        // From the later state, the first request has been done already.
-        if !before_first.state.is_same(&before_second.state)
-            && (first.overlaps(second) || is_thorough)
-        {
-            starts.push((before_second, vec![second.first_turn(1)]));
-        }
-        let mut jobs = Vec::new();
-        for (replay, known_turns) in starts {
-            let order = Vec::from_iter(known_turns.iter().map(|turn| turn.process));
-            let identity = format!("{} {} {order:?}", describe(first), describe(second));
-            if self.admit(requests, &identity, limit) {
-                jobs.push(Job {
-                    race: race(test, &requests, &identity),
-                    requests: requests.map(Arc::clone).to_vec(),
-                    state: Arc::clone(&replay.state),
-                    is_tentative: known_turns.len() > 1 && (has_gap || may_depend),
-                    known_turns,
-                });
-            }
-        }
-        jobs
+    /// Returns the probes of the tests that have been planned since the last call.
+    pub(super) fn take_probes(&mut self) -> Vec<Probing> {
+        std::mem::take(&mut self.probes)
     }
 }
 
@@ -472,21 +301,28 @@ pub(super) mod tests {
     pub(crate) const BUY: &str = "UPDATE seat SET owner = 1";
     const LOOK: &str = "SELECT * FROM seat";
 
+    pub(crate) fn state(rows: &str) -> Arc<State> {
+        let vocabulary = Vocabulary::of_tables(&["seat", "note"], &["owner"]);
+        Arc::new(State {
+            database: Dialect::Postgres,
+            schema: "".into(),
+            rows: rows.to_owned(),
+            large: Vec::new(),
+            read_at: std::time::SystemTime::now(),
+            delay: Default::default(),
+            fingerprint: xxh3_64(rows.as_bytes()),
+            vocabulary: Arc::new(vocabulary.ignoring("session")),
+        })
+    }
+
     /// Each request is a method, a route and a statement. It changes the rows if it writes.
     pub(crate) fn test(requests: &[(&str, &str, &str)]) -> Test {
         let mut rows = String::new();
         let captured = |&(method, route, sql): &(&str, &str, &str)| {
-            let state = Arc::new(State {
-                database: Dialect::Postgres,
-                schema: "".into(),
-                rows: rows.clone(),
-                large: Vec::new(),
-                read_at: std::time::SystemTime::now(),
-                delay: Default::default(),
-                fingerprint: xxh3_64(rows.as_bytes()),
-                vocabulary: Arc::new(Vocabulary::of_tables(&["seat", "note"], &["owner"])),
-            });
-            rows += if sql == LOOK { "" } else { sql };
+            let state = state(&rows);
+            if sql != LOOK {
+                rows += "INSERT INTO note (owner) VALUES (1);\n";
+            }
             let handler = Handler::Fork(PausedFork { socket: "".into() });
             Captured {
                 was_denied: false,
@@ -587,7 +423,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn edits_of_different_tests_are_paired_once_if_they_start_from_the_same_rows() {
+    fn requests_of_different_tests_are_paired_once_if_they_start_from_the_same_rows() {
         let options = ScanOptions::default();
         let mut planner = Planner::new(&options);
         let mut plan = |requests: &[_]| plan(&mut planner, test(requests));
@@ -602,6 +438,64 @@ pub(super) mod tests {
             note.contains("2 pairs") && note.contains("`POST /a` with `POST /c`"),
             "{note}"
         );
+    }
+
+    #[test]
+    fn requests_of_different_tests_are_paired_if_one_inserts_what_the_other_reads() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let ship = "SELECT * FROM note; INSERT INTO seat VALUES (1)";
+        let refund = "SELECT * FROM seat; INSERT INTO note VALUES (1)";
+        planner.plan(test(&[("POST", "/ship", ship)]));
+        // Tests that repeat a request from ever new rows do not displace it.
+        for number in 0..100 {
+            let mut other = test(&[("POST", "/buy", BUY)]);
+            let rows = format!("INSERT INTO seat (owner) VALUES ({number});");
+            other.requests[0].replay.as_mut().unwrap().state = state(&rows);
+            planner.plan(other);
+        }
+        let jobs = planner.plan(test(&[("POST", "/refund", refund)]));
+        let race = &jobs.last().unwrap().race;
+        assert_eq!(race.routes, ["POST /ship", "POST /refund"]);
+        assert_eq!(race.basis.opponent, Opponent::OtherTest);
+    }
+
+    #[test]
+    fn there_are_no_more_pairs_from_different_tests_than_requests() {
+        for (is_thorough, expected) in [(false, 5), (true, 10)] {
+            let options = ScanOptions {
+                is_thorough,
+                ..ScanOptions::default()
+            };
+            let mut planner = Planner::new(&options);
+            let routes = ["/a", "/b", "/c", "/d", "/e"];
+            let jobs = routes.map(|route| planner.plan(test(&[("POST", route, BUY)])).len());
+            assert_eq!(jobs.iter().sum::<usize>(), routes.len() + expected);
+            let notes = planner.report().notes.concat();
+            assert_eq!(
+                notes.contains("save time: 5 pairs"),
+                !is_thorough,
+                "{notes}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_request_is_new_if_it_reads_what_it_writes_in_another_way() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let reads = [
+            ("SELECT 1", 1),
+            ("SELECT * FROM note", 1),
+            ("SELECT * FROM seat", 2),
+            ("SELECT owner FROM seat WHERE owner = 1", 3),
+            ("SELECT * FROM seat WHERE owner = 2", 3),
+            ("SELECT * FROM seat WHERE owner = 2 FOR UPDATE", 4),
+        ];
+        for (read, distinct) in reads {
+            planner.plan(test(&[("POST", "/buy", &format!("{read}; {BUY}"))]));
+            assert_eq!(planner.report().distinct, distinct, "{read}");
+        }
     }
 
     #[test]

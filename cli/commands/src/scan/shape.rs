@@ -44,6 +44,24 @@ impl Vocabulary {
         self.dialect
     }
 
+    /// Returns whether races compare no column of a table, as with that of the sessions.
+    pub(super) fn ignores_table(&self, table: &str) -> bool {
+        self.tables.get(table).is_some_and(BTreeSet::is_empty)
+    }
+
+    /// Returns whether a table is known, and races do not compare this column of it.
+    pub(super) fn ignores_column(&self, table: &str, column: &str) -> bool {
+        let compared = self.tables.get(table);
+        compared.is_some_and(|compared| !compared.contains(column))
+    }
+
+    /// Adds a table of which no column is compared.
+    #[cfg(test)]
+    pub(super) fn ignoring(mut self, table: &str) -> Vocabulary {
+        self.tables.insert(table.to_owned(), BTreeSet::new());
+        self
+    }
+
     /// Returns a vocabulary without routines, in which all tables have the same columns.
     pub(super) fn of_tables(tables: &[&str], columns: &[&str]) -> Vocabulary {
         let columns = BTreeSet::from_iter(columns.iter().map(|&column| column.to_owned()));
@@ -70,8 +88,18 @@ pub(super) fn names(sql: &str, dialect: Dialect) -> impl Iterator<Item = String>
 /// The verbs, tables and columns of a statement. It has no constants and no lengths of lists.
 pub(super) type Shape = BTreeSet<String>;
 
+/// Returns the tables and columns that each statement names, without regard to order and repetition.
+pub(super) fn outline<'a>(
+    statements: impl IntoIterator<Item = &'a str>,
+    known: &Vocabulary,
+) -> BTreeSet<Shape> {
+    let is_known = |name: &String| known.tables.contains_key(name) || known.columns.contains(name);
+    let shape = |sql| names(sql, known.dialect).filter(is_known).collect();
+    statements.into_iter().map(shape).collect()
+}
+
 /// The reads and writes of a request in its test.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Usage {
     /// The shapes of the statements that write.
     pub(super) writes: BTreeSet<Shape>,
@@ -79,8 +107,8 @@ pub(super) struct Usage {
     pub(super) written: BTreeSet<String>,
     /// Those of them that a statement has named as its target.
     pub(super) targets: BTreeSet<String>,
-    /// Those of them that it has written with `UPDATE`.
-    pub(super) updated: BTreeSet<String>,
+    /// The shapes of the queries that read one of them.
+    pub(super) checks: BTreeSet<Shape>,
     /// The tables that it has read or written.
     pub(super) touched: BTreeSet<String>,
 }
@@ -138,14 +166,17 @@ impl Usage {
                 }
             }
             usage.touched.extend(names().filter(is_table).cloned());
+            let is_known = |name: &&String| is_table(name) || known.columns.contains(*name);
             if shape.is_empty() {
+                // The rows that it finds matter, and not the columns that it returns.
+                let search = names().skip_while(|name| *name != "from");
+                let mut query = Shape::from_iter(search.filter(is_known).cloned());
+                query.extend(statement.locking_clause().map(|_| "for update".to_owned()));
+                usage.checks.insert(query);
                 continue;
             }
-            let is_known = |name: &&String| is_table(name) || known.columns.contains(*name);
             shape.extend(names().filter(is_known).cloned());
             if !is_bookkeeping(&shape) {
-                let updated = written.iter().filter(|_| shape.contains("update"));
-                usage.updated.extend(updated.copied().cloned());
                 usage.written.extend(written.into_iter().cloned());
             }
             usage.writes.insert(shape);
@@ -154,13 +185,22 @@ impl Usage {
             .written
             .retain(|table| !known.tables[table].is_empty());
         usage.targets.retain(|table| usage.written.contains(table));
+        usage
+            .checks
+            .retain(|query| !query.is_disjoint(&usage.written));
         usage.touched.extend(usage.written.iter().cloned());
         usage
     }
 
-    /// Returns the tables that one of two requests writes and the other uses.
-    pub(super) fn conflicts(&self, other: &Usage) -> BTreeSet<String> {
-        &(&self.written & &other.touched) | &(&other.written & &self.touched)
+    /// Returns whether it writes a table that the other request uses.
+    pub(super) fn affects(&self, other: &Usage) -> bool {
+        !self.written.is_disjoint(&other.touched)
+    }
+
+    /// Returns whether one of its statements both inserts rows and names a table.
+    pub(super) fn inserts_into(&self, table: &str) -> bool {
+        let mut writes = self.writes.iter();
+        writes.any(|shape| shape.contains("insert") && shape.contains(table))
     }
 }
 
@@ -169,8 +209,8 @@ mod tests {
     use super::*;
 
     fn usage(sql: &str) -> Usage {
-        let mut known = Vocabulary::of_tables(&["account", "entry"], &["id", "balance"]);
-        known.tables.insert("session".to_owned(), BTreeSet::new());
+        let known = Vocabulary::of_tables(&["account", "entry"], &["id", "balance"]);
+        let mut known = known.ignoring("session");
         known.routines.insert("settle".to_owned());
         Usage::of(&[sql.to_owned()], &known, |_| false)
     }

@@ -49,6 +49,15 @@ impl State {
         self.vocabulary.dialect() == Dialect::Sqlite
     }
 
+    /// Returns the state after a script, which runs like that of the rows.
+    pub(super) fn with_changes(&self, script: &str) -> State {
+        State {
+            rows: format!("{}\n{script}", self.rows),
+            fingerprint: xxh3_64_with_seed(script.as_bytes(), self.fingerprint),
+            ..self.clone()
+        }
+    }
+
     /// Returns the tables that `rows` leaves empty.
     pub(crate) fn lazy_tables(&self) -> Vec<Arc<LazyTable>> {
         let lazy = |large: &Arc<LargeTable>| {
@@ -74,7 +83,7 @@ pub(super) struct LargeTable {
     version: u64,
     script: Arc<str>,
     /// A hash of the script.
-    fingerprint: u64,
+    pub(super) fingerprint: u64,
 }
 
 impl LargeTable {

@@ -1,0 +1,400 @@
+//! Selects the races between two different requests.
+//!
+//! Two requests race if one writes a table that the other uses, and there are rows from which both can
+//! start: those before either request if one test has sent both, and otherwise rows that both tests have had.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_oracle::{KnownTurn, TurnPosition};
+use rowlock_program::shell_word;
+use rowlock_reports::layout::pluralize;
+use rowlock_reports::scan::{Opponent, Race};
+
+use super::super::ScanOptions;
+use super::super::capture::Origin;
+use super::super::race::Job;
+use super::super::shape::Usage;
+use super::super::state::State;
+use super::{Candidate, identity, owns, race, start};
+
+/// The number of earlier requests of its test with which a request is paired, at most.
+const WINDOW: usize = 8;
+
+/// The number of pairs of one test that are raced if they are alike and both of their requests have the
+/// same route. Such pairs differ in their arguments, as two transfers in opposite directions do.
+const PAIRS_OF_ONE_ROUTE: usize = 3;
+
+/// The number of requests that are kept for later tests, at most. Each may hold a paused process.
+const KEPT_MAX: usize = 32;
+
+/// The endpoints of a pair. There is only one if both requests have the same.
+type Routes = BTreeSet<String>;
+
+/// The rows from which a pair starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Start {
+    BeforeFirst,
+    BeforeSecond,
+    /// Those that each request had in its own test.
+    Shared,
+}
+
+/// What a pair shares with those that are like it: a description of each request, and its start.
+type Kind = ([String; 2], Start);
+
+/// A request that has changed rows, as a later test may pair it.
+#[derive(Debug)]
+struct Kept {
+    test: Origin,
+    identity: String,
+    /// The [fingerprint](start::fingerprint) of the rows before it.
+    rows: u64,
+    candidate: Arc<Candidate>,
+}
+
+/// Remembers which pairs have been raced, and the requests that later tests may pair.
+#[derive(Debug)]
+pub(super) struct Pairs<'a> {
+    options: &'a ScanOptions,
+    /// The requests of the current test.
+    current: Vec<Arc<Candidate>>,
+    /// Those of them that will be kept.
+    fresh: Vec<Kept>,
+    /// The requests of earlier tests, the latest last.
+    kept: Vec<Kept>,
+    /// The identities of all requests that have been kept.
+    identities: BTreeSet<String>,
+    /// What the latest such action on each route has read and written.
+    actions: BTreeMap<String, Usage>,
+    /// The number of races of each kind, in all shards.
+    planned: BTreeMap<Routes, BTreeMap<Kind, usize>>,
+    /// The number of those whose requests come from separate tests.
+    across_tests: usize,
+    /// The pairs from separate tests that were left out to save time.
+    left_out: BTreeSet<(Routes, Kind)>,
+}
+
+impl Candidate {
+    fn routes(&self, other: &Candidate) -> Routes {
+        Routes::from([self.request.endpoint(), other.request.endpoint()])
+    }
+
+    /// Returns whether it has succeeded, and has written a table that is compared.
+    fn has_changed_rows(&self) -> bool {
+        self.request.status < 400 && !self.usage.written.is_empty()
+    }
+
+    /// Returns whether both write a common table that is compared.
+    fn overlaps(&self, other: &Candidate) -> bool {
+        !self.usage.written.is_disjoint(&other.usage.written)
+    }
+
+    /// Returns whether a race with another request is worth its time. Most pages read tables that some
+    /// request writes, but change nothing because of what they read.
+    fn may_race(&self, other: &Candidate, is_thorough: bool) -> bool {
+        // One that has written nothing may have been refused because of the other, unless that is a
+        // call, which has more likely prepared the test.
+        let has_call = self.request.is_call() || other.request.is_call();
+        let is_action = |each: &Candidate| {
+            let is_refused = each.request.status >= 400 && !has_call;
+            !each.is_page() && (!each.usage.written.is_empty() || is_refused)
+        };
+        (self.usage.affects(&other.usage) || other.usage.affects(&self.usage))
+            && self.request.environment == other.request.environment
+            && (is_thorough
+                || self.request.endpoint() == other.request.endpoint()
+                || self.overlaps(other) && !(self.is_page() && other.is_page())
+                || is_action(self) && is_action(other))
+    }
+
+    /// Describes its part in a race with another request.
+    fn describe(&self, other: &Candidate) -> String {
+        let is_refused = self.request.status >= 400;
+        let written = &self.usage.written & &other.usage.touched;
+        format!("{} {is_refused} {written:?}", self.request.endpoint())
+    }
+
+    /// Returns the rows before it, with the sessions that another request needs.
+    fn state_for(&self, other: &Candidate) -> Option<Arc<State>> {
+        let own = &self.request.replay.as_ref().ok()?.state;
+        let theirs = &other.request.replay.as_ref().ok()?.state;
+        // A row that one of the two creates must not be there beforehand.
+        let is_needed = |table: &str| {
+            other.usage.touched.contains(table)
+                && !self.usage.inserts_into(table)
+                && !other.usage.inserts_into(table)
+        };
+        Some(start::with_sessions(own, theirs, is_needed))
+    }
+}
+
+/// A race that has not been counted yet.
+struct Proposal<'a> {
+    test: Origin,
+    requests: [&'a Candidate; 2],
+    start: Start,
+    known_turns: Vec<KnownTurn>,
+    is_tentative: bool,
+}
+
+impl<'a> Pairs<'a> {
+    pub(super) fn new(options: &'a ScanOptions) -> Pairs<'a> {
+        Pairs {
+            options,
+            current: Vec::new(),
+            fresh: Vec::new(),
+            kept: Vec::new(),
+            identities: BTreeSet::new(),
+            actions: BTreeMap::new(),
+            planned: BTreeMap::new(),
+            across_tests: 0,
+            left_out: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the races of a request with earlier ones, except those that are like an earlier race.
+    pub(super) fn add(&mut self, test: &Origin, candidate: Candidate) -> Vec<Job> {
+        let candidate = Arc::new(candidate);
+        let Ok(replay) = &candidate.request.replay else {
+            return Vec::new();
+        };
+        let mut jobs = self.within_test(test, &candidate);
+        // Had it been refused, it would also be refused beside a request of another test.
+        if candidate.has_changed_rows() {
+            let own = Kept {
+                test: test.clone(),
+                identity: identity(&candidate.request, &candidate.usage),
+                rows: start::fingerprint(&replay.state),
+                candidate: Arc::clone(&candidate),
+            };
+            self.identities.insert(own.identity.clone());
+            if !candidate.is_page() && !candidate.request.is_call() {
+                let usage = candidate.usage.clone();
+                self.actions.insert(candidate.request.endpoint(), usage);
+            }
+            jobs.extend(self.with_other_tests(&own));
+            self.fresh.push(own);
+        }
+        self.current.push(candidate);
+        jobs
+    }
+
+    /// Ends a test. Of the requests that are too many to keep, those that are like a later one go first.
+    pub(super) fn end_test(&mut self) {
+        self.current.clear();
+        for new in self.fresh.drain(..) {
+            self.kept.retain(|old| {
+                (&old.identity, old.rows) != (&new.identity, new.rows)
+                    || old.candidate.request.environment != new.candidate.request.environment
+            });
+            self.kept.push(new);
+        }
+        while self.kept.len() > KEPT_MAX {
+            let is_repeated = |at: &usize| {
+                let mut later = self.kept[at + 1..].iter();
+                later.any(|other| other.identity == self.kept[*at].identity)
+            };
+            let oldest = (0..self.kept.len()).find(is_repeated).unwrap_or(0);
+            self.kept.remove(oldest);
+        }
+    }
+
+    fn within_test(&mut self, test: &Origin, second: &Candidate) -> Vec<Job> {
+        let is_thorough = self.options.is_thorough;
+        let earlier = self.current.iter();
+        let partners = earlier.filter(|first| first.may_race(second, is_thorough));
+        let partners = Vec::from_iter(partners.cloned());
+        let mut jobs = Vec::new();
+        for (distance, first) in partners.iter().rev().take(WINDOW).enumerate() {
+            let has_one_route = first.routes(second).len() == 1;
+            let limit = if has_one_route { PAIRS_OF_ONE_ROUTE } else { 1 };
+            // It may use a result of the first, such as the link in a mail, and cannot precede that.
+            let may_depend = second.has_changed_rows() && !has_one_route && !is_thorough;
+            let next_turn = KnownTurn {
+                position: if may_depend {
+                    TurnPosition::AsListedOrFirst
+                } else {
+                    TurnPosition::AsListed
+                },
+                writes: false,
+                targets: Vec::new(),
+                ..second.first_turn(1)
+            };
+            let from_first = Proposal {
+                test: test.clone(),
+                requests: [first, second],
+                start: Start::BeforeFirst,
+                known_turns: vec![first.first_turn(0), next_turn],
+                // A request between the two may have affected the second.
+                is_tentative: distance > 0 || may_depend,
+            };
+            jobs.extend(self.admit(from_first, limit));
+            let has_one_state = matches!((&first.request.replay, &second.request.replay),
+                (Ok(earlier), Ok(later)) if earlier.state.is_same(&later.state));
+            // From the later state, the first request has been done already.
+            if !has_one_state && (first.overlaps(second) || is_thorough) {
+                let from_second = Proposal {
+                    test: test.clone(),
+                    requests: [first, second],
+                    start: Start::BeforeSecond,
+                    known_turns: vec![second.first_turn(1)],
+                    is_tentative: false,
+                };
+                jobs.extend(self.admit(from_second, limit));
+            }
+        }
+        jobs
+    }
+
+    /// Returns the races of a request with those of earlier tests. Their number could grow with the square
+    /// of the routes, so a scan that is not thorough has at most one for each distinct request.
+    fn with_other_tests(&mut self, own: &Kept) -> Vec<Job> {
+        let is_thorough = self.options.is_thorough;
+        let second = &*own.candidate;
+        let partners = self.kept.iter().rev().filter(|other| {
+            other.rows == own.rows
+                && (other.identity != own.identity || is_thorough)
+                && other.candidate.may_race(second, is_thorough)
+        });
+        let partners = partners.map(|other| (other.test.clone(), Arc::clone(&other.candidate)));
+        let mut partners = Vec::from_iter(partners);
+        // Most races need each request to invalidate a read of the other.
+        partners.sort_by_key(|(_, first)| {
+            !(first.usage.affects(&second.usage) && second.usage.affects(&first.usage))
+        });
+        let mut jobs = Vec::new();
+        for (other, first) in &partners {
+            let routes = first.routes(second);
+            let parts = [first.describe(second), second.describe(first)];
+            let is_alike = |(others, start): &Kind| {
+                *start != Start::BeforeSecond
+                    && BTreeSet::from_iter(others) == BTreeSet::from_iter(&parts)
+            };
+            let mut kinds = self
+                .planned
+                .get(&routes)
+                .into_iter()
+                .flat_map(BTreeMap::keys);
+            if !is_thorough && kinds.any(is_alike) {
+                continue;
+            }
+            let mut sorted = parts;
+            sorted.sort();
+            let key = (routes, (sorted, Start::Shared));
+            if !is_thorough && self.across_tests >= self.identities.len() {
+                self.left_out.insert(key);
+                continue;
+            }
+            self.left_out.remove(&key);
+            self.across_tests += 1;
+            let mut test = own.test.clone();
+            test.name = format!("{} and {}", other.name, test.name);
+            let selector = other.selector.iter();
+            test.command
+                .extend(selector.map(|selector| format!(" {}", shell_word(selector))));
+            let second_turn = KnownTurn {
+                position: TurnPosition::First,
+                ..second.first_turn(1)
+            };
+            let proposal = Proposal {
+                test,
+                requests: [first, second],
+                start: Start::Shared,
+                known_turns: vec![first.first_turn(0), second_turn],
+                is_tentative: true,
+            };
+            jobs.extend(self.admit(proposal, 1));
+        }
+        jobs
+    }
+
+    /// Counts a race, and returns it if it belongs to this shard. Unless the scan is thorough, only `limit`
+    /// races of one kind are run.
+    fn admit(&mut self, proposal: Proposal<'_>, limit: usize) -> Option<Job> {
+        let [first, second] = proposal.requests;
+        let parts = [first.describe(second), second.describe(first)];
+        let kind = (parts, proposal.start);
+        let identity = format!("{kind:?}");
+        let kinds = self.planned.entry(first.routes(second)).or_default();
+        let count = kinds.entry(kind).or_default();
+        if *count >= limit && !self.options.is_thorough {
+            return None;
+        }
+        *count += 1;
+        if !owns(self.options, &identity) {
+            return None;
+        }
+        let (state, opponent) = match proposal.start {
+            Start::BeforeFirst => (first.state_for(second)?, Opponent::SameTest),
+            Start::BeforeSecond => (second.state_for(first)?, Opponent::SameTest),
+            Start::Shared => (second.state_for(first)?, Opponent::OtherTest),
+        };
+        let requests = [&first.request, &second.request];
+        Some(Job {
+            race: race(&proposal.test, &requests, opponent, &identity),
+            requests: requests.map(Arc::clone).to_vec(),
+            state,
+            known_turns: proposal.known_turns,
+            is_tentative: proposal.is_tentative,
+            swap: Default::default(),
+        })
+    }
+
+    /// Returns the remarks on the pairs that have not been raced. `withdrawn` has the tentative races that
+    /// were skipped, each with its reason.
+    pub(super) fn notes(&self, withdrawn: &[(Race, String)]) -> Vec<String> {
+        let left_out = (!self.left_out.is_empty()).then(|| {
+            format!(
+                "Left out to save time: {} from separate tests (see --thorough, or \
+                 --rowlock-thorough).",
+                pluralize(self.left_out.len() as u64, "pair")
+            )
+        });
+        let notes = [self.apart(), left_out, self.failed(withdrawn)];
+        notes.into_iter().flatten().collect()
+    }
+
+    /// Returns a remark on the routes that could invalidate each other's reads, but have had no common start.
+    fn apart(&self) -> Option<String> {
+        let all = || self.actions.iter();
+        let pairs = all().flat_map(|first| all().map(move |second| (first, second)));
+        let mut pairs = pairs.filter(|((a, ours), (b, theirs))| {
+            let routes = || Routes::from([a, b].map(|route| route.to_string()));
+            a < b
+                && ours.affects(theirs)
+                && theirs.affects(ours)
+                && !self.planned.contains_key(&routes())
+                && !self.left_out.iter().any(|(own, _)| *own == routes())
+        });
+        let ((a, _), (b, _)) = pairs.next()?;
+        Some(format!(
+            "Not raced: {} of routes that write what the other uses, such as `{a}` with `{b}`, \
+             because their tests differ in their rows or settings, or are far apart. A test that \
+             sends both makes them race.",
+            pluralize(pairs.count() as u64 + 1, "pair")
+        ))
+    }
+
+    /// Returns a remark on the routes whose races have all been withdrawn.
+    fn failed(&self, withdrawn: &[(Race, String)]) -> Option<String> {
+        let mut reasons: BTreeMap<Routes, Vec<&String>> = BTreeMap::new();
+        for (race, reason) in withdrawn.iter().filter(|(race, _)| race.routes.len() > 1) {
+            let routes = race.routes.iter().cloned().collect();
+            reasons.entry(routes).or_default().push(reason);
+        }
+        let mut pairs = reasons.iter().filter(|(routes, reasons)| {
+            let kinds = self.planned.get(*routes).into_iter();
+            kinds.flat_map(BTreeMap::values).sum::<usize>() == reasons.len()
+        });
+        let (routes, reasons) = pairs.next()?;
+        // The order of the reasons depends on the speed of the threads.
+        let reason = reasons.iter().min()?;
+        Some(format!(
+            "Not raced: {} of routes that could not be sent together, such as `{}` with `{}`: {reason}",
+            pluralize(pairs.count() as u64 + 1, "pair"),
+            routes.first()?,
+            routes.last()?
+        ))
+    }
+}
