@@ -10,6 +10,7 @@ mod differences;
 mod explore;
 mod lazy;
 mod outcome;
+mod probe;
 mod reduction;
 mod requests;
 mod serializable;
@@ -33,11 +34,12 @@ use rowlock_scenarios::Case;
 
 use crate::proxy::database::Database;
 use crate::proxy::warm::WarmServers;
-use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError};
+use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError, Swap};
 pub use confirm::ConfirmationRun;
 use confirm::Counterexample;
 pub use explore::Precedent;
 pub use lazy::LazyTable;
+pub use probe::{Layout, Layouts, Probe, ProbedTurn};
 pub use transcript::{RecordingOptions, Transcript};
 pub use warm::{RecordedRequest, Recording, ServerCommand, ServerProfile, TimeSlice};
 
@@ -85,6 +87,8 @@ pub struct Survey {
     pub cache: &'static str,
     /// Set if the processes are two instances of one command, which then keep running after the search.
     pub command: Option<ServerCommand>,
+    /// The values that the database sees in place of those of each process, as far as they have any.
+    pub swaps: Vec<Swap>,
 }
 
 /// A change to the case of the last [search](Proxy::explore), in order to try a fix.
@@ -162,6 +166,25 @@ pub struct Learned {
     /// Why every run has had new processes, if they are those of a [command](Survey::command). It
     /// completes a sentence that begins with "the server".
     pub cold_reason: Option<String>,
+}
+
+/// Discards the setup of the last search, unless one with these options starts from it too.
+fn forget_other_setup(
+    database: &mut Database,
+    case: &Case,
+    options: &SearchOptions<'_>,
+) -> Result<(), ProxyError> {
+    let keeps_setup = match (options.survey, &case.setup) {
+        (Some(_), Some(setup)) => database.setup.as_ref() == Some(&setup.text),
+        (Some(_), None) => false,
+        (None, _) => options.trial.is_some(),
+    };
+    if !keeps_setup {
+        database.forget_setup()?;
+        // They may have read the old schema.
+        *database.servers.get_mut() = WarmServers::default();
+    }
+    Ok(())
 }
 
 impl Proxy {
@@ -252,16 +275,7 @@ impl Proxy {
     ) -> Result<(Exploration, Learned), ProxyError> {
         let added = options.trial.as_ref().and_then(|trial| trial.setup);
         self.database.with_added_setup(added, |database| {
-            let keeps_setup = match (options.survey, &case.setup) {
-                (Some(_), Some(setup)) => database.setup.as_ref() == Some(&setup.text),
-                (Some(_), None) => false,
-                (None, _) => options.trial.is_some(),
-            };
-            if !keeps_setup {
-                database.forget_setup()?;
-                // They may have read the old schema.
-                *database.servers.get_mut() = WarmServers::default();
-            }
+            forget_other_setup(database, case, options)?;
             let Some(survey) = options.survey else {
                 return explore::explore(database, case, options, None, on_run);
             };
@@ -271,6 +285,32 @@ impl Proxy {
             };
             lazy::with_rows(database, &survey.rows, &survey.lazy_tables, search)
         })
+    }
+
+    /// Sends the requests of a [survey](SearchOptions::survey) one after another. `order` has the indexes
+    /// of their processes, each at most once. If it is empty, this only loads the rows.
+    ///
+    /// # Errors
+    /// [`ProxyError::Invalid`] includes rows that cannot be loaded. A limit, an interrupt or a request that
+    /// does not end is reported as unsupported.
+    pub fn probe(
+        &mut self,
+        case: &Case,
+        options: &SearchOptions<'_>,
+        order: &[usize],
+    ) -> Result<Probe, ProxyError> {
+        forget_other_setup(&mut self.database, case, options)?;
+        probe::probe(&mut self.database, case, options, order).map_err(Halt::into_error)
+    }
+
+    /// Returns the layouts of the tables that the last run has used.
+    ///
+    /// # Errors
+    /// Fails if the server cannot be used.
+    pub fn layouts(&self) -> Result<Layouts, ProxyError> {
+        let columns = self.query(probe::columns_query(&self.database));
+        let columns = columns.map_err(|error| ProxyError::Server(error.to_string()))?;
+        Ok(probe::layouts(&columns))
     }
 
     /// Returns the outcomes of the processes when they run one after another, and their errors. `case`

@@ -53,7 +53,7 @@ fn times_in(text: &str, origin_micros: i64) -> Vec<i64> {
 }
 
 impl Delay {
-    fn of(job: &Job) -> Delay {
+    pub(super) fn of(job: &Job) -> Delay {
         let origin = job.state.read_at;
         let requests = job.requests.iter();
         let texts = requests.flat_map(|request| request.statements.iter().chain([&request.input]));
@@ -93,6 +93,20 @@ impl Delay {
             moved.unwrap_or_else(|| found[0].to_owned())
         };
         LONG_NUMBER.replace_all(&script, replace).into()
+    }
+
+    /// Moves the times in a script back, so that it can be added to the rows as they were recorded.
+    pub(super) fn undo(&self, script: &Arc<str>) -> Arc<str> {
+        let back = Delay {
+            seconds: -self.seconds,
+            ..self.clone()
+        };
+        back.apply(script)
+    }
+
+    /// Returns the time to which the rows move, in microseconds since 1970-01-01 UTC.
+    pub(super) fn now_micros(&self) -> i64 {
+        self.origin_micros + self.seconds * SECOND
     }
 
     fn move_number(&self, found: &Captures<'_>) -> Option<String> {
@@ -161,7 +175,7 @@ fn may_blame_rows(report: &RaceReport) -> bool {
 }
 
 impl State {
-    fn delayed(&self, delay: Delay) -> State {
+    pub(super) fn delayed(&self, delay: Delay) -> State {
         State {
             rows: delay.apply(&self.rows.as_str().into()).to_string(),
             delay,

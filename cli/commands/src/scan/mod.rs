@@ -2,23 +2,28 @@
 //!
 //! A recorder observes each request together with the rows before it: [`capture`] for a plugin of a test
 //! runner, and [`record`] for HTTP traffic. Each distinct request that writes then races against a copy
-//! of itself, and against the requests of its test that use a common table. `docs/how-to/scan.md` describes
+//! of itself, and against other requests that use a table which it writes. `docs/how-to/scan.md` describes
 //! this for users.
 
 mod aging;
 mod capture;
+mod changes;
 mod dump;
 mod extensions;
 mod fitting;
+mod limit;
 mod plan;
+mod probe;
 mod protocol;
 mod queue;
 mod race;
 mod record;
+mod rival;
 mod shape;
 mod state;
 mod tables;
 mod warm;
+mod withdrawal;
 
 use std::time::Duration;
 

@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::redact;
 use rowlock_program::Scanning;
+use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{
     Cost, Coverage, FindingKind, Identity, Race, RaceReport, Reason, ScanReport, Sighting,
 };
 
 use super::capture::{Handler, Test};
 use super::plan::Planner;
+use super::probe::{Claims, FOLLOW_UPS_MAX, Prober, Probing, follow_ups};
 use super::race::{Effort, Job, Racer};
 use super::state::States;
 use super::{ScanObserver, ScanOptions, ScanProgress};
@@ -21,6 +23,9 @@ use crate::{Threads, supervise};
 
 /// The number of races that hold a process while they wait for the rest of the budget, at most.
 const MAX_DEFERRED: usize = 200;
+
+/// The same number for the probes and the other races that come after those.
+const MAX_EXTRAS: usize = 100;
 
 /// The interval at which the progress is reported while nothing changes.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,16 +52,31 @@ pub(crate) struct Scan<'a> {
     progress: &'a dyn ScanObserver,
     workers: usize,
     planner: Mutex<Planner<'a>>,
+    claims: Claims,
     queue: Mutex<Queue>,
     changed: Condvar,
 }
 
-/// The races, each of which is known by its position in the order of planning.
+/// What a worker does next.
+enum Work {
+    Race(usize, Job, Effort),
+    Probe {
+        at: usize,
+        probing: Probing,
+        /// Whether it has waited for the end of the plain races, as those that it leads to must.
+        is_late: bool,
+    },
+}
+
+/// The races and the probes, each of which is known by its position in the order of planning. The positions
+/// after that of a probe are kept for the races that it leads to.
 #[derive(Default)]
 struct Queue {
     /// The time for which races may run.
     budget: Option<Duration>,
+    /// The number of races and probes.
     planned: usize,
+    next_position: usize,
     waiting: VecDeque<(usize, Job)>,
     running: BTreeSet<usize>,
     /// The races that have made way for those that were waiting, before they had their cheapest orders.
@@ -64,16 +84,26 @@ struct Queue {
     /// The races that get the rest of a budget once every request has had its cheapest orders: those that
     /// have had only those, and the pairs.
     deferred: VecDeque<(usize, Job)>,
+    /// The races that are not plain, which get what those leave of a budget.
+    extras: VecDeque<(usize, Job)>,
+    /// The probes that take their turns among the waiting races.
+    probes: VecDeque<(usize, Probing)>,
+    /// The probes that get what all races leave of a budget.
+    late_probes: VecDeque<(usize, Probing)>,
+    /// The number of probes for which the budget has had no time or no room.
+    unprobed: usize,
     reports: BTreeMap<usize, RaceReport>,
     /// The tentative races that were skipped, each with its reason. They have no reports.
     withdrawn: Vec<(Race, String)>,
     /// The worst kind of each finding for which fixes were tried, and the first race that has done so.
-    fixers: BTreeMap<Identity, (FindingKind, usize)>,
+    /// The races against a rival count apart, since their sighting may be shown although it is not the worst.
+    fixers: BTreeMap<(Identity, bool), (FindingKind, usize)>,
     /// The findings that the observer has been told of, each with the races that have shown it.
     announced: BTreeMap<Identity, BTreeSet<usize>>,
     /// The sightings that each running race has confirmed so far.
     provisional: BTreeMap<usize, RaceReport>,
     cost: Cost,
+    runs_by_basis: BTreeMap<&'static str, u64>,
     /// The number of tests that were not recorded.
     unrecorded: usize,
     /// When the first test ended, and the share of the tests that had ended then.
@@ -104,9 +134,25 @@ impl Queue {
         self.budget.map(|all| all.saturating_sub(self.spent))
     }
 
+    /// Returns the number of races and probes that can start while the tests go on.
+    fn urgent(&self) -> usize {
+        self.waiting.len() + self.probes.len()
+    }
+
+    /// Returns the number of those that wait for the end of the tests.
+    fn later(&self) -> usize {
+        self.postponed.len() + self.deferred.len() + self.extras.len() + self.late_probes.len()
+    }
+
+    /// Counts a race or a probe, and returns the first of the positions that it gets.
+    fn reserve(&mut self, positions: usize) -> usize {
+        self.planned += 1;
+        self.next_position += positions;
+        self.next_position - positions
+    }
+
     fn progress(&mut self, workers: usize) -> ScanProgress {
-        let left =
-            self.waiting.len() + self.running.len() + self.postponed.len() + self.deferred.len();
+        let left = self.urgent() + self.running.len() + self.later();
         let (count, time) = self.finished;
         let rounds = left.div_ceil(workers) as u32;
         let races_time = time.checked_div(count).map(|mean| mean * rounds);
@@ -131,20 +177,72 @@ impl Queue {
     }
 
     /// Adds a race. With a budget, a pair waits until every request has been raced against itself,
-    /// unless its test cannot go on before it is over.
+    /// and a race that is not plain until the pairs are over, unless its test cannot go on before it is.
     fn push(&mut self, job: Job, pace: Pace) {
-        let at = self.planned;
-        self.planned += 1;
+        let at = self.reserve(1);
+        let is_plain = job.race.basis.is_plain();
+        let is_first = is_plain && job.requests.len() == 1;
         if self.failure.is_some() {
             self.store(at, RaceReport::skipped(job.race, Reason::Interrupted));
-        } else if self.budget.is_none() || job.requests.len() == 1 || pace == Pace::Now {
+        } else if self.budget.is_none() || is_first || pace == Pace::Now {
             self.waiting.push_back((at, job));
-        } else if self.has_room_for(&job) {
+        } else if is_plain && self.has_room_for(&job) {
             self.deferred.push_back((at, job));
+        } else if !is_plain && self.has_room_for_extra(&job) {
+            self.extras.push_back((at, job));
         } else {
             let report = RaceReport::skipped(job.race, Reason::CrowdedOut);
             self.reports.insert(at, report);
         }
+    }
+
+    /// Adds a probe. With a budget, it waits for all races, unless its test cannot go on before it is over.
+    fn push_probe(&mut self, probing: Probing, pace: Pace) {
+        if self.failure.is_some() {
+            return;
+        }
+        let at = self.reserve(1 + FOLLOW_UPS_MAX);
+        if self.budget.is_none() || pace == Pace::Now {
+            self.probes.push_back((at, probing));
+        } else if self.has_room_for_extra(&probing.job) {
+            self.late_probes.push_back((at, probing));
+        } else {
+            self.unprobed += 1;
+        }
+    }
+
+    /// Adds the races that the probe at a position has led to. They are next in their turn.
+    fn follow_up(&mut self, probe_at: usize, jobs: Vec<Job>, is_late: bool) {
+        let queue = if is_late {
+            &mut self.extras
+        } else {
+            &mut self.waiting
+        };
+        let positions = probe_at + 1..=probe_at + FOLLOW_UPS_MAX;
+        for (at, job) in positions.zip(jobs).filter(|_| self.failure.is_none()) {
+            self.planned += 1;
+            let place = queue.partition_point(|(other, _)| *other < at);
+            queue.insert(place, (at, job));
+        }
+    }
+
+    /// Starts the next race or probe, if there is one.
+    fn start_work(&mut self) -> Option<Work> {
+        let next_race = self.waiting.front().map_or(usize::MAX, |(at, _)| *at);
+        let is_probe_next = self.probes.front().is_some_and(|(at, _)| *at < next_race);
+        if !is_probe_next && let Some((at, job, effort)) = self.start_next() {
+            return Some(Work::Race(at, job, effort));
+        }
+        let is_late = self.probes.is_empty();
+        let queues = [&mut self.probes, &mut self.late_probes];
+        let (at, probing) = queues.into_iter().find_map(VecDeque::pop_front)?;
+        self.charge();
+        self.running.insert(at);
+        Some(Work::Probe {
+            at,
+            probing,
+            is_late,
+        })
     }
 
     /// Starts the next race, if there is one. With a budget, every request has its cheapest orders before any
@@ -152,7 +250,7 @@ impl Queue {
     fn start_next(&mut self) -> Option<(usize, Job, Effort)> {
         let is_first_turn = !self.waiting.is_empty();
         let is_brief = self.budget.is_some() && (is_first_turn || !self.postponed.is_empty());
-        let queues = [&mut self.waiting, &mut self.postponed, &mut self.deferred];
+        let queues = self.races();
         let (at, job) = queues.into_iter().find_map(VecDeque::pop_front)?;
         let left = self.budget_left();
         self.running.insert(at);
@@ -169,11 +267,33 @@ impl Queue {
         Some((at, job, effort))
     }
 
+    /// Accounts for a race or a probe that has been running since `start`.
+    fn end(&mut self, at: usize, start: Instant, cost: Cost) {
+        self.charge();
+        self.running.remove(&at);
+        self.cost += cost;
+        self.finished.0 += 1;
+        self.finished.1 += start.elapsed();
+    }
+
     /// Returns whether a race can be deferred.
     fn has_room_for(&self, job: &Job) -> bool {
-        let mut replays = job.requests.iter().flat_map(|request| &request.replay);
-        let holds_process = replays.any(|replay| matches!(replay.handler, Handler::Fork(_)));
-        !holds_process || self.deferred.len() < MAX_DEFERRED
+        !holds_process(job) || self.deferred.len() < MAX_DEFERRED
+    }
+
+    /// Returns whether a job can wait for the deferred races.
+    fn has_room_for_extra(&self, job: &Job) -> bool {
+        !holds_process(job) || self.extras.len() + self.late_probes.len() < MAX_EXTRAS
+    }
+
+    /// Returns the races that have yet to run, in their order.
+    fn races(&mut self) -> [&mut VecDeque<(usize, Job)>; 4] {
+        [
+            &mut self.waiting,
+            &mut self.postponed,
+            &mut self.deferred,
+            &mut self.extras,
+        ]
     }
 
     /// Stores the report of a race, and keeps the sightings of an earlier report on it.
@@ -216,6 +336,17 @@ impl Queue {
         let is_open = effort.is_brief && matches!(report.coverage, Coverage::CutShort(_));
         let has_sightings = report.sightings.iter().any(|s| s.report.is_some());
         match &report.coverage {
+            // Rows that Rowlock has made are no reason to complain about a request.
+            Coverage::Skipped(reason)
+                if job.race.basis.limit.is_some()
+                    && !reason.is_external()
+                    && !self.reports.contains_key(&at) =>
+            {
+                let route = job.race.routes.join("`, `");
+                let reason = reason.as_str();
+                let note = format!("Not raced: `{route}` at its limit: {reason}");
+                self.notes.insert(note);
+            }
             Coverage::Skipped(reason)
                 if job.is_tentative && !reason.is_external() && !self.reports.contains_key(&at) =>
             {
@@ -275,11 +406,18 @@ impl Queue {
     /// Ends the scan. Its report is shown only if it was also interrupted.
     fn fail(&mut self, failure: Failure) {
         self.failure.get_or_insert(failure);
-        let queues = [&mut self.waiting, &mut self.postponed, &mut self.deferred];
+        self.probes.clear();
+        self.late_probes.clear();
+        let queues = self.races();
         for (at, job) in queues.map(std::mem::take).into_iter().flatten() {
             self.store(at, RaceReport::skipped(job.race, Reason::Interrupted));
         }
     }
+}
+
+fn holds_process(job: &Job) -> bool {
+    let mut replays = job.requests.iter().flat_map(|request| &request.replay);
+    replays.any(|replay| matches!(replay.handler, Handler::Fork(_)))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -312,6 +450,7 @@ pub(crate) fn run(
         progress,
         workers: workers.max(1),
         planner: Mutex::new(Planner::new(options)),
+        claims: Claims::default(),
         queue: Mutex::new(Queue {
             budget: Some(budget).filter(|budget| !budget.is_zero()),
             ..Queue::default()
@@ -347,7 +486,14 @@ pub(crate) fn run(
     let unknown = scan.states.unknown(&options.ignore).into_iter();
     let unknown = unknown.map(|name| format!("Not ignored: `{name}` matches no table or column"));
     report.notes.extend(unknown.chain(queue.notes));
+    if queue.unprobed > 0 {
+        report.notes.push(format!(
+            "Not raced: {} at a limit or with other values, for lack of time",
+            pluralize(queue.unprobed as u64, "request")
+        ));
+    }
     report.cost = queue.cost;
+    report.runs_by_basis = queue.runs_by_basis;
     report.unrecorded = queue.unrecorded;
     let has_all_tests = queue.unrecorded == 0 && !supervise::is_interrupted();
     scan.states
@@ -412,20 +558,28 @@ impl Scan<'_> {
             let dialect = dialect.unwrap_or(crate::Dialect::Postgres);
             self.states.log().add_request(&request.statements, dialect);
         }
-        let jobs = lock(&self.planner).plan(test);
+        let (jobs, probes) = {
+            let mut planner = lock(&self.planner);
+            (planner.plan(test), planner.take_probes())
+        };
         let own = self.update(|queue| {
-            let first = queue.planned;
+            let first = queue.next_position;
             for job in jobs {
                 queue.push(job, pace);
             }
-            first..queue.planned
+            for probing in probes {
+                queue.push_probe(probing, pace);
+            }
+            first..queue.next_position
         });
         drop(self.wait_while(|queue| match pace {
             Pace::Now => {
                 let waiting = queue.waiting.iter().map(|(at, _)| at);
-                waiting.chain(&queue.running).any(|at| own.contains(at))
+                let probes = queue.probes.iter().map(|(at, _)| at);
+                let mut open = waiting.chain(probes).chain(&queue.running);
+                open.any(|at| own.contains(at))
             }
-            Pace::Soon => queue.waiting.len() > self.workers,
+            Pace::Soon => queue.urgent() > self.workers,
             Pace::Later => false,
         }));
     }
@@ -457,54 +611,87 @@ impl Scan<'_> {
         queue.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the next race. Returns `None` if there will be no other.
-    fn next(&self) -> Option<(usize, Job, Effort)> {
+    /// Waits for the next race or probe. Returns `None` if there will be no other.
+    fn next(&self) -> Option<Work> {
         let mut queue = self.wait_while(|queue| {
-            let has_others = !queue.postponed.is_empty() || !queue.deferred.is_empty();
-            let may_get_more = !has_others && !queue.running.is_empty();
-            queue.waiting.is_empty() && (!queue.is_closed || may_get_more)
+            let may_get_more = queue.later() == 0 && !queue.running.is_empty();
+            queue.urgent() == 0 && (!queue.is_closed || may_get_more)
         });
-        let next = queue.start_next();
+        let next = queue.start_work();
         self.changed.notify_all();
         next
     }
 
     fn work(&self) {
         let mut racer = Racer::new(self.options);
-        while let Some((at, job, effort)) = self.next() {
-            let start = Instant::now();
-            let skipped = |reason: Reason| Ok(RaceReport::skipped(job.race.clone(), reason));
-            let result = if supervise::is_interrupted() {
-                skipped(Reason::Interrupted)
-            } else if effort.deadline.is_some_and(|end| end <= Instant::now()) {
-                skipped(Reason::OutOfTime)
-            } else {
-                let wants_fixes = |sighting: &Sighting| {
-                    // They come after the cheapest orders of all races.
-                    !effort.is_brief && self.wants_fixes(at, &job, sighting)
-                };
-                let found = |report: &RaceReport| self.announce(at, report);
-                supervise::catch(|| racer.run(&job, effort, &wants_fixes, &found)).flatten()
-            };
-            let cost = result.as_ref().map_or(Cost::default(), |own| own.cost);
-            self.update(|queue| {
-                queue.charge();
-                queue.running.remove(&at);
-                queue.cost += cost;
-                queue.finished.0 += 1;
-                queue.finished.1 += start.elapsed();
-                let report = self.check_services().and(result).unwrap_or_else(|failure| {
-                    queue.fail(failure);
-                    RaceReport::skipped(job.race.clone(), Reason::Interrupted)
-                });
-                if let Some(retracted) = queue.finish((at, job), effort, report) {
-                    for sighting in &retracted.sightings {
-                        self.progress.withdrawn(&retracted, sighting);
-                    }
-                }
-            });
+        while let Some(work) = self.next() {
+            match work {
+                Work::Race(at, job, effort) => self.race(&mut racer, (at, job), effort),
+                Work::Probe {
+                    at,
+                    probing,
+                    is_late,
+                } => self.probe(&mut racer, (at, &probing), is_late),
+            }
         }
         self.note(racer.notes);
+    }
+
+    fn probe(&self, racer: &mut Racer<'_>, (at, probing): (usize, &Probing), is_late: bool) {
+        let start = Instant::now();
+        let deadline = lock(&self.queue).budget_left().map(|left| start + left);
+        let mut prober = Prober::new(racer, &self.claims, self.options.all_ignored(), deadline);
+        let jobs = supervise::catch(|| follow_ups(&mut prober, probing));
+        let (mut cost, failure) = (prober.cost, prober.failure);
+        cost.probe_runs = cost.all_runs - cost.rival_probe_runs;
+        let jobs = jobs.unwrap_or_else(|failure| {
+            racer.discard_server(&probing.job);
+            let route = probing.job.race.routes.join("`, `");
+            self.note(vec![format!(
+                "Not raced: `{route}` at its limit: {failure}"
+            )]);
+            Vec::new()
+        });
+        self.update(|queue| {
+            queue.end(at, start, cost);
+            if let Some(failure) = self.check_services().err().or(failure) {
+                queue.fail(failure);
+            }
+            queue.unprobed += usize::from(deadline.is_some_and(|end| end <= Instant::now()));
+            queue.follow_up(at, jobs, is_late);
+        });
+    }
+
+    fn race(&self, racer: &mut Racer<'_>, (at, job): (usize, Job), effort: Effort) {
+        let start = Instant::now();
+        let skipped = |reason: Reason| Ok(RaceReport::skipped(job.race.clone(), reason));
+        let result = if supervise::is_interrupted() {
+            skipped(Reason::Interrupted)
+        } else if effort.deadline.is_some_and(|end| end <= Instant::now()) {
+            skipped(Reason::OutOfTime)
+        } else {
+            let wants_fixes = |sighting: &Sighting| {
+                // They come after the cheapest orders of all races.
+                !effort.is_brief && self.wants_fixes(at, &job, sighting)
+            };
+            let found = |report: &RaceReport| self.announce(at, report);
+            supervise::catch(|| racer.run(&job, effort, &wants_fixes, &found)).flatten()
+        };
+        let cost = result.as_ref().map_or(Cost::default(), |own| own.cost);
+        self.update(|queue| {
+            queue.end(at, start, cost);
+            let basis = job.race.basis.name();
+            *queue.runs_by_basis.entry(basis).or_default() += cost.all_runs;
+            let report = self.check_services().and(result).unwrap_or_else(|failure| {
+                queue.fail(failure);
+                RaceReport::skipped(job.race.clone(), Reason::Interrupted)
+            });
+            if let Some(retracted) = queue.finish((at, job), effort, report) {
+                for sighting in &retracted.sightings {
+                    self.progress.withdrawn(&retracted, sighting);
+                }
+            }
+        });
     }
 
     /// Passes on the new findings of a race that is still running.
@@ -518,13 +705,14 @@ impl Scan<'_> {
     /// Returns whether a sighting may be the one that is shown for its finding. Whichever thread is
     /// faster, the worst kind gets fixes in the first race that has it.
     fn wants_fixes(&self, at: usize, job: &Job, sighting: &Sighting) -> bool {
-        // A request against itself is easier to understand than a pair.
-        let rank = (job.requests.len() - 1) * (usize::MAX / 2) + at;
+        // A request against itself is easier to understand than a pair, and a plain race than any other.
+        let complexity = job.requests.len() - 1 + 2 * usize::from(!job.race.basis.is_plain());
+        let rank = complexity * (usize::MAX / 4) + at;
         let rank = (sighting.finding.kind, rank);
         let mut queue = lock(&self.queue);
         let first = queue
             .fixers
-            .entry(sighting.identity(&job.race))
+            .entry((sighting.identity(&job.race), job.race.basis.has_rival()))
             .or_insert(rank);
         *first = rank.min(*first);
         *first == rank
@@ -669,6 +857,49 @@ mod tests {
             turns.push(route);
         }
         assert_eq!(turns, ["POST /a", "POST /b", "POST /c", "POST /a"]);
+    }
+
+    #[test]
+    fn a_probe_and_its_races_follow_their_test_or_with_a_budget_all_plain_races() {
+        for (budget, expected) in [
+            (None, "/a, probe /a, limit /a, /b, probe /b, limit /b"),
+            (
+                Some(MINUTE),
+                "/a, /b, probe /a, limit /a, probe /b, limit /b",
+            ),
+        ] {
+            let options = ScanOptions::default();
+            let mut planner = Planner::new(&options);
+            let mut queue = Queue {
+                budget,
+                ..Queue::default()
+            };
+            for (route, sql) in [("/a", BUY), ("/b", "DELETE FROM note")] {
+                for job in planner.plan(test(&[("POST", route, sql)])) {
+                    queue.push(job, Pace::Later);
+                }
+                for probing in planner.take_probes() {
+                    queue.push_probe(probing, Pace::Later);
+                }
+            }
+            let mut turns = Vec::new();
+            while let Some(work) = queue.start_work() {
+                let (kind, job) = match work {
+                    Work::Race(_, job, _) => (job.race.basis.limit.map_or("", |_| "limit "), job),
+                    Work::Probe {
+                        at,
+                        mut probing,
+                        is_late,
+                    } => {
+                        probing.job.race.basis.limit = Some(4);
+                        queue.follow_up(at, vec![probing.job.clone()], is_late);
+                        ("probe ", probing.job)
+                    }
+                };
+                turns.push(format!("{kind}{}", job.requests[0].route));
+            }
+            assert_eq!(turns.join(", "), expected);
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Races two requests, on a temporary server or on the simulator.
 
+mod probing;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -10,8 +12,8 @@ use rowlock_model::http::Request;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::{DatabaseName, Dialect, Guarantee, sql_text};
 use rowlock_oracle::KnownTurn;
-use rowlock_real::proxy::Proxy;
-use rowlock_real::search::{ServerCommand, ServerProfile, Survey, TimeSlice};
+use rowlock_real::proxy::{Proxy, Swap};
+use rowlock_real::search::{Layouts, ServerCommand, ServerProfile, Survey, TimeSlice};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::policy::Policy;
 use rowlock_reports::real::ConfirmationReport;
@@ -62,6 +64,9 @@ pub(crate) struct Job {
     pub(crate) known_turns: Vec<KnownTurn>,
     /// Whether the requests may well be unable to race, so that a skip is worth only a remark.
     pub(crate) is_tentative: bool,
+    /// The values that the database sees in place of those of the second request, if that is a
+    /// [rival](super::rival).
+    pub(crate) swap: Swap,
 }
 
 /// How much of a race to run.
@@ -83,6 +88,8 @@ pub(crate) struct Racer<'a> {
     forks: WarmForks,
     /// The changes to each translated schema of which a server has refused a part.
     fittings: BTreeMap<Arc<str>, Fitting>,
+    /// The layouts of the tables of each schema that has been probed.
+    layouts: BTreeMap<Arc<str>, Arc<Layouts>>,
     profile: Rc<RefCell<ServerProfile>>,
     /// Why the simulator has taken the place of a server without being asked for, and why races have
     /// needed new processes for every run.
@@ -161,6 +168,7 @@ impl<'a> Racer<'a> {
             servers: BTreeMap::new(),
             forks: WarmForks::default(),
             fittings: BTreeMap::new(),
+            layouts: BTreeMap::new(),
             profile: Rc::default(),
             notes: Vec::new(),
         }
@@ -243,7 +251,10 @@ impl<'a> Racer<'a> {
             }
             report
         });
-        self.profile.replace(first_profile.unwrap_or(known));
+        // Nor must one from rows that no test has had.
+        let learned =
+            first_profile.filter(|_| job.race.basis.is_repetition() || job.requests.len() > 1);
+        self.profile.replace(learned.unwrap_or(known));
         report
     }
 
@@ -344,7 +355,7 @@ impl<'a> Racer<'a> {
         let (Some(first), Some(last)) = (job.requests.first(), job.requests.last()) else {
             return Err(supervise::internal_error(&"a race has no request"));
         };
-        let is_pair = job.requests.len() > 1;
+        let is_pair = job.requests.len() > 1 || !job.swap.is_empty();
         for (captured, number) in [first, last].into_iter().zip(1..) {
             let (launch, mut request) = handler(captured, &mut self.forks)?;
             // Requests with the same title count as identical.
@@ -448,11 +459,11 @@ fn script_for_simulator(state: &State) -> String {
         .join(";\n")
 }
 
-impl<'a> Racing<'a> {
+impl Job {
     /// Returns the scenario of a case whose setup is `script`.
     fn scenario(&self, mut case: Case, script: &str) -> Scenario {
         case.setup = Setup::from_files(&[Source::new("the schema", script)], case.database);
-        let race = &self.job.race;
+        let race = &self.race;
         Scenario {
             source: Source::new(race.routes.join(" and ").as_str(), ""),
             title: race.test.as_str().into(),
@@ -462,6 +473,51 @@ impl<'a> Racing<'a> {
         }
     }
 
+    /// Returns the values that its requests carry, as the database sees them.
+    fn input(&self) -> String {
+        let recorded = self.requests.iter().map(|request| &*request.input);
+        let replacements = self.race.basis.replacements().iter();
+        let substitutes = replacements.map(|replacement| &*replacement.substitute);
+        Vec::from_iter(recorded.chain(substitutes)).join("\n")
+    }
+
+    /// Returns the server, if it is a command.
+    fn command(
+        &self,
+        profile: &Rc<RefCell<ServerProfile>>,
+        time_slice: Option<Rc<TimeSlice>>,
+    ) -> Option<ServerCommand> {
+        let recording =
+            |captured: Option<&Arc<Captured>>| match &captured?.replay.as_ref().ok()?.handler {
+                Handler::Command(_, recording) => Some(recording.clone()),
+                Handler::Fork(_) => None,
+            };
+        let requests = &self.requests;
+        Some(ServerCommand {
+            recordings: vec![recording(requests.first())?, recording(requests.last())?],
+            profile: Rc::clone(profile),
+            time_slice,
+        })
+    }
+
+    fn survey(
+        &self,
+        profile: &Rc<RefCell<ServerProfile>>,
+        time_slice: Option<Rc<TimeSlice>>,
+    ) -> Survey {
+        Survey {
+            rows: self.state.rows.as_str().into(),
+            lazy_tables: self.state.lazy_tables(),
+            known_turns: self.known_turns.clone(),
+            is_translated: self.state.is_translated(),
+            cache: CACHE_TABLE,
+            command: self.command(profile, time_slice),
+            swaps: vec![Swap::default(), self.swap.clone()],
+        }
+    }
+}
+
+impl<'a> Racing<'a> {
     /// Records why the search has not been completed.
     fn stop(&mut self, reason: Reason) {
         // Stopping a run makes it fail in some way, which is not the cause.
@@ -480,21 +536,6 @@ impl<'a> Racing<'a> {
         } else {
             Coverage::Skipped(reason)
         };
-    }
-
-    /// Returns the server, if it is a command.
-    fn command(&self) -> Option<ServerCommand> {
-        let recording =
-            |captured: Option<&Arc<Captured>>| match &captured?.replay.as_ref().ok()?.handler {
-                Handler::Command(_, recording) => Some(recording.clone()),
-                Handler::Fork(_) => None,
-            };
-        let requests = &self.job.requests;
-        Some(ServerCommand {
-            recordings: vec![recording(requests.first())?, recording(requests.last())?],
-            profile: Rc::clone(&self.profile),
-            time_slice: self.time_slice.clone(),
-        })
     }
 
     fn reporter<'b>(
@@ -523,7 +564,7 @@ impl<'a> Racing<'a> {
         let checker = Checker::new(self.config, &(), 1);
         let _core = self.config.explore.threads.occupy();
         let Some(proxy) = server else {
-            let scenario = self.scenario(case, &script_for_simulator(&job.state));
+            let scenario = job.scenario(case, &script_for_simulator(&job.state));
             // The rows hold the times at which the test ran.
             let selected = SelectedCase {
                 is_imported: true,
@@ -537,21 +578,15 @@ impl<'a> Racing<'a> {
             let runs = backend.program_runs();
             self.report.cost = Cost {
                 all_runs: runs,
-                server_starts: self.command().map_or(0, |_| runs),
+                server_starts: job.command(&self.profile, None).map_or(0, |_| runs),
+                ..Cost::default()
             };
             return result;
         };
-        let scenario = self.scenario(case, &job.state.schema);
+        let scenario = job.scenario(case, &job.state.schema);
         let selected = SelectedCase::new(&scenario, &scenario.cases[0]);
         let searched = ServerCase {
-            survey: Some(Survey {
-                rows: job.state.rows.as_str().into(),
-                lazy_tables: job.state.lazy_tables(),
-                known_turns: job.known_turns.clone(),
-                is_translated: job.state.is_translated(),
-                cache: CACHE_TABLE,
-                command: self.command(),
-            }),
+            survey: Some(job.survey(&self.profile, self.time_slice.clone())),
             ..ServerCase::new(selected.case.clone())
         };
         let has_command = searched.survey.iter().any(|own| own.command.is_some());
@@ -577,6 +612,7 @@ impl<'a> Racing<'a> {
         self.report.cost = Cost {
             all_runs: after.runs - before.runs,
             server_starts: u64::from(has_command) * (after.starts - before.starts),
+            ..Cost::default()
         };
         result
     }
@@ -606,7 +642,7 @@ impl<'a> Racing<'a> {
         let elapsed = start.elapsed();
         options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
         self.report.runs = found.counts.runs();
-        let input = String::from_iter(self.job.requests.iter().map(|r| r.input.clone() + "\n"));
+        let input = self.job.input();
         for violation in found.violations() {
             let mut sighting = reporter.report(violation, &found, &notes);
             if sighting.report.is_some()

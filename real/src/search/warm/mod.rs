@@ -252,6 +252,39 @@ pub(super) fn explore(
     }
 }
 
+/// Does `work` with a monitor that only gets the servers ready, in the way that earlier races have needed.
+/// It leaves the profile as it is, since its runs may start from rows that no test has had.
+pub(super) fn unmonitored<T>(
+    database: &mut Database,
+    command: &ServerCommand,
+    work: impl FnOnce(&mut Database, &Monitor<'_>) -> T,
+) -> T {
+    let recordings = &command.recordings;
+    let profile = &*command.profile;
+    let symptom = profile.borrow().cold.get(&race_key(recordings)).cloned();
+    let monitor = Monitor {
+        recordings,
+        mode: symptom.map_or(Mode::Warm, Mode::Cold),
+        profile,
+        excused: BTreeSet::new(),
+        samples: RefCell::default(),
+        symptom: RefCell::default(),
+        time_slice: None,
+        accesses: RefCell::default(),
+    };
+    let result = work(database, &monitor);
+    let pair = database.servers.get_mut().pair(false);
+    if monitor.is_warm() {
+        // A later departure must not count against its request.
+        for seat in &mut pair.seats {
+            seat.has_served = true;
+        }
+    } else {
+        *pair = Pair::default();
+    }
+    result
+}
+
 /// Returns the result of an attempt without its runs and its findings, which a symptom has discredited.
 fn voided(exploration: Exploration) -> Exploration {
     let verdict = Verdict::stopped("the server seems to keep state in memory".to_owned());

@@ -122,6 +122,17 @@ impl<'a> Server<'a> {
             && self.searched.case.bounds.preemptions > 0
     }
 
+    /// Does [`Proxy::probe`] with the survey of its case.
+    pub(crate) fn probe(
+        &mut self,
+        order: &[usize],
+        options: &SearchOptions,
+    ) -> Result<search::Probe, ProxyError> {
+        let stop = interruption(options.time_limit, options.deadline);
+        let options = proxy_options(self.subject, &self.searched, options, &stop);
+        self.proxy.probe(&self.searched.case, &options, order)
+    }
+
     /// Adds to a result what the search has left out, which keeps it from passing.
     fn qualify(&self, found: &mut Exploration, inner_race: Option<String>) {
         let mut left_out = self.searched.left_out.clone();

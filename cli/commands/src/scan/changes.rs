@@ -1,0 +1,76 @@
+//! Compares the rows before and after a request.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use rowlock_model::{Row, Value};
+use rowlock_oracle::{Table, compared_columns};
+use rowlock_real::search::{Layout, Layouts};
+
+/// The changes to the rows of one table. Without a primary key, an update is a deletion and an insertion.
+#[derive(Clone, Debug, Default)]
+pub(super) struct TableChange {
+    /// The name of the table.
+    pub(super) table: Arc<str>,
+    pub(super) columns: Arc<[Arc<str>]>,
+    pub(super) layout: Layout,
+    pub(super) inserted: Vec<Row>,
+    pub(super) deleted: Vec<Row>,
+    /// Each row before and after.
+    pub(super) updated: Vec<[Row; 2]>,
+}
+
+impl TableChange {
+    fn between(before: &Table, after: &Table, layout: Layout) -> TableChange {
+        let mut change = TableChange {
+            table: Arc::clone(&after.name),
+            columns: Arc::clone(&after.columns),
+            layout,
+            ..TableChange::default()
+        };
+        let mut unmatched = HashMap::<_, Vec<&Row>>::new();
+        for row in &before.rows {
+            unmatched.entry(change.key(row)).or_default().push(row);
+        }
+        for row in &after.rows {
+            match unmatched.get_mut(&change.key(row)).and_then(Vec::pop) {
+                None => change.inserted.push(row.clone()),
+                Some(old) if old != row => change.updated.push([old.clone(), row.clone()]),
+                Some(_) => {}
+            }
+        }
+        for row in &before.rows {
+            let deleted = unmatched.get_mut(&change.key(row)).and_then(Vec::pop);
+            change.deleted.extend(deleted.cloned());
+        }
+        change
+    }
+
+    /// Returns the primary key of a row, or all its values if the table has none.
+    pub(super) fn key(&self, row: &[Value]) -> Vec<Value> {
+        let key = &self.layout.key;
+        let cells = self.columns.iter().zip(row);
+        let cells = cells.filter(|(column, _)| key.is_empty() || key.contains(&***column));
+        cells.map(|(_, value)| value.clone()).collect()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.inserted.is_empty() && self.deleted.is_empty() && self.updated.is_empty()
+    }
+}
+
+/// Returns the changes between two versions of all tables, apart from those to ignored tables.
+pub(super) fn between(
+    [before, after]: [&[Table]; 2],
+    layouts: &Layouts,
+    ignore: &[String],
+) -> Vec<TableChange> {
+    let tables = before.iter().zip(after).filter(|(old, new)| {
+        old != new && old.columns == new.columns && !compared_columns(new, ignore).is_empty()
+    });
+    let changes = tables.map(|(old, new)| {
+        let layout = layouts.get(&*new.name).cloned().unwrap_or_default();
+        TableChange::between(old, new, layout)
+    });
+    changes.filter(|change| !change.is_empty()).collect()
+}

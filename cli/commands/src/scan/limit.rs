@@ -1,0 +1,307 @@
+//! Moves the rows of a test to the last state in which a request can be repeated, such as the fourth of
+//! five allowed keys, so that it can race there.
+//!
+//! Two real requests show what each further one changes. *State n* has those changes `n` times
+//! ([`forward`]). One request from a distant state shows whether there is a limit at all, and a bisection
+//! finds it. Real requests then have to confirm both the limit and the extrapolation. If they refute the latter,
+//! a small limit is reached by sending the requests.
+
+mod forward;
+mod script;
+mod trend;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rowlock_oracle::{AnswerKind, KnownTurn, TurnPosition};
+use rowlock_real::search::ProbedTurn;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use self::forward::{Delta, Observation};
+use self::script::Script;
+use super::changes::TableChange;
+use super::probe::{Probed, Prober, Probing};
+use super::race::Job;
+use super::shape::outline;
+
+/// The greatest number of real requests that make a state whose extrapolation has been refuted.
+const REPETITIONS_MAX: u64 = 20;
+
+/// One kind of change to a table.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Effect {
+    Insert,
+    Delete,
+    /// The column at this position gets another value.
+    Update(usize),
+}
+
+/// What a request does for as long as it is short of a limit. Its values are no part of that.
+#[derive(Debug, PartialEq, Eq)]
+struct Behavior {
+    status: Option<u16>,
+    effects: BTreeSet<(Arc<str>, Effect)>,
+}
+
+impl Behavior {
+    fn of(prober: &Prober<'_, '_>, probed: &Probed, turn: usize) -> Behavior {
+        let now_micros = probed.delay.now_micros();
+        let mut effects = BTreeSet::new();
+        for change in prober.changes(probed, turn) {
+            let own = effects_of(&change, now_micros).into_iter();
+            effects.extend(own.map(|effect| (Arc::clone(&change.table), effect)));
+        }
+        Behavior {
+            status: probed.turns[turn].status(),
+            effects,
+        }
+    }
+}
+
+fn effects_of(change: &TableChange, now_micros: i64) -> Vec<Effect> {
+    let mut effects = Vec::new();
+    effects.extend((!change.inserted.is_empty()).then_some(Effect::Insert));
+    effects.extend((!change.deleted.is_empty()).then_some(Effect::Delete));
+    for [old, new] in &change.updated {
+        // Whether a time in whole seconds changes is a matter of chance.
+        let is_changed = |at: &usize| {
+            let are_times = [old, new].map(|row| trend::is_time(&row[*at], now_micros));
+            old[*at] != new[*at] && are_times != [true; 2]
+        };
+        effects.extend((0..new.len()).filter(is_changed).map(Effect::Update));
+    }
+    effects
+}
+
+/// Returns the last number from `low` and below `high` that `holds`, given that the former does and the
+/// latter does not. Most limits are small, so it doubles before it bisects.
+fn last_holding(mut low: u64, mut high: u64, mut holds: impl FnMut(u64) -> bool) -> u64 {
+    while high - low > 1 {
+        let next = (low * 2).clamp(low + 1, low + (high - low) / 2);
+        if holds(next) {
+            low = next;
+        } else {
+            high = next;
+        }
+    }
+    low
+}
+
+/// Returns the race of a request whose test is just before a limit, if it has been left out as being like
+/// one that is not.
+pub(super) fn in_test(prober: &Prober<'_, '_>, probing: &Probing, twice: &Probed) -> Option<Job> {
+    let mut job = probing.job.clone();
+    let is_at_limit = prober.is_refused(&twice.turns[0], &twice.turns[1]);
+    let is_first = is_at_limit && prober.claims.insert(job.race.identity);
+    job.race.basis.limit = Some(0);
+    (is_first && !probing.is_raced).then_some(job)
+}
+
+/// Returns a job with its rows moved to just before a limit, unless it has none or an earlier job has been
+/// moved to it. `twice` is the probe of both its requests.
+pub(super) fn find(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed) -> Option<Job> {
+    let observe = |prober: &Prober<'_, '_>, probed: &Probed| Observation {
+        changes: [0, 1].map(|turn| prober.changes(probed, turn)),
+        sequences: [0, 1].map(|turn| probed.turns[turn].sequences.clone()),
+        has_rival: job.race.basis.has_rival(),
+        now_micros: probed.delay.now_micros(),
+    };
+    let observed = observe(prober, twice);
+    let mut search = Search {
+        delta: Delta::new(&observed, None)?,
+        usual: Behavior::of(prober, twice, 1),
+        prober,
+        job,
+        twice,
+    };
+    let mut beyond = search.delta.horizon();
+    let mut distant = search.send(beyond);
+    if !search.may_be_new_limit(distant.as_ref()) {
+        return None;
+    }
+    // Only a repetition tells random values from computed ones, which is worth its run now.
+    let again = search.prober.probe(job, &[0, 1])?;
+    let delta = Delta::new(&observed, Some(&observe(search.prober, &again)))?;
+    if std::mem::replace(&mut search.delta, delta) != search.delta {
+        beyond = search.delta.horizon();
+        distant = search.send(beyond);
+    }
+    let mut usual = 1;
+    if distant.is_none() {
+        // A column overflows or a constraint fails. The limit is often that very bound.
+        beyond = last_holding(0, beyond, |count| search.loads(count));
+        distant = Some(search.send(beyond).filter(|_| beyond > 1)?);
+        if search.may_be_new_limit(distant.as_ref()) && search.is_usual_at(beyond - 1) {
+            usual = beyond - 1;
+        }
+    }
+    if !search.may_be_new_limit(distant.as_ref()) {
+        return None;
+    }
+    let last = last_holding(usual, beyond, |count| search.is_usual_at(count));
+    let found = search.confirm(last)?;
+    let claim = search.claim(&distant?.turns[0]);
+    search.prober.claims.insert(claim).then_some(found)
+}
+
+/// The search for the limit of one job.
+struct Search<'a, 'b, 'c> {
+    prober: &'a mut Prober<'b, 'c>,
+    job: &'a Job,
+    twice: &'a Probed,
+    delta: Delta,
+    /// That of the second real request, since the first may also create what the others update.
+    usual: Behavior,
+}
+
+impl Search<'_, '_, '_> {
+    /// Returns the job after `count` requests, of which only `copies` have left their new rows.
+    fn moved(&self, count: u64, copies: u64) -> Job {
+        let script = self.delta.script(count, copies, self.job.state.database);
+        changed(self.job, count, &self.twice.delay.undo(&script.into()))
+    }
+
+    /// Returns the job after `count` requests, with no more new rows than load quickly.
+    fn sketched(&self, count: u64) -> Job {
+        self.moved(count, count.min(self.delta.copies_in_search()))
+    }
+
+    fn loads(&mut self, count: u64) -> bool {
+        self.prober.probe(&self.sketched(count), &[]).is_some()
+    }
+
+    /// Sends one request after `count` others.
+    fn send(&mut self, count: u64) -> Option<Probed> {
+        self.prober.probe(&self.sketched(count), &[0])
+    }
+
+    fn is_usual(&self, probed: &Probed, turn: usize) -> bool {
+        Behavior::of(self.prober, probed, turn) == self.usual
+    }
+
+    fn is_usual_at(&mut self, count: u64) -> bool {
+        let probed = self.send(count);
+        probed.is_some_and(|probed| self.is_usual(&probed, 0))
+    }
+
+    /// Returns the hash that the limits of similar requests share if they are refused in the same way.
+    fn claim(&self, refused: &ProbedTurn) -> u64 {
+        let statements = refused.statements.iter().map(|statement| &*statement.sql);
+        let outline = outline(statements, &self.job.state.vocabulary);
+        let text = format!("{:?} {outline:?}", refused.status());
+        xxh3_64_with_seed(text.as_bytes(), self.job.race.identity)
+    }
+
+    /// Returns false if a request from a distant state shows that there is no limit, or only a known one.
+    fn may_be_new_limit(&self, distant: Option<&Probed>) -> bool {
+        distant.is_none_or(|probed| {
+            !self.is_usual(probed, 0) && !self.prober.claims.contains(self.claim(&probed.turns[0]))
+        })
+    }
+
+    /// Returns whether a request has failed, rather than been refused. A function refuses by raising an
+    /// exception, but not one from the database.
+    fn has_crashed(&self, turn: &ProbedTurn) -> bool {
+        let is_call = self.job.race.basis.has_call();
+        turn.answer.as_ref().is_none_or(|answer| {
+            answer.kind == AnswerKind::Unhandled && (!is_call || turn.has_sql_error)
+        })
+    }
+
+    /// Returns the job after real requests, each of which starts from the rows that the previous one has left.
+    fn repeated(&mut self, count: u64) -> Option<Job> {
+        let mut job = self.job.clone();
+        for done in 1..=count {
+            let probed = self.prober.probe(&job, &[0])?;
+            let mut script = Script::new(job.state.database);
+            for change in self.prober.changes(&probed, 0) {
+                script.apply(&change)?;
+            }
+            for (name, last) in &probed.turns[0].sequences {
+                script.set_sequence(name, &(*last).into());
+            }
+            job = changed(&job, done, &probed.delay.undo(&script.text.into()));
+        }
+        Some(job)
+    }
+
+    /// Returns the job from which one more request gets through and a second does not. `last` is the last
+    /// state in which a request behaves as usual.
+    fn confirm(&mut self, last: u64) -> Option<Job> {
+        let mut is_extrapolated = true;
+        // The first unusual request may be the one that locks an account, or marks a coupon as used up.
+        for count in last..=self.delta.copies_in_race().min(last + 1) {
+            let mut job = if is_extrapolated {
+                self.moved(count, count)
+            } else {
+                self.repeated(count)?
+            };
+            let mut probed = self.prober.probe(&job, &[0, 1])?;
+            if count == last && !self.delta.predicts(count, &self.prober.changes(&probed, 0)) {
+                // Repeating a request would use up the values that its rival needs.
+                if count > REPETITIONS_MAX || job.race.basis.has_rival() {
+                    return None;
+                }
+                is_extrapolated = false;
+                job = self.repeated(count)?;
+                probed = self.prober.probe(&job, &[0, 1])?;
+            }
+            if self.has_crashed(&probed.turns[1]) {
+                return None;
+            }
+            if self.is_at_limit(&probed) {
+                job.known_turns = vec![KnownTurn {
+                    process: 0,
+                    status: probed.turns[0].status()?,
+                    writes: true,
+                    targets: Vec::new(),
+                    position: TurnPosition::AsListed,
+                }];
+                return Some(job);
+            }
+        }
+        None
+    }
+
+    /// Returns whether the first of two requests has done its usual work, and the second has been stopped.
+    fn is_at_limit(&self, probed: &Probed) -> bool {
+        let gets_through = |turn| {
+            let effects = Behavior::of(self.prober, probed, turn).effects;
+            effects.is_superset(&self.usual.effects)
+        };
+        let is_refused = self.prober.is_refused(&probed.turns[0], &probed.turns[1]);
+        gets_through(0) && (is_refused || !gets_through(1))
+    }
+}
+
+/// Returns a job whose rows a script has brought to the state after `count` requests.
+fn changed(job: &Job, count: u64, script: &str) -> Job {
+    let mut job = job.clone();
+    job.state = Arc::new(job.state.with_changes(script));
+    job.race.basis.limit = Some(count);
+    job
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_search_finds_every_limit_and_a_small_one_in_few_steps() {
+        let search = |limit: u64, high| {
+            let mut steps = 0;
+            let found = last_holding(1, high, |count| {
+                steps += 1;
+                count <= limit
+            });
+            assert_eq!(found, limit);
+            steps
+        };
+        for limit in 1..100 {
+            search(limit, 100);
+        }
+        assert_eq!(search(1, 1 << 20), 1);
+        assert_eq!(search(4, 1 << 20), 5);
+        assert!(search(9_999, 1 << 20) <= 28);
+    }
+}

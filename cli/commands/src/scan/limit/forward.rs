@@ -1,0 +1,487 @@
+//! Extrapolates from the changes that two equal requests have made to those of any number.
+//!
+//! Each cell continues on its own, by a rule that depends only on its two values. So the key of a new row
+//! and the foreign keys that refer to it stay equal, and whatever has kept the two real rows apart in a
+//! unique index also keeps their copies apart.
+//!
+//! Ignored tables stay as the test had them. Among them is the cache, whose rate limits real requests can
+//! wait out.
+
+use std::collections::BTreeMap;
+
+use rowlock_model::{Dialect, Row, Value};
+
+use super::super::changes::TableChange;
+use super::script::Script;
+use super::trend::{Trend, is_time};
+
+/// The greatest number of requests by which a counter or a sum is moved.
+const HORIZON: u64 = 1 << 20;
+
+/// The greatest number of copies of the inserted rows during the search for a limit.
+const COPIES_IN_SEARCH: u64 = 1 << 10;
+
+/// The greatest number of inserted rows in any state.
+const ROWS_MAX: u64 = 1 << 14;
+
+/// What two requests have done, one after the other.
+#[derive(Debug, Default)]
+pub(super) struct Observation {
+    pub(super) changes: [Vec<TableChange>; 2],
+    /// The last value of each sequence after either.
+    pub(super) sequences: [BTreeMap<String, i64>; 2],
+    /// Whether the second has had other values than the first.
+    pub(super) has_rival: bool,
+    /// The time in microseconds since 1970-01-01 UTC.
+    pub(super) now_micros: i64,
+}
+
+/// Where a row that the requests change comes from.
+#[derive(Clone, Debug, PartialEq)]
+enum Source {
+    /// The test had it, with these values.
+    Test(Row),
+    /// The first request inserts it.
+    First,
+    /// Each request inserts one like it. The next then gives the columns at these positions these values, as
+    /// it does if only the latest row is marked as current.
+    Each(Vec<(usize, Value)>),
+}
+
+/// A row as the first request has left it, and the same row or its counterpart after the second.
+#[derive(Debug)]
+struct Sample {
+    /// The position of its table among the changes of the first request.
+    table: usize,
+    source: Source,
+    versions: [Row; 2],
+}
+
+#[derive(Debug)]
+struct Cell {
+    trend: Trend,
+    /// Whether it is an amount or a number that the application computes, and not a key or a time.
+    is_measure: bool,
+    /// Whether real requests must follow its trend exactly.
+    is_exact: bool,
+}
+
+impl PartialEq for Cell {
+    fn eq(&self, other: &Cell) -> bool {
+        self.trend == other.trend
+    }
+}
+
+#[derive(Debug, PartialEq)]
+struct RowTrend {
+    table: usize,
+    source: Source,
+    cells: Vec<Cell>,
+}
+
+/// The changes of any number of requests.
+#[derive(Debug)]
+pub(super) struct Delta {
+    /// The changes of the first request.
+    tables: Vec<TableChange>,
+    rows: Vec<RowTrend>,
+    sequences: Vec<(String, Trend)>,
+}
+
+impl PartialEq for Delta {
+    fn eq(&self, other: &Delta) -> bool {
+        self.rows == other.rows
+    }
+}
+
+/// Removes and returns the row that has the most values in common with `row`, and among equals the last.
+fn take_most_similar<'a>(rows: &mut Vec<&'a Row>, row: &Row) -> Option<&'a Row> {
+    let similarity = |at: &usize| rows[*at].iter().zip(&**row).filter(|(a, b)| a == b).count();
+    let at = (0..rows.len()).max_by_key(similarity)?;
+    Some(rows.remove(at))
+}
+
+/// Relates the changes of two requests to one table. Returns `None` if the second does not continue the
+/// work of the first, as when each takes another row from a pool.
+fn table_samples(table: usize, first: &TableChange, second: &TableChange) -> Option<Vec<Sample>> {
+    let mut updates = BTreeMap::from_iter(second.updated.iter().enumerate());
+    let mut next_version = |row: &Row| {
+        let (&at, &[_, new]) = updates.iter().find(|(_, [old, _])| old == row)?;
+        updates.remove(&at);
+        Some(new.clone())
+    };
+    let mut samples = Vec::new();
+    let mut add = |source, row: &Row, next: Option<Row>| {
+        let versions = [row.clone(), next.unwrap_or_else(|| row.clone())];
+        samples.push(Sample {
+            table,
+            source,
+            versions,
+        });
+    };
+    for [old, new] in &first.updated {
+        add(Source::Test(old.clone()), new, next_version(new));
+    }
+    let mut inserted = Vec::from_iter(&first.inserted);
+    if second.deleted.is_empty() {
+        for counterpart in second.inserted.iter().rev() {
+            let row = take_most_similar(&mut inserted, counterpart)?;
+            let superseded = next_version(row).unwrap_or_else(|| row.clone());
+            let cells = superseded.iter().cloned().enumerate();
+            let changed = Vec::from_iter(cells.filter(|(at, value)| row[*at] != *value));
+            // A position that moves, or a link to the next row, would differ from copy to copy.
+            let is_number = |(_, value): &(usize, Value)| Trend::linear(value, value).is_some();
+            if changed.iter().any(is_number) {
+                return None;
+            }
+            add(Source::Each(changed), row, Some(counterpart.clone()));
+        }
+    } else {
+        // Replacing the rows of the previous request leaves the table as it was, for all that matters.
+        let is_replacement = second.deleted.len() == second.inserted.len()
+            && second.deleted.iter().all(|row| inserted.contains(&row));
+        is_replacement.then_some(())?;
+    }
+    for row in inserted {
+        add(Source::First, row, next_version(row));
+    }
+    let can_delete = first.deleted.is_empty() || !first.layout.key.is_empty();
+    (updates.is_empty() && can_delete).then_some(samples)
+}
+
+impl Observation {
+    fn samples(&self) -> Option<Vec<Sample>> {
+        let [first, second] = &self.changes;
+        let is_in_first = |later: &TableChange| first.iter().any(|own| own.table == later.table);
+        second.iter().all(is_in_first).then_some(())?;
+        let unchanged = TableChange::default();
+        let mut samples = Vec::new();
+        for (at, table) in first.iter().enumerate() {
+            let later = second.iter().find(|later| later.table == table.table);
+            samples.extend(table_samples(at, table, later.unwrap_or(&unchanged))?);
+        }
+        Some(samples)
+    }
+
+    /// Returns the trend of a cell whose two values differ. `is_random` is whether a repetition of the
+    /// requests has given it others, if there has been one.
+    fn cell(&self, sample: &Sample, at: usize, is_random: Option<bool>) -> Cell {
+        let [first, second] = sample.versions.each_ref().map(|row| &row[at]);
+        let table = &self.changes[0][sample.table];
+        let column = &*table.columns[at];
+        let is_key =
+            table.layout.key.contains(column) || table.layout.references.contains_key(column);
+        let is_copied = matches!(sample.source, Source::Each(_));
+        let is_generated = is_random == Some(true) || is_time(first, self.now_micros);
+        // The values of a rival only look computed.
+        let is_chosen = self.has_rival && is_copied;
+        let computed = match Trend::linear(first, second) {
+            _ if is_generated => None,
+            None if !is_chosen => Trend::numbered(first, second),
+            linear => linear,
+        };
+        let is_measure = computed.is_some() && !is_key;
+        let distinct = || {
+            let may_be_made_up = is_random != Some(false) || is_chosen;
+            let fresh = Trend::fresh(first, second).filter(|_| may_be_made_up);
+            fresh.or_else(|| Trend::ascending(first).filter(|_| is_generated))
+        };
+        let trend = computed.or_else(|| distinct().filter(|_| is_copied || is_key));
+        Cell {
+            is_exact: is_measure || trend.is_none() && !is_generated && is_random.is_some(),
+            trend: trend.unwrap_or_else(|| Trend::Settled(first.clone(), second.clone())),
+            is_measure,
+        }
+    }
+}
+
+impl Delta {
+    /// Returns `None` if more requests would leave nothing more behind, or if it is not known what they
+    /// would. `again` is a repetition from the same rows. Without it, numbers count as computed and texts
+    /// as random.
+    pub(super) fn new(observed: &Observation, again: Option<&Observation>) -> Option<Delta> {
+        let samples = observed.samples()?;
+        let repeated = match again {
+            Some(again) => Some(again.samples().filter(|own| own.len() == samples.len())?),
+            None => None,
+        };
+        let mut rows = Vec::new();
+        for (position, sample) in samples.iter().enumerate() {
+            let [first, second] = &sample.versions;
+            let repeated = repeated.as_ref().map(|own| &own[position].versions[1]);
+            let cell = |at: usize| {
+                if first[at] == second[at] {
+                    return Cell {
+                        trend: Trend::constant(&first[at]),
+                        is_measure: false,
+                        is_exact: false,
+                    };
+                }
+                let is_random = repeated.map(|row| row.get(at) != Some(&second[at]));
+                observed.cell(sample, at, is_random)
+            };
+            rows.push(RowTrend {
+                table: sample.table,
+                source: sample.source.clone(),
+                cells: (0..first.len()).map(cell).collect(),
+            });
+        }
+        let [first, second] = &observed.sequences;
+        let sequences = first.iter().filter_map(|(name, last)| {
+            let trend = Trend::Linear((*last).into(), (*second.get(name)?).into());
+            Some((name.clone(), trend))
+        });
+        let mut delta = Delta {
+            tables: observed.changes[0].clone(),
+            rows,
+            sequences: sequences.collect(),
+        };
+        delta.follow_fresh_values();
+        let progresses = delta.copied().next().is_some() || delta.has_counter();
+        (progresses && delta.has_all_parents()).then_some(delta)
+    }
+
+    fn copied(&self) -> impl Iterator<Item = &RowTrend> {
+        let rows = self.rows.iter();
+        rows.filter(|row| matches!(row.source, Source::Each(_)))
+    }
+
+    fn has_counter(&self) -> bool {
+        let rows = self.rows.iter();
+        let mut standing = rows.filter(|row| !matches!(row.source, Source::Each(_)));
+        standing.any(|row| row.cells.iter().any(|cell| cell.is_measure))
+    }
+
+    /// Makes the cells that hold the made-up value of a real row hold that of its copy.
+    fn follow_fresh_values(&mut self) {
+        let trends = self.copied().flat_map(|row| &row.cells).map(|c| &c.trend);
+        let fresh = Vec::from_iter(trends.filter(|t| matches!(t, Trend::Fresh(..))).cloned());
+        for trend in &fresh {
+            let Trend::Fresh(first, second) = trend else {
+                continue;
+            };
+            for row in &mut self.rows {
+                for (at, cell) in row.cells.iter_mut().enumerate() {
+                    let is_old = matches!(&row.source, Source::Test(old) if old[at] == *first);
+                    if cell.trend == Trend::Settled(first.clone(), second.clone()) {
+                        cell.trend = trend.clone();
+                    } else if cell.trend == Trend::constant(first) && !is_old {
+                        cell.trend = Trend::constant(&trend.at(1));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns whether each foreign key that keeps changing refers to a table whose rows are copied.
+    fn has_all_parents(&self) -> bool {
+        let is_copied = |parent: &str| {
+            let mut tables = self.copied().map(|row| &*self.tables[row.table].table);
+            tables.any(|name| name.rsplit('.').next() == Some(parent))
+        };
+        self.rows.iter().all(|row| {
+            let table = &self.tables[row.table];
+            table.columns.iter().zip(&row.cells).all(|(column, cell)| {
+                let is_fixed = matches!(&cell.trend, Trend::Settled(a, b) if a == b || a.is_null());
+                let parent = table.layout.references.get(&**column);
+                is_fixed || parent.is_none_or(|parent| is_copied(parent))
+            })
+        })
+    }
+
+    /// Returns the greatest number of requests whose rows a race can start from.
+    pub(super) fn copies_in_race(&self) -> u64 {
+        let rows = self.copied().count() as u64;
+        ROWS_MAX.checked_div(rows).unwrap_or(HORIZON).max(2)
+    }
+
+    /// Returns the greatest number of requests whose rows are loaded during the search for a limit.
+    pub(super) fn copies_in_search(&self) -> u64 {
+        self.copies_in_race().min(COPIES_IN_SEARCH)
+    }
+
+    /// Returns the greatest number of requests at which a limit is looked for.
+    pub(super) fn horizon(&self) -> u64 {
+        if self.has_counter() {
+            self.copies_in_race()
+        } else {
+            self.copies_in_search()
+        }
+    }
+
+    /// Returns the script that makes the changes of `count` requests, but inserts the rows of only the first
+    /// `copies`. Both are at least 1. It must run with foreign keys and triggers turned off.
+    pub(super) fn script(&self, count: u64, copies: u64, dialect: Dialect) -> String {
+        let mut script = Script::new(dialect);
+        for (position, table) in self.tables.iter().enumerate() {
+            for row in &table.deleted {
+                script.delete(table, row);
+            }
+            let mut inserted = Vec::new();
+            let mut copied = Vec::new();
+            for row in self.rows.iter().filter(|row| row.table == position) {
+                let value = |c: &Cell| c.trend.at(if c.is_measure { count } else { copies });
+                let values = Vec::from_iter(row.cells.iter().map(value));
+                match &row.source {
+                    Source::Test(old) => script.update(table, old, &values),
+                    Source::First => inserted.push(values),
+                    Source::Each(superseded) => copied.push((row, superseded)),
+                }
+            }
+            for number in 1..=copies {
+                for (row, superseded) in copied.iter().rev() {
+                    let mut values = Vec::from_iter(row.cells.iter().map(|c| c.trend.at(number)));
+                    for (at, value) in superseded.iter().filter(|_| number < copies) {
+                        values[*at] = value.clone();
+                    }
+                    inserted.push(values);
+                }
+            }
+            script.insert(table, &inserted);
+        }
+        for (name, trend) in &self.sequences {
+            script.set_sequence(name, &trend.at(copies));
+        }
+        script.text
+    }
+
+    /// Returns whether the changes of a real request after `count` others lead to the computed values
+    /// that are extrapolated for one more.
+    pub(super) fn predicts(&self, count: u64, changes: &[TableChange]) -> bool {
+        self.rows.iter().all(|row| {
+            let name = &self.tables[row.table].table;
+            let changes = changes.iter().filter(|change| change.table == *name);
+            let mut written = changes.flat_map(|change| {
+                let updated = change.updated.iter().map(|[_, new]| new);
+                change.inserted.iter().chain(updated)
+            });
+            let is_predicted = |real: &Row| {
+                let mut cells = row.cells.iter().zip(&**real);
+                cells.all(|(cell, value)| !cell.is_exact || cell.trend.predicts(count + 1, value))
+            };
+            !row.cells.iter().any(|cell| cell.is_exact) || written.any(is_predicted)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rowlock_oracle::Table;
+    use rowlock_real::search::{Layout, Layouts};
+
+    use super::super::super::changes::between;
+    use super::*;
+
+    /// 2026-03-01 12:00:07 UTC
+    const NOW: i64 = 1_772_366_407;
+
+    /// Reads tables such as `a: 1 x, 2 y; b:`. Their columns are `id`, `c1` and so on, and `b.c1` refers to `a`.
+    fn changes(before: &str, after: &str) -> Vec<TableChange> {
+        let value = |word: &str| word.parse().map_or_else(|_| word.into(), Value::Int);
+        let table = |text: &str| {
+            let (name, rows) = text.trim().split_once(':').unwrap();
+            let rows = rows.split_terminator(',');
+            Table {
+                name: name.into(),
+                columns: ["id", "c1", "c2"].map(Arc::from).into(),
+                rows: Vec::from_iter(rows.map(|r| r.split_whitespace().map(value).collect())),
+            }
+        };
+        let layout = |name: &str| Layout {
+            item: name.to_owned(),
+            key: ["id".to_owned()].into(),
+            references: BTreeMap::from_iter((name == "b").then(|| ("c1".into(), "a".into()))),
+            ..Layout::default()
+        };
+        let layouts = Layouts::from(["a", "b"].map(|name| (name.to_owned(), layout(name))));
+        let [before, after] = [before, after].map(|all| Vec::from_iter(all.split(';').map(table)));
+        between([&before, &after], &layouts, &[])
+    }
+
+    fn observe([initial, first, second]: [&str; 3]) -> Observation {
+        Observation {
+            changes: [changes(initial, first), changes(first, second)],
+            now_micros: NOW * 1_000_000,
+            ..Observation::default()
+        }
+    }
+
+    /// Returns the script for three requests, without its quotes and its lists of columns.
+    fn script(observed: &Observation, again: Option<&Observation>) -> Option<String> {
+        let script = Delta::new(observed, again)?.script(3, 3, Dialect::Postgres);
+        let script = script.replace(['\'', '"', '\n'], "");
+        Some(script.replace("(id, c1, c2) OVERRIDING SYSTEM VALUE VALUES", ""))
+    }
+
+    #[test]
+    fn copies_keep_their_parents_and_their_running_totals_and_precede_the_sequence() {
+        let mut observed = observe([
+            "a:; b:",
+            "a: 7 xq 90; b: 1 7 pen, 2 7 ink",
+            "a: 7 xq 90, 8 zr 80; b: 1 7 pen, 2 7 ink, 3 8 pen, 4 8 ink",
+        ]);
+        observed.sequences = [2, 4].map(|last| [("b_id".to_owned(), last)].into());
+        assert_eq!(
+            script(&observed, None).unwrap(),
+            "INSERT INTO a (7, x1, 90),(8, x2, 80),(9, x3, 70);\
+             INSERT INTO b (1, 7, pen),(2, 7, ink),(3, 8, pen),(4, 8, ink),(5, 9, pen),(6, 9, ink);\
+             SELECT setval(b_id, 6);"
+        );
+    }
+
+    #[test]
+    fn a_counter_moves_but_a_time_does_not() {
+        let observed = observe(["a:", "a: 1 1 1772366407", "a: 1 2 1772366408"]);
+        let expected = "INSERT INTO a (1, 3, 1772366408);";
+        assert_eq!(script(&observed, None).unwrap(), expected);
+        let only_time = observe(["a: 1 0 0", "a: 1 0 1772366407", "a: 1 0 1772366408"]);
+        assert_eq!(script(&only_time, None), None);
+    }
+
+    #[test]
+    fn a_repetition_tells_a_random_number_from_an_amount_and_a_label_from_a_token() {
+        let observed = observe(["a:", "a: 1 main 500", "a: 1 main 500, 2 spare 20"]);
+        let again = observe(["a:", "a: 1 main 41", "a: 1 main 41, 2 spare 873"]);
+        assert_eq!(
+            script(&observed, Some(&again)).unwrap(),
+            "INSERT INTO a (1, main, 500),(2, spare, 501),(3, spare, 502);"
+        );
+    }
+
+    #[test]
+    fn the_values_of_a_rival_stay_free_for_the_race() {
+        let mut observed = observe(["a:", "a: 1 key1 0", "a: 1 key1 0, 2 key2 0"]);
+        observed.has_rival = true;
+        assert_eq!(
+            script(&observed, Some(&observed)).unwrap(),
+            "INSERT INTO a (1, k001, 0),(2, k002, 0),(3, k003, 0);"
+        );
+    }
+
+    #[test]
+    fn only_the_latest_copy_is_current() {
+        let observed = observe(["a:", "a: 1 yes 0", "a: 1 no 0, 2 yes 0"]);
+        let expected = "INSERT INTO a (1, no, 0),(2, no, 0),(3, yes, 0);";
+        assert_eq!(script(&observed, None).unwrap(), expected);
+    }
+
+    #[test]
+    fn rows_that_are_taken_from_a_pool_cannot_be_made_up() {
+        for states in [
+            ["a: 1 0 0, 2 0 0", "a: 1 5 0, 2 0 0", "a: 1 5 0, 2 5 0"],
+            ["a: 1 0 0, 2 0 0", "a: 2 0 0", "a:"],
+            ["b:", "b: 1 7 0", "b: 1 7 0, 2 8 0"],
+        ] {
+            assert_eq!(script(&observe(states), None), None);
+        }
+    }
+
+    #[test]
+    fn a_real_request_refutes_a_wrong_extrapolation() {
+        let delta = Delta::new(&observe(["a: 1 1 0", "a: 1 2 0", "a: 1 4 0"]), None).unwrap();
+        assert!(delta.predicts(3, &changes("a: 1 6 0", "a: 1 8 0")));
+        assert!(!delta.predicts(3, &changes("a: 1 6 0", "a: 1 12 0")));
+    }
+}

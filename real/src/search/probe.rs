@@ -1,0 +1,229 @@
+//! Runs the requests of a survey one after another, and shows what each of them has done.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_model::Row;
+use rowlock_model::schedule::{Statement, StatementKind};
+use rowlock_model::sql_text::{self, Verb};
+use rowlock_oracle::{Answer, Table};
+use rowlock_scenarios::Case;
+
+use super::outcome::Turn;
+use super::warm::{self, Monitor};
+use super::{SearchOptions, explore, lazy};
+use crate::proxy::Halt;
+use crate::proxy::database::Database;
+use crate::proxy::execution::{Execution, Policy, Startup};
+use crate::proxy::runner::Histories;
+
+/// Lists each column with the name that its table has in an outcome, the qualified name, whether the
+/// column is in the primary key, whether the server computes it, and the tables that it refers to.
+const POSTGRES_COLUMNS: &str = "
+SELECT CASE WHEN pg_table_is_visible(c.oid) THEN '' ELSE relnamespace::regnamespace || '.' END || relname,
+    relnamespace::regnamespace || '.' || quote_ident(relname), attname::text,
+    EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND attnum = ANY (indkey))::int,
+    (attgenerated <> '')::int,
+    (SELECT min(parent.relname::text) FROM pg_constraint JOIN pg_class parent ON parent.oid = confrelid
+        WHERE conrelid = c.oid AND attnum = ANY (conkey))
+FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
+WHERE c.oid >= 16384 AND relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped";
+
+/// Like [`POSTGRES_COLUMNS`].
+const MYSQL_COLUMNS: &str = "
+SELECT CAST(c.table_name AS CHAR), CAST(CONCAT('`', REPLACE(c.table_name, '`', '``'), '`') AS CHAR),
+    CAST(c.column_name AS CHAR), c.column_key = 'PRI', COALESCE(c.generation_expression, '') <> '',
+    CAST(k.parent AS CHAR)
+FROM information_schema.columns c LEFT JOIN (
+    SELECT table_name AS child, column_name AS name, MIN(referenced_table_name) AS parent
+    FROM information_schema.key_column_usage WHERE table_schema = DATABASE() GROUP BY 1, 2
+) k ON k.child = c.table_name AND k.name = c.column_name
+WHERE c.table_schema = DATABASE()";
+
+/// Lists the sequences that have given out a value, each with the last one.
+const POSTGRES_SEQUENCES: &str = "
+SELECT format('%I.%I', schemaname, sequencename), last_value FROM pg_sequences
+WHERE last_value IS NOT NULL";
+
+/// One serial run.
+#[derive(Clone, Debug, Default)]
+pub struct Probe {
+    /// The tables before the first request, sorted by name.
+    pub initial: Arc<[Table]>,
+    /// What each request has done, in the order in which they were sent.
+    pub turns: Vec<ProbedTurn>,
+}
+
+/// What one request of a [`Probe`] has done.
+#[derive(Clone, Debug, Default)]
+pub struct ProbedTurn {
+    /// Its answer, if it got one.
+    pub answer: Option<Answer>,
+    /// All the SQL that it has sent.
+    pub statements: Vec<Statement>,
+    /// Whether the server has answered any of it with an error.
+    pub has_sql_error: bool,
+    /// The command and the folded table of each committed write that has found a row, in their order.
+    pub writes: Vec<(Verb, String)>,
+    /// The tables after it, in the order of [`Probe::initial`].
+    pub tables: Vec<Table>,
+    /// The last value of each of PostgreSQL's sequences after it, by their qualified names.
+    pub sequences: BTreeMap<String, i64>,
+}
+
+impl ProbedTurn {
+    /// Returns the status of its response, if it got one.
+    pub fn status(&self) -> Option<u16> {
+        self.answer.as_ref()?.http_status
+    }
+}
+
+/// What a script must know about a table in order to change its rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Layout {
+    /// Its name in SQL, with quotes.
+    pub item: String,
+    /// The columns of its primary key, if it has one.
+    pub key: BTreeSet<String>,
+    /// The columns whose values the server computes from the others.
+    pub computed: BTreeSet<String>,
+    /// The columns of foreign keys, each with the name of the table that it refers to, without a schema.
+    pub references: BTreeMap<String, String>,
+}
+
+/// The layout of each table, by the name that it has in a [`Probe`].
+pub type Layouts = BTreeMap<String, Layout>;
+
+/// Returns the query for [`layouts`].
+pub(super) fn columns_query(database: &Database) -> &'static str {
+    match database.mysql() {
+        Some(_) => MYSQL_COLUMNS,
+        None => POSTGRES_COLUMNS,
+    }
+}
+
+pub(super) fn layouts(columns: &[Row]) -> Layouts {
+    let mut layouts = Layouts::new();
+    for row in columns {
+        let layout = layouts.entry(row[0].to_string()).or_default();
+        let column = row[2].to_string();
+        layout.item = row[1].to_string();
+        if row[3].as_int() == Some(1) {
+            layout.key.insert(column.clone());
+        }
+        if row[4].as_int() == Some(1) {
+            layout.computed.insert(column.clone());
+        }
+        if let Some(parent) = row[5].as_str() {
+            layout.references.insert(column, parent.to_owned());
+        }
+    }
+    layouts
+}
+
+impl Execution<'_> {
+    /// Sends the request of a process, and waits until its work is done.
+    fn probe_turn(&mut self, case: &Case, process: usize) -> Result<ProbedTurn, Halt> {
+        let first_event = self.events.len();
+        let first_commit = self.commits().map_or(0, |log| log.committed.len());
+        let request = case.processes[process].http_requests().first();
+        let request = request.map(|request| Arc::clone(&request.title));
+        if !self.take_turn(&Turn { process, request })? {
+            let label = &case.processes[process].label;
+            return Err(Halt::Limit(format!("{label} did not end")));
+        }
+        let events = self.events[first_event..].iter();
+        let statements = events.filter_map(|event| event.statement.clone());
+        let statements = statements.filter(|statement| statement.kind == StatementKind::Sql);
+        Ok(ProbedTurn {
+            answer: self.members[process].server.answers.first().cloned(),
+            statements: statements.collect(),
+            has_sql_error: !self.members[process].errors.is_empty(),
+            writes: self.writes_since(first_commit),
+            tables: self.tables()?,
+            sequences: self.sequences()?,
+        })
+    }
+
+    /// Returns the writes of the transactions from this position in the log.
+    fn writes_since(&self, first_commit: usize) -> Vec<(Verb, String)> {
+        let committed = self.commits().map_or(&[][..], |log| &log.committed);
+        let transactions = committed[first_commit..].iter().filter(|t| t.has_written);
+        let mut writes = Vec::new();
+        for logged in transactions.flat_map(|transaction| &transaction.statements) {
+            let mut replies = logged.result.replies.iter();
+            if replies.any(|reply| reply.affected > 0) {
+                let batch = sql_text::Statement::batch(&logged.statement.sql, self.dialect());
+                let own = batch.flat_map(|statement| statement.writes());
+                writes.extend(own.map(|write| (write.verb, write.table.name)));
+            }
+        }
+        writes
+    }
+
+    fn sequences(&mut self) -> Result<BTreeMap<String, i64>, Halt> {
+        // `AUTO_INCREMENT` stays ahead of the rows by itself.
+        if self.database.mysql().is_some() {
+            return Ok(BTreeMap::new());
+        }
+        let rows = self.query(POSTGRES_SEQUENCES)?.rows;
+        let entry = |row: &Row| Some((row[0].to_string(), row[1].as_int()?));
+        Ok(rows.iter().filter_map(entry).collect())
+    }
+}
+
+fn run(
+    database: &mut Database,
+    case: &Case,
+    options: &SearchOptions<'_>,
+    order: &[usize],
+    monitor: Option<&Monitor<'_>>,
+) -> Result<Probe, Halt> {
+    let policy = Policy {
+        is_serial: true,
+        startup: monitor.map_or(Startup::Beforehand, Monitor::startup),
+        has_pools: monitor.is_some(),
+        ..explore::policy(case, options)
+    };
+    let interrupt = options.interrupt;
+    database.prepare_run(case, &policy, monitor, interrupt)?;
+    let mut histories = Histories::default();
+    let mut run = Execution::of_case(database, case, policy, &mut histories, interrupt)?;
+    run.log_commits();
+    let initial = run.initial_tables()?;
+    run.start_serial_run(case)?;
+    let turns = order.iter().map(|process| run.probe_turn(case, *process));
+    Ok(Probe {
+        initial,
+        turns: turns.collect::<Result<_, _>>()?,
+    })
+}
+
+/// See [`Proxy::probe`](crate::proxy::Proxy::probe).
+pub(super) fn probe(
+    database: &mut Database,
+    case: &Case,
+    options: &SearchOptions<'_>,
+    order: &[usize],
+) -> Result<Probe, Halt> {
+    let Some(survey) = options.survey else {
+        return Err(Halt::invalid("a probe needs a survey"));
+    };
+    let mut case = case.clone();
+    // Starting a process takes most of the time of a run.
+    let needed = order.iter().max().map_or(0, |last| last + 1);
+    case.processes.truncate(needed);
+    let once = |database: &mut Database| match &survey.command {
+        _ if order.is_empty() => {
+            let loaded = database.restore(&case, options.interrupt);
+            loaded.map(|()| Probe::default())
+        }
+        Some(command) => warm::unmonitored(database, command, |database, monitor| {
+            run(database, &case, options, order, Some(monitor))
+        }),
+        None => run(database, &case, options, order, None),
+    };
+    lazy::with_rows(database, &survey.rows, &survey.lazy_tables, |database| {
+        database.searching(once)
+    })
+}
