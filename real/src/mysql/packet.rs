@@ -227,7 +227,13 @@ fn rows<'a>(
     Err(malformed())
 }
 
-fn row(body: &[u8], columns: &[ColumnDefinition], format: Format) -> Option<Row> {
+/// Parses the column definitions of a result set.
+pub(super) fn columns(packets: &[Packet]) -> Option<Vec<ColumnDefinition>> {
+    let bodies = packets.iter().map(|packet| &packet.body[..]);
+    bodies.map(ColumnDefinition::read).collect()
+}
+
+pub(super) fn row(body: &[u8], columns: &[ColumnDefinition], format: Format) -> Option<Row> {
     let mut buffer = ParseBuf(body);
     let nulls: &[u8] = match format {
         Format::Text => &[],

@@ -1,10 +1,12 @@
 //! Recognizes the end of the server's reply to a command.
 
+use std::ops::Range;
+
 use mysql_common::constants::StatusFlags;
 use mysql_common::io::ParseBuf;
 use mysql_common::packets::StmtPacket;
 use rowlock_codec::command::command_tag;
-use rowlock_model::{BatchResult, Dialect, QueryResult, TransactionStatus, sql_text};
+use rowlock_model::{BatchResult, Dialect, QueryResult, Row, TransactionStatus, sql_text};
 use rowlock_mysql_packets::Packet;
 
 use crate::mysql::decode::Format;
@@ -29,6 +31,8 @@ pub(crate) struct Reply {
     /// The number of definitions, and of EOF packets after them, that come next.
     definitions: usize,
     is_in_rows: bool,
+    /// The positions in `packets` of the column definitions of the last result set.
+    columns: Range<usize>,
 }
 
 impl Reply {
@@ -38,6 +42,7 @@ impl Reply {
             packets: Vec::new(),
             definitions: 0,
             is_in_rows: false,
+            columns: 0..0,
         }
     }
 
@@ -68,11 +73,26 @@ impl Reply {
             _ => {
                 self.definitions = packet::column_count(body).saturating_add(1);
                 self.is_in_rows = true;
+                let first = self.packets.len() + 1;
+                self.columns = first..first.saturating_add(self.definitions - 1);
                 false
             }
         };
         self.packets.push(packet);
         is_last
+    }
+
+    /// Decodes the next packet, if it is a row.
+    pub(crate) fn row(&self, body: &[u8]) -> Option<Row> {
+        let Form::Results(format) = self.form else {
+            return None;
+        };
+        let is_end = body.starts_with(&[0xff]) || packet::eof(body).is_some();
+        if !self.is_in_rows || self.definitions > 0 || is_end {
+            return None;
+        }
+        let columns = packet::columns(self.packets.get(self.columns.clone())?)?;
+        packet::row(body, &columns, format)
     }
 
     /// Returns the ID and the number of parameters of the statement that was prepared, if one was.

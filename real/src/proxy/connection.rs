@@ -16,6 +16,7 @@ use tokio::runtime::Runtime;
 
 use super::request::{Frontend, Request, RequestEnd, read_values};
 use super::settings::Settings;
+use super::swap::Direction;
 use super::warm::SessionState;
 use super::{Halt, mysql};
 use crate::client::Backend;
@@ -71,7 +72,7 @@ pub(crate) struct Connection {
     pub(crate) login: String,
     /// The database of PostgreSQL that it has connected to, if a program has created that.
     pub(crate) database: Option<String>,
-    /// The state of a MySQL connection, which uses only the buffer of `frontend`.
+    /// The state of a MySQL connection, which uses only the buffer and the swap of `frontend`.
     pub(crate) mysql: Option<mysql::Session>,
     /// `None` before the startup message, and after the backend has exited.
     pub(crate) backend: Option<Backend>,
@@ -359,6 +360,17 @@ impl Connection {
         was_busy && !self.is_busy()
     }
 
+    /// Returns the body of a `DataRow` with the values that the client knows.
+    fn swapped_back(&self, body: &[u8]) -> Vec<u8> {
+        let mut body = body.to_vec();
+        if let Some(Running { request, .. }) = &self.running {
+            let oid = |index: usize| request.columns.get(index).map(|column| column.oid);
+            let swap = &self.frontend.swap;
+            swap.in_postgres_values(&mut body, &request.formats, oid, Direction::ToClient);
+        }
+        body
+    }
+
     /// Queues a message for the client, and adds it to the result of the running request.
     pub(crate) fn accept(&mut self, received: &Message) {
         let Message { kind, body } = received;
@@ -368,6 +380,9 @@ impl Connection {
             // A driver that saw the added transaction would not begin one of its own.
             message::READY_FOR_QUERY if self.transaction.is_added() => {
                 self.output.extend(frame(*kind, b"I"));
+            }
+            message::DATA_ROW if !self.frontend.swap.is_empty() => {
+                self.output.extend(frame(*kind, &self.swapped_back(body)));
             }
             _ => self.output.extend(frame(*kind, body)),
         }

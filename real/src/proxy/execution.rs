@@ -20,6 +20,7 @@ use super::process::{Member, Phase};
 use super::request::RequestEnd;
 use super::restore::SavedRows;
 use super::runner::Histories;
+use super::swap::Swap;
 use super::{Halt, Interrupt, Totals, check_interrupt};
 use crate::client::{self, Backend};
 use crate::harness::postgres::blockers_query;
@@ -140,9 +141,16 @@ pub(crate) struct Policy {
     pub(crate) known_turns: Vec<KnownTurn>,
     /// The fix that is being tried.
     pub(crate) rewriter: Option<Arc<dyn Rewriter>>,
+    /// The swap of each process, as far as they have one.
+    pub(crate) swaps: Vec<Swap>,
 }
 
 impl Policy {
+    /// Returns the values that the database sees in place of those of a process.
+    pub(super) fn swap(&self, process: usize) -> Swap {
+        self.swaps.get(process).cloned().unwrap_or_default()
+    }
+
     /// Returns whether the run is part of a search.
     pub(crate) fn is_search(&self) -> bool {
         self.purpose == Purpose::Search

@@ -26,6 +26,7 @@ pub(crate) mod rewriting;
 pub(crate) mod runner;
 pub(crate) mod settings;
 mod stacks;
+pub(crate) mod swap;
 pub(crate) mod tables;
 pub(crate) mod warm;
 
@@ -45,6 +46,7 @@ pub use live::{Live, ProgramId, Sent, SessionId};
 pub use reader::{Place, Reader};
 pub use recording::{Entry, Exchange, TimedEntry};
 pub use rowlock_oracle::Table;
+pub use swap::{Phrase, Substitution, Swap};
 
 /// An error that prevented a run. It says nothing about the programs' correctness.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -517,8 +517,10 @@ impl Execution<'_> {
         let connection = &mut self.connections[at];
         let process = connection.process;
         let peer = connection.peer;
+        // A kept connection may have served another process in its last run.
+        connection.frontend.swap = self.policy.swap(process);
         let incoming = match &mut connection.mysql {
-            Some(session) => session.next(&mut connection.frontend.buffer),
+            Some(session) => session.next(&mut connection.frontend),
             None => connection.frontend.next(),
         };
         let Some(incoming) = incoming else {

@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use rowlock_model::Value;
 use rowlock_model::schedule::Statement;
+use rowlock_model::{Dialect, Value};
 use rowlock_mysql_packets::Login;
 
+use super::swap::{Direction, Swap};
 use crate::postgres::decode::{self, Format};
 use crate::postgres::frontend::{c_string, frame};
 use crate::postgres::message::{FieldDescription, Reader};
@@ -134,10 +135,12 @@ pub(crate) struct Frontend {
     pub(crate) copy: Option<RequestEnd>,
     pub(crate) statements: BTreeMap<String, Prepared>,
     portals: BTreeMap<String, Portal>,
+    /// The values that the database sees in place of the client's.
+    pub(crate) swap: Swap,
 }
 
 /// Returns the format of a column or parameter, given the format codes of a `Bind` message.
-fn format_of(codes: &[u16], index: usize) -> Format {
+pub(super) fn format_of(codes: &[u16], index: usize) -> Format {
     match codes.get(if codes.len() == 1 { 0 } else { index }) {
         Some(1) => Format::Binary,
         _ => Format::Text,
@@ -201,7 +204,7 @@ impl Frontend {
             }
         };
         let (length, end) = split.map_or((length, end), |at| (at, RequestEnd::Pipeline));
-        let bytes: Vec<u8> = self.buffer.drain(..length).collect();
+        let mut bytes: Vec<u8> = self.buffer.drain(..length).collect();
         let mut request = Request {
             end,
             ..Request::default()
@@ -210,10 +213,13 @@ impl Frontend {
             request.continues = true;
             request.replies.push_back(None);
         }
-        let mut reader = Reader(&bytes);
-        while let [kind] = *reader.take(1) {
-            let length = reader.u32() as usize - 4;
-            self.interpret(kind, Reader(reader.take(length)), &mut request);
+        let mut rest = &mut bytes[..];
+        while let Some(&kind) = rest.first() {
+            let length = Reader(&rest[1..]).u32() as usize;
+            let (message, later) = rest.split_at_mut(1 + length);
+            self.swap_values(kind, &mut message[5..]);
+            self.interpret(kind, Reader(&message[5..]), &mut request);
+            rest = later;
         }
         request.bytes = bytes;
         if end == RequestEnd::Pipeline {
@@ -242,6 +248,30 @@ impl Frontend {
                 Incoming::Startup(version, parameters)
             }
         })
+    }
+
+    /// Applies the swap to the body of a message. The text of a named statement stays as it is, because
+    /// that may outlive the run.
+    fn swap_values(&self, kind: u8, body: &mut [u8]) {
+        let swap = &self.swap;
+        let direction = Direction::ToServer;
+        match (kind, body) {
+            _ if swap.is_empty() => {}
+            (b'Q', text) | (b'P', [0, text @ ..]) => {
+                let length = Reader(text).text().len();
+                swap.in_sql(&mut text[..length], Dialect::Postgres, direction);
+            }
+            (b'B', body) => {
+                let mut reader = Reader(body);
+                let (_portal, name) = (reader.text(), reader.text());
+                let prepared = self.statements.get(name);
+                let codes: Vec<u16> = (0..reader.u16()).map(|_| reader.u16()).collect();
+                let start = body.len() - reader.0.len();
+                let oid = |index: usize| prepared?.parameter_types.get(index).copied();
+                swap.in_postgres_values(&mut body[start..], &codes, oid, direction);
+            }
+            _ => {}
+        }
     }
 
     /// Adds what one message does to the description of its request.

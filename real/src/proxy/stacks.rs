@@ -44,15 +44,18 @@ impl Execution<'_> {
     pub(crate) fn note_origin(&mut self, event: usize, at: usize) {
         let process = self.connections[at].process;
         let peer = self.connections[at].peer;
+        let dialect = self.dialect();
         if let Some(runner) = self.members[process].runner_mut() {
             let statement = self.events[event].statement.as_ref();
             let statement = statement.filter(|_| self.policy.logs_stacks);
+            let sql =
+                statement.map(|own| self.policy.swap(process).original_sql(&own.sql, dialect));
             self.origins.push(Origin {
                 event,
                 process,
                 peer,
                 inputs: runner.history.len(),
-                stack: statement.map_or(CallStack::new(), |own| runner.stack(peer, &own.sql)),
+                stack: sql.map_or(CallStack::new(), |sql| runner.stack(peer, &sql)),
             });
         }
     }
@@ -130,7 +133,8 @@ impl Execution<'_> {
                 .get(&origin.peer)
                 .is_some_and(|sent| parts.all(|part| sent.contains(&part)));
             stacks.push(if is_sent {
-                runner.stack(origin.peer, sql)
+                let sql = self.policy.swap(process).original_sql(sql, self.dialect());
+                runner.stack(origin.peer, &sql)
             } else {
                 CallStack::new()
             });

@@ -374,6 +374,7 @@ pub(super) fn policy(case: &Case, options: &SearchOptions<'_>) -> Policy {
         // Every waiter checks at once, so the victim is the statement that closes the cycle.
         deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
         rewriter: trial.map(|trial| Arc::clone(&trial.rewriter)),
+        swaps: options.survey.map_or(Vec::new(), |own| own.swaps.clone()),
         ..Policy::default()
     }
 }

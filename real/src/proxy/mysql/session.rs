@@ -1,5 +1,6 @@
 //! Divides a MySQL client's bytes into requests, and follows the server's replies to them.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::client::mysql::{
 use crate::mysql::decode::Format;
 use crate::mysql::reply::{Form, Reply};
 use crate::proxy::connection::{Connection, Unscheduled};
-use crate::proxy::request::{Incoming, Request, RequestEnd};
+use crate::proxy::request::{Frontend, Incoming, Request, RequestEnd};
+use crate::proxy::swap::Direction;
 
 /// The length of a chunk that is continued by the next one.
 const MAX_CHUNK_BYTES: usize = 0xff_ffff;
@@ -106,9 +108,13 @@ impl Session {
         (session, greeting)
     }
 
-    /// Removes the next packet from `buffer`. The previous request must have completed.
-    pub(crate) fn next(&mut self, buffer: &mut Vec<u8>) -> Option<Incoming> {
-        let bytes: Vec<u8> = buffer.drain(..packet_length(buffer)?).collect();
+    /// Removes the next packet from the buffer of `frontend`. The previous request must have completed.
+    pub(crate) fn next(&mut self, frontend: &mut Frontend) -> Option<Incoming> {
+        let Frontend { buffer, swap, .. } = frontend;
+        let mut bytes: Vec<u8> = buffer.drain(..packet_length(buffer)?).collect();
+        if let [_, _, _, 0, COM_QUERY, sql @ ..] = &mut bytes[..] {
+            swap.in_sql(sql, Dialect::MySql, Direction::ToServer);
+        }
         let mut inbox = Inbox::default();
         inbox.push(&bytes);
         let Ok(Some(packet)) = inbox.pop() else {
@@ -167,9 +173,12 @@ impl Session {
             }
             Ok(Command::Execute(id, body)) => {
                 request.statement = self.statements.get_mut(&id).map(|(sql, parameters)| {
-                    // The arguments are only displayed.
+                    // The server gets the arguments even if they cannot be read.
                     let args = parameters.bind(body).unwrap_or_default();
-                    Statement::new(Arc::clone(sql), args)
+                    let packet = &mut request.bytes[STATEMENT_ID.end..];
+                    swap.in_mysql_values(packet, &args, Direction::ToServer);
+                    let args = args.iter().map(|value| swap.apply_to_value(value));
+                    Statement::new(Arc::clone(sql), Vec::from_iter(args))
                 });
                 Some(Form::Results(Format::Binary))
             }
@@ -281,7 +290,13 @@ impl Connection {
         };
         while let Some(packet) = backend.receive_packet() {
             if session.added_reply.is_none() {
-                session.outbox.packet(&packet.body);
+                let swap = &self.frontend.swap;
+                let reply = session.reply.as_ref().filter(|_| !swap.is_empty());
+                let mut body = Cow::from(&packet.body);
+                if let Some(row) = reply.and_then(|reply| reply.row(&packet.body)) {
+                    swap.in_mysql_values(body.to_mut(), &row, Direction::ToClient);
+                }
+                session.outbox.packet(&body);
                 self.output.extend(session.outbox.take());
             }
             let Some(running) = self.running.as_mut().filter(|r| !r.is_complete) else {

@@ -37,6 +37,7 @@ pub(super) fn send_alone<T>(
         startup: Startup::Kept {
             is_exchanged: false,
         },
+        swaps: Vec::new(),
         ..policy.clone()
     };
     lazy::with_rows(

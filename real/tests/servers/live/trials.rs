@@ -66,6 +66,7 @@ fn a_late_trial_sees_a_lost_interval() -> TestResult {
         known_turns: Vec::new(),
         cache: "cache",
         command: None,
+        swaps: Vec::new(),
     };
     let limits = SearchLimits {
         states: 10_000,

@@ -1,0 +1,160 @@
+//! Makes a second request with other values, for the races that a copy cannot show.
+//!
+//! An invitation that is accepted twice by one person adds one member, and a key whose name is taken does
+//! not count toward a quota. A *rival* is the same request, for which the database sees other values
+//! ([`Swap`]). That needs no knowledge of logins, signatures or the formats of bodies.
+
+mod values;
+
+use std::collections::HashSet;
+
+use rowlock_model::{Row, Value, redact};
+use rowlock_oracle::{AnswerKind, KnownTurn, TurnPosition};
+use rowlock_real::proxy::Swap;
+use rowlock_real::search::ProbedTurn;
+use rowlock_reports::scan::{Opponent, Replacement};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub(super) use self::values::carried;
+use self::values::{Rows, has_string};
+use super::changes::TableChange;
+use super::limit;
+use super::probe::{Probed, Prober, Probing};
+use super::race::Job;
+use super::shape::outline;
+
+/// Returns the races of a request against its rival. `twice` is the probe of the request and its copy, and
+/// `has_limit` is whether those have led to a limit.
+pub(super) fn races(
+    prober: &mut Prober<'_, '_>,
+    probing: &Probing,
+    twice: &Probed,
+    has_limit: bool,
+) -> Vec<Job> {
+    let Some(job) = with_rival(probing, twice, &prober.ignore) else {
+        return Vec::new();
+    };
+    let both = prober.probe(&job, &[0, 1]);
+    let Some(both) = both.filter(|both| !has_failed(&both.turns[1], &twice.turns[1])) else {
+        return Vec::new();
+    };
+    let [first, copy, rival] = [(&both, 0), (twice, 1), (&both, 1)];
+    let [first, copy, rival] = [first, copy, rival].map(|(run, turn)| prober.changes(run, turn));
+    let is_refused = prober.is_refused(&both.turns[0], &both.turns[1]);
+    // Otherwise the copy has done the same work, and its races have covered that.
+    let does_more = written_rows(&rival) != written_rows(&copy);
+    let is_contested = is_refused
+        || rows_of_both(&first, &rival).any(|row| does_more || has_substitute(row, &job.swap));
+    let mut jobs = Vec::new();
+    let claim = claim(&job, &both.turns[1]);
+    if is_contested
+        && !prober.claims.contains(claim)
+        && is_like_original(prober, &job, twice, &both)
+        && prober.claims.insert(claim)
+    {
+        jobs.push(job.clone());
+    }
+    if does_more && !is_refused && !has_limit {
+        jobs.extend(limit::find(prober, &job, &both));
+    }
+    for job in &mut jobs {
+        // From the same rows, the rival must do what the original does.
+        let alone = job.known_turns.first().map(|original| KnownTurn {
+            process: 1,
+            position: TurnPosition::First,
+            ..original.clone()
+        });
+        job.known_turns.extend(alone);
+    }
+    jobs
+}
+
+/// Returns the job of a request with a rival in place of its copy, if it stores values that can be swapped.
+fn with_rival(probing: &Probing, twice: &Probed, ignore: &[String]) -> Option<Job> {
+    let state = &probing.job.state;
+    let rows = Rows {
+        before: &twice.initial,
+        after: &twice.turns[0].tables,
+        ignore,
+    };
+    let (swap, replacements) = values::choose(&probing.values, rows, &state.schema, state.database);
+    replacements.iter().for_each(keep_secret);
+    let mut job = Job {
+        swap,
+        ..probing.job.clone()
+    };
+    job.race.basis.opponent = Opponent::Rival(replacements);
+    (!job.swap.is_empty()).then_some(job)
+}
+
+/// Has the substitute of a secret masked too, since it reveals all of that but one character.
+fn keep_secret(replacement: &Replacement) {
+    if redact::mask(&replacement.value) != replacement.value {
+        redact::remember(|secrets| secrets.add_field("password", &replacement.substitute));
+    }
+}
+
+/// Returns whether a second request has crashed, unless a copy does so too.
+fn has_failed(second: &ProbedTurn, copy: &ProbedTurn) -> bool {
+    let has_crashed = |turn: &ProbedTurn| {
+        let answer = turn.answer.as_ref();
+        answer.is_none_or(|answer| answer.kind == AnswerKind::Unhandled)
+    };
+    has_crashed(second) && !has_crashed(copy)
+}
+
+/// Returns whether the two can change places. They cannot if a substitute is not valid, either for the
+/// database or for the program that reads it from the rival's row.
+fn is_like_original(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed, both: &Probed) -> bool {
+    let Some(reversed) = prober.probe(job, &[1, 0]) else {
+        return false;
+    };
+    let [original, alone] = [twice, &reversed].map(|run| prober.changes(run, 0));
+    let mut stored = alone.iter().flat_map(new_rows);
+    let statuses = |run: &Probed| Vec::from_iter(run.turns.iter().map(ProbedTurn::status));
+    statuses(&reversed) == statuses(both)
+        && written_rows(&alone) == written_rows(&original)
+        && stored.any(|row| has_substitute(row, &job.swap))
+}
+
+/// Returns the hash that the rivals of similar requests share if they fare alike after the original.
+fn claim(job: &Job, rival: &ProbedTurn) -> u64 {
+    let statements = rival.statements.iter().map(|statement| &*statement.sql);
+    let outline = outline(statements, &job.state.vocabulary);
+    let text = format!("rival {:?} {outline:?}", rival.status());
+    xxh3_64_with_seed(text.as_bytes(), job.race.identity)
+}
+
+fn has_substitute(row: &[Value], swap: &Swap) -> bool {
+    let is_substitute = |text: &str| swap.has_substitute_in(text);
+    row.iter().any(|cell| has_string(cell, &is_substitute))
+}
+
+/// Returns the inserted rows, and the new versions of the updated ones.
+fn new_rows(change: &TableChange) -> impl Iterator<Item = &Row> {
+    let updated = change.updated.iter().map(|[_, new]| new);
+    change.inserted.iter().chain(updated)
+}
+
+/// Returns the numbers of the inserted, the deleted and the updated rows of each table.
+fn written_rows(changes: &[TableChange]) -> Vec<(&str, [usize; 3])> {
+    let counts = |own: &TableChange| [own.inserted.len(), own.deleted.len(), own.updated.len()];
+    Vec::from_iter(changes.iter().map(|own| (&*own.table, counts(own))))
+}
+
+/// Returns the rows that the `second` request has updated or deleted after the `first` has written them,
+/// each in its last version.
+fn rows_of_both<'a>(
+    first: &'a [TableChange],
+    second: &'a [TableChange],
+) -> impl Iterator<Item = &'a Row> {
+    let written = first.iter();
+    let written = written.flat_map(|change| new_rows(change).map(|row| (&change.table, row)));
+    let written = HashSet::<_>::from_iter(written);
+    let changed = second.iter().flat_map(|change| {
+        let updated = change.updated.iter().map(|[old, new]| (old, new));
+        let deleted = change.deleted.iter().map(|old| (old, old));
+        updated.chain(deleted).map(|rows| (&change.table, rows))
+    });
+    changed.filter_map(move |(table, (old, new))| written.contains(&(table, old)).then_some(new))
+}

@@ -1,0 +1,209 @@
+//! Chooses the values in which a rival differs from its original.
+
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use percent_encoding::percent_decode_str;
+use regex::Regex;
+use rowlock_model::{Dialect, Value, sql_text};
+use rowlock_oracle::tokens::{Token, replace_in_text};
+use rowlock_oracle::{Table, compared_columns};
+use rowlock_real::proxy::{Phrase, Substitution, Swap};
+use rowlock_reports::scan::Replacement;
+
+/// A string of JSON, and the colon that follows it if it is the name of a member.
+static JSON_STRING: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r#"(?<string>"(?:[^"\\]|\\.)*")(?<colon>\s*:)?"#;
+    Regex::new(pattern).expect("the pattern is valid")
+});
+
+/// Returns the values that a request carries, without the names of its fields. `input` is that of a
+/// [`Captured`](super::super::capture::Captured) request with this route.
+pub(in crate::scan) fn carried(input: &str, route: &str) -> Vec<String> {
+    let (path, rest) = input.split_once(['?', '\n']).unwrap_or((input, ""));
+    let is_parameter = |segment: &&str| !route.split('/').any(|fixed| fixed == *segment);
+    let decode = |segment| percent_decode_str(segment).decode_utf8_lossy().into_owned();
+    let parameters = path.split('/').filter(is_parameter).map(decode);
+    parameters.chain(rest.lines().flat_map(in_line)).collect()
+}
+
+/// Returns the values in a form, or in a line of any other body.
+fn in_line(line: &str) -> Vec<String> {
+    if !line.contains('=') || line.contains(['"', ' ']) {
+        return in_text(line);
+    }
+    let fields = url::form_urlencoded::parse(line.as_bytes());
+    fields.flat_map(|(_, value)| in_text(&value)).collect()
+}
+
+/// Returns the strings that a text quotes, as JSON and GraphQL do, or else the text itself.
+fn in_text(text: &str) -> Vec<String> {
+    if !JSON_STRING.is_match(text) {
+        return vec![text.to_owned()];
+    }
+    let found = JSON_STRING.captures_iter(text);
+    let values = found.filter(|found| found.name("colon").is_none());
+    let values = values.filter_map(|found| serde_json::from_str::<String>(&found["string"]).ok());
+    values.flat_map(|value| in_text(&value)).collect()
+}
+
+/// Returns whether a value can be told from a number, a flag or a time by its characters. A program may
+/// compute with those, and would get the same characters from a count or a clock.
+fn is_text(value: &str) -> bool {
+    let mut has_time = false;
+    replace_in_text(&value.into(), &mut |token| {
+        has_time |= matches!(token, Token::Timestamp(_));
+        token
+    });
+    let is_scalar = serde_json::from_str::<serde_json::Value>(&value.to_lowercase()).is_ok();
+    value.contains(|c: char| c.is_ascii_alphabetic()) && !is_scalar && !has_time
+}
+
+/// Returns whether a cell has a string that satisfies `is_wanted`.
+pub(super) fn has_string(cell: &Value, is_wanted: &dyn Fn(&str) -> bool) -> bool {
+    match cell {
+        Value::Text(text) => is_wanted(text),
+        Value::Array(items) => items.iter().any(|item| has_string(item, is_wanted)),
+        _ => false,
+    }
+}
+
+/// The tables before and after one request.
+#[derive(Clone, Copy)]
+pub(super) struct Rows<'a> {
+    pub(super) before: &'a [Table],
+    /// The same tables, in the same order.
+    pub(super) after: &'a [Table],
+    /// The tables and columns that are not compared.
+    pub(super) ignore: &'a [String],
+}
+
+impl Rows<'_> {
+    /// Returns a compared column of a changed table that contains a phrase, as `table.column`. One that
+    /// holds nothing else comes before one that quotes it, such as that of a log.
+    fn column_with(&self, phrase: &Phrase) -> Option<String> {
+        let whole = self.find_column(&|text| Phrase::of(text) == *phrase);
+        whole.or_else(|| self.find_column(&|text| phrase.is_in(text)))
+    }
+
+    fn find_column(&self, is_wanted: &dyn Fn(&str) -> bool) -> Option<String> {
+        let tables = self.before.iter().zip(self.after);
+        for (_, table) in tables.filter(|(before, after)| before != after) {
+            let compared = compared_columns(table, self.ignore);
+            for (at, column) in table.columns.iter().enumerate() {
+                let mut cells = table.rows.iter().map(|row| &row[at]);
+                if compared.contains(column) && cells.any(|cell| has_string(cell, is_wanted)) {
+                    return Some(format!("{}.{column}", table.name));
+                }
+            }
+        }
+        None
+    }
+}
+
+/// Returns a swap of the `carried` values that a request has stored and that are new to the database, with
+/// a description of each.
+///
+/// A value that the database knows names something, and another would name nothing. It is in a row, or
+/// among the constants of the schema, such as the labels of an enumeration.
+pub(super) fn choose(
+    carried: &[String],
+    rows: Rows<'_>,
+    schema: &str,
+    dialect: Dialect,
+) -> (Swap, Vec<Replacement>) {
+    let constants = sql_text::tokens(schema, dialect).filter(|own| own.contains(['\'', '$']));
+    let constants = Vec::from_iter(constants);
+    let is_known = |phrase: &Phrase| {
+        let is_in = |text: &str| phrase.is_in(text);
+        let all_rows = rows.before.iter().flat_map(|table| &table.rows);
+        let mut cells = all_rows.flat_map(|row| row.iter());
+        cells.any(|cell| has_string(cell, &is_in)) || constants.iter().any(|own| is_in(own))
+    };
+    let mut taken = BTreeSet::from_iter(carried.iter().map(|value| Phrase::of(value)));
+    let mut seen = BTreeSet::new();
+    let mut chosen = Vec::new();
+    for value in carried.iter().filter(|value| is_text(value)) {
+        let phrase = Phrase::of(value);
+        if !seen.insert(phrase.clone()) {
+            continue;
+        }
+        let Some(column) = rows.column_with(&phrase).filter(|_| !is_known(&phrase)) else {
+            continue;
+        };
+        let is_unused = |own: &Substitution| {
+            let substitute = own.substitute();
+            rows.column_with(substitute).is_none()
+                && !is_known(substitute)
+                && taken.insert(substitute.clone())
+        };
+        let substitution = Substitution::candidates(value).into_iter().find(is_unused);
+        chosen.extend(substitution.map(|own| (own, value, column)));
+    }
+    let swap = Swap::from_iter(chosen.iter().map(|(own, ..)| own.clone()));
+    let replacements = chosen.into_iter().map(|(_, value, column)| Replacement {
+        column,
+        value: value.clone(),
+        substitute: swap.apply(value),
+    });
+    let replacements = replacements.collect();
+    (swap, replacements)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_values_of_a_request_exclude_its_route_and_the_names_of_its_fields() {
+        let cases = [
+            ("/teams/a%20b/join?via=mail\n", vec!["a b", "mail"]),
+            ("/teams/x/join\n\nto=a%40b.c", vec!["x", "", "a@b.c"]),
+            (
+                "/teams/x/join\n{\"name\": \"Zo\\u00eb\",\n \"tags\": [\"a=b\"], \"n\": 1}",
+                vec!["x", "Zoë", "a=b"],
+            ),
+            (
+                "/teams/x/join\n{\"query\": \"mutation { add(name: \\\"ann\\\") }\"}",
+                vec!["x", "ann"],
+            ),
+        ];
+        for (input, expected) in cases {
+            assert_eq!(carried(input, "/teams/{name}/join"), expected, "{input}");
+        }
+    }
+
+    /// Returns what becomes of each carried value, if a request adds the `stored` rows to the `old` ones.
+    fn swapped(carried: &[&str], old: &[&str], stored: &[&str]) -> Vec<String> {
+        let table = |names: &[&str]| Table {
+            name: "member".into(),
+            columns: ["name".into()].into(),
+            rows: Vec::from_iter(names.iter().map(|&name| [Value::text(name)].into())),
+        };
+        let rows = Rows {
+            before: &[table(old)],
+            after: &[table(&[old, stored].concat())],
+            ignore: &[],
+        };
+        let schema = "CREATE TABLE member (name text, role text CHECK (role IN ('guest')))";
+        let carried = Vec::from_iter(carried.iter().map(|&value| value.to_owned()));
+        let (swap, _) = choose(&carried, rows, schema, Dialect::Postgres);
+        carried.iter().map(|value| swap.apply(value)).collect()
+    }
+
+    #[test]
+    fn only_text_that_is_stored_and_new_is_swapped() {
+        let time = "2030-01-01T10:00:00Z";
+        let carried = ["Name", "unstored", "red", "guest", "42", "True", time];
+        let stored = ["name", "red", "guest", "42", "true", time];
+        let mut expected = carried;
+        expected[0] = "Namf";
+        assert_eq!(swapped(&carried, &["Red Team"], &stored), expected);
+    }
+
+    #[test]
+    fn a_substitute_is_no_other_value() {
+        let carried = ["key-1", "key-2"];
+        assert_eq!(swapped(&carried, &["key-3"], &carried), ["key-4", "key-5"]);
+    }
+}

@@ -1,0 +1,370 @@
+//! Makes the database see other values than a program does.
+//!
+//! A [`Swap`] exchanges each of its values with a substitute, in the strings that a program sends and in
+//! the rows that it gets. The program believes that it serves Ann, and the database sees someone else. The
+//! rest of the proxy has the view of the database, so a report agrees with the rows.
+//!
+//! A substitute differs from its value in one character. No message changes its length, and no column
+//! overflows. Errors are passed on as they are, because programs recognize them by their words.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use mysql_common::io::BufMutExt;
+use rowlock_model::{Dialect, Value, sql_text};
+
+use super::request::format_of;
+use crate::postgres::decode::{self, Format};
+use crate::postgres::message::Reader;
+use crate::postgres::types::TypeNames;
+
+/// The characters that can take each other's place. A hexadecimal digit remains one.
+const ALPHABETS: [&[u8]; 3] = [b"0123456789", b"abcdef", b"ghijklmnopqrstuvwxyz"];
+
+/// The OID of PostgreSQL's type `uuid`, whose binary format has no characters.
+const UUID: u32 = 2950;
+
+fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || !byte.is_ascii()
+}
+
+/// Returns the positions of the letters and digits of a text, without those of `\n`, `\r` and `\t`.
+fn word_positions(text: &[u8]) -> Vec<usize> {
+    let is_escape = |at: usize| at > 0 && text[at - 1] == b'\\' && b"nrt".contains(&text[at]);
+    let positions = (0..text.len()).filter(|&at| is_word_byte(text[at]) && !is_escape(at));
+    positions.collect()
+}
+
+/// The letters and digits of a value. They are recognized as whole words, in any case and with any
+/// punctuation between them, so `Jane's Key` is also found in `'JANE''S KEY'` and in the slug `janes-key`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Phrase(Vec<u8>);
+
+impl Phrase {
+    /// Returns the phrase of a value.
+    pub fn of(value: &str) -> Phrase {
+        let bytes = value.as_bytes();
+        let positions = word_positions(bytes).into_iter();
+        Phrase(positions.map(|at| bytes[at].to_ascii_lowercase()).collect())
+    }
+
+    /// Returns whether a text contains it.
+    pub fn is_in(&self, text: &str) -> bool {
+        let bytes = text.as_bytes();
+        let positions = word_positions(bytes);
+        self.occurrences(bytes, &positions).next().is_some()
+    }
+
+    /// Returns the positions of its characters in each occurrence, given the [`word_positions`] of `text`.
+    fn occurrences<'a>(
+        &self,
+        text: &[u8],
+        positions: &'a [usize],
+    ) -> impl Iterator<Item = &'a [usize]> {
+        let length = self.0.len();
+        let is_joined = move |next: usize| {
+            0 < next && next < positions.len() && positions[next - 1] + 1 == positions[next]
+        };
+        let windows = positions.windows(length.max(1)).enumerate();
+        windows.filter_map(move |(start, window)| {
+            let characters = window.iter().map(|&at| text[at].to_ascii_lowercase());
+            let is_whole = !is_joined(start) && !is_joined(start + length);
+            (is_whole && characters.eq(self.0.iter().copied())).then_some(window)
+        })
+    }
+}
+
+/// A value and its substitute.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Substitution {
+    /// The value, then the substitute.
+    phrases: [Phrase; 2],
+    /// The index of the character in which they differ.
+    index: usize,
+}
+
+impl Substitution {
+    /// Returns the possible substitutions of a value. They change its last letter or digit, or the last
+    /// one before an `@`, since the domain of an address may have a meaning.
+    pub fn candidates(value: &str) -> Vec<Substitution> {
+        let phrase = Phrase::of(value);
+        let local = value.split('@').find(|part| !part.is_empty());
+        let local = Phrase::of(local.unwrap_or_default());
+        let Some(index) = local.0.iter().rposition(u8::is_ascii) else {
+            return Vec::new();
+        };
+        let following = |alphabet: &&'static [u8]| {
+            let at = alphabet.iter().position(|&own| own == phrase.0[index])?;
+            Some(alphabet[at + 1..].iter().chain(&alphabet[..at]))
+        };
+        let substitution = |&character: &u8| {
+            let mut substitute = phrase.clone();
+            substitute.0[index] = character;
+            let phrases = [phrase.clone(), substitute];
+            Substitution { phrases, index }
+        };
+        let characters = ALPHABETS.iter().find_map(following).into_iter().flatten();
+        characters.map(substitution).collect()
+    }
+
+    /// Returns the phrase of the substitute.
+    pub fn substitute(&self) -> &Phrase {
+        &self.phrases[1]
+    }
+
+    /// Exchanges the two in a text. A program that reads its own value in another's row must see a different
+    /// one, or it would take that row for its own.
+    fn exchange(&self, text: &mut [u8]) {
+        let positions = word_positions(text);
+        let [value, substitute] = &self.phrases;
+        let mut changes = Vec::new();
+        for (old, new) in [(value, substitute), (substitute, value)] {
+            let found = old.occurrences(text, &positions);
+            changes.extend(found.map(|own| (own[self.index], new.0[self.index])));
+        }
+        for (at, character) in changes {
+            text[at] = if text[at].is_ascii_uppercase() {
+                character.to_ascii_uppercase()
+            } else {
+                character
+            };
+        }
+    }
+}
+
+/// The way in which a string travels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    ToServer,
+    ToClient,
+}
+
+/// The substitutions for the connections of one process. The default changes nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Swap(Arc<[Substitution]>);
+
+impl FromIterator<Substitution> for Swap {
+    fn from_iter<T: IntoIterator<Item = Substitution>>(substitutions: T) -> Swap {
+        Swap(substitutions.into_iter().collect())
+    }
+}
+
+impl Swap {
+    /// Returns whether it changes nothing.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether a text contains one of its substitutes.
+    pub fn has_substitute_in(&self, text: &str) -> bool {
+        self.0.iter().any(|own| own.substitute().is_in(text))
+    }
+
+    /// Returns a string of the program as the database sees it.
+    pub fn apply(&self, text: &str) -> String {
+        let mut bytes = text.as_bytes().to_vec();
+        self.in_string(&mut bytes, Direction::ToServer);
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    /// Returns an argument of MySQL as the database sees it.
+    pub(crate) fn apply_to_value(&self, value: &Value) -> Value {
+        match value {
+            _ if self.is_empty() => value.clone(),
+            Value::Text(text) => Value::text(self.apply(text)),
+            Value::Bytes(data) => {
+                let mut data = data.to_vec();
+                self.in_string(&mut data, Direction::ToServer);
+                Value::Bytes(data.into())
+            }
+            _ => value.clone(),
+        }
+    }
+
+    /// Returns the text that the program has sent for a statement that the server has got.
+    pub(crate) fn original_sql(&self, sql: &str, dialect: Dialect) -> String {
+        let mut bytes = sql.as_bytes().to_vec();
+        self.in_sql(&mut bytes, dialect, Direction::ToClient);
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    fn in_string(&self, text: &mut [u8], direction: Direction) {
+        // One value can be a part of another, so the way back has the opposite order.
+        match direction {
+            Direction::ToServer => self.0.iter().for_each(|own| own.exchange(text)),
+            Direction::ToClient => self.0.iter().rev().for_each(|own| own.exchange(text)),
+        }
+    }
+
+    /// Applies it to the string constants of some SQL.
+    pub(crate) fn in_sql(&self, sql: &mut [u8], dialect: Dialect, direction: Direction) {
+        if self.is_empty() {
+            return;
+        }
+        for range in string_constants(sql, dialect) {
+            self.in_string(&mut sql[range], direction);
+        }
+    }
+
+    /// Applies it to a count and that many values, as in PostgreSQL's `Bind` and `DataRow`.
+    pub(crate) fn in_postgres_values(
+        &self,
+        values: &mut [u8],
+        formats: &[u16],
+        oid: impl Fn(usize) -> Option<u32>,
+        direction: Direction,
+    ) {
+        let types = TypeNames::default();
+        let count = Reader(values).u16();
+        let mut rest = values.get_mut(2..).unwrap_or_default();
+        for index in 0..usize::from(count) {
+            // The length of `NULL` is -1.
+            let length = usize::try_from(Reader(rest).u32() as i32).unwrap_or(0);
+            let Some((field, later)) = rest.split_at_mut_checked(4 + length) else {
+                return;
+            };
+            rest = later;
+            let value = &mut field[4..];
+            let (oid, format) = (oid(index).unwrap_or(0), format_of(formats, index));
+            if (oid, format) == (UUID, Format::Binary) {
+                let mut digits = hex::encode(&*value).into_bytes();
+                self.in_string(&mut digits, direction);
+                hex::decode_to_slice(digits, value).expect("a hexadecimal digit remains one");
+                continue;
+            }
+            match (decode::value(oid, format, value, &types), format) {
+                (Value::Array(items), Format::Binary) => {
+                    let length = |length: usize| (length as u32).to_be_bytes().to_vec();
+                    self.in_encoded(value, &items, length, direction);
+                }
+                (Value::Text(_) | Value::Array(_), _) => self.in_string(value, direction),
+                _ => {}
+            }
+        }
+    }
+
+    /// Applies it to a packet of MySQL that holds these values: a row, or the arguments of a statement.
+    pub(crate) fn in_mysql_values(
+        &self,
+        packet: &mut [u8],
+        values: &[Value],
+        direction: Direction,
+    ) {
+        if self.is_empty() {
+            return;
+        }
+        let length = |length: usize| {
+            let mut bytes = Vec::new();
+            bytes.put_lenenc_int(length as u64);
+            bytes
+        };
+        self.in_encoded(packet, values, length, direction);
+    }
+
+    /// Applies it to the strings among `values`, which `bytes` holds in this order, each after its `length`.
+    fn in_encoded(
+        &self,
+        mut bytes: &mut [u8],
+        values: &[Value],
+        length: impl Fn(usize) -> Vec<u8>,
+        direction: Direction,
+    ) {
+        for value in values {
+            let string: &[u8] = match value {
+                Value::Text(text) if !text.is_empty() => text.as_bytes(),
+                Value::Bytes(data) if !data.is_empty() => data,
+                _ => continue,
+            };
+            let field = [&length(string.len())[..], string].concat();
+            if let Some(start) = bytes.windows(field.len()).position(|own| own == field) {
+                let end = start + field.len();
+                self.in_string(&mut bytes[end - string.len()..end], direction);
+                bytes = &mut bytes[end..];
+            }
+        }
+    }
+}
+
+/// Returns the ranges of the string constants in some SQL, which need not be UTF-8.
+fn string_constants(sql: &[u8], dialect: Dialect) -> Vec<Range<usize>> {
+    let ascii = |&byte: &u8| if byte.is_ascii() { byte.into() } else { '_' };
+    let text: String = sql.iter().map(ascii).collect();
+    let openers: &[u8] = match dialect {
+        Dialect::Postgres => b"'$",
+        _ => b"'\"",
+    };
+    let mut ranges = Vec::new();
+    let mut at = 0;
+    while at < text.len() {
+        let end = sql_text::skip_quoted_or_comment(&text, at, dialect);
+        ranges.extend(
+            end.filter(|_| openers.contains(&sql[at]))
+                .map(|end| at..end),
+        );
+        at = end.unwrap_or(at + 1);
+    }
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn swap(values: &[&str]) -> Swap {
+        let first = |value: &&str| Substitution::candidates(value).remove(0);
+        values.iter().map(first).collect()
+    }
+
+    #[test]
+    fn a_value_is_swapped_in_the_forms_that_a_program_derives_from_it() {
+        let swap = swap(&["Jane's Key", "ann@example.com"]);
+        let cases = [
+            ("Jane's Key", "Jane's Kez"),
+            ("janes-key-2", "janes-kez-2"),
+            ("%ANN@EXAMPLE.COM%", "%ANO@EXAMPLE.COM%"),
+            (r#"["to\nann@example.com"]"#, r#"["to\nano@example.com"]"#),
+            ("ano@example.com", "ann@example.com"),
+            ("joann@example.com", "joann@example.com"),
+            ("Jane's Keys", "Jane's Keys"),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(swap.apply(text), expected);
+        }
+    }
+
+    #[test]
+    fn only_string_constants_change_and_the_way_back_restores_them() {
+        let swap = swap(&["ann lee", "ann"]);
+        let sql = r#"SELECT "ann", 'é ann' FROM ann WHERE a = 'Ann Lee' -- ann"#;
+        let mut bytes = sql.as_bytes().to_vec();
+        swap.in_sql(&mut bytes, Dialect::Postgres, Direction::ToServer);
+        let sent = String::from_utf8(bytes).unwrap();
+        let expected = r#"SELECT "ann", 'é ano' FROM ann WHERE a = 'Ano Lef' -- ann"#;
+        assert_eq!(sent, expected);
+        assert_eq!(swap.original_sql(&sent, Dialect::Postgres), sql);
+    }
+
+    #[test]
+    fn a_value_of_postgres_changes_only_if_its_type_holds_text() {
+        let swap = swap(&["ann", "00000000-0000-4000-8000-00000000000a"]);
+        let row = |name: &[u8], last: u8| {
+            let uuid = [0, 0, 0, 0, 0, 0, 0x40, 0, 0x80, 0, 0, 0, 0, 0, 0, last];
+            let null_and_integer = b"\xff\xff\xff\xff\0\0\0\x04\0ann";
+            let name = [b"\0\0\0\x03", name].concat();
+            [&[0, 4], &null_and_integer[..], &name, &[0, 0, 0, 16], &uuid].concat()
+        };
+        let mut values = row(b"ann", 0x0a);
+        let oid = |index: usize| Some([25, 23, 25, UUID][index]);
+        swap.in_postgres_values(&mut values, &[1], oid, Direction::ToServer);
+        assert_eq!(values, row(b"ano", 0x0b));
+    }
+
+    #[test]
+    fn the_length_of_a_mysql_string_is_no_part_of_its_first_word() {
+        let packet = |name: &str| format!("\0a{name:<97}").into_bytes();
+        let mut bytes = packet("ann");
+        let values = [Value::Int(0), Value::text(format!("{:<97}", "ann"))];
+        swap(&["ann"]).in_mysql_values(&mut bytes, &values, Direction::ToServer);
+        assert_eq!(bytes, packet("ano"));
+    }
+}
