@@ -101,6 +101,12 @@ pub(crate) fn route(path: &str) -> String {
     Vec::from_iter(masked).join("/")
 }
 
+/// Returns whether a request with this title, or this method, stands for a direct call of a function in a
+/// scan. The status of its response only encodes how the call has ended.
+pub fn is_call(title: &str) -> bool {
+    title.split(' ').next() == Some("call")
+}
+
 impl Answer {
     /// Returns the answer of a process that has succeeded.
     pub fn success() -> Answer {
@@ -197,6 +203,11 @@ impl Answer {
     pub(crate) fn asks_for_retry(&self) -> bool {
         self.http_status
             .is_some_and(|status| RETRY_STATUSES.contains(&status))
+    }
+
+    /// Returns whether it is the result of a [direct call](is_call).
+    pub(crate) fn is_of_call(&self) -> bool {
+        self.request.as_deref().is_some_and(is_call)
     }
 
     /// Returns whether it reports the success of a `DELETE` request.

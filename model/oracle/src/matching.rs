@@ -177,6 +177,14 @@ impl Comparison<'_> {
         !serial.any(|process| process.group == actor.class.0 && process.writes > 0)
     }
 
+    /// Returns whether a direct call has been turned away. It has noticed the other one, and no convention
+    /// says what it then returns: a worker that has lost a job may answer that there is more to do.
+    fn has_turned_away_call(&self) -> bool {
+        self.run.actors.iter().any(|actor| {
+            actor.answer.is_of_call() && self.run.processes[actor.process].conduct.turn_aways() > 0
+        })
+    }
+
     /// Pairs the answers of the run's actors that are not `absent` with those of the serial actors that
     /// are not `silent`.
     fn pair<'p>(
@@ -186,9 +194,14 @@ impl Comparison<'_> {
         serial: &'p Sample,
         silent: &[usize],
     ) -> Pairing<'p> {
+        let compares_calls = !self.has_turned_away_call();
         let answers = |outcome: &'p Outcome, omitted: &[usize]| -> (Vec<&'p Line>, Vec<&'p Line>) {
+            let is_compared = |at: usize| {
+                !omitted.contains(&at)
+                    && (compares_calls || !outcome.actors[at].answer.is_of_call())
+            };
             let lines = outcome.lines.iter();
-            let kept = lines.filter(|line| line.actor().is_some_and(|at| !omitted.contains(&at)));
+            let kept = lines.filter(|line| line.actor().is_some_and(is_compared));
             kept.partition(|line| match line.source {
                 Source::Output(at) => self.answers_by_output(&outcome.actors[at]),
                 _ => true,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rowlock_model::redact;
 use rowlock_model::sql_text::Verb;
-use rowlock_oracle::{Departure, KnownTurn, TurnResult, describe_unwritten};
+use rowlock_oracle::{Departure, KnownTurn, TurnResult, describe_unwritten, is_call};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Body;
 
@@ -68,9 +68,13 @@ impl Execution<'_> {
                 .take(DETAIL_CHARS_MAX),
         );
         let separator = if detail.is_empty() { "" } else { ": " };
+        let departure = if is_call(title) {
+            "ended differently than in the test when it was run again".to_owned()
+        } else {
+            format!("got status {known} in the test, but {outcome} when it was sent again")
+        };
         Err(Halt::departed(format!(
-            "{title} got status {known} in the test, but {outcome} when it was sent \
-             again{separator}{detail}"
+            "{title} {departure}{separator}{detail}"
         )))
     }
 }

@@ -29,6 +29,10 @@ pub(crate) struct Origin {
 }
 
 /// A request of a test, and what it did there.
+///
+/// A direct [call](Self::is_call) of the application's code is a request too. Its route and its path are
+/// the name of the function, and its status stands for the way in which it has ended; see
+/// `python/src/rowlock/_scan/answers.py`.
 #[derive(Debug)]
 pub(crate) struct Captured {
     pub(crate) method: String,
@@ -55,6 +59,12 @@ impl Captured {
     /// Returns the method and the route, such as `POST /orders/{id}/refund`.
     pub(crate) fn endpoint(&self) -> String {
         format!("{} {}", self.method, self.route)
+    }
+
+    /// Returns whether the test has called a task, a command or another function. A view that it has
+    /// called has the method of its request instead.
+    pub(crate) fn is_call(&self) -> bool {
+        rowlock_oracle::is_call(&self.method)
     }
 
     /// Puts a placeholder in place of each segment of the route that contains a secret.

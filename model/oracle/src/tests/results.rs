@@ -422,6 +422,20 @@ fn only_a_deletion_may_succeed_twice() {
 }
 
 #[test]
+fn a_call_that_was_turned_away_may_return_anything() {
+    const CLAIM: &str = "UPDATE t SET n = 0 => call claim 201";
+    const MISS: &str = "UPDATE t SET n = 0 ?none => call claim 201";
+    let program = Program::new(
+        "t(n): 1",
+        [("t(n): 0", CLAIM), ("t(n): 0", "=> call claim 202")],
+    );
+    program.assert(&[
+        ("t(n): 0", &[CLAIM, MISS], "holds"),
+        ("t(n): 0", &[CLAIM, CLAIM], "answer response:status"),
+    ]);
+}
+
+#[test]
 fn bodies_are_compared_with_their_keys_renamed() {
     let new = |id: u32, number: u32, token: &str| {
         let body = format!(r#"{{"id": {id}, "number": {number}, "token": "{token}"}}"#);

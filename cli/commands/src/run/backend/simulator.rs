@@ -98,6 +98,9 @@ impl<'a> Simulator<'a> {
                 .map_or("", |request| &request.title);
             let status = turn.status;
             let description = match &departure {
+                Departure::Status if rowlock_oracle::is_call(title) => {
+                    format!("{title} ended differently than in the test on the simulator")
+                }
                 Departure::Status => {
                     format!("{title} got status {status} in the test, but not on the simulator")
                 }
