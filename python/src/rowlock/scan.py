@@ -21,6 +21,7 @@ from typing import Any
 
 # `_fork` has to be loaded before the application.
 from rowlock import RowlockError, _fork, _options  # noqa: F401
+from rowlock._scan import tracing
 from rowlock._scan.command import Command
 from rowlock._scan.recorder import session
 from rowlock._scan.recording import Recording
@@ -74,7 +75,8 @@ def _record_tests(recording: Recording, words: Sequence[str]) -> None:
         recording.begin_test(getattr(test, test._testMethodName, None))
         before, has_passed = _count_failures(result), False
         try:
-            outcome = run(test, result)
+            with tracing.watching():
+                outcome = run(test, result)
             has_passed = _count_failures(result) == before
             return outcome
         finally:

@@ -11,8 +11,8 @@ use std::net::Shutdown;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
 use super::queue::{Pace, Scan, require_confinement, run};
 use super::state::{Additions, Models, Source, State};
+use super::withdrawal::Withdrawal;
 use super::{ScanObserver, ScanOptions, dump};
 use crate::run::Failure;
 use crate::{Dialect, sanitize, supervise};
@@ -89,6 +90,8 @@ enum Message {
     },
     /// Gives the number of tests that a process has run after it stopped recording.
     Unrecorded { tests: usize },
+    /// Takes back calls that later tests have shown to be unfit for a race of their own.
+    Withdraw(Withdrawal),
     /// Asks for a version of each line that is safe to print.
     Sanitize { lines: Vec<String> },
     /// Follows the last test of all processes.
@@ -195,7 +198,12 @@ impl Client {
     }
 
     /// Serves the connection until it is closed. Returns whether the tests have ended.
-    fn serve(&mut self, scan: &Scan<'_>, database: Option<Dialect>) -> io::Result<bool> {
+    fn serve(
+        &mut self,
+        scan: &Scan<'_>,
+        database: Option<Dialect>,
+        withdrawals: &mpsc::Sender<Withdrawal>,
+    ) -> io::Result<bool> {
         self.send(&Greeting::new(database)?)?;
         let mut states = Vec::new();
         while let Some(message) = self.receive()? {
@@ -249,6 +257,10 @@ impl Client {
                 }
                 Message::Unrecorded { tests } => {
                     scan.add_unrecorded(tests);
+                    self.send(&Reply::Ok(()))?;
+                }
+                Message::Withdraw(withdrawal) => {
+                    withdrawals.send(withdrawal).map_err(io::Error::other)?;
                     self.send(&Reply::Ok(()))?;
                 }
                 Message::Sanitize { lines } => {
@@ -335,23 +347,33 @@ pub fn capture(
                 thread::sleep(POLL_INTERVAL);
             }
         });
+        let (withdrawals, received) = mpsc::channel();
         // The tests wait for the socket, so they do not start if the scan refuses its services.
         let recorder = |scan: &Scan<'_>| {
             let listener = UnixListener::bind(socket).map_err(failed)?;
             listener.set_nonblocking(true).map_err(failed)?;
-            accept(&listener, scan, options.database).map_err(failed)
+            accept(&listener, scan, options.database, &withdrawals).map_err(failed)
         };
         let report = supervise::catch(|| run(options, progress, recorder));
         is_done.store(true, Relaxed);
+        let mut report = report??;
+        for withdrawal in received.try_iter() {
+            withdrawal.apply(&mut report, progress);
+        }
         Ok(ScanReport {
             option_prefix: "rowlock-",
-            ..report??
+            ..report
         })
     })
 }
 
 /// Serves each connection on a thread, until the tests have ended.
-fn accept(listener: &UnixListener, scan: &Scan<'_>, database: Option<Dialect>) -> io::Result<()> {
+fn accept(
+    listener: &UnixListener,
+    scan: &Scan<'_>,
+    database: Option<Dialect>,
+    withdrawals: &mpsc::Sender<Withdrawal>,
+) -> io::Result<()> {
     thread::scope(|scope| {
         let mut clients = Vec::new();
         let mut streams = Vec::new();
@@ -361,7 +383,7 @@ fn accept(listener: &UnixListener, scan: &Scan<'_>, database: Option<Dialect>) -
                     stream.set_nonblocking(false)?;
                     streams.push(stream.try_clone()?);
                     let mut client = Client(BufReader::new(stream));
-                    clients.push(scope.spawn(move || client.serve(scan, database)));
+                    clients.push(scope.spawn(move || client.serve(scan, database, withdrawals)));
                 }
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) => thread::sleep(POLL_INTERVAL),

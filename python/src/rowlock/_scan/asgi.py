@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
 import functools
 import inspect
-import threading
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import Future
 from importlib import import_module
 from typing import Any
 
@@ -110,17 +107,7 @@ def _route(path: str, parameters: Mapping[str, object]) -> str:
 
 
 def _replay(application: _Application, body: bytes) -> Response:
-    """Uses a new thread, because this one is in the middle of a task of the test's event loop."""
-    result: Future[Response] = Future()
-
-    def run() -> None:
-        try:
-            result.set_result(asyncio.run(_serve(application, body)))
-        except BaseException as error:
-            result.set_exception(error)
-
-    threading.Thread(target=contextvars.copy_context().run, args=[run]).start()
-    return result.result()
+    return sqlalchemy.run_on_new_loop(_serve(application, body))
 
 
 async def _serve(application: _Application, body: bytes) -> Response:

@@ -16,22 +16,25 @@ import django
 from asgiref.sync import async_to_sync, sync_to_async
 from django.apps import apps
 from django.conf import UserSettingsHolder, settings
-from django.core.exceptions import ImproperlyConfigured
+from django.core.exceptions import ImproperlyConfigured, PermissionDenied
 from django.core.handlers.base import BaseHandler
 from django.core.mail.backends import locmem
 from django.core.signals import got_request_exception
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.backends.utils import CursorWrapper
 from django.db.models import Model
 from django.db.utils import load_backend
+from django.http import Http404
+from django.http.response import HttpResponseBase
 from django.template import engines, loader
 from django.test.signals import template_rendered
 from django.urls import get_resolver
 
-from rowlock import _django, report
+from rowlock import _django
 from rowlock._drivers import vendor_of
 from rowlock._scan import cache
-from rowlock._scan.paused import BODY_BYTES_MAX, unmocked
+from rowlock._scan.calls import Call, is_django_request
+from rowlock._scan.paused import BODY_BYTES_MAX, report
 from rowlock._scan.recorder import (
     Database,
     Request,
@@ -71,7 +74,7 @@ def install() -> None:
     BaseHandler.get_response_async = _handle_async
     CursorWrapper._execute_with_wrappers = _record_and_execute
     template_rendered.connect(_note_template)
-    databases.append(_Orm())
+    databases.append(_orm)
 
 
 @functools.wraps(_get_response)
@@ -82,7 +85,7 @@ def _handle(handler: Any, request: Any) -> Any:
         try:
             response = _get_response(handler, request)
             recorded.status = response.status_code
-            recorded.read_result(_Orm())
+            recorded.read_result(_orm)
             return response
         finally:
             _describe(recorded, request)
@@ -108,9 +111,41 @@ async def _handle_async(handler: Any, request: Any) -> Any:
 
 
 def _replay(get_response: Callable[[Any, Any], Any], handler: Any, request: Any) -> Response:
-    if not _reload_forced_user(request):
+    if not _reload_user(getattr(request, "_force_auth_user", None)):
         return Response(401)
-    response = get_response(handler, request)
+    return _read(get_response(handler, request))
+
+
+def _replay_call(call: Call) -> Response:
+    invoke = async_to_sync(call.invoke) if call.is_async else call.invoke
+    request = _request_of(call)
+    if call.hints["is_atomic"] and not call.is_async:
+        invoke = transaction.atomic()(invoke)
+    # The test has put these there in place of the middleware.
+    if request and not all(map(_reload_user, list(vars(request).values()))):
+        return Response(401)
+    if not call.hints.get("is_view"):
+        return call.answer(invoke)
+    try:
+        response = invoke()
+    except Http404:
+        return Response(404)
+    except PermissionDenied:
+        return Response(403)
+    if getattr(response, "is_rendered", True):
+        return _read(response)
+    try:
+        return _read(response.render())
+    except Exception:
+        # The test has not rendered it, and its template may need what a middleware provides.
+        return Response(response.status_code)
+
+
+def _request_of(call: Call) -> Any:
+    return next(filter(is_django_request, call.arguments.values()), None)
+
+
+def _read(response: Any) -> Response:
     body = _read_stream(response) if response.streaming else response.content
     response.close()
     coding = response.get("Content-Encoding")
@@ -134,14 +169,13 @@ def _read_stream(response: Any) -> bytes:
     return bytes(body)
 
 
-def _reload_forced_user(request: Any) -> bool:
-    """Reads the user of REST framework's ``force_authenticate``, and returns whether it may log in.
+def _reload_user(user: Any) -> bool:
+    """Reads a model object that the test has given a request, and returns whether it may log in.
 
     Production reads it in each request. With the test's object, even requests that run one after
     another would overwrite each other's changes to the user, which would hide that race.
     """
-    user = getattr(request, "_force_auth_user", None)
-    if not isinstance(user, Model) or user._state.adding:
+    if not issubclass(type(user), Model) or user._state.adding:
         return True
     was_active = getattr(user, "is_active", True)
     # Tests often grant these without saving them.
@@ -159,17 +193,25 @@ def _describe(recorded: Request, request: Any) -> None:
         recorded.hints["path"] = request.path_info
         if route := getattr(request.resolver_match, "route", None):
             recorded.route = _readable(route)
-        recorded.contents.add_wsgi(request.META)
-        recorded.contents.parameters.update(getattr(request.resolver_match, "kwargs", {}))
-        # Reading a deprecated setting would warn. Each override refers to the settings below it.
-        layer = settings._wrapped
-        while layer is not None:
-            recorded.contents.add_settings(vars(layer).items())
-            layer = vars(layer).get("default_settings")
-        # An asynchronous request has its body only if the application has read it.
-        recorded.contents.bodies.append(getattr(request, "_body", b""))
-        if hasattr(request, "_post"):
-            recorded.contents.bodies.append(urlencode(request._post, errors="replace"))
+        _add_contents(recorded, request)
+        _add_settings(recorded)
+
+
+def _add_settings(recorded: Request) -> None:
+    # Reading a deprecated setting would warn. Each override refers to the settings below it.
+    layer = settings._wrapped
+    while layer is not None:
+        recorded.contents.add_settings(vars(layer).items())
+        layer = vars(layer).get("default_settings")
+
+
+def _add_contents(recorded: Request, request: Any) -> None:
+    recorded.contents.add_wsgi(request.META)
+    recorded.contents.parameters.update(getattr(request.resolver_match, "kwargs", {}))
+    # An asynchronous request has its body only if the application has read it.
+    recorded.contents.bodies.append(getattr(request, "_body", b""))
+    if hasattr(request, "_post"):
+        recorded.contents.bodies.append(urlencode(request._post, errors="replace"))
 
 
 def _readable(route: str) -> str:
@@ -205,6 +247,8 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
                     f"it uses a second database, `{cursor.db.alias}`",
                     'add `"TEST": {"MIRROR": "default"}` to its settings, if it is a replica',
                 )
+            if isinstance(request, Call) and request.needs_state(request.statements[-1]):
+                request.read_state(_orm)
     return _execute(cursor, sql, *args, **kwargs)
 
 
@@ -231,6 +275,35 @@ class _Orm(Database):
         if connection.vendor not in _VENDORS:
             raise Skip(f"a scan does not support {connection.display_name}", USE_OTHER_DATABASE)
         return _VENDORS[connection.vendor]
+
+    def watch(self, call: Call) -> None:
+        if not settings.configured or not call.is_wanted:
+            return
+        # By its first write, the call may have taken a lock in the cache.
+        call.hints["cache"] = cache.rows()
+        connection = connections[DEFAULT_DB_ALIAS]
+        has_atomic_requests = session.has_atomic_requests or connection.settings_dict.get(
+            "ATOMIC_REQUESTS"
+        )
+        blocks = getattr(connection, "atomic_blocks", ())
+        is_in_transaction = not all(getattr(each, "_from_testcase", True) for each in blocks)
+        if call.is_entry_point:
+            call.hints["is_atomic"] = bool(has_atomic_requests and _request_of(call))
+        else:
+            # Production may call it only in a transaction, without which races would be invented.
+            call.hints["is_atomic"] = bool(has_atomic_requests or is_in_transaction)
+
+    def end_call(self, call: Call, value: Any) -> None:
+        _add_settings(call)
+        if request := _request_of(call):
+            _add_contents(call, request)
+            if issubclass(type(value), HttpResponseBase) and request.method:
+                call.method, call.status = request.method, value.status_code
+                call.hints["is_view"] = True
+        call.read_result(self)
+
+    def replay_call(self, call: Call) -> Response:
+        return _replay_call(call)
 
     def query(self, sql: str) -> Iterable[Sequence[object]]:
         connection = connections[DEFAULT_DB_ALIAS]
@@ -298,7 +371,7 @@ class _Orm(Database):
             ]
         return Schema(script, conversions)
 
-    def additions(self, target: str) -> dict[str, str]:
+    def additions(self, target: str, request: Request) -> dict[str, str]:
         _backend(target)
         if connections.settings[DEFAULT_DB_ALIAS]["ATOMIC_REQUESTS"]:
             session.notes.add(_ATOMIC.format("ATOMIC_REQUESTS in the test settings"))
@@ -306,7 +379,8 @@ class _Orm(Database):
             session.notes.add(_ATOMIC.format("--rowlock-atomic-requests"))
         else:
             session.notes.add(_NOT_ATOMIC)
-        return {"setup": cache.setup(target), "rows": cache.rows()}
+        rows = request.hints.pop("cache") if "cache" in request.hints else cache.rows()
+        return {"setup": cache.setup(target), "rows": rows}
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
         # A traceback should not end in this module.
@@ -325,6 +399,9 @@ class _Orm(Database):
         cache.install()
         # Every run begins with `_django.redirect`, whose new connections have no atomic blocks.
         return lambda: None
+
+
+_orm = _Orm()
 
 
 def _backend(target: str) -> Any:
@@ -403,20 +480,15 @@ def _print_exception(**_: object) -> None:
     traceback.print_exc()
 
 
-def _report(event: str) -> None:
-    with unmocked():
-        report(event)
-
-
 def _report_effects() -> None:
     send_messages = locmem.EmailBackend.send_messages
 
     def send_and_report(backend: Any, messages: Any) -> Any:
         count = send_messages(backend, messages)
         for _ in range(count):
-            _report("mail sent")
+            report("mail sent")
         return count
 
     locmem.EmailBackend.send_messages = send_and_report
     if signals := sys.modules.get("django.contrib.auth.signals"):
-        signals.user_logged_in.connect(lambda **_: _report("user logged in"), weak=False)
+        signals.user_logged_in.connect(lambda **_: report("user logged in"), weak=False)

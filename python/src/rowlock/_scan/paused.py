@@ -27,6 +27,7 @@ import socket
 import stat
 import sys
 import tempfile
+import threading
 import traceback
 import warnings
 import weakref
@@ -54,6 +55,7 @@ _numbers = itertools.count()
 _unreaped: list[int] = []
 _originals: list[tuple[Any, dict[str, Any]]] = []
 _generators: weakref.WeakValueDictionary[int, random.Random] = weakref.WeakValueDictionary()
+_replaying = threading.Event()
 
 _Mocks = list[tuple[Any, str, Any]]
 
@@ -138,6 +140,17 @@ def _swap(values: _Mocks) -> _Mocks:
     return previous
 
 
+def is_replaying() -> bool:
+    """Returns whether this process is a run, and has begun with its request."""
+    return _replaying.is_set()
+
+
+def report(event: str) -> None:
+    """Reports an effect of the request in a run."""
+    with unmocked():
+        _report.report(event)
+
+
 def reap() -> None:
     """Collects the forks that have exited."""
     for pid in list(_unreaped):
@@ -185,16 +198,19 @@ class PausedFork:
         self._loaded = set(sys.modules), _patterns()
         del self._prepare, self._replay, self._mocks
 
-    def advise(self, hints: Mapping[str, Any]) -> None:
-        """Tells the fork what the request has loaded in the test."""
+    def loaded_since(self) -> dict[str, object]:
+        """Returns the hints on what the test process has loaded since the fork."""
         modules, patterns = self._loaded
         del self._loaded
-        loaded = {
+        return {
             "modules": [name for name in list(sys.modules) if name not in modules],
             "patterns": list(_patterns() - patterns),
         }
+
+    def advise(self, hints: Mapping[str, Any]) -> None:
+        """Tells the fork what has happened in the test. Its first run needs that."""
         with open(f"{self.socket}.hints", "w", encoding="utf-8") as file:
-            json.dump({**hints, **loaded}, file)
+            json.dump(hints, file)
 
     def stop(self) -> None:
         with contextlib.suppress(OSError):
@@ -294,6 +310,7 @@ class PausedFork:
             connection.close()
         # The supervisor guards the network, and the application has to reach the database.
         originals = _swap([each for each in self._mocks if not _is_socket_guard(each[2])])
+        _replaying.set()
         try:
             response = self._replay()
         except BaseException:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from rowlock import RowlockError, _options
-from rowlock._scan import client, support
+from rowlock._scan import client, support, tracing
 from rowlock._scan.command import Command
 from rowlock._scan.recorder import session
 from rowlock._scan.recording import Recording, Remarks
@@ -86,6 +86,11 @@ class _RecordingHooks:
     def pytest_fixture_setup(self) -> Generator[None, Any, None]:
         yield
         self._recording.install_adapters()
+
+    @pytest.hookimpl(hookwrapper=True, trylast=True)
+    def pytest_runtest_call(self) -> Generator[None, Any, None]:
+        with tracing.watching():
+            yield
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         is_skipped_subtest = report.skipped and hasattr(report, "context")

@@ -12,6 +12,8 @@ A *framework* adapter wraps the function through which every request enters the 
 
 A *database* adapter appends a `Database` to `databases`, and calls `record` for each statement.
 
+A function that a test calls directly is a request too; see `calls`.
+
 Neither `Request` nor `record` raises an `Exception`. An adapter's own code must not do so either in
 the test process: wrap it in ``with request.guard():``.
 """
@@ -30,18 +32,33 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import CodeType, FrameType
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from rowlock import _inherited
-from rowlock._scan import paused
+from rowlock._scan import paused, sources
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.contents import Contents
 from rowlock._scan.paused import PausedFork, Response
+
+if TYPE_CHECKING:
+    from rowlock._scan.calls import Call
 
 __all__ = ["Database", "Request", "Response", "Skip", "databases", "fetch", "record", "session"]
 
 # Each fork keeps a copy of every page that the test process changes afterward.
 _FORKS_MAX = 64
+
+_READING = (
+    "SELECT",
+    "SAVEPOINT",
+    "RELEASE",
+    "ROLLBACK",
+    "BEGIN",
+    "COMMIT",
+    "SET",
+    "SHOW",
+    "PRAGMA",
+)
 
 _SEND_ALONE = "also send it in a test without threads or concurrent tasks"
 
@@ -84,6 +101,17 @@ class Database:
         """
         return False
 
+    def watch(self, call: Call) -> None:
+        """Precedes a direct call. The adapter then reads the rows when `Request.needs_state`."""
+        raise NotImplementedError
+
+    def end_call(self, call: Call, value: object) -> None:
+        """Follows a direct call whose rows this adapter has read, and that has returned `value`."""
+
+    def replay_call(self, call: Call) -> Response:
+        """Repeats such a call in a run, and ends its transactions as a worker would."""
+        raise NotImplementedError
+
     def query(self, sql: str) -> Iterable[Sequence[object]]:
         """Reads on the test's own connection, unseen by the ORM, and leaves it as it was."""
         raise NotImplementedError
@@ -104,7 +132,7 @@ class Database:
         """Returns the settings that the test has replaced."""
         return None
 
-    def additions(self, target: str) -> dict[str, str]:
+    def additions(self, target: str, request: Request) -> dict[str, str]:
         """Returns the scripts ``setup`` and ``rows`` for tables that only the races have."""
         return {}
 
@@ -127,6 +155,12 @@ class Test:
     requests: list[Request] = field(default_factory=list)
     # Whether its races need files that its teardown may remove, such as a directory for uploads.
     has_changed_files: bool = False
+    # The mocks whose calls it has looked at, by their IDs and whether that includes their children.
+    inspected: dict[tuple[int, bool], object] = field(default_factory=dict)
+
+    def contains(self, code: CodeType) -> bool:
+        """Returns whether a function is local to the test."""
+        return _contains(self.function, code)
 
 
 class Session:
@@ -139,6 +173,10 @@ class Session:
         self.has_atomic_requests = False
         # Sentences for the end of the report.
         self.notes: set[str] = set()
+        # The functions within which a request that is raced has written.
+        self.inner_code: set[CodeType] = set()
+        # The profile function that looks for direct calls, if there is one.
+        self.profile: object = None
 
     def leave(self) -> None:
         """Stops recording in a fork, whether it is the scan's or the test's own."""
@@ -158,6 +196,8 @@ _DEFAULTS = {
 }
 _mysql_sockets: dict[tuple[str, ...], list[str]] = {}
 
+_Self = TypeVar("_Self", bound="Request")
+
 _current: contextvars.ContextVar[Request | None] = contextvars.ContextVar("request", default=None)
 
 
@@ -172,6 +212,8 @@ class Request:
         environment: A digest of the mocked time and the overridden settings. Two requests are raced
             together only if it is equal.
         contents: Its parts whose secrets are masked in the report.
+        mock_calls: The key and the mock of each call that may be an effect.
+        inner_code: The application's functions within which it has written.
     """
 
     def __init__(self, method: str, path: str, *, on_any_thread: bool = False) -> None:
@@ -181,6 +223,8 @@ class Request:
         self.statements: list[str] = []
         self.environment = ""
         self.contents = Contents()
+        self.mock_calls: list[tuple[str, Any]] = []
+        self.inner_code: set[CodeType] = set()
         self.state: int | None = None
         self.fork: PausedFork | None = None
         self.reason: str | None = None
@@ -190,12 +234,19 @@ class Request:
         self._written_bytes: int | None = None
         self._test: Test | None = None
         self._frame: FrameType | None = None
+        self._profile: Any = None
 
-    def __enter__(self) -> Request:
+    def __enter__(self: _Self, start: FrameType | None = None) -> _Self:
+        """`start` is the first frame of a direct call."""
+        for request in list(session.running):
+            request.give_way()
         outer, test = _current.get(), session.test
         if test is None or outer in session.running:
             return self
-        self._test, self._frame = test, sys._getframe(1)
+        self._test, self._frame = test, start or sys._getframe(1)
+        if not start and session.profile and sys.getprofile() is session.profile:
+            self._profile = session.profile
+            sys.setprofile(None)
         self._token = _current.set(self)
         test.requests.append(self)
         session.running.append(self)
@@ -217,16 +268,30 @@ class Request:
             if self.fork and self.statements and not self.reason:
                 before, after = self._written_bytes, paused.written_bytes()
                 self._test.has_changed_files |= before is None or after is None or after > before
-                self.fork.advise(self.hints)
+                self.hints.update(self.fork.loaded_since())
             else:
                 self.discard()
         with contextlib.suppress(ValueError):
             _current.reset(self._token)
+        if self._profile:
+            sys.setprofile(self._profile)
+
+    def give_way(self) -> None:
+        """Is called if another request begins while this one is running."""
+
+    def needs_state(self, sql: str) -> bool:
+        """Returns whether the rows have to be read before this statement."""
+        return self.is_wanted and self.state is None
 
     @property
     def is_wanted(self) -> bool:
         """Whether the request may still be raced."""
         return self._test is not None and self.reason is None
+
+    @property
+    def database(self) -> Database:
+        """The adapter that has read its rows, once one has."""
+        return databases[int(self.hints["database"])]
 
     def pause(self, replay: Callable[[], Response]) -> None:
         """Takes the rows and forks. Call it where `Database.query` can run, before the request.
@@ -252,23 +317,15 @@ class Request:
         client, test = session.client, self._test
         if client is None or test is None:
             raise Skip("the scan has stopped")
-        if sum(request.fork is not None for request in test.requests) >= _FORKS_MAX:
+        if sum(type(each) is type(self) for each in test.requests if each.fork) >= _FORKS_MAX:
             raise Skip(f"its test has sent {_FORKS_MAX} requests before it", "split the test")
-        if database := next((each for each in databases if each.vendor()), None):
-            self.read_state(database)
-        elif not (database := next((each for each in databases if each.defers(self)), None)):
-            raise Skip(
-                "the scan did not find the database of its test",
-                "send it in a test that may use the default database",
-            )
-
-        self.environment = _digest([_mocked_minute(client.directory), database.overrides()])
+        self._find_database()
 
         def prepare(hints: dict[str, Any]) -> Callable[[], None]:
             self.hints = hints
             for preload in preloaders:
                 preload(hints)
-            return database.prepare(hints["target"], self)
+            return self.database.prepare(hints["target"], self)
 
         # This connects, which tells the client how to restrict the fork.
         client.target()
@@ -277,6 +334,15 @@ class Request:
         with paused.unmocked():
             for path in _inherited.large_files():
                 session.notes.add(f"The races cannot use {path}, which is open and exceeds 16 MiB.")
+
+    def _find_database(self) -> None:
+        if database := next((each for each in databases if each.vendor()), None):
+            self.read_state(database)
+        elif not any(each.defers(self) for each in databases):
+            raise Skip(
+                "the scan did not find the database of its test",
+                "send it in a test that may use the default database",
+            )
 
     def read_state(self, database: Database) -> None:
         """Has the command read the rows and the schema. Call it within `guard`."""
@@ -291,8 +357,11 @@ class Request:
                 return database.url()
             return database.schema(question["database"])._asdict()
 
+        if self.state is None:
+            self.environment = _digest([_mocked_minute(client.directory), database.overrides()])
+            self.hints["database"] = databases.index(database)
         target = client.target() or ("postgres" if vendor == "sqlite" else vendor)
-        message = {"type": "state", "database": vendor, **database.additions(target)}
+        message = {"type": "state", "database": vendor, **database.additions(target, self)}
         self.state = client.send({**message, "addresses": _addresses(database)}, answer)
         self.hints["target"] = target
 
@@ -351,9 +420,20 @@ class Request:
             code, frame = frame.f_code, frame.f_back
             if code.co_filename == test.file:
                 caller = frame and frame.f_globals.get("__name__")
-                if caller in ("unittest.mock", "mock.mock") or _contains(test.function, code):
+                if caller in ("unittest.mock", "mock.mock") or test.contains(code):
                     return True
         return False
+
+    def _note_inner_code(self, frame: FrameType | None) -> None:
+        while frame is not None and frame is not self._frame:
+            if sources.is_application(frame.f_code.co_filename):
+                self.inner_code.add(frame.f_code)
+            frame = frame.f_back
+
+
+def may_write(sql: str) -> bool:
+    """Judges by the first word, so it misses a query that calls a function which writes."""
+    return not sql.lstrip("( \t\r\n")[:9].upper().startswith(_READING)
 
 
 def record(sql: str) -> Request | None:
@@ -364,6 +444,8 @@ def record(sql: str) -> Request | None:
         request = next((each for each in list(session.running) if each.is_recording), None)
     if request is not None:
         request.statements.append(sql)
+        if may_write(sql):
+            request._note_inner_code(sys._getframe(1))
         if request.is_wanted and request._is_called_by_test(sys._getframe(1)):
             request.skip(
                 "a function of the test runs SQL during the request",

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from rowlock._scan import paused, support
+from rowlock._scan import calls, mocks, paused, support
 from rowlock._scan.client import ScanError
 from rowlock._scan.recorder import Test, session
 
@@ -94,6 +94,11 @@ class Recording:
                 request.discard()
         if not has_passed or session.client is None:
             return
+        effects = mocks.effects(test)
+        for request in test.requests:
+            if request.fork:
+                request.fork.advise({**request.hints, "effects": effects})
+                session.inner_code |= request.inner_code
         message = {
             "type": "test",
             **describe(),
@@ -105,6 +110,7 @@ class Recording:
 
     def install_adapters(self) -> None:
         """Installs the adapters for the libraries that have been imported so far."""
+        mocks.install()
         for name, module in list(self._adapters.items()):
             if module not in sys.modules:
                 continue
@@ -124,6 +130,11 @@ class Recording:
             # The client keeps the failure.
             with contextlib.suppress(ScanError):
                 session.client.send({"type": "unrecorded", "tests": self._unrecorded})
+        if (routes := calls.inner_routes()) and session.client:
+            cause, remedy = calls.INNER
+            message = {"type": "withdraw", "routes": routes, "cause": cause, "remedy": remedy}
+            with contextlib.suppress(ScanError):
+                session.client.send(message)
         failure = session.client and session.client.failure
         problems = [failure] if failure else [*self._unsupported, *sorted(self._problems)]
         if self._unsupported:

@@ -10,15 +10,30 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import threading
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from concurrent.futures import Future
 from importlib import import_module
-from typing import Any
+from typing import Any, TypeVar
 
 from rowlock import _sqlalchemy
-from rowlock._scan.recorder import Database, Request, Schema, Skip, databases, fetch, record
+from rowlock._scan.calls import Call
+from rowlock._scan.recorder import (
+    Database,
+    Request,
+    Response,
+    Schema,
+    Skip,
+    databases,
+    fetch,
+    record,
+)
 from rowlock._scan.support import USE_OTHER_DATABASE
+
+_Result = TypeVar("_Result")
 
 _VENDORS = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sqlite": "sqlite"}
 
@@ -62,6 +77,24 @@ class _Adapter(Database):
         }
         return True
 
+    def watch(self, call: Call) -> None:
+        self.defers(call)
+
+    def replay_call(self, call: Call) -> Response:
+        def run() -> object:
+            try:
+                return call.invoke()
+            finally:
+                _end_transactions()
+
+        async def run_async() -> object:
+            try:
+                return await call.invoke()
+            finally:
+                await run_sync(_end_transactions)
+
+        return call.answer((lambda: run_on_new_loop(run_async())) if call.is_async else run)
+
     def before_statement(self, connection: Any, cursor: Any, sql: str, *_: object) -> None:
         request = self._request
         if not (request and request.is_recording) or self._is_flushing_for_test:
@@ -69,7 +102,8 @@ class _Adapter(Database):
         if record(sql) is not request or not request.is_wanted:
             return
         with request.guard():
-            if self._is_first_use(connection.engine):
+            self._is_first_use(connection.engine)
+            if request.needs_state(sql):
                 self._read_state(request, connection.engine, connection.connection, cursor)
 
     def record_unflushed(self, request: Request) -> None:
@@ -280,6 +314,28 @@ def finish(commits: bool) -> None:
                 if commits:
                     # In SQLAlchemy 1.4, a connection has no such method.
                     (each if hasattr(each, "commit") else each.get_transaction()).commit()
+
+
+def _end_transactions() -> None:
+    """Rolls back what a direct call has not committed, which releases its locks."""
+    finish(commits=False)
+    for session in _sessions():
+        if session.in_transaction():
+            session.close()
+
+
+def run_on_new_loop(coroutine: Coroutine[Any, Any, _Result]) -> _Result:
+    """Uses a new thread, because this one is in the middle of a task of the test's event loop."""
+    result: Future[_Result] = Future()
+
+    def run() -> None:
+        try:
+            result.set_result(asyncio.run(coroutine))
+        except BaseException as error:
+            result.set_exception(error)
+
+    threading.Thread(target=contextvars.copy_context().run, args=[run]).start()
+    return result.result()
 
 
 async def run_sync(function: Callable[[], object]) -> object:

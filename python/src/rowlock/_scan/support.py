@@ -98,8 +98,8 @@ def obstacle(has_tests: bool, has_requests: bool) -> str:
     if frameworks[0] not in _RECORDED_FRAMEWORKS:
         return f"A scan of tests cannot record requests to {frameworks[0]}. Instead, {_USE_SERVER}."
     return (
-        f"The tests sent no request through the test client of {frameworks[0]}, and a view that a "
-        f"test calls directly is not recorded. Scan tests that use the client, or {_USE_SERVER}."
+        f"The tests sent no request through the test client of {frameworks[0]}, and called no code "
+        f"of the application that writes. Scan tests that do, or {_USE_SERVER}."
     )
 
 

@@ -1,0 +1,74 @@
+"""Turns the end of a direct call into a response, which a race compares like that of a request.
+
+``reports/src/scan/calls.rs`` puts each status into words.
+"""
+
+from __future__ import annotations
+
+import dis
+import enum
+import json
+import traceback
+from decimal import Decimal
+
+from rowlock._scan import sources
+from rowlock._scan.paused import Response
+
+RETURNED = 200
+# These have their own status, since a call that gives way to another often says so with one.
+_CONSTANTS = ((True, 201), (False, 202), (None, 203))
+REFUSED = 400
+CRASHED = 500
+RETRIES = 503
+
+_DEPTH_MAX = 4
+
+
+def status_of(value: object) -> int:
+    return next((status for each, status in _CONSTANTS if value is each), RETURNED)
+
+
+def of_value(value: object) -> Response:
+    body = json.dumps({"result": outline(value)})
+    return Response(status_of(value), body=body.encode())
+
+
+def of_exception(error: BaseException, *, is_expected: bool) -> Response:
+    """`is_expected` is whether the call has raised an exception in its test too."""
+    kind = type(error)
+    if is_expected or _is_raised_by_application(error):
+        # The message may have addresses and generated values.
+        return Response(REFUSED, body=json.dumps({"exception": kind.__name__}).encode())
+    if sources.inherits(kind, "celery.exceptions", "Retry"):
+        return Response(RETRIES)
+    traceback.print_exception(error)
+    return Response(CRASHED)
+
+
+def _is_raised_by_application(error: BaseException) -> bool:
+    innermost = error.__traceback__
+    while innermost and innermost.tb_next:
+        innermost = innermost.tb_next
+    if innermost is None or not sources.is_application(innermost.tb_frame.f_code.co_filename):
+        return False
+    operation = innermost.tb_frame.f_code.co_code[innermost.tb_lasti]
+    return dis.opname[operation] == "RAISE_VARARGS" and not isinstance(error, AssertionError)
+
+
+def outline(value: object, depth: int = 0) -> object:
+    """Returns plain data as JSON has it, and of any other object the name of its type.
+
+    It runs no code of the application. A `repr` may send a query, or contain an address.
+    """
+    kind = type(value)
+    if value is None or kind in (bool, int, str):
+        return value
+    if kind is Decimal:
+        return str(value)
+    if issubclass(kind, enum.Enum):
+        return vars(value).get("_name_")
+    if depth < _DEPTH_MAX and (type(value) is list or type(value) is tuple):
+        return [outline(each, depth + 1) for each in value]
+    if depth < _DEPTH_MAX and type(value) is dict:
+        return {str(outline(key)): outline(each, depth + 1) for key, each in value.items()}
+    return kind.__name__

@@ -1,0 +1,387 @@
+"""Records the tasks, commands, views and functions that a test calls directly, like requests.
+
+A call begins at the outermost frame of the application, which may be that of a library's decorator
+such as ``atomic``. The process forks there. The rows are read only before the first write, since
+most calls have none, and the call has not changed them by then.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import functools
+import gc
+import inspect
+import itertools
+import json
+from collections.abc import Callable, Iterable, Iterator
+from types import CellType, CodeType, FrameType, FunctionType, MethodType, SimpleNamespace
+from typing import Any, NamedTuple
+
+from rowlock._scan import answers, sources
+from rowlock._scan.recorder import Request, Response, databases, may_write, session
+from rowlock._scan.sources import Source
+
+METHOD = "call"
+
+# The packages that run a task or a command. Production may do so twice at once.
+_RUNNERS = tuple(
+    """celery click django.core.management django.tasks django_tasks dramatiq flask.cli
+    flask.testing huey rq typer""".split()
+)
+# The packages that only pass a call on, as `assertRaises` and `asyncio.run` do.
+_MESSENGERS = ("_pytest.python_api", "_pytest.raises", "asyncio", "unittest.case")
+_ORMS = ("django.contrib.auth", "django.db", "sqlalchemy", "sqlmodel")
+
+# With such an argument, the test has done a part of the reading, or decides on the transaction.
+_MODEL_CLASSES = (("django.db.models.base", "Model"), ("django.db.models.query", "QuerySet"))
+_SESSION_CLASSES = (
+    ("sqlalchemy.engine.base", "Connection"),
+    ("sqlalchemy.ext.asyncio.engine", "AsyncConnection"),
+    ("sqlalchemy.ext.asyncio.session", "AsyncSession"),
+    ("sqlalchemy.orm.session", "Session"),
+)
+# The levels of containers and attributes in which they are looked for, and the objects on each.
+_DEPTH_MAX = 4
+_BREADTH_MAX = 1000
+
+# The calls of one function that are recorded in one test, which may have a loop.
+_CALLS_PER_TEST = 4
+# A fork costs more than most calls. After so many calls without a statement, or without a write, a
+# function gets none until it has written.
+_SILENT_CALLS_MAX = 3
+_READING_CALLS_MAX = 16
+
+_CALL_OUTER = "add a test of the request, task or command that calls it"
+_MODEL_ARGUMENT = "it gets a model object, which its caller has read", _CALL_OUTER
+_SESSION_ARGUMENT = "it gets a session, whose transaction belongs to its caller", _CALL_OUTER
+_PRIVATE = "its name begins with an underscore, so it may rely on its caller's lock", _CALL_OUTER
+_UNEXPECTED_WRITE = "its calls in the earlier tests wrote nothing", "scan its test alone"
+INNER = (
+    "it is raced within a request or call that runs it, whose lock it may rely on",
+    "none is needed, unless production also runs it alone; then scan its test alone",
+)
+
+_GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
+
+# The outermost frame of the running call.
+frame: FrameType | None = None
+_running: Call | None = None
+_in_this_test: collections.Counter[str] = collections.Counter()
+_histories: dict[str, _History] = {}
+# The code of each function that has been raced, or None if it is a task, a command or a view.
+_functions: dict[str, CodeType | None] = {}
+
+
+class _History(NamedTuple):
+    """What the calls of one function have done so far."""
+
+    calls: int = 0
+    has_read: bool = False
+    has_written: bool = False
+
+    def is_promising(self) -> bool:
+        patience = _READING_CALLS_MAX if self.has_read else _SILENT_CALLS_MAX
+        return self.has_written or self.calls < patience
+
+
+class Call(Request):
+    """A call of the application's code.
+
+    Attributes:
+        arguments: The value of each parameter, with those in ``*args`` under their positions.
+        is_entry_point: Whether it is a task, a command or a view. Production calls any other
+            function from its own code, perhaps in a transaction.
+        is_async: Whether `invoke` returns a coroutine.
+        invoke: Calls the function again.
+    """
+
+    def __init__(self, name: str, start: FrameType, is_entry_point: bool) -> None:
+        super().__init__(METHOD, name, on_any_thread=True)
+        self.is_entry_point = is_entry_point
+        self.is_async = bool(start.f_code.co_flags & inspect.CO_COROUTINE)
+        self.arguments, self.invoke = _arguments(start), _invocation(start)
+        earlier = session.test.requests if session.test else []
+        # It may be refused because of that call, and then races against it.
+        self._follows_write = any(each.route == name and each.fork for each in earlier)
+
+    def needs_state(self, sql: str) -> bool:
+        return super().needs_state(sql) and (self._follows_write or may_write(sql))
+
+    def _find_database(self) -> None:
+        """The first write decides."""
+
+    def give_way(self) -> None:
+        """The code that has sent a request is a helper of the test."""
+        abandon()
+
+    def answer(self, run: Callable[[], object]) -> Response:
+        """Returns the response for what `run` returns or raises."""
+        try:
+            return answers.of_value(run())
+        except (Exception, SystemExit) as error:
+            return answers.of_exception(error, is_expected=self.hints["has_raised"])
+
+    def replay(self) -> Response:
+        return self.database.replay_call(self)
+
+
+def begin_test() -> bool:
+    """Returns whether the calls of a test may use a database."""
+    _in_this_test.clear()
+    return bool(databases)
+
+
+def may_begin(code: CodeType) -> bool:
+    """Returns whether a call can ever begin with this code. It is asked for every function."""
+    flags = code.co_flags
+    if flags & _GENERATOR or not flags & inspect.CO_OPTIMIZED:
+        return False
+    source = sources.of_file(code.co_filename)
+    return source is Source.APPLICATION or (source is Source.LIBRARY and _is_wrapper(code))
+
+
+def begin(start: FrameType) -> bool:
+    """Begins to record a call if the test has made it, and returns whether it has."""
+    global frame, _running
+    with contextlib.suppress(Exception):
+        if found := _recognize(start):
+            call, obstacle = found
+            frame, _running = start, call.__enter__(start)
+            with call.guard():
+                for database in databases:
+                    database.watch(call)
+            if obstacle:
+                call.skip(*obstacle)
+            call.pause(call.replay)
+    return frame is start
+
+
+def end(value: object, *, has_raised: bool) -> None:
+    """Follows the return from `frame`."""
+    # A process that the call has forked returns too.
+    if (call := _running) is None or session.test is None:
+        return
+    has_written = any(map(may_write, call.statements))
+    history = _histories.get(call.route, _History())
+    _histories[call.route] = _History(
+        history.calls + 1,
+        history.has_read or bool(call.statements),
+        history.has_written or has_written,
+    )
+    if not has_written and call.state is None:
+        abandon()
+        return
+    call.status = answers.REFUSED if has_raised else answers.status_of(value)
+    call.hints["has_raised"] = has_raised
+    # Its decorators have run it.
+    call.inner_code.discard(_functions.get(call.route))
+    with call.guard():
+        strings = {name: each for name, each in call.arguments.items() if type(each) is str}
+        call.contents.parameters.update(strings)
+        call.contents.bodies.append(json.dumps(answers.outline(call.arguments)))
+        if call.is_wanted:
+            call.database.end_call(call, value)
+    _leave()
+
+
+def abandon() -> None:
+    """Forgets the running call, if there is one."""
+    if (call := _running) is not None:
+        call.statements.clear()
+        _leave()
+        if session.test and call in session.test.requests:
+            session.test.requests.remove(call)
+
+
+def inner_routes() -> list[str]:
+    """Returns the calls that were raced before a request or another call was seen to run them."""
+    return [f"{METHOD} {name}" for name, code in _functions.items() if code in session.inner_code]
+
+
+def _leave() -> None:
+    global frame, _running
+    call, frame, _running = _running, None, None
+    if call is not None:
+        call.__exit__()
+        del call.arguments, call.invoke
+
+
+def _recognize(start: FrameType) -> tuple[Call, tuple[str, str] | None] | None:
+    """Returns the call that begins in a frame, and why it cannot be raced, if so."""
+    if (caller := _caller(start)) is None:
+        return None
+    arguments = _arguments(start)
+    target = _target(start)
+    if target is None or _is_orm_method(target, arguments):
+        return None
+    has_request = any(map(is_django_request, arguments.values()))
+    is_entry_point = caller.is_runner or has_request or _is_command(target, arguments)
+    name = _name(target, arguments)
+    if (caller.has_helper and not is_entry_point) or _in_this_test[name] >= _CALLS_PER_TEST:
+        return None
+    _in_this_test[name] += 1
+    obstacle = _obstacle_in(arguments.values())
+    if is_entry_point:
+        _functions[name] = None
+    elif not obstacle and isinstance(target, FunctionType):
+        if target.__name__.startswith("_") and target.__name__ != "__call__":
+            obstacle = _PRIVATE
+        elif target.__code__ in session.inner_code:
+            obstacle = INNER
+        else:
+            _functions.setdefault(name, target.__code__)
+    if not obstacle and not _histories.get(name, _History()).is_promising():
+        obstacle = _UNEXPECTED_WRITE
+    return Call(name, start, is_entry_point), obstacle
+
+
+class _Caller(NamedTuple):
+    """What lies between a test and a function that it calls."""
+
+    is_runner: bool
+    has_helper: bool
+
+
+def _caller(start: FrameType) -> _Caller | None:
+    """Returns None if the function is called by the application, a library or a fixture."""
+    test, is_runner, has_helper = session.test, False, False
+    outer = start.f_back
+    while test and outer:
+        code, module = outer.f_code, outer.f_globals.get("__name__")
+        if code is test.function:
+            return _Caller(is_runner, has_helper)
+        source = sources.of_file(code.co_filename)
+        if source is Source.TEST:
+            has_helper |= not test.contains(code)
+        elif source is Source.LIBRARY and sources.is_in(module, _RUNNERS):
+            is_runner = True
+        elif source is Source.APPLICATION or not sources.is_in(module, _MESSENGERS):
+            return None
+        outer = outer.f_back
+    return None
+
+
+def _is_wrapper(code: CodeType) -> bool:
+    """Returns whether a function has the form of those that decorators and ``as_view`` return."""
+    return bool(code.co_flags & inspect.CO_VARARGS and set(code.co_freevars) - {"__class__"})
+
+
+def _function(start: FrameType) -> FunctionType:
+    """Returns a function like the one that runs in a frame, which does not refer to it."""
+    code, variables = start.f_code, start.f_locals
+    cells = (CellType(variables[n]) if n in variables else CellType() for n in code.co_freevars)
+    return FunctionType(code, start.f_globals, closure=tuple(cells))
+
+
+def _target(start: FrameType) -> FunctionType | type | None:
+    """Returns the function or the class of the application that a frame runs or wraps."""
+    seen: set[int] = set()
+
+    def unwrap(candidate: object) -> FunctionType | type | None:
+        if id(candidate) in seen:
+            return None
+        seen.add(id(candidate))
+        if type(candidate) is MethodType:
+            return unwrap(candidate.__func__)
+        if type(candidate) is not FunctionType:
+            is_own = issubclass(type(candidate), type) and _is_own_view(candidate)
+            return candidate if is_own else None  # type: ignore[return-value]
+        if _is_wrapper(candidate.__code__):
+            cells = gc.get_referents(*candidate.__closure__ or ())
+            if inner := next(filter(None, map(unwrap, cells)), None):
+                return inner
+        return candidate if sources.is_application(candidate.__code__.co_filename) else None
+
+    return unwrap(_function(start))
+
+
+def _is_own_view(kind: Any) -> bool:
+    is_view = sources.inherits(kind, "django.views.generic.base", "View")
+    return is_view and sources.of_class(kind) is Source.APPLICATION
+
+
+def _owner(target: FunctionType | type, arguments: dict[str, object]) -> type | None:
+    """Returns the class on which a method is called."""
+    if not isinstance(target, FunctionType) or not arguments:
+        return None
+    first, parameter = next(iter(arguments.values())), target.__code__.co_varnames[:1]
+    if parameter == ("cls",) and issubclass(type(first), type):
+        return first  # type: ignore[return-value]
+    return type(first) if parameter == ("self",) else None
+
+
+def _name(target: FunctionType | type, arguments: dict[str, object]) -> str:
+    owner = _owner(target, arguments)
+    own = owner and next((k for k in owner.__mro__ if sources.of_class(k) is not Source.TEST), None)
+    # Celery makes a class of a task, which has the name of the function.
+    if own and own.__name__ != target.__name__ and hasattr(own, target.__name__):
+        return f"{own.__module__}.{own.__name__}.{target.__name__}"
+    return f"{target.__module__}.{target.__name__}"
+
+
+def _is_command(target: FunctionType | type, arguments: dict[str, object]) -> bool:
+    owner = _owner(target, arguments) or object
+    is_method = sources.inherits(owner, "django.core.management.base", "BaseCommand")
+    return is_method and target.__name__ == "handle"
+
+
+def _is_orm_method(target: FunctionType | type, arguments: dict[str, object]) -> bool:
+    """Returns whether it constructs an object, or overrides a method such as ``save``."""
+    name = target.__name__
+    if name.startswith(("__", "<")) and name != "__call__":
+        return True
+    bases = getattr(_owner(target, arguments), "__mro__", ())
+    return any(name in vars(each) and sources.is_in(each.__module__, _ORMS) for each in bases)
+
+
+def _parameters(start: FrameType) -> tuple[dict[str, object], tuple[Any, ...], dict[str, object]]:
+    """Returns the positional arguments, those in ``*args``, and the keywords of a new frame."""
+    code, variables = start.f_code, start.f_locals
+    names = iter(code.co_varnames)
+    positional = {name: variables[name] for name in itertools.islice(names, code.co_argcount)}
+    keywords = {name: variables[name] for name in itertools.islice(names, code.co_kwonlyargcount)}
+    rest = variables[next(names)] if code.co_flags & inspect.CO_VARARGS else ()
+    if code.co_flags & inspect.CO_VARKEYWORDS:
+        keywords.update(variables[next(names)])
+    return positional, rest, keywords
+
+
+def _arguments(start: FrameType) -> dict[str, object]:
+    positional, rest, keywords = _parameters(start)
+    return {**positional, **{str(at): each for at, each in enumerate(rest)}, **keywords}
+
+
+def _invocation(start: FrameType) -> Callable[[], Any]:
+    positional, rest, keywords = _parameters(start)
+    return functools.partial(_function(start), *positional.values(), *rest, **keywords)
+
+
+def is_django_request(value: object) -> bool:
+    return sources.inherits(type(value), "django.http.request", "HttpRequest")
+
+
+def _obstacle_in(arguments: Iterable[object]) -> tuple[str, str] | None:
+    """Looks for a model object or a session. It asks for types only, as a value may be lazy."""
+    kinds = set(map(type, _reachable(list(arguments))))
+    if any(sources.inherits(kind, *each) for kind in kinds for each in _SESSION_CLASSES):
+        return _SESSION_ARGUMENT
+    for kind in kinds:
+        is_mapped = any("_sa_class_manager" in vars(each) for each in kind.__mro__)
+        if is_mapped or any(sources.inherits(kind, *each) for each in _MODEL_CLASSES):
+            return _MODEL_ARGUMENT
+    return None
+
+
+def _reachable(level: list[object]) -> Iterator[object]:
+    """Yields some values, and the contents of containers and of the project's own objects."""
+    for _ in range(_DEPTH_MAX):
+        yield from level
+        level = gc.get_referents(*(each for each in level if _is_open(type(each))))[:_BREADTH_MAX]
+
+
+def _is_open(kind: type) -> bool:
+    if issubclass(kind, (dict, list, tuple, set, frozenset, SimpleNamespace, MethodType)):
+        return True
+    is_own = any(sources.of_class(each) is not Source.LIBRARY for each in kind.__mro__)
+    return is_own and not issubclass(kind, type)

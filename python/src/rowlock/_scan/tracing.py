@@ -1,0 +1,124 @@
+"""Tells `calls` when a function starts and ends.
+
+The interpreter reports that, so no name, function or frame is replaced, and a test cannot notice.
+Neither `sys.monitoring` nor a profile function takes the place of a debugger or of coverage.py.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import dis
+import inspect
+import sys
+import threading
+from collections.abc import Iterator
+from types import CodeType, FrameType
+from typing import Any
+
+from rowlock._scan import calls
+from rowlock._scan.recorder import session
+
+# The identifiers of tools that `sys.monitoring` reserves for no purpose.
+_TOOLS = (4, 3)
+
+_monitoring: Any = getattr(sys, "monitoring", None)
+_tool: int | None = None
+_is_watching = False
+
+
+@contextlib.contextmanager
+def watching() -> Iterator[None]:
+    """Records the calls of the running test. Its fixtures need not be slowed down."""
+    global _is_watching
+    with contextlib.ExitStack() as stack:
+        if session.test and calls.begin_test():
+            _is_watching = True
+            if not (_monitor() if _monitoring else _profile(stack)):
+                session.notes.add("Direct calls were not recorded, because a profiler is running.")
+        try:
+            yield
+        finally:
+            _is_watching = False
+            calls.abandon()
+
+
+def _monitor() -> bool:
+    """Since Python 3.12. The events stay on, because each change makes all code slow again."""
+    global _tool
+    if _tool is None:
+        _tool = next((each for each in _TOOLS if _monitoring.get_tool(each) is None), None)
+        if _tool is None:
+            return False
+        events = _monitoring.events
+        _monitoring.use_tool_id(_tool, "rowlock")
+        _monitoring.register_callback(_tool, events.PY_START, _on_start)
+        _monitoring.register_callback(_tool, events.PY_RETURN, _on_return)
+        _monitoring.register_callback(_tool, events.PY_UNWIND, _on_unwind)
+        _monitoring.set_events(_tool, events.PY_START | events.PY_UNWIND)
+        # The interpreter clears the modules while it still runs code.
+        atexit.register(_monitoring.set_events, _tool, events.NO_EVENTS)
+    return True
+
+
+def _on_start(code: CodeType, _: int) -> object:
+    if not calls.may_begin(code):
+        return _monitoring.DISABLE
+    if _is_watching and not session.running and calls.begin(sys._getframe(1)):
+        _monitoring.set_local_events(_tool, code, _monitoring.events.PY_RETURN)
+    return None
+
+
+def _on_return(_: CodeType, __: int, value: object) -> None:
+    if sys._getframe(1) is calls.frame:
+        calls.end(value, has_raised=False)
+
+
+def _on_unwind(*_: object) -> None:
+    if calls.frame and sys._getframe(1) is calls.frame:
+        calls.end(None, has_raised=True)
+
+
+def _profile(stack: contextlib.ExitStack) -> bool:
+    """Before Python 3.12. This slows down all code, so a request turns it off while it runs."""
+    if sys.getprofile() or threading.getprofile():
+        return False
+    function = session.test and session.test.function
+    if function and function.co_flags & inspect.CO_COROUTINE:
+        # Django runs an asynchronous test on a new thread.
+        threading.setprofile(_on_event)
+        stack.callback(threading.setprofile, None)
+    session.profile = _on_event
+    sys.setprofile(_on_event)
+    stack.callback(_stop_profiling)
+    return True
+
+
+def _stop_profiling() -> None:
+    if sys.getprofile() is _on_event:
+        sys.setprofile(None)
+
+
+def _on_event(frame: FrameType, event: str, value: object) -> None:
+    if event == "call":
+        if not _is_watching or not session.test:
+            sys.setprofile(None)
+        elif not session.running and calls.may_begin(frame.f_code) and _is_starting(frame):
+            calls.begin(frame)
+    elif frame is calls.frame and event == "return":
+        operation = _operation(frame)
+        # Python 3.10 steps back, in order to repeat the instruction that waits.
+        if operation != "YIELD_VALUE" and _operation(frame, ahead=1) != "YIELD_FROM":
+            calls.end(value, has_raised=operation != "RETURN_VALUE")
+
+
+def _is_starting(frame: FrameType) -> bool:
+    """Returns false for a coroutine that resumes."""
+    if frame.f_lasti < 0:
+        return True
+    return _operation(frame) == "RESUME" and frame.f_code.co_code[frame.f_lasti + 1] == 0
+
+
+def _operation(frame: FrameType, ahead: int = 0) -> str | None:
+    instruction = frame.f_code.co_code[frame.f_lasti + 2 * ahead :][:1]
+    return dis.opname[instruction[0]] if instruction else None

@@ -1,0 +1,44 @@
+"""Ordinary tests that call `stock` directly."""
+
+import asyncio
+import os
+
+import pytest
+import stock
+from sqlalchemy import create_engine, make_url
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import close_all_sessions
+from sqlalchemy.pool import NullPool
+
+URL = make_url(os.environ["TEST_DATABASE_URL"])
+
+
+@pytest.fixture(autouse=True)
+def item():
+    engine = create_engine(URL)
+    stock.Base.metadata.create_all(engine)
+    stock.sessions.configure(bind=engine)
+    with stock.sessions.begin() as session:
+        session.add(stock.Item(id=1, count=10))
+    yield
+    close_all_sessions()
+    stock.Base.metadata.drop_all(engine)
+
+
+def test_command():
+    assert stock.app.test_cli_runner().invoke(args=["restock"]).exit_code == 0
+
+
+def test_session():
+    with stock.sessions() as session:
+        stock.take(session)
+
+
+def test_lock():
+    assert stock.take_locked() == 9
+
+
+def test_coroutine():
+    engine = create_async_engine(URL.set("postgresql+asyncpg"), poolclass=NullPool)
+    stock.async_sessions = async_sessionmaker(engine)
+    asyncio.run(stock.take_async())

@@ -1,0 +1,208 @@
+"""Which direct calls a scan records, and which mocks it takes for effects."""
+
+import asyncio
+import datetime
+import sys
+import types
+from unittest import mock
+
+import pytest
+from test_scan_projects import scan  # noqa: F401
+from test_scan_sqlalchemy import postgres  # noqa: F401
+
+from rowlock._scan import answers, mocks, recorder, sources, tracing
+
+APPLICATION = """
+import asyncio, contextlib
+from rowlock._scan.recorder import record
+
+@contextlib.contextmanager
+def atomic():
+    yield
+
+class Model:
+    _sa_class_manager = None
+
+class Service:
+    def __init__(self, value=None):
+        self.value = value
+    def run(self):
+        write()
+
+def write(*arguments):
+    record("UPDATE t SET n = 1")
+    return True
+
+def read():
+    record("SELECT 1")
+
+def refuse():
+    write()
+    raise ValueError(object())
+
+def crash():
+    return {}[1]
+
+def _private():
+    write()
+
+@atomic()
+def decorated(month, *, year):
+    write()
+
+async def coroutine():
+    await asyncio.sleep(0)
+    return write()
+"""
+
+
+class Database(recorder.Database):
+    def watch(self, call):
+        pass
+
+
+@pytest.fixture
+def shop():
+    module = types.ModuleType("shop")
+    module.__file__ = "/project/shop.py"
+    exec(compile(APPLICATION, module.__file__, "exec"), vars(module))
+    with mock.patch.dict(sys.modules, shop=module):
+        yield module
+
+
+@pytest.fixture
+def record():
+    """Returns a function that runs a test without a command, so that nothing is forked."""
+
+    def run(test):
+        recorded = recorder.session.test = recorder.Test(__file__, test.__code__)
+        recorder.databases.append(Database())
+        try:
+            with tracing.watching():
+                test()
+        finally:
+            recorder.databases.pop()
+            recorder.session.leave()
+        return recorded
+
+    return run
+
+
+def test_a_call_is_recorded_if_the_test_makes_it_and_it_writes(shop, record):
+    def helper():
+        shop.write()
+
+    def test():
+        helper()
+        shop.read()
+        shop.decorated(1, year=2)
+        shop.Service().run()
+        with pytest.raises(ValueError):
+            shop.refuse()
+        asyncio.run(shop.coroutine())
+
+    assert [(each.route, each.status) for each in record(test).requests] == [
+        ("shop.decorated", 203),
+        ("shop.Service.run", 203),
+        ("shop.refuse", 400),
+        ("shop.coroutine", 201),
+    ]
+
+
+def test_a_call_that_depends_on_its_caller_is_skipped(shop, record):
+    def test():
+        shop.write({"orders": [shop.Model()]})
+        shop.Service(shop.Model()).run()
+        shop._private()
+
+    reasons = [each.reason for each in record(test).requests]
+    assert ["model object" in each for each in reasons] == [True, True, False]
+    assert "underscore" in reasons[2]
+
+
+def test_a_request_takes_the_place_of_the_call_that_sends_it(shop, record):
+    def send():
+        with recorder.Request("POST", "/orders"):
+            recorder.record("DELETE FROM t")
+
+    def test():
+        shop.read()
+
+    shop.record = lambda sql: send()
+    assert [each.route for each in record(test).requests] == ["/orders"]
+
+
+@pytest.mark.parametrize(
+    "path, source",
+    [
+        ("/project/testimonials/tasks.py", sources.Source.APPLICATION),
+        ("/project/shop/tests/base.py", sources.Source.TEST),
+        ("/project/shop/factories.py", sources.Source.TEST),
+        ("/project/.venv/lib/site-packages/celery/app.py", sources.Source.LIBRARY),
+    ],
+)
+def test_the_source_of_a_file(path, source):
+    assert sources.of_file(path) is source
+
+
+def test_an_answer_has_no_address(shop):
+    assert answers.of_value([1, object()]).body == b'{"result": [1, "object"]}'
+    for function, status in [(shop.refuse, answers.REFUSED), (shop.crash, answers.CRASHED)]:
+        with pytest.raises((ValueError, KeyError)) as raised:
+            function()
+        answer = answers.of_exception(raised.value, is_expected=False)
+        assert (answer.status, b"0x" in answer.body) == (status, False)
+
+
+def test_only_mocks_that_are_inspected_and_do_something_are_effects(record):
+    ship, client, logger, unseen = (mock.Mock(name=each) for each in "ship client log x".split())
+    rate = mock.Mock(name="rate", return_value=2)
+    clock = mock.Mock(name="clock", return_value=datetime.datetime.now())
+    spy = mock.Mock(name="spy", wraps=abs)
+    queue = mock.AsyncMock(name="queue")
+    pay = mock.create_autospec(abs)
+
+    def test():
+        with recorder.Request("POST", "/orders"):
+            for each in (ship, client().send, logger.info, unseen, rate, clock, spy, pay):
+                each(1)
+            asyncio.run(queue(1))
+        for each in (ship, logger.info, rate, clock, spy, pay):
+            each.assert_called_once()
+        queue.assert_awaited_once()
+        assert client.return_value.method_calls
+
+    mocks.install()
+    effects = {key.split()[1]: count for key, count in mocks.effects(record(test)).items()}
+    unlimited = dict.fromkeys(["ship", "client().send", "mock", "queue"], float("inf"))
+    assert effects == {**unlimited, "rate": 1}
+
+
+def test_a_list_of_answers_does_not_run_out_in_a_race():
+    rate = mock.Mock(side_effect=[1, 2])
+    rate()
+    mocks._repeat_last_answer(rate)
+    assert [rate(), rate()] == [2, 2]
+
+
+PYTEST = ["-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider", "--rowlock-scan"]
+
+
+def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
+    result, routes, summary = scan("scan_calls", *PYTEST, "django_suite.py")
+    assert "6 passed" in result.stdout
+    # `add_invoice` relies on the lock of its caller, whose test comes later.
+    assert routes == {
+        "call billing.management.commands.bill.Command.handle",
+        "call billing.urls.send",
+        "billing.urls.Rename",
+    }
+    assert summary["skipped"] == 1
+
+
+def test_races_of_calls_with_sqlalchemy(scan, postgres):  # noqa: F811
+    arguments = [*PYTEST, "sqlalchemy_suite.py"]
+    result, routes, summary = scan("scan_calls", *arguments, TEST_DATABASE_URL=str(postgres))
+    assert "4 passed" in result.stdout
+    assert routes == {"call stock.restock", "call stock.take_async"}
+    assert summary["skipped"] == 1
