@@ -375,6 +375,7 @@ pub(super) fn policy(case: &Case, options: &SearchOptions<'_>) -> Policy {
         deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
         rewriter: trial.map(|trial| Arc::clone(&trial.rewriter)),
         swaps: options.survey.map_or(Vec::new(), |own| own.swaps.clone()),
+        ignored_event: options.survey.and_then(|own| own.ignored_event),
         ..Policy::default()
     }
 }

@@ -89,6 +89,8 @@ pub struct Survey {
     pub command: Option<ServerCommand>,
     /// The values that the database sees in place of those of each process, as far as they have any.
     pub swaps: Vec<Swap>,
+    /// The text of an event that is no part of an outcome.
+    pub ignored_event: Option<&'static str>,
 }
 
 /// A change to the case of the last [search](Proxy::explore), in order to try a fix.

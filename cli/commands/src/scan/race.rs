@@ -17,7 +17,7 @@ use rowlock_real::search::{Layouts, ServerCommand, ServerProfile, Survey, TimeSl
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::policy::Policy;
 use rowlock_reports::real::ConfirmationReport;
-use rowlock_reports::scan::{Cost, Coverage, Race, RaceReport, Reason, Sighting};
+use rowlock_reports::scan::{Cost, Coverage, FindingKind, Race, RaceReport, Reason, Sighting};
 use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::scenario::{
@@ -50,6 +50,10 @@ const STATES_MAX: u64 = 100_000;
 
 /// The time limit for the fixes of one sighting: a constant, and a multiple of the time of its race.
 const FIX_TIME: (Duration, u32) = (Duration::from_secs(10), 3);
+
+/// The event with which the pytest plugin reports a login. A rival stands for another person, who may log
+/// in too.
+const LOGIN_EVENT: &str = "user logged in";
 
 /// A race that is ready to run.
 #[derive(Clone, Debug)]
@@ -355,11 +359,13 @@ impl<'a> Racer<'a> {
         let (Some(first), Some(last)) = (job.requests.first(), job.requests.last()) else {
             return Err(supervise::internal_error(&"a race has no request"));
         };
-        let is_pair = job.requests.len() > 1 || !job.swap.is_empty();
+        let is_pair = job.requests.len() > 1;
+        // A rival shares the group of its original, so the search omits the mirror image of each order.
+        let may_differ = is_pair || job.race.basis.has_rival();
         for (captured, number) in [first, last].into_iter().zip(1..) {
             let (launch, mut request) = handler(captured, &mut self.forks)?;
             // Requests with the same title count as identical.
-            if is_pair && (&first.method, &first.path) == (&last.method, &last.path) {
+            if may_differ && (&first.method, &first.path) == (&last.method, &last.path) {
                 request.title = format!("{} #{number}", request.title).into();
             }
             let label: Arc<str> = format!("request-{number}").into();
@@ -473,6 +479,14 @@ impl Job {
         }
     }
 
+    /// Returns whether a violation is reported. A response that shows the row of a rival, as a list of
+    /// members does, differs from every serial one without being wrong. If a rival should have been
+    /// refused, the rows show that.
+    fn counts(&self, violation: &Violation) -> bool {
+        let kind = violation.finding.as_ref().map(|finding| finding.kind);
+        !self.race.basis.has_rival() || kind != Some(FindingKind::Answer)
+    }
+
     /// Returns the values that its requests carry, as the database sees them.
     fn input(&self) -> String {
         let recorded = self.requests.iter().map(|request| &*request.input);
@@ -513,6 +527,7 @@ impl Job {
             cache: CACHE_TABLE,
             command: self.command(profile, time_slice),
             swaps: vec![Swap::default(), self.swap.clone()],
+            ignored_event: self.race.basis.has_rival().then_some(LOGIN_EVENT),
         }
     }
 }
@@ -593,7 +608,7 @@ impl<'a> Racing<'a> {
         self.report.server = Some(proxy.version());
         let reporter = self.reporter(&checker, &selected, true);
         let on_finding = |found: &Exploration| {
-            for violation in found.violations() {
+            for violation in found.violations().filter(|own| job.counts(own)) {
                 reporter.report(violation, found, &[]);
             }
         };
@@ -643,7 +658,7 @@ impl<'a> Racing<'a> {
         options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
         self.report.runs = found.counts.runs();
         let input = self.job.input();
-        for violation in found.violations() {
+        for violation in found.violations().filter(|own| self.job.counts(own)) {
             let mut sighting = reporter.report(violation, &found, &notes);
             if sighting.report.is_some()
                 && !violation.is_for_review()

@@ -67,6 +67,7 @@ fn a_late_trial_sees_a_lost_interval() -> TestResult {
         cache: "cache",
         command: None,
         swaps: Vec::new(),
+        ignored_event: None,
     };
     let limits = SearchLimits {
         states: 10_000,
