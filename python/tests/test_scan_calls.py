@@ -145,8 +145,8 @@ def test_the_source_of_a_file(path, source):
     assert sources.of_file(path) is source
 
 
-def test_an_answer_has_no_address(shop):
-    assert answers.of_value([1, object()]).body == b'{"result": [1, "object"]}'
+def test_an_answer_has_no_address_and_no_number(shop):
+    assert answers.of_value(["a", 1, object()]).body == b'{"result": ["a", "int", "object"]}'
     for function, status in [(shop.refuse, answers.REFUSED), (shop.crash, answers.CRASHED)]:
         with pytest.raises((ValueError, KeyError)) as raised:
             function()

@@ -9,7 +9,6 @@ import dis
 import enum
 import json
 import traceback
-from decimal import Decimal
 
 from rowlock._scan import sources
 from rowlock._scan.paused import Response
@@ -29,7 +28,10 @@ def status_of(value: object) -> int:
 
 
 def of_value(value: object) -> Response:
-    body = json.dumps({"result": outline(value)})
+    # Numbers are left out. A count of the rows at hand, or a balance that is read again after the
+    # commit, depends on the order even in correct code.
+    result = json.loads(json.dumps(outline(value)), parse_int=lambda _: "int")
+    body = json.dumps({"result": result})
     return Response(status_of(value), body=body.encode())
 
 
@@ -63,8 +65,6 @@ def outline(value: object, depth: int = 0) -> object:
     kind = type(value)
     if value is None or kind in (bool, int, str):
         return value
-    if kind is Decimal:
-        return str(value)
     if issubclass(kind, enum.Enum):
         return vars(value).get("_name_")
     if depth < _DEPTH_MAX and (type(value) is list or type(value) is tuple):
