@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
+import additions
 import postgres
 from installation import install
 from limit import limit_seconds
@@ -43,6 +44,7 @@ COLUMNS = {
     "runs": "runs",
     "server_starts": "starts",
     "changed_tests": "changed tests",
+    "cpu": "CPU s added",
     "cpu_per_request": "CPU s/request",
     "ratio_to_limit": "x limit",
 }
@@ -77,14 +79,14 @@ def test_results(junit: Path) -> dict[str, list[str]]:
 
 
 class Project:
-    """An installed project. Its logs and reports go to `results` in its directory of the cache."""
+    """An installed project. Its logs and reports go to a folder in its directory of the cache."""
 
     def __init__(self, name: str, settings: dict[str, Any], options: argparse.Namespace) -> None:
         self.settings = settings
         self.options = options
         self.directory = options.cache.resolve() / name
         self.work = install(name, settings, self.directory)
-        self.results = self.directory / "results"
+        self.results = self.directory / options.results
         self.results.mkdir(exist_ok=True)
         for earlier in self.results.iterdir():
             earlier.unlink()
@@ -130,7 +132,7 @@ class Project:
         return [json.loads(line) for line in lines]
 
     def scan_tests(self) -> Counts:
-        """Runs the project's tests without and with a scan."""
+        """Runs the project's tests alone, with a scan that races nothing, and with a whole scan."""
         pytest = [self.directory / "venv/bin/python", "-m", "pytest", *self.settings["pytest"]]
         # The first import of a module compiles it.
         self.run("collect", *pytest, "--collect-only", "-p", "rowlock.pytest_plugin")
@@ -144,6 +146,7 @@ class Project:
         )
         junit = self.results / "scan.xml"
         scan = ["-p", "rowlock.pytest_plugin", "--rowlock-scan", "--rowlock-jobs=1"]
+        recording = self.run("record", *pytest, *scan, "--rowlock-only=/nothing") - plain_seconds
         scan += ["--rowlock-format=json", f"--rowlock-output={self.results / 'scan.json'}"]
         seconds = self.run("scan", *pytest, f"--junitxml={junit}", *scan) - plain_seconds
 
@@ -152,11 +155,15 @@ class Project:
         after = test_results(junit)
         changed = [test for test in before | after if before.get(test) != after.get(test)]
         races = [each for each in report if each["type"] in ("raced", "cut-short")]
+        # Only requests are timed. The route of a direct call has no path.
+        races = [race for race in races if all(" /" in route for route in race["routes"])]
         limit = limit_seconds(races, *(json.loads(file.read_text()) for file in times))
+        counts = count(report, seconds, max(0, recording))
+        request_seconds = seconds - counts["shares"]["call"]["cpu_share"]
         return {
-            **count(report, seconds),
+            **counts,
             "changed_tests": len(changed),
-            "ratio_to_limit": round(seconds / limit, 1) if limit else None,
+            "ratio_to_limit": round(request_seconds / limit, 1) if limit else None,
         }
 
     def scan_traffic(self) -> Counts:
@@ -176,25 +183,31 @@ class Project:
         return {**count(report, seconds), "changed_tests": int(bool(report[-1]["problem"]))}
 
 
-def count(report: list[Counts], seconds: float) -> Counts:
-    """Returns the counts of a report. None of them tells where a race is."""
+def count(report: list[Counts], seconds: float, recording_seconds: float = 0) -> Counts:
+    """Returns the counts of a report. None of them tells where a race is.
+
+    `seconds` is the CPU time that the scan has added, which includes `recording_seconds`.
+    """
     summary = report[-1]
     raced = summary["distinct_raced"]
     findings = [each for each in report if each["type"] == "finding"]
+    races = [each for each in report if each["type"] in ("raced", "cut-short")]
     failing = [each["verdict"] for each in findings if each["fails"]]
     return {
         "requests": summary["requests"],
         "distinct": summary["distinct"],
         "raced": raced,
         "skipped": summary["distinct"] - raced,
-        "pairs": summary["raced"] - raced,
+        "pairs": sum(len(race["routes"]) > 1 for race in races),
         "cut_short": summary["cut_short"],
         "violated": failing.count("violated"),
         "review": failing.count("review"),
         "listed": len(findings) - len(failing),
         "runs": summary["all_runs"],
         "server_starts": summary["server_starts"],
+        "cpu": round(seconds, 1),
         "cpu_per_request": round(seconds / raced, 2) if raced else None,
+        "shares": additions.shares(report, recording_seconds, seconds - recording_seconds),
     }
 
 
@@ -225,6 +238,7 @@ def parse_arguments(names: list[str]) -> argparse.Namespace:
     add("--rowlock", type=Path, default=ROOT / "target/release/rowlock", help="the executable")
     add("--package", type=Path, default=ROOT / "python/src", help="Rowlock's Python package")
     add("--cache", type=Path, default=ROOT / "target/scan-benchmark", help="where to install")
+    add("--results", default="results", metavar="NAME", help="each project's folder of reports")
     add("--fixes", choices=["never", "auto"], default="never", help="whether to check fixes")
     add("--max-time", default="3min", help="the budget of the races in a project outside Python")
     add("--timeout", type=int, default=900, metavar="SECONDS", help="the limit of each command")
@@ -259,6 +273,7 @@ def main() -> int:
         print_row(name, results[name])
         if options.store and "failure" not in results[name]:
             store(name, results[name])
+    additions.print_table(results)
     if ratios := [
         each["ratio_to_limit"] for each in results.values() if each.get("ratio_to_limit")
     ]:
