@@ -1,5 +1,6 @@
 //! The recorded requests of a test.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -42,6 +43,8 @@ pub(crate) struct Captured {
     pub(crate) route: String,
     /// The values that it carries, in no particular form: its path, its query and its body.
     pub(crate) input: String,
+    /// A hash of its headers, which may be all that tells two users apart.
+    pub(crate) headers: u64,
     /// The status of its response.
     pub(crate) status: u16,
     /// The text of its statements, in which only names and keywords matter.
@@ -56,6 +59,11 @@ pub(crate) struct Captured {
 }
 
 impl Captured {
+    /// Returns the value of the field [`headers`](Self::headers).
+    pub(super) fn hash_headers(headers: &impl Hash) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(headers)
+    }
+
     /// Returns the method and the route, such as `POST /orders/{id}/refund`.
     pub(crate) fn endpoint(&self) -> String {
         format!("{} {}", self.method, self.route)

@@ -250,7 +250,12 @@ impl<'a> Planner<'a> {
     }
 
     /// `values` are those that the requests of the test have carried so far.
-    fn against_itself(&mut self, test: &Origin, candidate: &Candidate, values: &[String]) -> Option<Job> {
+    fn against_itself(
+        &mut self,
+        test: &Origin,
+        candidate: &Candidate,
+        values: &[String],
+    ) -> Option<Job> {
         let Candidate { request, usage } = Some(candidate).filter(|c| c.writes())?;
         let Ok(replay) = &request.replay else {
             let key = (request.endpoint(), request.statements.clone());
@@ -327,6 +332,7 @@ pub(super) mod tests {
             Captured {
                 was_denied: false,
                 input: String::new(),
+                headers: 0,
                 method: method.to_owned(),
                 path: route.to_owned(),
                 route: route.to_owned(),
@@ -458,6 +464,21 @@ pub(super) mod tests {
         let race = &jobs.last().unwrap().race;
         assert_eq!(race.routes, ["POST /ship", "POST /refund"]);
         assert_eq!(race.basis.opponent, Opponent::OtherTest);
+    }
+
+    #[test]
+    fn requests_of_two_users_in_different_tests_are_paired_once() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let mut buy = |headers| {
+            let mut test = test(&[("POST", "/buy", BUY)]);
+            test.requests[0].headers = headers;
+            plan(&mut planner, test)
+        };
+        buy(1);
+        assert_eq!(buy(1), [""; 0]);
+        assert_eq!(buy(2), ["POST /buy, POST /buy [0, 1]"]);
+        assert_eq!(buy(3), [""; 0]);
     }
 
     #[test]

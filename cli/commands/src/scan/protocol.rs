@@ -304,6 +304,7 @@ impl Request {
         input.extend(self.contents.bodies);
         Captured {
             input: input.join("\n"),
+            headers: Captured::hash_headers(&self.contents.headers),
             method: self.method,
             path: self.path,
             route: self.route,

@@ -207,6 +207,9 @@ def _add_settings(recorded: Request) -> None:
 
 def _add_contents(recorded: Request, request: Any) -> None:
     recorded.contents.add_wsgi(request.META)
+    # REST framework's `force_authenticate` takes the place of a header that tells users apart.
+    if user := getattr(request, "_force_auth_user", None):
+        recorded.contents.headers.append(("forced-user", str(getattr(user, "pk", ""))))
     recorded.contents.parameters.update(getattr(request.resolver_match, "kwargs", {}))
     # An asynchronous request has its body only if the application has read it.
     recorded.contents.bodies.append(getattr(request, "_body", b""))

@@ -85,6 +85,11 @@ impl Candidate {
         self.request.status < 400 && !self.usage.written.is_empty()
     }
 
+    /// Returns whether both carry the same values.
+    fn is_copy(&self, other: &Candidate) -> bool {
+        self.request.input == other.request.input && self.request.headers == other.request.headers
+    }
+
     /// Returns whether both write a common table that is compared.
     fn overlaps(&self, other: &Candidate) -> bool {
         !self.usage.written.is_disjoint(&other.usage.written)
@@ -254,14 +259,17 @@ impl<'a> Pairs<'a> {
         let second = &*own.candidate;
         let partners = self.kept.iter().rev().filter(|other| {
             other.rows == own.rows
-                && (other.identity != own.identity || is_thorough)
+                && (other.identity != own.identity || !other.candidate.is_copy(second))
                 && other.candidate.may_race(second, is_thorough)
         });
         let partners = partners.map(|other| (other.test.clone(), Arc::clone(&other.candidate)));
         let mut partners = Vec::from_iter(partners);
-        // Most races need each request to invalidate a read of the other.
+        // Most races need each request to invalidate a read of the other. One route has been raced
+        // against itself already.
         partners.sort_by_key(|(_, first)| {
-            !(first.usage.affects(&second.usage) && second.usage.affects(&first.usage))
+            let is_mutual =
+                first.usage.affects(&second.usage) && second.usage.affects(&first.usage);
+            (!is_mutual, first.routes(second).len() == 1)
         });
         let mut jobs = Vec::new();
         for (other, first) in &partners {

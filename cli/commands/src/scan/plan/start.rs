@@ -1,7 +1,8 @@
 //! Finds the rows from which two different requests can start.
 //!
 //! Tests log in as they go, and each login has a random key. So rows count as equal if they differ only
-//! in what no race compares, and a pair gets the sessions of both of its requests.
+//! in their timestamps and in what no race compares, and a pair gets the sessions of both of its requests.
+//! Equality only selects the pairs: a race checks that each request behaves as it did in its test.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -9,6 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rowlock_model::sql_text::Statement;
+use rowlock_oracle::tokens::{Token, rewrite_text};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::super::state::State;
@@ -50,7 +52,8 @@ impl<'a> Insert<'a> {
     }
 }
 
-/// Returns a hash of the schema, and of the values in the columns that races compare.
+/// Returns a hash of the schema, and of the values in the columns that races compare. Timestamps
+/// are left out, since a fixture that runs for each test creates new ones.
 pub(super) fn fingerprint(state: &State) -> u64 {
     let mut hasher = Xxh3::new();
     state.schema.hash(&mut hasher);
@@ -58,6 +61,7 @@ pub(super) fn fingerprint(state: &State) -> u64 {
         table.fingerprint.hash(&mut hasher);
     }
     let known = &state.vocabulary;
+    let without_time = |token| matches!(token, Token::Timestamp(_)).then(String::new);
     for insert in Insert::all(state).filter(|insert| !known.ignores_table(&insert.table)) {
         insert.table.hash(&mut hasher);
         let columns = insert.columns();
@@ -68,7 +72,7 @@ pub(super) fn fingerprint(state: &State) -> u64 {
         for row in insert.rows() {
             for (at, value) in insert.statement.list(row.start + 1).into_iter().enumerate() {
                 if !is_ignored(at) {
-                    insert.statement.text(value).hash(&mut hasher);
+                    rewrite_text(insert.statement.text(value), &without_time).hash(&mut hasher);
                 }
             }
         }
@@ -134,6 +138,17 @@ mod tests {
         let first = fingerprint(&rows(1, 1, "('a')"));
         assert_eq!(first, fingerprint(&rows(1, 2, "('b'), ('c')")));
         assert_ne!(first, fingerprint(&rows(2, 1, "('a')")));
+    }
+
+    #[test]
+    fn rows_are_equal_if_they_differ_only_in_a_timestamp() {
+        let at = |value| {
+            fingerprint(&state(&format!(
+                "INSERT INTO note (owner) VALUES ('{value}');"
+            )))
+        };
+        assert_eq!(at("2026-01-01 10:00:00.5"), at("2026-01-01 10:00:02"));
+        assert_ne!(at("2026-01-01 10:00:00.5"), at("never"));
     }
 
     #[test]

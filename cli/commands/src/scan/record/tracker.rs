@@ -436,6 +436,7 @@ impl<'a> Tracker<'a> {
             path: without_tokens(path),
             route: route(path),
             input: format!("{}\n{}", request.path, request.body),
+            headers: Captured::hash_headers(&request.headers),
             status,
             statements,
             was_denied,
