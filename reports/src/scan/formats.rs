@@ -83,7 +83,7 @@ pub fn junit(findings: &Findings<'_>) -> String {
         if finding.status.is_success() {
             case.set_system_out(text);
         } else {
-            case.status = non_success(finding.status, &finding.sighting.detail, &text);
+            case.status = non_success(finding.status, &text::detail(finding), &text);
         }
         case.set_classname(&finding.race.race.test);
         add_blame(&mut case, finding.violation());
@@ -159,7 +159,7 @@ struct FindingObject<'a> {
     test: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     location: Option<FrameObject<'a>>,
-    detail: &'a str,
+    detail: String,
     answers: &'a [String],
     #[serde(flatten)]
     explanation: Option<ExplanationKeys<'a>>,
@@ -197,7 +197,7 @@ fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
         basis: BasisKeys::new(&race.basis),
         test: &race.test,
         location: finding.place().map(FrameObject::new),
-        detail: &sighting.detail,
+        detail: text::detail(finding),
         answers: &sighting.answers,
         explanation: finding.violation().map(ExplanationKeys::new),
         server: finding.race.server.as_deref(),

@@ -41,7 +41,7 @@ pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
     if options.verbose && !findings.accepted.is_empty() {
         out += &(paint(options.palette.strong, "In the baseline:") + "\n");
         for finding in &findings.accepted {
-            let line = format!("  {}: {}", finding.headline(), finding.sighting.detail);
+            let line = format!("  {}: {}", finding.headline(), detail(finding));
             out += &(paragraph(&line, Style::new(), options) + "\n");
         }
         out.push('\n');
@@ -58,7 +58,7 @@ pub fn notice(race: &RaceReport, sighting: &Sighting, options: &RenderOptions) -
     };
     let lines = [
         paragraph(&headline, finding.status.style(&options.palette), options),
-        paragraph(&format!("  {}", sighting.detail), Style::new(), options),
+        paragraph(&format!("  {}", detail(&finding)), Style::new(), options),
         format!("  test: {}", race.race.test),
     ];
     lines.join("\n")
@@ -181,15 +181,28 @@ pub(super) fn answers(finding: &Finding<'_>) -> String {
     sentences.join(" ")
 }
 
+/// Returns whether only a status differs, which for a call is Rowlock's own code for its result.
+fn is_result_of_call(finding: &Finding<'_>) -> bool {
+    let subjects = &finding.sighting.finding.subjects;
+    finding.race.race.basis.has_call() && subjects.iter().eq([&Subject::Status])
+}
+
+/// Describes a finding in one sentence, for a place that does not show its [`answers`].
+pub(super) fn detail(finding: &Finding<'_>) -> String {
+    if is_result_of_call(finding) {
+        answers(finding)
+    } else {
+        finding.sighting.detail.clone()
+    }
+}
+
 /// Says how the outcome differs from that of a serial run, unless the [`answers`] say everything.
 pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
     let sighting = finding.sighting;
     let has_status = sighting.finding.subjects.contains(&Subject::Status);
-    // The status of a call is Rowlock's own code for its result.
-    let is_result = finding.race.race.basis.has_call() && sighting.finding.subjects.len() == 1;
     let mut text = sighting.detail.clone() + ".";
     match sighting.finding.kind {
-        _ if is_result && has_status && sighting.answers.len() == 2 => return None,
+        _ if is_result_of_call(finding) => return None,
         FindingKind::Error if has_status && sighting.answers.len() == 2 => return None,
         // These begin with the label of a request.
         FindingKind::Error | FindingKind::Failed | FindingKind::Stuck | FindingKind::Leak => {}
