@@ -1,5 +1,6 @@
 //! `rowlock scan`: races the requests that a project's tests send.
 
+use std::os::unix::process::parent_id;
 use std::path::PathBuf;
 
 use rowlock::live::resolve_target;
@@ -166,6 +167,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         interrupt::install_handler();
         interrupt::stop_on_termination();
         let progress = ScanDisplay::new(output, args.capture.is_some());
+        let parent = parent_id();
         let scan = match &args.capture {
             Some(socket) => scan::capture(socket, &options, &progress),
             None => scan::record(&traffic(&args), &options, &progress),
@@ -178,6 +180,10 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         let mut findings = Findings::new(&scan, policy);
         findings.is_interrupted = supervise::is_interrupted();
         html.set_scan(&findings);
+        if args.capture.is_some() && parent_id() != parent {
+            // The test runner was to print the report, but has been killed.
+            output.error_line(text::render(&findings, &output.render_options).trim_end());
+        }
         let exit = print(&findings, report, output)?;
         if let Some(count) = added {
             output.baseline_update(&baseline, count, is_human)?;
