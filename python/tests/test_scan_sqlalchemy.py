@@ -129,6 +129,44 @@ def test_a_table_that_only_sqlite_accepts_stops_only_its_requests(tmp_path, real
     assert "foreign key from `account` to `tag`" in str(summary["notes"])
 
 
+@pytest.mark.parametrize("locks", [False, True])
+def test_limits_are_raced_although_no_test_comes_near(tmp_path, real_server, locks):
+    command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
+    command += ["limits_suite.py", "--rowlock-scan", "--rowlock-on=postgres"]
+    command += ["--rowlock-format=json", f"--rowlock-output={tmp_path / 'report.json'}"]
+    variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "LOCKS": str(int(locks))}
+    subprocess.run(command, cwd=SOURCE, env=os.environ | variables)
+    *objects, _ = map(json.loads, (tmp_path / "report.json").read_text().splitlines())
+    findings = [each for each in objects if each["type"] == "finding"]
+    expected = {"POST /buy": 5, "POST /guess": 3, "POST /spend": 29}
+    found = {each["routes"][0]: each.get("after") for each in findings}
+    assert found == ({} if locks else expected)
+    at_limits = [each for each in objects if each["type"] == "raced" and each["basis"] == "limit"]
+    assert [each["routes"][0] for each in at_limits] == list(expected)
+
+
+@pytest.mark.parametrize("locks", [False, True])
+def test_a_rival_shows_what_a_copy_cannot(tmp_path, real_server, locks):
+    command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
+    command += ["rivals_suite.py", "--rowlock-scan", "--rowlock-on=postgres"]
+    command += ["--rowlock-format=json", f"--rowlock-output={tmp_path / 'report.json'}"]
+    variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "LOCKS": str(int(locks))}
+    result = subprocess.run(
+        command, cwd=SOURCE, env=os.environ | variables, capture_output=True, text=True
+    )
+    objects = map(json.loads, (tmp_path / "report.json").read_text().splitlines())
+    rivals = [each for each in objects if each.get("basis") == "rival"]
+
+    def routes(kind):
+        return sorted(each["routes"][0] for each in rivals if each["type"] == kind)
+
+    expected = ["POST /join", "POST /keys"]
+    assert routes("raced") == expected
+    assert routes("finding") == ([] if locks else expected)
+    assert locks or "`Ano@example.com` for `Ann@example.com`" in " ".join(result.stdout.split())
+    assert "Zq9" not in result.stdout + result.stderr
+
+
 def test_no_secret_is_reported(tmp_path, real_server):
     command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
     command += ["-psecrets_suite", "secrets_suite.py", "--provider-key", "Zq9-option"]

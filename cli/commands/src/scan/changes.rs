@@ -54,7 +54,7 @@ impl TableChange {
         cells.map(|(_, value)| value.clone()).collect()
     }
 
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.inserted.is_empty() && self.deleted.is_empty() && self.updated.is_empty()
     }
 }

@@ -13,6 +13,7 @@ mod trend;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rowlock_model::Row;
 use rowlock_oracle::{AnswerKind, KnownTurn, TurnPosition};
 use rowlock_real::search::ProbedTurn;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -58,17 +59,42 @@ impl Behavior {
     }
 }
 
+/// Returns the positions at which two versions of a row differ, apart from times. Whether one in whole
+/// seconds changes is a matter of chance.
+fn changed_columns([old, new]: [&Row; 2], now_micros: i64) -> impl Iterator<Item = usize> {
+    (0..new.len()).filter(move |at| {
+        let are_times = [old, new].map(|row| trend::is_time(&row[*at], now_micros));
+        old[*at] != new[*at] && are_times != [true; 2]
+    })
+}
+
+/// Returns what the two requests of a probe have done, without the updates that only set a time.
+fn observe(prober: &Prober<'_, '_>, job: &Job, probed: &Probed) -> Observation {
+    let now_micros = probed.delay.now_micros();
+    let changes = [0, 1].map(|turn| {
+        let mut changes = prober.changes(probed, turn);
+        for change in &mut changes {
+            let matters =
+                |[old, new]: &[Row; 2]| changed_columns([old, new], now_micros).count() > 0;
+            change.updated.retain(matters);
+        }
+        changes.retain(|change| !change.is_empty());
+        changes
+    });
+    Observation {
+        changes,
+        sequences: [0, 1].map(|turn| probed.turns[turn].sequences.clone()),
+        has_rival: job.race.basis.has_rival(),
+        now_micros,
+    }
+}
+
 fn effects_of(change: &TableChange, now_micros: i64) -> Vec<Effect> {
     let mut effects = Vec::new();
     effects.extend((!change.inserted.is_empty()).then_some(Effect::Insert));
     effects.extend((!change.deleted.is_empty()).then_some(Effect::Delete));
     for [old, new] in &change.updated {
-        // Whether a time in whole seconds changes is a matter of chance.
-        let is_changed = |at: &usize| {
-            let are_times = [old, new].map(|row| trend::is_time(&row[*at], now_micros));
-            old[*at] != new[*at] && are_times != [true; 2]
-        };
-        effects.extend((0..new.len()).filter(is_changed).map(Effect::Update));
+        effects.extend(changed_columns([old, new], now_micros).map(Effect::Update));
     }
     effects
 }
@@ -100,13 +126,7 @@ pub(super) fn in_test(prober: &Prober<'_, '_>, probing: &Probing, twice: &Probed
 /// Returns a job with its rows moved to just before a limit, unless it has none or an earlier job has been
 /// moved to it. `twice` is the probe of both its requests.
 pub(super) fn find(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed) -> Option<Job> {
-    let observe = |prober: &Prober<'_, '_>, probed: &Probed| Observation {
-        changes: [0, 1].map(|turn| prober.changes(probed, turn)),
-        sequences: [0, 1].map(|turn| probed.turns[turn].sequences.clone()),
-        has_rival: job.race.basis.has_rival(),
-        now_micros: probed.delay.now_micros(),
-    };
-    let observed = observe(prober, twice);
+    let observed = observe(prober, job, twice);
     let mut search = Search {
         delta: Delta::new(&observed, None)?,
         usual: Behavior::of(prober, twice, 1),
@@ -114,17 +134,15 @@ pub(super) fn find(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed) -> Op
         job,
         twice,
     };
-    let mut beyond = search.delta.horizon();
-    let mut distant = search.send(beyond);
+    let (mut beyond, mut distant) = search.send_from_afar();
     if !search.may_be_new_limit(distant.as_ref()) {
         return None;
     }
     // Only a repetition tells random values from computed ones, which is worth its run now.
     let again = search.prober.probe(job, &[0, 1])?;
-    let delta = Delta::new(&observed, Some(&observe(search.prober, &again)))?;
+    let delta = Delta::new(&observed, Some(&observe(search.prober, job, &again)))?;
     if std::mem::replace(&mut search.delta, delta) != search.delta {
-        beyond = search.delta.horizon();
-        distant = search.send(beyond);
+        (beyond, distant) = search.send_from_afar();
     }
     let mut usual = 1;
     if distant.is_none() {
@@ -142,6 +160,22 @@ pub(super) fn find(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed) -> Op
     let found = search.confirm(last)?;
     let claim = search.claim(&distant?.turns[0]);
     search.prober.claims.insert(claim).then_some(found)
+}
+
+/// Returns the script that repeats what the first request in a probe of `job` has done to the compared tables.
+pub(super) fn first_changes(
+    prober: &Prober<'_, '_>,
+    job: &Job,
+    probed: &Probed,
+) -> Option<Arc<str>> {
+    let mut script = Script::new(job.state.database);
+    for change in prober.changes(probed, 0) {
+        script.apply(&change)?;
+    }
+    for (name, last) in &probed.turns[0].sequences {
+        script.set_sequence(name, &(*last).into());
+    }
+    Some(probed.delay.undo(&script.text.into()))
 }
 
 /// The search for the limit of one job.
@@ -173,6 +207,21 @@ impl Search<'_, '_, '_> {
     /// Sends one request after `count` others.
     fn send(&mut self, count: u64) -> Option<Probed> {
         self.prober.probe(&self.sketched(count), &[0])
+    }
+
+    /// Sends a request from the states that should be past any limit, until it is unusual or cannot be
+    /// sent. Returns the last of them, and the probe.
+    fn send_from_afar(&mut self) -> (u64, Option<Probed>) {
+        let mut count = self.delta.horizon();
+        let mut probed = self.send(count);
+        // A comparison with `== 0`, after the subtraction or before it, lets a negative number pass.
+        let exhaustion = self.delta.exhaustion().into_iter();
+        for next in exhaustion.flat_map(|at| [at - 1, at]).filter(|at| *at > 1) {
+            if probed.as_ref().is_some_and(|own| self.is_usual(own, 0)) {
+                (count, probed) = (next, self.send(next));
+            }
+        }
+        (count, probed)
     }
 
     fn is_usual(&self, probed: &Probed, turn: usize) -> bool {
@@ -213,14 +262,7 @@ impl Search<'_, '_, '_> {
         let mut job = self.job.clone();
         for done in 1..=count {
             let probed = self.prober.probe(&job, &[0])?;
-            let mut script = Script::new(job.state.database);
-            for change in self.prober.changes(&probed, 0) {
-                script.apply(&change)?;
-            }
-            for (name, last) in &probed.turns[0].sequences {
-                script.set_sequence(name, &(*last).into());
-            }
-            job = changed(&job, done, &probed.delay.undo(&script.text.into()));
+            job = changed(&job, done, &first_changes(self.prober, &job, &probed)?);
         }
         Some(job)
     }

@@ -309,6 +309,15 @@ impl Delta {
         }
     }
 
+    /// Returns the least number of requests within the horizon after which an amount is exactly zero.
+    pub(super) fn exhaustion(&self) -> Option<u64> {
+        let cells = self.rows.iter().flat_map(|row| &row.cells);
+        let zeros = cells.filter_map(|cell| cell.trend.zero().filter(|_| cell.is_measure));
+        zeros
+            .filter(|count| (2..self.horizon()).contains(count))
+            .min()
+    }
+
     /// Returns the script that makes the changes of `count` requests, but inserts the rows of only the first
     /// `copies`. Both are at least 1. It must run with foreign keys and triggers turned off.
     pub(super) fn script(&self, count: u64, copies: u64, dialect: Dialect) -> String {

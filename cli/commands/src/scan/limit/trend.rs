@@ -136,6 +136,17 @@ impl Trend {
         are_strings.then(|| Trend::Fresh(first.clone(), second.clone()))
     }
 
+    /// Returns the number of requests after which a number is exactly zero, if there is one.
+    pub(super) fn zero(&self) -> Option<u64> {
+        let Trend::Linear(first, second) = self else {
+            return None;
+        };
+        let number = |value: &Value| value.to_string().parse::<f64>().ok();
+        let steps = number(first)? / (number(first)? - number(second)?);
+        let count = (steps.round() as u64).checked_add(1)?;
+        (number(&self.at(count))? == 0.0).then_some(count)
+    }
+
     /// Returns the value after `count` requests, from 1. One that overflows stays at its bound.
     pub(super) fn at(&self, count: u64) -> Value {
         let steps = i64::try_from(count.saturating_sub(1)).unwrap_or(i64::MAX);
@@ -209,6 +220,12 @@ mod tests {
         ] {
             assert_eq!(renumbered(first, second, number), expected);
         }
+    }
+
+    #[test]
+    fn only_a_number_that_steps_onto_zero_reaches_it() {
+        let zero = |first: i64, second: i64| Trend::Linear(first.into(), second.into()).zero();
+        assert_eq!([zero(9, 6), zero(10, 7), zero(1, 2)], [Some(4), None, None]);
     }
 
     #[test]
