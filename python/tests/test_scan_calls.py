@@ -89,11 +89,7 @@ def record():
 
 
 def test_a_call_is_recorded_if_the_test_makes_it_and_it_writes(shop, record):
-    def helper():
-        shop.write()
-
     def test():
-        helper()
         shop.read()
         shop.decorated(1, year=2)
         shop.Service().run()
@@ -110,14 +106,30 @@ def test_a_call_is_recorded_if_the_test_makes_it_and_it_writes(shop, record):
 
 
 def test_a_call_that_depends_on_its_caller_is_skipped(shop, record):
+    def helper():
+        shop.decorated(1, year=2)
+
     def test():
         shop.write({"orders": [shop.Model()]})
         shop.Service(shop.Model()).run()
         shop._private()
+        helper()
 
     reasons = [each.reason for each in record(test).requests]
-    assert ["model object" in each for each in reasons] == [True, True, False]
+    assert ["model object" in each for each in reasons] == [True, True, False, False]
     assert "underscore" in reasons[2]
+    assert "helper" in reasons[3]
+
+
+def test_recording_uses_none_of_the_mocks_of_the_test(shop, record):
+    def test():
+        with mock.patch("json.dumps") as dumps, mock.patch("time.time") as clock:
+            shop.decorated("hunter2", year=2)
+            assert recorder.clock() is None
+        assert not dumps.called and not clock.called
+
+    [call] = record(test).requests
+    assert call.contents.parameters == {"month": "hunter2"}
 
 
 def test_a_request_takes_the_place_of_the_call_that_sends_it(shop, record):
@@ -136,6 +148,7 @@ def test_a_request_takes_the_place_of_the_call_that_sends_it(shop, record):
     "path, source",
     [
         ("/project/testimonials/tasks.py", sources.Source.APPLICATION),
+        ("/project/ab_testing/fixtures/tasks.py", sources.Source.APPLICATION),
         ("/project/shop/tests/base.py", sources.Source.TEST),
         ("/project/shop/factories.py", sources.Source.TEST),
         ("/project/.venv/lib/site-packages/celery/app.py", sources.Source.LIBRARY),

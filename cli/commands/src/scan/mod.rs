@@ -12,6 +12,7 @@ mod dump;
 mod extensions;
 mod fitting;
 mod limit;
+mod nesting;
 mod plan;
 mod probe;
 mod protocol;
@@ -23,7 +24,6 @@ mod shape;
 mod state;
 mod tables;
 mod warm;
-mod withdrawal;
 
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 //! [`Message`] then gets one [`Reply`]. Before that, Rowlock may send [`Question`]s, each of which gets
 //! a reply too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::Shutdown;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -23,9 +23,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
+use super::nesting::{Nesting, withdraw_inner_calls};
 use super::queue::{Pace, Scan, require_confinement, run};
 use super::state::{Additions, Models, Source, State};
-use super::withdrawal::Withdrawal;
 use super::{ScanObserver, ScanOptions, dump};
 use crate::run::Failure;
 use crate::{Dialect, sanitize, supervise};
@@ -90,8 +90,8 @@ enum Message {
     },
     /// Gives the number of tests that a process has run after it stopped recording.
     Unrecorded { tests: usize },
-    /// Takes back calls that later tests have shown to be unfit for a race of their own.
-    Withdraw(Withdrawal),
+    /// Follows the last test of a process.
+    Nesting(Nesting),
     /// Asks for a version of each line that is safe to print.
     Sanitize { lines: Vec<String> },
     /// Follows the last test of all processes.
@@ -131,6 +131,8 @@ struct Contents {
     parameters: BTreeMap<String, String>,
     /// The environment variables of the test, and the settings of the application.
     variables: Vec<(String, String)>,
+    /// See [`Captured::choices`].
+    choices: BTreeSet<String>,
 }
 
 impl Contents {
@@ -202,7 +204,7 @@ impl Client {
         &mut self,
         scan: &Scan<'_>,
         database: Option<Dialect>,
-        withdrawals: &mpsc::Sender<Withdrawal>,
+        nestings: &mpsc::Sender<Nesting>,
     ) -> io::Result<bool> {
         self.send(&Greeting::new(database)?)?;
         let mut states = Vec::new();
@@ -259,8 +261,8 @@ impl Client {
                     scan.add_unrecorded(tests);
                     self.send(&Reply::Ok(()))?;
                 }
-                Message::Withdraw(withdrawal) => {
-                    withdrawals.send(withdrawal).map_err(io::Error::other)?;
+                Message::Nesting(nesting) => {
+                    nestings.send(nesting).map_err(io::Error::other)?;
                     self.send(&Reply::Ok(()))?;
                 }
                 Message::Sanitize { lines } => {
@@ -311,6 +313,7 @@ impl Request {
             status: self.status,
             statements: self.statements,
             was_denied: false,
+            choices: self.contents.choices,
             environment: self.environment,
             replay: match (self.skip, state.zip(fork.map(Handler::Fork))) {
                 (None, Some((state, handler))) => Ok(Replay { state, handler }),
@@ -348,19 +351,17 @@ pub fn capture(
                 thread::sleep(POLL_INTERVAL);
             }
         });
-        let (withdrawals, received) = mpsc::channel();
+        let (nestings, received) = mpsc::channel();
         // The tests wait for the socket, so they do not start if the scan refuses its services.
         let recorder = |scan: &Scan<'_>| {
             let listener = UnixListener::bind(socket).map_err(failed)?;
             listener.set_nonblocking(true).map_err(failed)?;
-            accept(&listener, scan, options.database, &withdrawals).map_err(failed)
+            accept(&listener, scan, options.database, &nestings).map_err(failed)
         };
         let report = supervise::catch(|| run(options, progress, recorder));
         is_done.store(true, Relaxed);
         let mut report = report??;
-        for withdrawal in received.try_iter() {
-            withdrawal.apply(&mut report, progress);
-        }
+        withdraw_inner_calls(&Vec::from_iter(received.try_iter()), &mut report, progress);
         Ok(ScanReport {
             option_prefix: "rowlock-",
             ..report
@@ -373,7 +374,7 @@ fn accept(
     listener: &UnixListener,
     scan: &Scan<'_>,
     database: Option<Dialect>,
-    withdrawals: &mpsc::Sender<Withdrawal>,
+    nestings: &mpsc::Sender<Nesting>,
 ) -> io::Result<()> {
     thread::scope(|scope| {
         let mut clients = Vec::new();
@@ -384,7 +385,7 @@ fn accept(
                     stream.set_nonblocking(false)?;
                     streams.push(stream.try_clone()?);
                     let mut client = Client(BufReader::new(stream));
-                    clients.push(scope.spawn(move || client.serve(scan, database, withdrawals)));
+                    clients.push(scope.spawn(move || client.serve(scan, database, nestings)));
                 }
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) => thread::sleep(POLL_INTERVAL),

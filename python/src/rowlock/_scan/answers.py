@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import dis
 import enum
-import json
 import traceback
+from json import dumps, loads
+from types import TracebackType
+from typing import Any
 
 from rowlock._scan import sources
 from rowlock._scan.paused import Response
@@ -30,21 +32,31 @@ def status_of(value: object) -> int:
 def of_value(value: object) -> Response:
     # Numbers are left out. A count of the rows at hand, or a balance that is read again after the
     # commit, depends on the order even in correct code.
-    result = json.loads(json.dumps(outline(value)), parse_int=lambda _: "int")
-    body = json.dumps({"result": result})
+    result = loads(dumps(outline(value)), parse_int=lambda _: "int")
+    body = dumps({"result": result})
     return Response(status_of(value), body=body.encode())
 
 
-def of_exception(error: BaseException, *, is_expected: bool) -> Response:
-    """`is_expected` is whether the call has raised an exception in its test too."""
+def of_exception(error: BaseException, *, is_expected: bool, retried: Any = ()) -> Response:
+    """`is_expected` is whether the call has raised an exception in its test too. Its queue runs it
+    again after an exception of the classes `retried`.
+    """
     kind = type(error)
+    if not is_expected and (issubclass(kind, retried) or _is_retry(error.__traceback__)):
+        return Response(RETRIES)
     if is_expected or _is_raised_by_application(error):
         # The message may have addresses and generated values.
-        return Response(REFUSED, body=json.dumps({"exception": kind.__name__}).encode())
-    if sources.inherits(kind, "celery.exceptions", "Retry"):
-        return Response(RETRIES)
+        return Response(REFUSED, body=dumps({"exception": kind.__name__}).encode())
     traceback.print_exception(error)
     return Response(CRASHED)
+
+
+def _is_retry(frames: TracebackType | None) -> bool:
+    """Outside a worker, Celery's ``retry`` raises the exception that it was given."""
+    return any(
+        (frame.f_globals.get("__name__"), frame.f_code.co_name) == ("celery.app.task", "retry")
+        for frame, _ in traceback.walk_tb(frames)
+    )
 
 
 def _is_raised_by_application(error: BaseException) -> bool:

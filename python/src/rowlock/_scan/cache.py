@@ -13,7 +13,7 @@ import hashlib
 import pickle
 import re
 import threading
-import time
+from collections.abc import Iterable
 from typing import Any
 
 from django.conf import settings
@@ -26,6 +26,9 @@ from django.utils.module_loading import import_string
 _TABLE = "rowlock_cache"
 _BIGINT = range(-(1 << 63), 1 << 63)
 
+# The store, the key, the pickled value and the time of expiry.
+Entry = tuple[str, str, bytes, float | None]
+
 _lock = threading.Lock()
 _connections: list[Any] = []
 
@@ -36,15 +39,22 @@ def setup(target: str) -> str:
     return f"CREATE TABLE {_TABLE} ({columns}, PRIMARY KEY (store, entry))"
 
 
-def rows() -> str:
-    """Returns a script that inserts the entries of the caches in this process's memory."""
-    script, now = "", time.time()
-    for store, entries in list(locmem._caches.items()):
-        for key, pickled in list(entries.items()):
-            expiry = locmem._expire_info[store].get(key)
-            if expiry is None or expiry > now:
-                script += f"\nINSERT INTO {_TABLE} VALUES {_row(store, key, pickled)};"
-    return script
+def entries() -> list[Entry]:
+    """Returns the entries of the caches in this process's memory."""
+    return [
+        (store, key, pickled, locmem._expire_info[store].get(key))
+        for store, own in list(locmem._caches.items())
+        for key, pickled in list(own.items())
+    ]
+
+
+def rows(cached: Iterable[Entry], now: float | None) -> str:
+    """Returns a script that inserts those `entries` that have not expired, if `now` is known."""
+    return "".join(
+        f"\nINSERT INTO {_TABLE} VALUES {_row(store, key, pickled)};"
+        for store, key, pickled, expiry in cached
+        if expiry is None or now is None or expiry > now
+    )
 
 
 def install() -> None:

@@ -13,8 +13,8 @@ import functools
 import gc
 import inspect
 import itertools
-import json
 from collections.abc import Callable, Iterable, Iterator
+from json import dumps
 from types import CellType, CodeType, FrameType, FunctionType, MethodType, SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -45,10 +45,12 @@ _SESSION_CLASSES = (
 _DEPTH_MAX = 4
 _BREADTH_MAX = 1000
 
-# The calls of one function that are recorded in one test, which may have a loop.
-_CALLS_PER_TEST = 4
+# The calls of one function that are looked at in one test, which may have a loop, and how many of
+# them may write.
+_CALLS_PER_TEST = 16
+_WRITING_CALLS_PER_TEST = 4
 # A fork costs more than most calls. After so many calls without a statement, or without a write, a
-# function gets none until it has written.
+# function gets none until it has written, unless it is a task, a command or a view.
 _SILENT_CALLS_MAX = 3
 _READING_CALLS_MAX = 16
 
@@ -57,9 +59,10 @@ _MODEL_ARGUMENT = "it gets a model object, which its caller has read", _CALL_OUT
 _SESSION_ARGUMENT = "it gets a session, whose transaction belongs to its caller", _CALL_OUTER
 _PRIVATE = "its name begins with an underscore, so it may rely on its caller's lock", _CALL_OUTER
 _UNEXPECTED_WRITE = "its calls in the earlier tests wrote nothing", "scan its test alone"
-INNER = (
-    "it is raced within a request or call that runs it, whose lock it may rely on",
-    "none is needed, unless production also runs it alone; then scan its test alone",
+_HELPER = "a helper of the test calls it, which counts as setup", "call it in the test itself"
+_INNER = (
+    "the tests also run it within a request or another call, whose lock it may rely on",
+    "if production also runs it alone, scan its test alone",
 )
 
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
@@ -67,10 +70,10 @@ _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 # The outermost frame of the running call.
 frame: FrameType | None = None
 _running: Call | None = None
-_in_this_test: collections.Counter[str] = collections.Counter()
+_in_this_test: collections.Counter[object] = collections.Counter()
 _histories: dict[str, _History] = {}
-# The code of each function that has been raced, or None if it is a task, a command or a view.
-_functions: dict[str, CodeType | None] = {}
+# The place of each function that has been called, or None if it is a task, a command or a view.
+_functions: dict[str, str | None] = {}
 
 
 class _History(NamedTuple):
@@ -89,21 +92,27 @@ class Call(Request):
     """A call of the application's code.
 
     Attributes:
+        target: The function or the class of the view, without its decorators.
         arguments: The value of each parameter, with those in ``*args`` under their positions.
         is_entry_point: Whether it is a task, a command or a view. Production calls any other
             function from its own code, perhaps in a transaction.
         is_async: Whether `invoke` returns a coroutine.
         invoke: Calls the function again.
+        earlier_calls: How many calls of the function its test has recorded before it.
     """
 
-    def __init__(self, name: str, start: FrameType, is_entry_point: bool) -> None:
+    def __init__(self, start: FrameType, target: FunctionType | type, caller: _Caller) -> None:
+        self.target, self._retried = target, caller.retried
+        self.arguments, self.invoke = _arguments(start, target), _invocation(start)
+        name = _name(target, self.arguments)
         super().__init__(METHOD, name, on_any_thread=True)
-        self.is_entry_point = is_entry_point
+        has_request = any(map(is_django_request, self.arguments.values()))
+        self.is_entry_point = caller.is_runner or has_request or _is_command(target, self.arguments)
         self.is_async = bool(start.f_code.co_flags & inspect.CO_COROUTINE)
-        self.arguments, self.invoke = _arguments(start), _invocation(start)
-        earlier = session.test.requests if session.test else []
+        earlier = [each for each in getattr(session.test, "requests", ()) if each.route == name]
+        self.earlier_calls = len(earlier)
         # It may be refused because of that call, and then races against it.
-        self._follows_write = any(each.route == name and each.fork for each in earlier)
+        self._follows_write = any(each.fork for each in earlier)
 
     def needs_state(self, sql: str) -> bool:
         return super().needs_state(sql) and (self._follows_write or may_write(sql))
@@ -120,7 +129,8 @@ class Call(Request):
         try:
             return answers.of_value(run())
         except (Exception, SystemExit) as error:
-            return answers.of_exception(error, is_expected=self.hints["has_raised"])
+            is_expected = self.hints["has_raised"]
+            return answers.of_exception(error, is_expected=is_expected, retried=self._retried)
 
     def replay(self) -> Response:
         return self.database.replay_call(self)
@@ -165,7 +175,8 @@ def end(value: object, *, has_raised: bool) -> None:
     has_written = any(map(may_write, call.statements))
     history = _histories.get(call.route, _History())
     _histories[call.route] = _History(
-        history.calls + 1,
+        # Tests of invalid arguments often come first.
+        history.calls + (not has_raised),
         history.has_read or bool(call.statements),
         history.has_written or has_written,
     )
@@ -175,11 +186,12 @@ def end(value: object, *, has_raised: bool) -> None:
     call.status = answers.REFUSED if has_raised else answers.status_of(value)
     call.hints["has_raised"] = has_raised
     # Its decorators have run it.
-    call.inner_code.discard(_functions.get(call.route))
+    if isinstance(call.target, FunctionType):
+        call.inner_functions.discard(sources.place(call.target.__code__))
     with call.guard():
         strings = {name: each for name, each in call.arguments.items() if type(each) is str}
         call.contents.parameters.update(strings)
-        call.contents.bodies.append(json.dumps(answers.outline(call.arguments)))
+        call.contents.bodies.append(dumps(answers.outline(call.arguments)))
         if call.is_wanted:
             call.database.end_call(call, value)
     _leave()
@@ -194,9 +206,18 @@ def abandon() -> None:
             session.test.requests.remove(call)
 
 
-def inner_routes() -> list[str]:
-    """Returns the calls that were raced before a request or another call was seen to run them."""
-    return [f"{METHOD} {name}" for name, code in _functions.items() if code in session.inner_code]
+def nesting() -> dict[str, object] | None:
+    """Returns the message with which the command finds the inner functions that were raced.
+
+    The test that shows a function to be one may come later, or run in another process.
+    """
+    if not _functions and not session.inner_functions:
+        return None
+    return {
+        "places": {f"{METHOD} {name}": place for name, place in _functions.items()},
+        "inner": sorted(session.inner_functions),
+        "reason": _INNER,
+    }
 
 
 def _leave() -> None:
@@ -211,29 +232,34 @@ def _recognize(start: FrameType) -> tuple[Call, tuple[str, str] | None] | None:
     """Returns the call that begins in a frame, and why it cannot be raced, if so."""
     if (caller := _caller(start)) is None:
         return None
-    arguments = _arguments(start)
-    target = _target(start)
-    if target is None or _is_orm_method(target, arguments):
+    if (target := _target(start)) is None:
         return None
-    has_request = any(map(is_django_request, arguments.values()))
-    is_entry_point = caller.is_runner or has_request or _is_command(target, arguments)
-    name = _name(target, arguments)
-    if (caller.has_helper and not is_entry_point) or _in_this_test[name] >= _CALLS_PER_TEST:
+    key = getattr(target, "__code__", target)
+    _in_this_test[key] += 1
+    if _in_this_test[key] > _CALLS_PER_TEST:
         return None
-    _in_this_test[name] += 1
-    obstacle = _obstacle_in(arguments.values())
-    if is_entry_point:
-        _functions[name] = None
-    elif not obstacle and isinstance(target, FunctionType):
-        if target.__name__.startswith("_") and target.__name__ != "__call__":
-            obstacle = _PRIVATE
-        elif target.__code__ in session.inner_code:
-            obstacle = INNER
-        else:
-            _functions.setdefault(name, target.__code__)
-    if not obstacle and not _histories.get(name, _History()).is_promising():
-        obstacle = _UNEXPECTED_WRITE
-    return Call(name, start, is_entry_point), obstacle
+    call = Call(start, target, caller)
+    if call.earlier_calls >= _WRITING_CALLS_PER_TEST or _is_orm_method(target, call.arguments):
+        return None
+    obstacle = _obstacle_in(call.arguments.values())
+    if call.is_entry_point or not isinstance(target, FunctionType):
+        _functions[call.route] = None
+        return call, obstacle
+    _functions.setdefault(call.route, sources.place(target.__code__))
+    return call, obstacle or _obstacle_for_function(call.route, target, caller)
+
+
+def _obstacle_for_function(
+    name: str, function: FunctionType, caller: _Caller
+) -> tuple[str, str] | None:
+    """Returns why a function that is no task, command or view is not raced, if so."""
+    if caller.has_helper:
+        return _HELPER
+    if function.__name__.startswith("_") and function.__name__ != "__call__":
+        return _PRIVATE
+    if sources.place(function.__code__) in session.inner_functions:
+        return _INNER
+    return None if _histories.get(name, _History()).is_promising() else _UNEXPECTED_WRITE
 
 
 class _Caller(NamedTuple):
@@ -241,21 +267,25 @@ class _Caller(NamedTuple):
 
     is_runner: bool
     has_helper: bool
+    # The classes of the exceptions after which a task is run again.
+    retried: tuple[type, ...]
 
 
 def _caller(start: FrameType) -> _Caller | None:
     """Returns None if the function is called by the application, a library or a fixture."""
     test, is_runner, has_helper = session.test, False, False
-    outer = start.f_back
+    outer, retried = start.f_back, ()
     while test and outer:
         code, module = outer.f_code, outer.f_globals.get("__name__")
         if code is test.function:
-            return _Caller(is_runner, has_helper)
+            return _Caller(is_runner, has_helper, retried)
         source = sources.of_file(code.co_filename)
         if source is Source.TEST:
             has_helper |= not test.contains(code)
         elif source is Source.LIBRARY and sources.is_in(module, _RUNNERS):
             is_runner = True
+            if module == "celery.app.autoretry":
+                retried = tuple(outer.f_locals.get("autoretry_for", ()))
         elif source is Source.APPLICATION or not sources.is_in(module, _MESSENGERS):
             return None
         outer = outer.f_back
@@ -347,9 +377,12 @@ def _parameters(start: FrameType) -> tuple[dict[str, object], tuple[Any, ...], d
     return positional, rest, keywords
 
 
-def _arguments(start: FrameType) -> dict[str, object]:
+def _arguments(start: FrameType, target: FunctionType | type) -> dict[str, object]:
+    """Uses the names of the target, which tell a password. Those of a decorator do not."""
     positional, rest, keywords = _parameters(start)
-    return {**positional, **{str(at): each for at, each in enumerate(rest)}, **keywords}
+    code = target.__code__ if isinstance(target, FunctionType) else start.f_code
+    names = itertools.chain(code.co_varnames[: code.co_argcount], map(str, itertools.count()))
+    return {**dict(zip(names, [*positional.values(), *rest], strict=False)), **keywords}
 
 
 def _invocation(start: FrameType) -> Callable[[], Any]:

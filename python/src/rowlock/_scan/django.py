@@ -41,6 +41,7 @@ from rowlock._scan.recorder import (
     Response,
     Schema,
     Skip,
+    clock,
     databases,
     fetch,
     record,
@@ -141,6 +142,14 @@ def _replay_call(call: Call) -> Response:
         return Response(response.status_code)
 
 
+def _is_non_atomic(view: Any) -> bool:
+    """Returns whether a function or a class has the decorator ``non_atomic_requests``."""
+    # The module has the function with its decorators.
+    decorated = vars(sys.modules[view.__module__]).get(view.__name__, view)
+    owners = (view, decorated, getattr(view, "dispatch", None))
+    return any(DEFAULT_DB_ALIAS in getattr(each, "_non_atomic_requests", ()) for each in owners)
+
+
 def _request_of(call: Call) -> Any:
     return next(filter(is_django_request, call.arguments.values()), None)
 
@@ -198,11 +207,21 @@ def _describe(recorded: Request, request: Any) -> None:
 
 
 def _add_settings(recorded: Request) -> None:
+    """Adds the configuration of the application: its settings, and the choices of its models."""
     # Reading a deprecated setting would warn. Each override refers to the settings below it.
     layer = settings._wrapped
     while layer is not None:
         recorded.contents.add_settings(vars(layer).items())
         layer = vars(layer).get("default_settings")
+    recorded.contents.choices.update(*map(_choices, apps.get_models()))
+
+
+@functools.cache
+def _choices(model: Any) -> list[str]:
+    # Choices that are not a list come from a function, which could run a query.
+    listed = [each for each in model._meta.fields if isinstance(each.choices, (list, tuple))]
+    values = (value for each in listed for value, _ in each.flatchoices)
+    return [str.__str__(value) for value in values if isinstance(value, str)]
 
 
 def _add_contents(recorded: Request, request: Any) -> None:
@@ -266,6 +285,10 @@ def _is_default_database(connection: Any) -> bool:
 
 
 class _Orm(Database):
+    def __init__(self) -> None:
+        # The latest direct call, and the entries of the caches before it.
+        self._cached: tuple[Call | None, list[cache.Entry]] = None, []
+
     def vendor(self) -> str | None:
         if not settings.configured:
             return None
@@ -283,7 +306,7 @@ class _Orm(Database):
         if not settings.configured or not call.is_wanted:
             return
         # By its first write, the call may have taken a lock in the cache.
-        call.hints["cache"] = cache.rows()
+        self._cached = call, cache.entries()
         connection = connections[DEFAULT_DB_ALIAS]
         has_atomic_requests = session.has_atomic_requests or connection.settings_dict.get(
             "ATOMIC_REQUESTS"
@@ -291,7 +314,8 @@ class _Orm(Database):
         blocks = getattr(connection, "atomic_blocks", ())
         is_in_transaction = not all(getattr(each, "_from_testcase", True) for each in blocks)
         if call.is_entry_point:
-            call.hints["is_atomic"] = bool(has_atomic_requests and _request_of(call))
+            is_atomic_view = _request_of(call) and not _is_non_atomic(call.target)
+            call.hints["is_atomic"] = bool(has_atomic_requests and is_atomic_view)
         else:
             # Production may call it only in a transaction, without which races would be invented.
             call.hints["is_atomic"] = bool(has_atomic_requests or is_in_transaction)
@@ -382,8 +406,8 @@ class _Orm(Database):
             session.notes.add(_ATOMIC.format("--rowlock-atomic-requests"))
         else:
             session.notes.add(_NOT_ATOMIC)
-        rows = request.hints.pop("cache") if "cache" in request.hints else cache.rows()
-        return {"setup": cache.setup(target), "rows": rows}
+        cached = self._cached[1] if request is self._cached[0] else cache.entries()
+        return {"setup": cache.setup(target), "rows": cache.rows(cached, clock())}
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
         # A traceback should not end in this module.
@@ -494,4 +518,5 @@ def _report_effects() -> None:
 
     locmem.EmailBackend.send_messages = send_and_report
     if signals := sys.modules.get("django.contrib.auth.signals"):
+        # The command knows this text as `LOGIN_EVENT`, and does not count it for a rival.
         signals.user_logged_in.connect(lambda **_: report("user logged in"), weak=False)

@@ -9,6 +9,7 @@ can a child until the command supervises it.
 from __future__ import annotations
 
 import asyncio
+import base64
 import builtins
 import contextlib
 import fcntl
@@ -19,6 +20,7 @@ import importlib
 import itertools
 import json
 import os
+import pickle
 import random
 import re
 import select
@@ -83,6 +85,7 @@ def remember_originals() -> None:
     own = [_child, _confinement, _fork, _fork_server, _inherited, _network, _report]
     own.append(sys.modules[__name__])
     standard = [os, os.path, socket, socket.socket, select, signal, json, tempfile]
+    standard += [base64, fcntl, gc, hashlib, pickle]
     _originals[:] = [(each, dict(vars(each))) for each in [*standard, *own]]
     _originals.append((builtins, {"open": builtins.open}))
     # pytest-socket overrides this inherited method.

@@ -173,8 +173,8 @@ class Session:
         self.has_atomic_requests = False
         # Sentences for the end of the report.
         self.notes: set[str] = set()
-        # The functions within which a request that is raced has written.
-        self.inner_code: set[CodeType] = set()
+        # The `Request.inner_functions` of all tests that have passed.
+        self.inner_functions: set[str] = set()
         # The profile function that looks for direct calls, if there is one.
         self.profile: object = None
 
@@ -213,7 +213,7 @@ class Request:
             together only if it is equal.
         contents: Its parts whose secrets are masked in the report.
         mock_calls: The key and the mock of each call that may be an effect.
-        inner_code: The application's functions within which it has written.
+        inner_functions: The places of the application's functions within which it has written.
     """
 
     def __init__(self, method: str, path: str, *, on_any_thread: bool = False) -> None:
@@ -224,7 +224,7 @@ class Request:
         self.environment = ""
         self.contents = Contents()
         self.mock_calls: list[tuple[str, Any]] = []
-        self.inner_code: set[CodeType] = set()
+        self.inner_functions: set[str] = set()
         self.state: int | None = None
         self.fork: PausedFork | None = None
         self.reason: str | None = None
@@ -357,12 +357,14 @@ class Request:
                 return database.url()
             return database.schema(question["database"])._asdict()
 
-        if self.state is None:
-            self.environment = _digest([_mocked_minute(client.directory), database.overrides()])
-            self.hints["database"] = databases.index(database)
-        target = client.target() or ("postgres" if vendor == "sqlite" else vendor)
-        message = {"type": "state", "database": vendor, **database.additions(target, self)}
-        self.state = client.send({**message, "addresses": _addresses(database)}, answer)
+        minute = _mocked_minute(client.directory)
+        with paused.unmocked():
+            if self.state is None:
+                self.environment = _digest([minute, database.overrides()])
+                self.hints["database"] = databases.index(database)
+            target = client.target() or ("postgres" if vendor == "sqlite" else vendor)
+            message = {"type": "state", "database": vendor, **database.additions(target, self)}
+            self.state = client.send({**message, "addresses": _addresses(database)}, answer)
         self.hints["target"] = target
 
     def read_result(self, database: Database) -> None:
@@ -424,10 +426,10 @@ class Request:
                     return True
         return False
 
-    def _note_inner_code(self, frame: FrameType | None) -> None:
+    def _note_inner_functions(self, frame: FrameType | None) -> None:
         while frame is not None and frame is not self._frame:
             if sources.is_application(frame.f_code.co_filename):
-                self.inner_code.add(frame.f_code)
+                self.inner_functions.add(sources.place(frame.f_code))
             frame = frame.f_back
 
 
@@ -445,7 +447,7 @@ def record(sql: str) -> Request | None:
     if request is not None:
         request.statements.append(sql)
         if may_write(sql):
-            request._note_inner_code(sys._getframe(1))
+            request._note_inner_functions(sys._getframe(1))
         if request.is_wanted and request._is_called_by_test(sys._getframe(1)):
             request.skip(
                 "a function of the test runs SQL during the request",
@@ -475,16 +477,21 @@ def _digest(value: object) -> str:
     return hashlib.sha256(ascii(value).encode()).hexdigest()
 
 
+def clock() -> float | None:
+    """Returns the time of the test, or None if that is a mock, which may count its calls."""
+    # time-machine changes the built-in function.
+    is_harmless = getattr(time.time, "__module__", None) in ("time", "freezegun.api")
+    return time.time() if is_harmless else None
+
+
 def _mocked_minute(directory: Path) -> int | None:
     """Returns the minute to which the test has moved the clock, if it has."""
-    # time-machine changes the built-in function. A test's own mock may count its calls.
-    if getattr(time.time, "__module__", None) not in ("time", "freezegun.api"):
+    if (now := clock()) is None:
         return None
     with paused.unmocked():
         # The time of a file is one that no library mocks.
         os.utime(directory)
         real = os.stat(directory).st_mtime
-    now = time.time()
     return int(now // 60) if abs(now - real) >= 60 else None
 
 

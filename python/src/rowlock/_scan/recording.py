@@ -30,6 +30,8 @@ class Remarks(NamedTuple):
     Attributes:
         problems: The reasons why the scan is incomplete.
         obstacle: Why it has recorded no statement, if it has not, and what to do about that.
+        has_used_client: Whether it has recorded a request that is not a direct call.
+        blind_spot: Why it would have missed such requests, if it would.
     """
 
     problems: list[str]
@@ -37,6 +39,8 @@ class Remarks(NamedTuple):
     has_requests: bool
     has_statements: bool
     obstacle: str
+    has_used_client: bool
+    blind_spot: str
 
 
 class Recording:
@@ -47,6 +51,7 @@ class Recording:
         self._warn = warn
         self._adapters = dict(_ADAPTERS)
         self._has_tests = self._has_requests = self._has_statements = False
+        self._has_used_client = False
         self._problems: set[str] = set()
         self._unsupported: list[str] = []
         # Once the time budget is spent, the tests run as they would without a scan.
@@ -73,10 +78,11 @@ class Recording:
         test, session.test = session.test, None
         self._has_tests |= has_passed
         try:
-            if test and test.requests:
-                with paused.unmocked():
+            with paused.unmocked():
+                if test and test.requests:
                     self._hand_over(test, has_passed, describe)
-                    paused.reap()
+                # A call that has not written leaves only its fork.
+                paused.reap()
         except Exception as error:
             self._problems.add(f"the requests of a test were not scanned: {error}")
 
@@ -86,6 +92,7 @@ class Recording:
         self._has_requests = True
         for request in test.requests:
             self._has_statements |= bool(request.statements)
+            self._has_used_client |= not isinstance(request, calls.Call)
             if request in session.running:
                 request.skip(
                     "it was still running when its test ended", "have the test wait for it"
@@ -98,7 +105,7 @@ class Recording:
         for request in test.requests:
             if request.fork:
                 request.fork.advise({**request.hints, "effects": effects})
-                session.inner_code |= request.inner_code
+            session.inner_functions |= request.inner_functions
         message = {
             "type": "test",
             **describe(),
@@ -130,11 +137,9 @@ class Recording:
             # The client keeps the failure.
             with contextlib.suppress(ScanError):
                 session.client.send({"type": "unrecorded", "tests": self._unrecorded})
-        if (routes := calls.inner_routes()) and session.client:
-            cause, remedy = calls.INNER
-            message = {"type": "withdraw", "routes": routes, "cause": cause, "remedy": remedy}
+        if (nesting := calls.nesting()) and session.client:
             with contextlib.suppress(ScanError):
-                session.client.send(message)
+                session.client.send({"type": "nesting", **nesting})
         failure = session.client and session.client.failure
         problems = [failure] if failure else [*self._unsupported, *sorted(self._problems)]
         if self._unsupported:
@@ -142,4 +147,5 @@ class Recording:
         else:
             obstacle = support.obstacle(self._has_tests, self._has_requests)
         seen = self._has_tests, self._has_requests, self._has_statements
-        return Remarks(problems, *seen, obstacle)
+        blind_spot = support.unrecorded_framework()
+        return Remarks(problems, *seen, obstacle, self._has_used_client, blind_spot)

@@ -9,17 +9,17 @@ import enum
 import functools
 import os
 import sys
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
 
 # Bound here, since tests change the directory.
 _PROJECT = os.getcwd().split(os.sep)
 _LIBRARIES = (os.path.dirname(os.__file__), os.path.dirname(os.path.dirname(__file__)))
 
-# The words in the names of the files and directories that hold tests and their helpers.
-_TEST_WORDS = frozenset(
-    "conftest factories fixtures test testcase testcases testing tests testutil testutils".split()
-)
+# The usual names of the modules and packages that hold tests and their helpers.
+_TEST_NAMES = frozenset("conftest factories test testing tests".split())
 # The application imports none of these.
-_TEST_LIBRARIES = frozenset("_pytest factory mock model_bakery polyfactory pytest unittest".split())
+_TEST_LIBRARIES = tuple("_pytest factory mock model_bakery polyfactory pytest unittest".split())
 
 
 class Source(enum.Enum):
@@ -65,22 +65,39 @@ def of_file(path: str) -> Source:
         if parts[:1] != [directory]:
             break
         del parts[0]
-    words = "_".join(parts).removesuffix(".py").split("_")
-    is_test = not _TEST_WORDS.isdisjoint(words) or _imports_test_library(path)
-    return Source.TEST if is_test else Source.APPLICATION
+    *packages, module = (part.removesuffix(".py") for part in parts)
+    is_collected = module.startswith("test_") or module.endswith("_test")
+    if is_collected or not _TEST_NAMES.isdisjoint([*packages, module]):
+        return Source.TEST
+    variables = _variables(path)
+    if "Migration" in variables or "down_revision" in variables:
+        # Production runs a migration of Django or Alembic only once.
+        return Source.LIBRARY
+    return Source.TEST if _imports_test_library(variables) else Source.APPLICATION
 
 
-def _imports_test_library(path: str) -> bool:
+def place(code: CodeType) -> str:
+    """Identifies a function in all processes that run tests."""
+    return f"{code.co_filename}:{code.co_firstlineno}"
+
+
+def _variables(path: str) -> dict[str, Any]:
+    """Returns the global variables of the module with this file."""
     # Reading an attribute would load a lazy module.
-    modules = (vars(each) for each in list(sys.modules.values()) if type(each) is type(sys))
-    variables = next((each for each in modules if each.get("__file__") == path), {})
+    modules = (vars(each) for each in list(sys.modules.values()) if type(each) is ModuleType)
+    return next((each for each in modules if each.get("__file__") == path), {})
+
+
+def _imports_test_library(variables: dict[str, Any]) -> bool:
     for value in list(variables.values()):
-        if type(value) is type(sys):
-            module = vars(value).get("__name__")
-        elif type(value) is type(inherits) or issubclass(type(value), type):
-            module = value.__module__
+        if type(value) is ModuleType:
+            modules = [vars(value).get("__name__")]
+        elif type(value) is FunctionType:
+            modules = [value.__module__]
+        elif issubclass(type(value), type):
+            modules = [each.__module__ for each in value.__mro__]
         else:
             continue
-        if str(module).partition(".")[0] in _TEST_LIBRARIES:
+        if any(is_in(module, _TEST_LIBRARIES) for module in modules):
             return True
     return False
