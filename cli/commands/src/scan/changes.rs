@@ -54,8 +54,13 @@ impl TableChange {
         cells.map(|(_, value)| value.clone()).collect()
     }
 
+    /// Returns the number of changed rows.
+    pub(super) fn rows(&self) -> usize {
+        self.inserted.len() + self.deleted.len() + self.updated.len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.inserted.is_empty() && self.deleted.is_empty() && self.updated.is_empty()
+        self.rows() == 0
     }
 }
 

@@ -16,14 +16,12 @@ use std::sync::Arc;
 use rowlock_model::Row;
 use rowlock_oracle::{AnswerKind, KnownTurn, TurnPosition};
 use rowlock_real::search::ProbedTurn;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::forward::{Delta, Observation};
 use self::script::Script;
 use super::changes::TableChange;
-use super::probe::{Probed, Prober, Probing};
+use super::probe::{Gap, Probed, Prober, Probing, claim};
 use super::race::Job;
-use super::shape::outline;
 
 /// The greatest number of real requests that make a state whose extrapolation has been refuted.
 const REPETITIONS_MAX: u64 = 20;
@@ -116,11 +114,10 @@ fn last_holding(mut low: u64, mut high: u64, mut holds: impl FnMut(u64) -> bool)
 /// Returns the race of a request whose test is just before a limit, if it has been left out as being like
 /// one that is not.
 pub(super) fn in_test(prober: &Prober<'_, '_>, probing: &Probing, twice: &Probed) -> Option<Job> {
-    let mut job = probing.job.clone();
+    let job = &probing.job;
     let is_at_limit = prober.is_refused(&twice.turns[0], &twice.turns[1]);
     let is_first = is_at_limit && prober.claims.insert(job.race.identity);
-    job.race.basis.limit = Some(0);
-    (is_first && !probing.is_raced).then_some(job)
+    (is_first && !probing.is_raced).then(|| job.clone())
 }
 
 /// Returns a job with its rows moved to just before a limit, unless it has none or an earlier job has been
@@ -148,7 +145,11 @@ pub(super) fn find(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed) -> Op
     if distant.is_none() {
         // A column overflows or a constraint fails. The limit is often that very bound.
         beyond = last_holding(0, beyond, |count| search.loads(count));
-        distant = Some(search.send(beyond).filter(|_| beyond > 1)?);
+        distant = (beyond > 1).then(|| search.send(beyond)).flatten();
+        if distant.is_none() {
+            search.prober.gap.get_or_insert(Gap::Unconfirmed);
+            return None;
+        }
         if search.may_be_new_limit(distant.as_ref()) && search.is_usual_at(beyond - 1) {
             usual = beyond - 1;
         }
@@ -157,8 +158,15 @@ pub(super) fn find(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed) -> Op
         return None;
     }
     let last = last_holding(usual, beyond, |count| search.is_usual_at(count));
-    let found = search.confirm(last)?;
-    let claim = search.claim(&distant?.turns[0]);
+    let found = match search.confirm(last) {
+        Some(Boundary::Limit(found)) => *found,
+        Some(Boundary::Other) => return None,
+        None => {
+            search.prober.gap.get_or_insert(Gap::Unconfirmed);
+            return None;
+        }
+    };
+    let claim = claim("limit", job, &distant?.turns[0]);
     search.prober.claims.insert(claim).then_some(found)
 }
 
@@ -176,6 +184,14 @@ pub(super) fn first_changes(
         script.set_sequence(name, &(*last).into());
     }
     Some(probed.delay.undo(&script.text.into()))
+}
+
+/// Why a request stops behaving as usual.
+enum Boundary {
+    /// From the rows of this job, one more request gets through and a second does not.
+    Limit(Box<Job>),
+    /// It crashes, as when a column overflows, or it only does more.
+    Other,
 }
 
 /// The search for the limit of one job.
@@ -233,18 +249,14 @@ impl Search<'_, '_, '_> {
         probed.is_some_and(|probed| self.is_usual(&probed, 0))
     }
 
-    /// Returns the hash that the limits of similar requests share if they are refused in the same way.
-    fn claim(&self, refused: &ProbedTurn) -> u64 {
-        let statements = refused.statements.iter().map(|statement| &*statement.sql);
-        let outline = outline(statements, &self.job.state.vocabulary);
-        let text = format!("{:?} {outline:?}", refused.status());
-        xxh3_64_with_seed(text.as_bytes(), self.job.race.identity)
-    }
-
     /// Returns false if a request from a distant state shows that there is no limit, or only a known one.
     fn may_be_new_limit(&self, distant: Option<&Probed>) -> bool {
         distant.is_none_or(|probed| {
-            !self.is_usual(probed, 0) && !self.prober.claims.contains(self.claim(&probed.turns[0]))
+            !self.is_usual(probed, 0)
+                && !self
+                    .prober
+                    .claims
+                    .contains(claim("limit", self.job, &probed.turns[0]))
         })
     }
 
@@ -267,9 +279,9 @@ impl Search<'_, '_, '_> {
         Some(job)
     }
 
-    /// Returns the job from which one more request gets through and a second does not. `last` is the last
-    /// state in which a request behaves as usual.
-    fn confirm(&mut self, last: u64) -> Option<Job> {
+    /// Sends two real requests from `last`, the last state in which one behaves as usual. Returns `None` if
+    /// no state there is known to be reachable.
+    fn confirm(&mut self, last: u64) -> Option<Boundary> {
         let mut is_extrapolated = true;
         // The first unusual request may be the one that locks an account, or marks a coupon as used up.
         for count in last..=self.delta.copies_in_race().min(last + 1) {
@@ -289,7 +301,7 @@ impl Search<'_, '_, '_> {
                 probed = self.prober.probe(&job, &[0, 1])?;
             }
             if self.has_crashed(&probed.turns[1]) {
-                return None;
+                break;
             }
             if self.is_at_limit(&probed) {
                 job.known_turns = vec![KnownTurn {
@@ -299,10 +311,10 @@ impl Search<'_, '_, '_> {
                     targets: Vec::new(),
                     position: TurnPosition::AsListed,
                 }];
-                return Some(job);
+                return Some(Boundary::Limit(Box::new(job)));
             }
         }
-        None
+        Some(Boundary::Other)
     }
 
     /// Returns whether the first of two requests has done its usual work, and the second has been stopped.

@@ -1,24 +1,33 @@
 //! Runs a request alone or after another, in order to find the races that no test comes near.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rowlock_model::sql_text::is_named;
 use rowlock_oracle::compared_columns;
 use rowlock_real::search::{Layouts, Probe, ProbedTurn};
+use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::Cost;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::aging::Delay;
 use super::changes::{self, TableChange};
 use super::race::{Job, Racer};
+use super::shape::outline;
 use super::{limit, rival};
 use crate::run::Failure;
 use crate::supervise;
 
 /// The number of races that one [`Probing`] can lead to, at most.
 pub(super) const FOLLOW_UPS_MAX: usize = 3;
+
+/// The number of rows that a request may change. Comparing them takes quadratic time.
+const CHANGED_ROWS_MAX: usize = 256;
+
+/// The time limit of a probe: a constant, and a multiple of the time of the request's first probe.
+const PATIENCE: (Duration, u32) = (Duration::from_secs(20), 5);
 
 /// A request that is to be probed.
 #[derive(Clone, Debug)]
@@ -49,31 +58,93 @@ impl Deref for Probed {
     }
 }
 
-/// The hashes of what the probes of all threads have led to, so that similar requests do not repeat it.
-#[derive(Debug, Default)]
-pub(super) struct Claims(Mutex<BTreeSet<u64>>);
+/// Why a probe has no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Miss {
+    /// No request from this state can be probed, for a reason that the report gives anyway.
+    Impossible,
+    /// The server refuses the rows.
+    Unloadable,
+    /// A request has not ended in time, or the server has failed.
+    Stopped,
+}
 
-impl Claims {
+/// Why a request may have races that were not looked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Gap {
+    OutOfTime,
+    CrowdedOut,
+    Unrepeatable,
+    Bulk,
+    /// The states that were made for it do not load, or real requests have refuted them.
+    Unconfirmed,
+}
+
+impl Gap {
+    /// Returns the remark on the requests to these routes, of which there is at least one.
+    pub(super) fn note(self, routes: &BTreeSet<String>) -> String {
+        let cause = match self {
+            Gap::OutOfTime => "the time limit of the scan was reached",
+            Gap::CrowdedOut => "under a time limit, only so many can wait for the other races",
+            Gap::Unrepeatable => "a repeated request failed or did not end",
+            Gap::Bulk => "a request changes too many rows",
+            Gap::Unconfirmed => "the rows after many such requests could not be computed",
+        };
+        format!(
+            "Not raced at a limit or with other values: {}, such as `{}`, because {cause}",
+            pluralize(routes.len() as u64, "route"),
+            routes.first().map_or("", String::as_str)
+        )
+    }
+}
+
+/// Returns the hash that the races of one `kind` share if their requests are similar, and the second of them
+/// fares as in `turn`.
+pub(super) fn claim(kind: &str, job: &Job, turn: &ProbedTurn) -> u64 {
+    let statements = turn.statements.iter().map(|statement| &*statement.sql);
+    let outline = outline(statements, &job.state.vocabulary);
+    let text = format!("{kind} {:?} {outline:?}", turn.status());
+    xxh3_64_with_seed(text.as_bytes(), job.race.identity)
+}
+
+/// The hash of each race that a probe has led to, with the least position of such a probe in the queue.
+pub(super) type Claimed = Mutex<BTreeMap<u64, usize>>;
+
+/// Keeps the probes of similar requests from leading to the same race. Whichever thread is faster, the
+/// first of them gets it.
+pub(super) struct Claims<'a> {
+    pub(super) claimed: &'a Claimed,
+    /// The position of this probe.
+    pub(super) at: usize,
+}
+
+impl Claims<'_> {
     pub(super) fn contains(&self, hash: u64) -> bool {
-        let claims = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        claims.contains(&hash)
+        let claimed = self.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        claimed.get(&hash).is_some_and(|first| *first <= self.at)
     }
 
-    /// Returns whether the hash is new.
+    /// Returns whether this probe gets the race.
     pub(super) fn insert(&self, hash: u64) -> bool {
-        let mut claims = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        claims.insert(hash)
+        let mut claimed = self.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = claimed.entry(hash).or_insert(usize::MAX);
+        self.at < std::mem::replace(first, self.at.min(*first))
     }
 }
 
 /// Runs the probes of one request.
 pub(super) struct Prober<'a, 'b> {
     racer: &'a mut Racer<'b>,
-    pub(super) claims: &'a Claims,
+    pub(super) claims: Claims<'a>,
     /// The tables and columns that are not compared.
     pub(super) ignore: Vec<String>,
     /// The end of the time budget of the scan.
     deadline: Option<Instant>,
+    /// The time limit of a probe, once the first has shown what is normal.
+    patience: Option<Duration>,
+    /// Whether a probe has been stopped. The next would be too, and a search must not draw conclusions.
+    is_stopped: bool,
+    pub(super) gap: Option<Gap>,
     /// The work of the probes so far.
     pub(super) cost: Cost,
     /// Why no race can run, if that has turned out.
@@ -83,7 +154,7 @@ pub(super) struct Prober<'a, 'b> {
 impl<'a, 'b> Prober<'a, 'b> {
     pub(super) fn new(
         racer: &'a mut Racer<'b>,
-        claims: &'a Claims,
+        claims: Claims<'a>,
         ignore: Vec<String>,
         deadline: Option<Instant>,
     ) -> Prober<'a, 'b> {
@@ -92,26 +163,49 @@ impl<'a, 'b> Prober<'a, 'b> {
             claims,
             ignore,
             deadline,
+            patience: None,
+            is_stopped: false,
+            gap: None,
             cost: Cost::default(),
             failure: None,
         }
     }
 
     /// Sends the requests of a job one after another from its state. `processes` has 0 for the first of
-    /// the two and 1 for the second, and is empty in order to only load the state. Returns `None` if the
-    /// state cannot be loaded, if a request does not end, or if there is no server or no time.
+    /// the two and 1 for the second, and is empty in order to only load the state. Returns `None` after
+    /// any [`Miss`].
     pub(super) fn probe(&mut self, job: &Job, processes: &[usize]) -> Option<Probed> {
-        let is_late = self.deadline.is_some_and(|end| end <= Instant::now());
-        if self.failure.is_some() || is_late || supervise::is_interrupted() {
+        let is_late = || self.deadline.is_some_and(|end| end <= Instant::now());
+        if self.is_stopped || self.failure.is_some() || supervise::is_interrupted() {
             return None;
         }
-        let probed = self
-            .racer
-            .probe(job, processes, self.deadline, &mut self.cost);
-        probed.unwrap_or_else(|failure| {
-            self.failure = Some(failure);
-            None
-        })
+        let start = Instant::now();
+        let own_end = self.patience.map(|patience| start + patience);
+        let end = own_end.into_iter().chain(self.deadline).min();
+        let result = if is_late() {
+            Ok(Err(Miss::Stopped))
+        } else {
+            self.racer.probe(job, processes, end, &mut self.cost)
+        };
+        match result {
+            Ok(Ok(probed)) => {
+                let patience = PATIENCE.0 + PATIENCE.1 * start.elapsed();
+                self.patience.get_or_insert(patience);
+                return Some(probed);
+            }
+            Ok(Err(Miss::Impossible)) => {}
+            Ok(Err(Miss::Unloadable)) if job.race.basis.limit.is_some() => {}
+            Ok(Err(Miss::Unloadable | Miss::Stopped)) => {
+                self.is_stopped = true;
+                self.gap = Some(if is_late() {
+                    Gap::OutOfTime
+                } else {
+                    Gap::Unrepeatable
+                });
+            }
+            Err(failure) => self.failure = Some(failure),
+        }
+        None
     }
 
     /// Returns the changes that the request at a position in a probe has made to the compared tables.
@@ -139,17 +233,40 @@ impl<'a, 'b> Prober<'a, 'b> {
 /// Probes a request, and returns the further races that it calls for.
 pub(super) fn follow_ups(prober: &mut Prober<'_, '_>, probing: &Probing) -> Vec<Job> {
     let job = &probing.job;
-    let twice = prober.probe(job, &[0, 1]);
-    let is_as_recorded = |twice: &Probed| twice.turns[0].status() == Some(job.requests[0].status);
-    let Some(twice) = twice.filter(is_as_recorded) else {
+    let Some(twice) = prober.probe(job, &[0, 1]) else {
         return Vec::new();
     };
+    let changes = prober.changes(&twice, 0);
+    if twice.turns[0].status() != Some(job.requests[0].status) {
+        prober.gap = Some(Gap::Unrepeatable);
+    } else if changes.iter().map(TableChange::rows).sum::<usize>() > CHANGED_ROWS_MAX {
+        prober.gap = Some(Gap::Bulk);
+    }
+    if prober.gap.is_some() {
+        return Vec::new();
+    }
     let mut jobs = Vec::from_iter(limit::in_test(prober, probing, &twice));
     let at_limit = limit::find(prober, job, &twice);
     let has_limit = at_limit.is_some();
     jobs.extend(at_limit);
+    // A request that is slow with many rows can still have a rival.
+    prober.is_stopped = false;
     let runs = prober.cost.all_runs;
     jobs.extend(rival::races(prober, probing, &twice, has_limit));
     prober.cost.rival_probe_runs = prober.cost.all_runs - runs;
     jobs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_probe_gets_a_race_even_if_it_is_slower() {
+        let claimed = &Claimed::default();
+        let gets = [8, 4, 4, 6].map(|at| Claims { claimed, at }.insert(1));
+        assert_eq!(gets, [true, true, false, false]);
+        let is_taken = [3, 4].map(|at| Claims { claimed, at }.contains(1));
+        assert_eq!(is_taken, [false, true]);
+    }
 }

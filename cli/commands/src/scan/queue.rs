@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::redact;
 use rowlock_program::Scanning;
-use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{
     Cost, Coverage, FindingKind, Identity, Race, RaceReport, Reason, ScanReport, Sighting,
 };
 
 use super::capture::{Handler, Test};
 use super::plan::Planner;
-use super::probe::{Claims, FOLLOW_UPS_MAX, Prober, Probing, follow_ups};
+use super::probe::{Claimed, Claims, FOLLOW_UPS_MAX, Gap, Prober, Probing, follow_ups};
 use super::race::{Effort, Job, Racer};
 use super::state::States;
 use super::{ScanObserver, ScanOptions, ScanProgress};
@@ -52,7 +51,7 @@ pub(crate) struct Scan<'a> {
     progress: &'a dyn ScanObserver,
     workers: usize,
     planner: Mutex<Planner<'a>>,
-    claims: Claims,
+    claimed: Claimed,
     queue: Mutex<Queue>,
     changed: Condvar,
 }
@@ -90,8 +89,8 @@ struct Queue {
     probes: VecDeque<(usize, Probing)>,
     /// The probes that get what all races leave of a budget.
     late_probes: VecDeque<(usize, Probing)>,
-    /// The number of probes for which the budget has had no time or no room.
-    unprobed: usize,
+    /// The routes whose probes have left something out, by the cause.
+    gaps: BTreeMap<Gap, BTreeSet<String>>,
     reports: BTreeMap<usize, RaceReport>,
     /// The tentative races that were skipped, each with its reason. They have no reports.
     withdrawn: Vec<(Race, String)>,
@@ -188,7 +187,7 @@ impl Queue {
             self.waiting.push_back((at, job));
         } else if is_plain && self.has_room_for(&job) {
             self.deferred.push_back((at, job));
-        } else if !is_plain && self.has_room_for_extra(&job) {
+        } else if !is_plain && self.make_room_for_extra(&job) {
             self.extras.push_back((at, job));
         } else {
             let report = RaceReport::skipped(job.race, Reason::CrowdedOut);
@@ -207,8 +206,24 @@ impl Queue {
         } else if self.has_room_for_extra(&probing.job) {
             self.late_probes.push_back((at, probing));
         } else {
-            self.unprobed += 1;
+            self.add_gap(Gap::CrowdedOut, &probing);
         }
+    }
+
+    fn add_gap(&mut self, gap: Gap, probing: &Probing) {
+        let routes = probing.job.race.routes.iter().cloned();
+        self.gaps.entry(gap).or_default().extend(routes);
+    }
+
+    /// Returns whether a race can wait for the deferred ones, if need be in place of the last probe.
+    fn make_room_for_extra(&mut self, job: &Job) -> bool {
+        if self.has_room_for_extra(job) {
+            return true;
+        }
+        let evicted = self.late_probes.pop_back();
+        evicted
+            .inspect(|(_, probing)| self.add_gap(Gap::CrowdedOut, probing))
+            .is_some()
     }
 
     /// Adds the races that the probe at a position has led to. They are next in their turn.
@@ -450,7 +465,7 @@ pub(crate) fn run(
         progress,
         workers: workers.max(1),
         planner: Mutex::new(Planner::new(options)),
-        claims: Claims::default(),
+        claimed: Claimed::default(),
         queue: Mutex::new(Queue {
             budget: Some(budget).filter(|budget| !budget.is_zero()),
             ..Queue::default()
@@ -485,13 +500,8 @@ pub(crate) fn run(
     report.races.splice(..0, queue.reports.into_values());
     let unknown = scan.states.unknown(&options.ignore).into_iter();
     let unknown = unknown.map(|name| format!("Not ignored: `{name}` matches no table or column"));
-    report.notes.extend(unknown.chain(queue.notes));
-    if queue.unprobed > 0 {
-        report.notes.push(format!(
-            "Not raced: {} at a limit or with other values, for lack of time",
-            pluralize(queue.unprobed as u64, "request")
-        ));
-    }
+    let gaps = queue.gaps.iter().map(|(gap, routes)| gap.note(routes));
+    report.notes.extend(unknown.chain(gaps).chain(queue.notes));
     report.cost = queue.cost;
     report.runs_by_basis = queue.runs_by_basis;
     report.unrecorded = queue.unrecorded;
@@ -640,9 +650,13 @@ impl Scan<'_> {
     fn probe(&self, racer: &mut Racer<'_>, (at, probing): (usize, &Probing), is_late: bool) {
         let start = Instant::now();
         let deadline = lock(&self.queue).budget_left().map(|left| start + left);
-        let mut prober = Prober::new(racer, &self.claims, self.options.all_ignored(), deadline);
+        let own = Claimed::default();
+        let is_thorough = self.options.is_thorough;
+        let claimed = if is_thorough { &own } else { &self.claimed };
+        let claims = Claims { claimed, at };
+        let mut prober = Prober::new(racer, claims, self.options.all_ignored(), deadline);
         let jobs = supervise::catch(|| follow_ups(&mut prober, probing));
-        let (mut cost, failure) = (prober.cost, prober.failure);
+        let (mut cost, gap, failure) = (prober.cost, prober.gap, prober.failure);
         cost.probe_runs = cost.all_runs - cost.rival_probe_runs;
         let jobs = jobs.unwrap_or_else(|failure| {
             racer.discard_server(&probing.job);
@@ -657,7 +671,9 @@ impl Scan<'_> {
             if let Some(failure) = self.check_services().err().or(failure) {
                 queue.fail(failure);
             }
-            queue.unprobed += usize::from(deadline.is_some_and(|end| end <= Instant::now()));
+            if let Some(gap) = gap {
+                queue.add_gap(gap, probing);
+            }
             queue.follow_up(at, jobs, is_late);
         });
     }

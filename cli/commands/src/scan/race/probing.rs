@@ -7,7 +7,7 @@ use rowlock_real::proxy::ProxyError;
 use rowlock_reports::scan::Cost;
 
 use super::super::aging::Delay;
-use super::super::probe::Probed;
+use super::super::probe::{Miss, Probed};
 use super::{Job, RACE_TIME, Racer};
 use crate::run::Failure;
 use crate::run::backend::{Orders, SearchOptions, Server, ServerCase};
@@ -25,14 +25,17 @@ impl Racer<'_> {
         processes: &[usize],
         deadline: Option<Instant>,
         cost: &mut Cost,
-    ) -> Result<Option<Probed>, Failure> {
+    ) -> Result<Result<Probed, Miss>, Failure> {
         let probed = self.probe_fitted(job, processes, deadline, cost)?;
         // Another thread may have run the races that have met this schema.
         let may_be_refused = job.state.is_translated()
             && job.race.basis.limit.is_none()
             && !self.fittings.contains_key(&job.state.schema)
             && !self.layouts.contains_key(&job.state.schema);
-        if probed.is_none() && may_be_refused && self.fit(job, Default::default())?.is_some() {
+        if matches!(probed, Err(Miss::Unloadable))
+            && may_be_refused
+            && self.fit(job, Default::default())?.is_some()
+        {
             return self.probe_fitted(job, processes, deadline, cost);
         }
         Ok(probed)
@@ -44,21 +47,20 @@ impl Racer<'_> {
         processes: &[usize],
         deadline: Option<Instant>,
         cost: &mut Cost,
-    ) -> Result<Option<Probed>, Failure> {
+    ) -> Result<Result<Probed, Miss>, Failure> {
         let database = job.state.database;
         let config = self.config();
         let case = self.prepare(job)?;
         let Some(Some(proxy)) = self.servers.get_mut(database.name()) else {
-            let note =
-                "Not raced: requests at a limit or with other values, which needs a real server";
+            let note = "Not raced at a limit or with other values: that needs a real server";
             self.notes.push(note.to_owned());
-            return Ok(None);
+            return Ok(Err(Miss::Impossible));
         };
         let delay = Delay::of(job);
         let mut state = job.state.delayed(delay.clone());
         if let Some(fitting) = self.fittings.get(&state.schema) {
             if fitting.obstacle(&job.requests, database).is_some() {
-                return Ok(None);
+                return Ok(Err(Miss::Impossible));
             }
             state = fitting.apply(&state);
         }
@@ -104,7 +106,10 @@ impl Racer<'_> {
         if let Err(ProxyError::Server(_)) = probed {
             self.discard_server(job);
         }
-        Ok(probed.ok())
+        Ok(probed.map_err(|error| match error {
+            ProxyError::Invalid(_) => Miss::Unloadable,
+            _ => Miss::Stopped,
+        }))
     }
 
     /// Gives the next race a server in a known state.
