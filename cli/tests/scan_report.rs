@@ -373,6 +373,19 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
 }
 
 #[test]
+fn without_requests_most_calls_must_be_raced() {
+    let basis = Basis {
+        is_call: [true, true],
+        ..Basis::default()
+    };
+    let call = |route| race_with(basis.clone(), route, Vec::new());
+    let skipped = |route| RaceReport::skipped(call(route).race, "it hangs".to_owned());
+    let scan = scan_of(vec![call("call a"), skipped("call b"), skipped("call c")]);
+    let findings = Findings::new(&scan, &policy(Vec::new()));
+    assert_eq!(findings.status(), Status::Inconclusive);
+}
+
+#[test]
 fn a_pair_that_departs_from_its_test_has_a_remedy_of_its_own() {
     let mut pair = race(&["POST /a", "POST /b"], Vec::new());
     pair.race.basis.opponent = Opponent::SameTest;

@@ -305,9 +305,13 @@ impl<'a> Findings<'a> {
         )
     }
 
-    /// Returns whether more than half of the requests were never raced against themselves.
+    /// Returns whether more than half of the requests were never raced against themselves. Direct calls
+    /// count only if there is no request, since many of them merely prepare a test.
     pub(super) fn is_mostly_skipped(&self) -> bool {
-        let (raced, all) = self.raced_requests();
+        let (raced, all) = match self.raced_requests() {
+            (_, 0) => self.raced_calls(),
+            requests => requests,
+        };
         2 * raced < all
     }
 

@@ -319,6 +319,11 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
         let text = format!("Requests may be missing: {problem}");
         lines.extend(text.lines().map(str::to_owned));
     }
+    if scan.requests == 0 && scan.calls > 0 {
+        let text = "Only direct calls were recorded: no passing test sent a request through a \
+                    supported test client.";
+        lines.push(text.to_owned());
+    }
     if !scan.failed_routes.is_empty() {
         let routes = some_of(&scan.failed_routes, is_verbose);
         lines.push(format!("Never succeeded: {routes}"));
@@ -431,7 +436,11 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
             "There is no {new}finding, but no request that writes has succeeded. {CHECK_TRAFFIC}."
         ),
         Status::Inconclusive if findings.is_mostly_skipped() => {
-            format!("There is no {new}finding so far, but most requests were skipped.")
+            let skipped = match findings.raced_requests() {
+                (_, 0) => "direct calls",
+                _ => "requests",
+            };
+            format!("There is no {new}finding so far, but most {skipped} were skipped.")
         }
         Status::Inconclusive if findings.is_mostly_unrecorded() => {
             format!("There is no {new}finding so far, but most tests were not recorded.")

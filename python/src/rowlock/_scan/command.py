@@ -101,6 +101,9 @@ class Command:
             obstacle = max(remarks, key=lambda each: (each.has_requests, each.has_tests)).obstacle
             lines = [obstacle] if self._prints_text else [*lines, obstacle]
             problems = [each for each in problems if each != obstacle]
+        elif not any(each.has_used_client for each in remarks):
+            # The races of direct calls must not hide that every request has gone unseen.
+            problems += sorted({each.blind_spot for each in remarks if each.blind_spot})
         lines += [f"error: the scan is incomplete: {problem}" for problem in problems]
         if status in _VERDICTS:
             return status, [*lines, f"The scan {_VERDICTS[status]}, so {runner} fails."]

@@ -95,12 +95,18 @@ def obstacle(has_tests: bool, has_requests: bool) -> str:
             "The tests sent no request through the test client of a web framework. Check a "
             f"function with the fixture `rowlock`, or {_USE_SERVER}."
         )
-    if frameworks[0] not in _RECORDED_FRAMEWORKS:
-        return f"A scan of tests cannot record requests to {frameworks[0]}. Instead, {_USE_SERVER}."
-    return (
+    return unrecorded_framework() or (
         f"The tests sent no request through the test client of {frameworks[0]}, and called no code "
         f"of the application that writes. Scan tests that do, or {_USE_SERVER}."
     )
+
+
+def unrecorded_framework() -> str:
+    """Returns a message if the tests seem to use a web framework that a scan cannot record."""
+    frameworks = _loaded(_FRAMEWORKS)
+    if not frameworks or frameworks[0] in _RECORDED_FRAMEWORKS:
+        return ""
+    return f"A scan of tests cannot record requests to {frameworks[0]}. Instead, {_USE_SERVER}."
 
 
 def _why_no_statement() -> str:
