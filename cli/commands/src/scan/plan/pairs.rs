@@ -63,6 +63,9 @@ pub(super) struct Pairs<'a> {
     fresh: Vec<Kept>,
     /// The requests of earlier tests, the latest last.
     kept: Vec<Kept>,
+    /// The [fingerprint](start::fingerprint) for each [exact one](State::fingerprint), since it takes
+    /// a pass over all rows.
+    fingerprints: BTreeMap<u64, u64>,
     /// The identities of all requests that have been kept.
     identities: BTreeSet<String>,
     /// What the latest such action on each route has read and written.
@@ -150,6 +153,7 @@ impl<'a> Pairs<'a> {
             current: Vec::new(),
             fresh: Vec::new(),
             kept: Vec::new(),
+            fingerprints: BTreeMap::new(),
             identities: BTreeSet::new(),
             actions: BTreeMap::new(),
             planned: BTreeMap::new(),
@@ -167,10 +171,11 @@ impl<'a> Pairs<'a> {
         let mut jobs = self.within_test(test, &candidate);
         // Had it been refused, it would also be refused beside a request of another test.
         if candidate.has_changed_rows() {
+            let known = self.fingerprints.entry(replay.state.fingerprint);
             let own = Kept {
                 test: test.clone(),
                 identity: identity(&candidate.request, &candidate.usage),
-                rows: start::fingerprint(&replay.state),
+                rows: *known.or_insert_with(|| start::fingerprint(&replay.state)),
                 candidate: Arc::clone(&candidate),
             };
             self.identities.insert(own.identity.clone());
