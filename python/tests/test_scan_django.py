@@ -85,8 +85,9 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
         "POST /mocked": "a function of the test runs SQL during the request",
         "POST /threaded": "the test sends it from another thread",
     }
-    # Three are the pairs of buy, close and restock. The test of spend has other settings.
-    assert objects[-1]["raced"] == 9
+    # Three are the pairs of buy, close and restock, and one is that of pay and upload. The test of
+    # spend has other settings.
+    assert objects[-1]["raced"] == 10
 
 
 def test_the_fixed_application_is_silent(scan):

@@ -106,7 +106,10 @@ def assert_finds_the_lost_update(tmp_path):
         act = finding["blame"][0]["act"]
         assert lines[act["location"]["line"] - 1].endswith("# The act")
         # Three are the pairs of the routes that update the counter.
-        assert summary["raced"] == 7
+        # The request that creates one is paired only in a suite that gives it the same rows.
+        pairs = [each["routes"] for each in objects if each.get("basis") == "other-test"]
+        with_creation = sum("POST /counters/{key}/create" in routes for routes in pairs)
+        assert summary["raced"] == 7 + with_creation
 
     return scan
 
@@ -160,7 +163,7 @@ def test_a_rival_shows_what_a_copy_cannot(tmp_path, real_server, locks):
     def routes(kind):
         return sorted(each["routes"][0] for each in rivals if each["type"] == kind)
 
-    expected = ["POST /join", "POST /keys"]
+    expected = ["POST /join", "POST /keys", "POST /own"]
     assert routes("raced") == expected
     assert routes("finding") == ([] if locks else expected)
     assert locks or "`Ano@example.com` for `Ann@example.com`" in " ".join(result.stdout.split())
