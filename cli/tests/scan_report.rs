@@ -326,7 +326,8 @@ fn a_finding_says_how_its_race_came_about() {
 
         3. Reported success, but its write is lost, in POST /join with another value
           No test sends request-2: the scan made it from request-1, by substituting `ano@example.com` for
-            `ann@example.com` in `member.email`. Sent at once, both requests got 200.
+            `ann@example.com` in `member.email`. It assumes that the application accepts that too. Sent at
+            once, both requests got 200.
           Member differs.
           also affects: log
           test: test_bank.py::test_it
