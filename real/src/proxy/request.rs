@@ -263,7 +263,8 @@ impl Frontend {
             }
             (b'B', body) => {
                 let mut reader = Reader(body);
-                let (_portal, name) = (reader.text(), reader.text());
+                let _portal = reader.text();
+                let name = reader.text();
                 let prepared = self.statements.get(name);
                 let codes: Vec<u16> = (0..reader.u16()).map(|_| reader.u16()).collect();
                 let start = body.len() - reader.0.len();

@@ -225,7 +225,8 @@ impl Swap {
             };
             rest = later;
             let value = &mut field[4..];
-            let (oid, format) = (oid(index).unwrap_or(0), format_of(formats, index));
+            let oid = oid(index).unwrap_or(0);
+            let format = format_of(formats, index);
             if (oid, format) == (UUID, Format::Binary) {
                 let mut digits = hex::encode(&*value).into_bytes();
                 self.in_string(&mut digits, direction);

@@ -142,7 +142,8 @@ impl Basis {
         match &self.opponent {
             Opponent::Copy | Opponent::SameTest => {}
             Opponent::Rival(replacements) => sentences.push(format!(
-                "No test sends request-2: the scan made it from request-1, by substituting {}.",
+                "No test sends request-2: the scan made it from request-1, by substituting {}. It \
+                 assumes that the application accepts that too.",
                 Vec::from_iter(replacements.iter().map(Replacement::describe)).join(", ")
             )),
             Opponent::OtherTest => sentences.push(format!(

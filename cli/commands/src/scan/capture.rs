@@ -1,6 +1,7 @@
 //! The recorded requests of a test.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -43,6 +44,8 @@ pub(crate) struct Captured {
     pub(crate) route: String,
     /// The values that it carries, in no particular form: its path, its query and its body.
     pub(crate) input: String,
+    /// The strings that the application's models list as the only valid ones for some column.
+    pub(crate) choices: BTreeSet<String>,
     /// A hash of its headers, which may be all that tells two users apart.
     pub(crate) headers: u64,
     /// The status of its response.

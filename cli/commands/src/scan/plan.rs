@@ -194,7 +194,8 @@ impl<'a> Planner<'a> {
         for request in test.requests.into_iter().map(Arc::new) {
             let candidate = self.examine(request);
             let request = &candidate.request;
-            values.extend(rival::carried(&request.input, &request.route));
+            let carried = rival::carried(&request.input, &request.route).into_iter();
+            values.extend(carried.filter(|value| !request.choices.contains(value)));
             let has_failed = !(100..400).contains(&request.status);
             if request.is_call() {
                 self.report.calls += 1;
@@ -331,6 +332,7 @@ pub(super) mod tests {
             let handler = Handler::Fork(PausedFork { socket: "".into() });
             Captured {
                 was_denied: false,
+                choices: BTreeSet::new(),
                 input: String::new(),
                 headers: 0,
                 method: method.to_owned(),

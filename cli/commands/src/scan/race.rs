@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rowlock_model::finding::{Finding, Subject};
 use rowlock_model::http::Request;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::{DatabaseName, Dialect, Guarantee, sql_text};
@@ -479,12 +480,15 @@ impl Job {
         }
     }
 
-    /// Returns whether a violation is reported. A response that shows the row of a rival, as a list of
-    /// members does, differs from every serial one without being wrong. If a rival should have been
-    /// refused, the rows show that.
+    /// Returns whether a violation is reported. A body that shows the row of a rival, as a list of members
+    /// does, differs from every serial one without being wrong.
     fn counts(&self, violation: &Violation) -> bool {
-        let kind = violation.finding.as_ref().map(|finding| finding.kind);
-        !self.race.basis.has_rival() || kind != Some(FindingKind::Answer)
+        let is_only_body = |finding: &Finding| {
+            let mut subjects = finding.subjects.iter();
+            finding.kind == FindingKind::Answer
+                && subjects.all(|own| matches!(own, Subject::Body(_)))
+        };
+        !(self.race.basis.has_rival() && violation.finding.iter().any(is_only_body))
     }
 
     /// Returns the values that its requests carry, as the database sees them.

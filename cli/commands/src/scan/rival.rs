@@ -7,21 +7,20 @@
 mod values;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use rowlock_model::{Row, Value, redact};
-use rowlock_oracle::{AnswerKind, KnownTurn, TurnPosition};
+use rowlock_oracle::{AnswerKind, KnownTurn, TurnPosition, compared_columns};
 use rowlock_real::proxy::Swap;
 use rowlock_real::search::ProbedTurn;
 use rowlock_reports::scan::{Opponent, Replacement};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) use self::values::carried;
-use self::values::{Rows, has_string};
+use self::values::{Known, has_string};
 use super::changes::TableChange;
 use super::limit;
-use super::probe::{Probed, Prober, Probing};
+use super::probe::{Probed, Prober, Probing, claim};
 use super::race::Job;
-use super::shape::outline;
 
 /// Returns the races of a request against its rival. `twice` is the probe of the request and its copy, and
 /// `has_limit` is whether those have led to a limit.
@@ -31,7 +30,7 @@ pub(super) fn races(
     twice: &Probed,
     has_limit: bool,
 ) -> Vec<Job> {
-    let Some(job) = with_rival(probing, twice, &prober.ignore) else {
+    let Some(job) = with_rival(probing, twice, &prober.changes(twice, 0)) else {
         return Vec::new();
     };
     let both = prober.probe(&job, &[0, 1]);
@@ -46,9 +45,10 @@ pub(super) fn races(
     let is_contested = is_refused
         || rows_of_both(&first, &rival).any(|row| does_more || has_substitute(row, &job.swap));
     let mut jobs = Vec::new();
-    let claim = claim(&job, &both.turns[1]);
+    let claim = claim("rival", &job, &both.turns[1]);
     if is_contested
         && !prober.claims.contains(claim)
+        && (!is_refused || is_refused_by_rows(prober, &job, &both))
         && is_like_original(prober, &job, twice, &both)
         && prober.claims.insert(claim)
     {
@@ -70,14 +70,10 @@ pub(super) fn races(
 }
 
 /// Returns the job of a request with a rival in place of its copy, if it stores values that can be swapped.
-fn with_rival(probing: &Probing, twice: &Probed, ignore: &[String]) -> Option<Job> {
+fn with_rival(probing: &Probing, twice: &Probed, changes: &[TableChange]) -> Option<Job> {
     let state = &probing.job.state;
-    let rows = Rows {
-        before: &twice.initial,
-        after: &twice.turns[0].tables,
-        ignore,
-    };
-    let (swap, replacements) = values::choose(&probing.values, rows, &state.schema, state.database);
+    let known = Known::new(&twice.initial, &state.schema, state.database);
+    let (swap, replacements) = values::choose(&probing.values, changes, &known);
     replacements.iter().for_each(keep_secret);
     let mut job = Job {
         swap,
@@ -103,6 +99,25 @@ fn has_failed(second: &ProbedTurn, copy: &ProbedTurn) -> bool {
     has_crashed(second) && !has_crashed(copy)
 }
 
+/// Returns whether the compared rows suffice to refuse the rival. Otherwise the original has only used up
+/// something in their session, such as a completed form, and another person would have a session of their own.
+fn is_refused_by_rows(prober: &mut Prober<'_, '_>, job: &Job, both: &Probed) -> bool {
+    let original = &both.turns[0];
+    let mut tables = both.initial.iter().zip(&original.tables);
+    if !tables.any(|(old, new)| old != new && compared_columns(new, &prober.ignore).is_empty()) {
+        return true;
+    }
+    let Some(script) = limit::first_changes(prober, job, both) else {
+        return false;
+    };
+    let later = Job {
+        state: Arc::new(job.state.with_changes(&script)),
+        ..job.clone()
+    };
+    let probed = prober.probe(&later, &[1]);
+    probed.is_some_and(|probed| prober.is_refused(original, &probed.turns[0]))
+}
+
 /// Returns whether the two can change places. They cannot if a substitute is not valid, either for the
 /// database or for the program that reads it from the rival's row.
 fn is_like_original(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed, both: &Probed) -> bool {
@@ -115,14 +130,6 @@ fn is_like_original(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed, both
     statuses(&reversed) == statuses(both)
         && written_rows(&alone) == written_rows(&original)
         && stored.any(|row| has_substitute(row, &job.swap))
-}
-
-/// Returns the hash that the rivals of similar requests share if they fare alike after the original.
-fn claim(job: &Job, rival: &ProbedTurn) -> u64 {
-    let statements = rival.statements.iter().map(|statement| &*statement.sql);
-    let outline = outline(statements, &job.state.vocabulary);
-    let text = format!("rival {:?} {outline:?}", rival.status());
-    xxh3_64_with_seed(text.as_bytes(), job.race.identity)
 }
 
 fn has_substitute(row: &[Value], swap: &Swap) -> bool {

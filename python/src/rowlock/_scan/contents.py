@@ -22,6 +22,7 @@ class Contents:
         headers: The headers of the request and of its response.
         parameters: The parameters of the route.
         variables: The environment variables, and the settings of the application.
+        choices: The strings that the models list as the only valid ones for some column.
     """
 
     query: str | bytes = ""
@@ -29,6 +30,7 @@ class Contents:
     headers: list[tuple[Any, Any]] = field(default_factory=list)
     parameters: dict[str, object] = field(default_factory=dict)
     variables: list[tuple[str, str]] = field(default_factory=list)
+    choices: set[str] = field(default_factory=set)
 
     def add_wsgi(self, environ: Mapping[str, Any]) -> None:
         """Adds a WSGI environment, without moving in the stream of the body."""
@@ -59,6 +61,7 @@ class Contents:
             "headers": [(_text(name), _text(value)) for name, value in self.headers],
             "parameters": {name: _text(value) for name, value in self.parameters.items()},
             "variables": [(_text(name), _text(value)) for name, value in self.variables],
+            "choices": [_text(value) for value in self.choices],
         }
 
 

@@ -440,6 +440,7 @@ impl<'a> Tracker<'a> {
             status,
             statements,
             was_denied,
+            choices: Default::default(),
             environment: String::new(),
             replay,
         }

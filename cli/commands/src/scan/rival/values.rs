@@ -6,10 +6,15 @@ use std::sync::LazyLock;
 use percent_encoding::percent_decode_str;
 use regex::Regex;
 use rowlock_model::{Dialect, Value, sql_text};
+use rowlock_oracle::Table;
 use rowlock_oracle::tokens::{Token, replace_in_text};
-use rowlock_oracle::{Table, compared_columns};
 use rowlock_real::proxy::{Phrase, Substitution, Swap};
 use rowlock_reports::scan::Replacement;
+
+use super::{TableChange, new_rows};
+
+/// The number of values in a swap, at most. Each costs a pass over every string of every run.
+const VALUES_MAX: usize = 16;
 
 /// A string of JSON, and the colon that follows it if it is the name of a member.
 static JSON_STRING: LazyLock<Regex> = LazyLock::new(|| {
@@ -68,78 +73,66 @@ pub(super) fn has_string(cell: &Value, is_wanted: &dyn Fn(&str) -> bool) -> bool
     }
 }
 
-/// The tables before and after one request.
-#[derive(Clone, Copy)]
-pub(super) struct Rows<'a> {
-    pub(super) before: &'a [Table],
-    /// The same tables, in the same order.
-    pub(super) after: &'a [Table],
-    /// The tables and columns that are not compared.
-    pub(super) ignore: &'a [String],
+/// Returns a column in which a request has stored a phrase, as `table.column`. One that holds nothing else
+/// comes before one that quotes it, such as that of a log.
+fn column_with(changes: &[TableChange], phrase: &Phrase) -> Option<String> {
+    let find = |is_wanted: &dyn Fn(&str) -> bool| {
+        changes.iter().find_map(|change| {
+            let mut cells = new_rows(change).flat_map(|row| change.columns.iter().zip(&**row));
+            let (column, _) = cells.find(|(_, cell)| has_string(cell, is_wanted))?;
+            Some(format!("{}.{column}", change.table))
+        })
+    };
+    let quoting = find(&|text| phrase.is_in(text))?;
+    find(&|text| Phrase::of(text) == *phrase).or(Some(quoting))
 }
 
-impl Rows<'_> {
-    /// Returns a compared column of a changed table that contains a phrase, as `table.column`. One that
-    /// holds nothing else comes before one that quotes it, such as that of a log.
-    fn column_with(&self, phrase: &Phrase) -> Option<String> {
-        let whole = self.find_column(&|text| Phrase::of(text) == *phrase);
-        whole.or_else(|| self.find_column(&|text| phrase.is_in(text)))
+/// The contents of a database before a request.
+pub(super) struct Known<'a> {
+    tables: &'a [Table],
+    /// The string constants of the schema, such as the labels of an enumeration.
+    constants: Vec<&'a str>,
+}
+
+impl<'a> Known<'a> {
+    pub(super) fn new(tables: &'a [Table], schema: &'a str, dialect: Dialect) -> Known<'a> {
+        let tokens = sql_text::tokens(schema, dialect);
+        let constants = tokens.filter(|own| own.contains(['\'', '$'])).collect();
+        Known { tables, constants }
     }
 
-    fn find_column(&self, is_wanted: &dyn Fn(&str) -> bool) -> Option<String> {
-        let tables = self.before.iter().zip(self.after);
-        for (_, table) in tables.filter(|(before, after)| before != after) {
-            let compared = compared_columns(table, self.ignore);
-            for (at, column) in table.columns.iter().enumerate() {
-                let mut cells = table.rows.iter().map(|row| &row[at]);
-                if compared.contains(column) && cells.any(|cell| has_string(cell, is_wanted)) {
-                    return Some(format!("{}.{column}", table.name));
-                }
-            }
-        }
-        None
+    fn contains(&self, phrase: &Phrase) -> bool {
+        let is_in = |text: &str| phrase.is_in(text);
+        let rows = self.tables.iter().flat_map(|table| &table.rows);
+        let mut cells = rows.flat_map(|row| row.iter());
+        cells.any(|cell| has_string(cell, &is_in)) || self.constants.iter().any(|own| is_in(own))
     }
 }
 
-/// Returns a swap of the `carried` values that a request has stored and that are new to the database, with
-/// a description of each.
-///
-/// A value that the database knows names something, and another would name nothing. It is in a row, or
-/// among the constants of the schema, such as the labels of an enumeration.
+/// Returns a swap of the last `carried` values that are among the `changes` of a request and new to the
+/// database, with a description of each. A known value names something, and another would name nothing.
 pub(super) fn choose(
     carried: &[String],
-    rows: Rows<'_>,
-    schema: &str,
-    dialect: Dialect,
+    changes: &[TableChange],
+    known: &Known<'_>,
 ) -> (Swap, Vec<Replacement>) {
-    let constants = sql_text::tokens(schema, dialect).filter(|own| own.contains(['\'', '$']));
-    let constants = Vec::from_iter(constants);
-    let is_known = |phrase: &Phrase| {
-        let is_in = |text: &str| phrase.is_in(text);
-        let all_rows = rows.before.iter().flat_map(|table| &table.rows);
-        let mut cells = all_rows.flat_map(|row| row.iter());
-        cells.any(|cell| has_string(cell, &is_in)) || constants.iter().any(|own| is_in(own))
-    };
     let mut taken = BTreeSet::from_iter(carried.iter().map(|value| Phrase::of(value)));
     let mut seen = BTreeSet::new();
-    let mut chosen = Vec::new();
-    for value in carried.iter().filter(|value| is_text(value)) {
-        let phrase = Phrase::of(value);
-        if !seen.insert(phrase.clone()) {
-            continue;
-        }
-        let Some(column) = rows.column_with(&phrase).filter(|_| !is_known(&phrase)) else {
-            continue;
-        };
+    let texts = carried.iter().rev().filter(|value| is_text(value));
+    let chosen = texts.filter_map(|value| {
+        let phrase = Some(Phrase::of(value)).filter(|own| seen.insert(own.clone()))?;
+        let column = column_with(changes, &phrase).filter(|_| !known.contains(&phrase))?;
         let is_unused = |own: &Substitution| {
             let substitute = own.substitute();
-            rows.column_with(substitute).is_none()
-                && !is_known(substitute)
+            column_with(changes, substitute).is_none()
+                && !known.contains(substitute)
                 && taken.insert(substitute.clone())
         };
-        let substitution = Substitution::candidates(value).into_iter().find(is_unused);
-        chosen.extend(substitution.map(|own| (own, value, column)));
-    }
+        let mut candidates = Substitution::candidates(value).into_iter();
+        Some((candidates.find(is_unused)?, value, column))
+    });
+    let mut chosen = Vec::from_iter(chosen.take(VALUES_MAX));
+    chosen.reverse();
     let swap = Swap::from_iter(chosen.iter().map(|(own, ..)| own.clone()));
     let replacements = chosen.into_iter().map(|(_, value, column)| Replacement {
         column,
@@ -175,19 +168,21 @@ mod tests {
 
     /// Returns what becomes of each carried value, if a request adds the `stored` rows to the `old` ones.
     fn swapped(carried: &[&str], old: &[&str], stored: &[&str]) -> Vec<String> {
-        let table = |names: &[&str]| Table {
+        let rows = |names: &[&str]| Vec::from_iter(names.iter().map(|&n| [Value::text(n)].into()));
+        let tables = [Table {
             name: "member".into(),
             columns: ["name".into()].into(),
-            rows: Vec::from_iter(names.iter().map(|&name| [Value::text(name)].into())),
-        };
-        let rows = Rows {
-            before: &[table(old)],
-            after: &[table(&[old, stored].concat())],
-            ignore: &[],
+            rows: rows(old),
+        }];
+        let change = TableChange {
+            columns: tables[0].columns.clone(),
+            inserted: rows(stored),
+            ..TableChange::default()
         };
         let schema = "CREATE TABLE member (name text, role text CHECK (role IN ('guest')))";
         let carried = Vec::from_iter(carried.iter().map(|&value| value.to_owned()));
-        let (swap, _) = choose(&carried, rows, schema, Dialect::Postgres);
+        let known = Known::new(&tables, schema, Dialect::Postgres);
+        let (swap, _) = choose(&carried, &[change], &known);
         carried.iter().map(|value| swap.apply(value)).collect()
     }
 
@@ -204,6 +199,6 @@ mod tests {
     #[test]
     fn a_substitute_is_no_other_value() {
         let carried = ["key-1", "key-2"];
-        assert_eq!(swapped(&carried, &["key-3"], &carried), ["key-4", "key-5"]);
+        assert_eq!(swapped(&carried, &["key-3"], &carried), ["key-5", "key-4"]);
     }
 }
