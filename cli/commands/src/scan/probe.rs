@@ -84,7 +84,7 @@ impl Gap {
     /// Returns the remark on the requests to these routes, of which there is at least one.
     pub(super) fn note(self, routes: &BTreeSet<String>) -> String {
         let cause = match self {
-            Gap::OutOfTime => "the time limit of the scan was reached",
+            Gap::OutOfTime => "the time limit of the scan left no time for that",
             Gap::CrowdedOut => "under a time limit, only so many can wait for the other races",
             Gap::Unrepeatable => "a repeated request failed or did not end",
             Gap::Bulk => "a request changes too many rows",

@@ -26,6 +26,9 @@ const MAX_DEFERRED: usize = 200;
 /// The same number for the probes and the other races that come after those.
 const MAX_EXTRAS: usize = 100;
 
+/// The part of a budget during which the probes of tests that cannot wait may run: the first quarter.
+const EARLY_PROBES_DIVISOR: u32 = 4;
+
 /// The interval at which the progress is reported while nothing changes.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -131,6 +134,14 @@ impl Queue {
     fn budget_left(&mut self) -> Option<Duration> {
         self.charge();
         self.budget.map(|all| all.saturating_sub(self.spent))
+    }
+
+    /// Returns the time that a probe may take, if there is a budget. One that cannot wait for the plain
+    /// races of later tests must not use that up.
+    fn time_for_probe(&mut self, is_late: bool) -> Option<Duration> {
+        let left = self.budget_left()?;
+        let early = (self.budget? / EARLY_PROBES_DIVISOR).saturating_sub(self.spent);
+        Some(if is_late { left } else { early })
     }
 
     /// Returns the number of races and probes that can start while the tests go on.
@@ -649,14 +660,17 @@ impl Scan<'_> {
 
     fn probe(&self, racer: &mut Racer<'_>, (at, probing): (usize, &Probing), is_late: bool) {
         let start = Instant::now();
-        let deadline = lock(&self.queue).budget_left().map(|left| start + left);
+        let time = lock(&self.queue).time_for_probe(is_late);
+        let deadline = time.map(|time| start + time);
         let own = Claimed::default();
         let is_thorough = self.options.is_thorough;
         let claimed = if is_thorough { &own } else { &self.claimed };
         let claims = Claims { claimed, at };
         let mut prober = Prober::new(racer, claims, self.options.all_ignored(), deadline);
         let jobs = supervise::catch(|| follow_ups(&mut prober, probing));
-        let (mut cost, gap, failure) = (prober.cost, prober.gap, prober.failure);
+        let mut cost = prober.cost;
+        let gap = prober.gap;
+        let failure = prober.failure;
         cost.probe_runs = cost.all_runs - cost.rival_probe_runs;
         let jobs = jobs.unwrap_or_else(|failure| {
             racer.discard_server(&probing.job);
@@ -916,6 +930,14 @@ mod tests {
             }
             assert_eq!(turns.join(", "), expected);
         }
+    }
+
+    #[test]
+    fn a_probe_that_cannot_wait_leaves_most_of_a_budget_to_later_tests() {
+        let mut queue = queue(Some(8 * MINUTE));
+        queue.spent = MINUTE;
+        assert_eq!(queue.time_for_probe(false), Some(MINUTE));
+        assert_eq!(queue.time_for_probe(true), Some(7 * MINUTE));
     }
 
     #[test]

@@ -111,7 +111,8 @@ impl Trend {
     /// Returns the trend of two texts that differ only in a number, which is greater by one in the second.
     /// The first may also do without, as `slug` does before `slug-2`.
     pub(super) fn numbered(first: &Value, second: &Value) -> Option<Trend> {
-        let (earlier, later) = (first.as_str()?, second.as_str()?);
+        let earlier = first.as_str()?;
+        let later = second.as_str()?;
         let (start, end) = common_ends(earlier, later, u8::is_ascii_digit);
         let old = &earlier[start..earlier.len() - end];
         let new = &later[start..later.len() - end];
