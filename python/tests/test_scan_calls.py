@@ -14,6 +14,7 @@ from rowlock._scan import answers, mocks, recorder, sources, tracing
 
 APPLICATION = """
 import asyncio, contextlib
+from django.core.management import BaseCommand
 from rowlock._scan.recorder import record
 
 @contextlib.contextmanager
@@ -28,6 +29,10 @@ class Service:
         self.value = value
     def run(self):
         write()
+
+class Command(BaseCommand):
+    def handle(self):
+        return write()
 
 def write(*arguments):
     record("UPDATE t SET n = 1")
@@ -93,6 +98,7 @@ def test_a_call_is_recorded_if_the_test_makes_it_and_it_writes(shop, record):
         shop.read()
         shop.decorated(1, year=2)
         shop.Service().run()
+        shop.Command().handle()
         with pytest.raises(ValueError):
             shop.refuse()
         asyncio.run(shop.coroutine())
@@ -100,6 +106,7 @@ def test_a_call_is_recorded_if_the_test_makes_it_and_it_writes(shop, record):
     assert [(each.route, each.status) for each in record(test).requests] == [
         ("shop.decorated", 203),
         ("shop.Service.run", 203),
+        ("shop.Command.handle", 204),
         ("shop.refuse", 400),
         ("shop.coroutine", 201),
     ]

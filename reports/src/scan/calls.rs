@@ -11,6 +11,7 @@ fn ending(answer: &str) -> [&'static str; 2] {
         "201" => ["returns True", "return True"],
         "202" => ["returns False", "return False"],
         "203" => ["returns None", "return None"],
+        "204" => ["finishes", "finish"],
         "400" => ["raises an exception", "raise an exception"],
         "503" => ["asks to be retried", "ask to be retried"],
         _ => [

@@ -18,6 +18,8 @@ from rowlock._scan.paused import Response
 RETURNED = 200
 # These have their own status, since a call that gives way to another often says so with one.
 _CONSTANTS = ((True, 201), (False, 202), (None, 203))
+# The end of a task or a command, whose result is at most logged.
+FINISHED = 204
 REFUSED = 400
 CRASHED = 500
 RETRIES = 503

@@ -72,7 +72,7 @@ frame: FrameType | None = None
 _running: Call | None = None
 _in_this_test: collections.Counter[object] = collections.Counter()
 _histories: dict[str, _History] = {}
-# The place of each function that has been called, or None if it is a task, a command or a view.
+# The place of each function that has been called, or None if it is a task, a command or a class.
 _functions: dict[str, str | None] = {}
 
 
@@ -94,8 +94,10 @@ class Call(Request):
     Attributes:
         target: The function or the class of the view, without its decorators.
         arguments: The value of each parameter, with those in ``*args`` under their positions.
-        is_entry_point: Whether it is a task, a command or a view. Production calls any other
-            function from its own code, perhaps in a transaction.
+        is_job: Whether it is a task or a command. Production calls any other function from its own
+            code or for a request, perhaps in a transaction.
+        request: The request of Django among its arguments. It is a view if it returns a response.
+        obstacle_unless_view: Why it cannot be raced if it turns out to be no view.
         is_async: Whether `invoke` returns a coroutine.
         invoke: Calls the function again.
         earlier_calls: How many calls of the function its test has recorded before it.
@@ -106,8 +108,12 @@ class Call(Request):
         self.arguments, self.invoke = _arguments(start, target), _invocation(start)
         name = _name(target, self.arguments)
         super().__init__(METHOD, name, on_any_thread=True)
-        has_request = any(map(is_django_request, self.arguments.values()))
-        self.is_entry_point = caller.is_runner or has_request or _is_command(target, self.arguments)
+        self.request: Any = next(filter(_is_django_request, self.arguments.values()), None)
+        self.obstacle_unless_view: tuple[str, str] | None = None
+        owner = _owner(target, self.arguments) or object
+        is_in_command = sources.inherits(owner, "django.core.management.base", "BaseCommand")
+        self.is_job = caller.is_runner or (is_in_command and target.__name__ == "handle")
+        self._has_result = not (caller.is_runner or is_in_command)
         self.is_async = bool(start.f_code.co_flags & inspect.CO_COROUTINE)
         earlier = [each for each in getattr(session.test, "requests", ()) if each.route == name]
         self.earlier_calls = len(earlier)
@@ -124,13 +130,18 @@ class Call(Request):
         """The code that has sent a request is a helper of the test."""
         abandon()
 
+    def status_for(self, value: object) -> int:
+        """Returns the status with which it ends if it returns a value."""
+        return answers.status_of(value) if self._has_result else answers.FINISHED
+
     def answer(self, run: Callable[[], object]) -> Response:
         """Returns the response for what `run` returns or raises."""
         try:
-            return answers.of_value(run())
+            value = run()
         except (Exception, SystemExit) as error:
             is_expected = self.hints["has_raised"]
             return answers.of_exception(error, is_expected=is_expected, retried=self._retried)
+        return answers.of_value(value) if self._has_result else Response(answers.FINISHED)
 
     def replay(self) -> Response:
         return self.database.replay_call(self)
@@ -183,7 +194,7 @@ def end(value: object, *, has_raised: bool) -> None:
     if not has_written and call.state is None:
         abandon()
         return
-    call.status = answers.REFUSED if has_raised else answers.status_of(value)
+    call.status = answers.REFUSED if has_raised else call.status_for(value)
     call.hints["has_raised"] = has_raised
     # Its decorators have run it.
     if isinstance(call.target, FunctionType):
@@ -194,6 +205,8 @@ def end(value: object, *, has_raised: bool) -> None:
         call.contents.bodies.append(dumps(answers.outline(call.arguments)))
         if call.is_wanted:
             call.database.end_call(call, value)
+    if call.method == METHOD and call.obstacle_unless_view:
+        call.skip(*call.obstacle_unless_view)
     _leave()
 
 
@@ -225,7 +238,7 @@ def _leave() -> None:
     call, frame, _running = _running, None, None
     if call is not None:
         call.__exit__()
-        del call.arguments, call.invoke
+        del call.arguments, call.invoke, call.request
 
 
 def _recognize(start: FrameType) -> tuple[Call, tuple[str, str] | None] | None:
@@ -242,24 +255,25 @@ def _recognize(start: FrameType) -> tuple[Call, tuple[str, str] | None] | None:
     if call.earlier_calls >= _WRITING_CALLS_PER_TEST or _is_orm_method(target, call.arguments):
         return None
     obstacle = _obstacle_in(call.arguments.values())
-    if call.is_entry_point or not isinstance(target, FunctionType):
+    if call.is_job or not isinstance(target, FunctionType):
         _functions[call.route] = None
         return call, obstacle
     _functions.setdefault(call.route, sources.place(target.__code__))
-    return call, obstacle or _obstacle_for_function(call.route, target, caller)
+    if call.request is not None:
+        call.obstacle_unless_view = _obstacle_for_function(target, caller)
+        return call, obstacle
+    obstacle = obstacle or _obstacle_for_function(target, caller)
+    is_promising = _histories.get(call.route, _History()).is_promising()
+    return call, obstacle or (None if is_promising else _UNEXPECTED_WRITE)
 
 
-def _obstacle_for_function(
-    name: str, function: FunctionType, caller: _Caller
-) -> tuple[str, str] | None:
+def _obstacle_for_function(function: FunctionType, caller: _Caller) -> tuple[str, str] | None:
     """Returns why a function that is no task, command or view is not raced, if so."""
     if caller.has_helper:
         return _HELPER
     if function.__name__.startswith("_") and function.__name__ != "__call__":
         return _PRIVATE
-    if sources.place(function.__code__) in session.inner_functions:
-        return _INNER
-    return None if _histories.get(name, _History()).is_promising() else _UNEXPECTED_WRITE
+    return _INNER if sources.place(function.__code__) in session.inner_functions else None
 
 
 class _Caller(NamedTuple):
@@ -350,12 +364,6 @@ def _name(target: FunctionType | type, arguments: dict[str, object]) -> str:
     return f"{target.__module__}.{target.__name__}"
 
 
-def _is_command(target: FunctionType | type, arguments: dict[str, object]) -> bool:
-    owner = _owner(target, arguments) or object
-    is_method = sources.inherits(owner, "django.core.management.base", "BaseCommand")
-    return is_method and target.__name__ == "handle"
-
-
 def _is_orm_method(target: FunctionType | type, arguments: dict[str, object]) -> bool:
     """Returns whether it constructs an object, or overrides a method such as ``save``."""
     name = target.__name__
@@ -390,7 +398,7 @@ def _invocation(start: FrameType) -> Callable[[], Any]:
     return functools.partial(_function(start), *positional.values(), *rest, **keywords)
 
 
-def is_django_request(value: object) -> bool:
+def _is_django_request(value: object) -> bool:
     return sources.inherits(type(value), "django.http.request", "HttpRequest")
 
 

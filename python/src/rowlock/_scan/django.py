@@ -33,7 +33,7 @@ from django.urls import get_resolver
 from rowlock import _django
 from rowlock._drivers import vendor_of
 from rowlock._scan import cache
-from rowlock._scan.calls import Call, is_django_request
+from rowlock._scan.calls import Call
 from rowlock._scan.paused import BODY_BYTES_MAX, report
 from rowlock._scan.recorder import (
     Database,
@@ -119,11 +119,10 @@ def _replay(get_response: Callable[[Any, Any], Any], handler: Any, request: Any)
 
 def _replay_call(call: Call) -> Response:
     invoke = async_to_sync(call.invoke) if call.is_async else call.invoke
-    request = _request_of(call)
     if call.hints["is_atomic"] and not call.is_async:
         invoke = transaction.atomic()(invoke)
     # The test has put these there in place of the middleware.
-    if request and not all(map(_reload_user, list(vars(request).values()))):
+    if call.request and not all(map(_reload_user, list(vars(call.request).values()))):
         return Response(401)
     if not call.hints.get("is_view"):
         return call.answer(invoke)
@@ -148,10 +147,6 @@ def _is_non_atomic(view: Any) -> bool:
     decorated = vars(sys.modules[view.__module__]).get(view.__name__, view)
     owners = (view, decorated, getattr(view, "dispatch", None))
     return any(DEFAULT_DB_ALIAS in getattr(each, "_non_atomic_requests", ()) for each in owners)
-
-
-def _request_of(call: Call) -> Any:
-    return next(filter(is_django_request, call.arguments.values()), None)
 
 
 def _read(response: Any) -> Response:
@@ -313,16 +308,17 @@ class _Orm(Database):
         )
         blocks = getattr(connection, "atomic_blocks", ())
         is_in_transaction = not all(getattr(each, "_from_testcase", True) for each in blocks)
-        if call.is_entry_point:
-            is_atomic_view = _request_of(call) and not _is_non_atomic(call.target)
-            call.hints["is_atomic"] = bool(has_atomic_requests and is_atomic_view)
+        if call.is_job:
+            call.hints["is_atomic"] = False
+        elif call.request:
+            call.hints["is_atomic"] = bool(has_atomic_requests and not _is_non_atomic(call.target))
         else:
             # Production may call it only in a transaction, without which races would be invented.
             call.hints["is_atomic"] = bool(has_atomic_requests or is_in_transaction)
 
     def end_call(self, call: Call, value: Any) -> None:
         _add_settings(call)
-        if request := _request_of(call):
+        if request := call.request:
             _add_contents(call, request)
             if issubclass(type(value), HttpResponseBase) and request.method:
                 call.method, call.status = request.method, value.status_code
