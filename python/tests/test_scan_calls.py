@@ -1,6 +1,7 @@
 """Which direct calls a scan records, and which mocks it takes for effects."""
 
 import asyncio
+import collections
 import datetime
 import sys
 import types
@@ -121,11 +122,13 @@ def test_a_call_that_depends_on_its_caller_is_skipped(shop, record):
         shop.Service(shop.Model()).run()
         shop._private()
         helper()
+        collections.ChainMap(collections.defaultdict(shop.write))[1]
 
     reasons = [each.reason for each in record(test).requests]
-    assert ["model object" in each for each in reasons] == [True, True, False, False]
+    assert ["model object" in each for each in reasons] == [True, True, False, False, False]
     assert "underscore" in reasons[2]
     assert "helper" in reasons[3]
+    assert "library" in reasons[4]
 
 
 def test_recording_uses_none_of_the_mocks_of_the_test(shop, record):

@@ -32,6 +32,8 @@ _RUNNERS = tuple(
 # The packages that only pass a call on, as `assertRaises` and `asyncio.run` do.
 _MESSENGERS = ("_pytest.python_api", "_pytest.raises", "asyncio", "unittest.case")
 _ORMS = ("django.contrib.auth", "django.db", "sqlalchemy", "sqlmodel")
+# What these packages run is the setup of a test.
+_SETUP = (*_ORMS, "_pytest", "django.test", "factory", "model_bakery", "polyfactory")
 
 # With such an argument, the test has done a part of the reading, or decides on the transaction.
 _MODEL_CLASSES = (("django.db.models.base", "Model"), ("django.db.models.query", "QuerySet"))
@@ -60,6 +62,7 @@ _SESSION_ARGUMENT = "it gets a session, whose transaction belongs to its caller"
 _PRIVATE = "its name begins with an underscore, so it may rely on its caller's lock", _CALL_OUTER
 _UNEXPECTED_WRITE = "its calls in the earlier tests wrote nothing", "scan its test alone"
 _HELPER = "a helper of the test calls it, which counts as setup", "call it in the test itself"
+_LIBRARY = "the test reaches it through a library, such as a form or a signal", _CALL_OUTER
 _INNER = (
     "the tests also run it within a request or another call, whose lock it may rely on",
     "if production also runs it alone, scan its test alone",
@@ -254,6 +257,8 @@ def _recognize(start: FrameType) -> tuple[Call, tuple[str, str] | None] | None:
     call = Call(start, target, caller)
     if call.earlier_calls >= _WRITING_CALLS_PER_TEST or _is_orm_method(target, call.arguments):
         return None
+    if caller.has_library:
+        return call, _LIBRARY
     obstacle = _obstacle_in(call.arguments.values())
     if call.is_job or not isinstance(target, FunctionType):
         _functions[call.route] = None
@@ -281,27 +286,34 @@ class _Caller(NamedTuple):
 
     is_runner: bool
     has_helper: bool
+    # Whether there is any other library, which may have read rows or taken a lock.
+    has_library: bool
     # The classes of the exceptions after which a task is run again.
     retried: tuple[type, ...]
 
 
 def _caller(start: FrameType) -> _Caller | None:
-    """Returns None if the function is called by the application, a library or a fixture."""
-    test, is_runner, has_helper = session.test, False, False
+    """Returns None if the function is called by the application, an ORM or a fixture."""
+    is_runner = has_helper = has_library = False
+    test = session.test
     outer, retried = start.f_back, ()
     while test and outer:
         code, module = outer.f_code, outer.f_globals.get("__name__")
         if code is test.function:
-            return _Caller(is_runner, has_helper, retried)
+            return _Caller(is_runner, has_helper, has_library, retried)
         source = sources.of_file(code.co_filename)
+        if source is Source.APPLICATION:
+            return None
         if source is Source.TEST:
             has_helper |= not test.contains(code)
-        elif source is Source.LIBRARY and sources.is_in(module, _RUNNERS):
+        elif sources.is_in(module, _RUNNERS):
             is_runner = True
             if module == "celery.app.autoretry":
                 retried = tuple(outer.f_locals.get("autoretry_for", ()))
-        elif source is Source.APPLICATION or not sources.is_in(module, _MESSENGERS):
-            return None
+        elif not sources.is_in(module, _MESSENGERS):
+            if sources.is_in(module, _SETUP):
+                return None
+            has_library = True
         outer = outer.f_back
     return None
 
