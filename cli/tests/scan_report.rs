@@ -311,9 +311,8 @@ fn a_finding_says_how_its_race_came_about() {
     let findings = Findings::new(&scan, &policy(Vec::new()));
     expect![[r#"
         1. Done twice, in POST /keys after 19 such requests
-          At a limit: after 19 such requests, two more both succeed. The test stops short of that, so the
-            scan added the changes of 19 such requests to its rows. Sent twice at once, both requests got
-            200.
+          At a limit: after 19 such requests, two more both succeed. To get there, the scan added the
+            changes of 19 such requests to the rows of the test. Sent twice at once, both requests got 200.
           Key differs.
           test: test_bank.py::test_it
           repeat it: pytest --rowlock-scan --rowlock-only 'POST /keys'
