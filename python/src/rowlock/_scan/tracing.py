@@ -16,15 +16,17 @@ from collections.abc import Iterator
 from types import CodeType, FrameType
 from typing import Any
 
-from rowlock._scan import calls
+from rowlock._scan import calls, sources
 from rowlock._scan.recorder import session
 
 # The identifiers of tools that `sys.monitoring` reserves for no purpose.
 _TOOLS = (4, 3)
+_VARARGS = inspect.CO_VARARGS
 
 _monitoring: Any = getattr(sys, "monitoring", None)
 _tool: int | None = None
 _is_watching = False
+_library_files: set[str] = set()
 
 
 @contextlib.contextmanager
@@ -101,11 +103,17 @@ def _stop_profiling() -> None:
 
 def _on_event(frame: FrameType, event: str, value: object) -> None:
     if event == "call":
+        # Nearly all calls are from one library function to another, and end here.
+        code = frame.f_code
+        if code.co_filename in _library_files and not code.co_flags & _VARARGS:
+            return
         if not _is_watching or not session.test:
             sys.setprofile(None)
-        elif not session.running and calls.may_begin(frame.f_code) and _is_starting(frame):
+        elif sources.of_file(code.co_filename) is sources.Source.LIBRARY and not code.co_freevars:
+            _library_files.add(code.co_filename)
+        elif not session.running and calls.may_begin(code) and _is_starting(frame):
             calls.begin(frame)
-    elif frame is calls.frame and event == "return":
+    elif event == "return" and frame is calls.frame:
         operation = _operation(frame)
         # Python 3.10 steps back, in order to repeat the instruction that waits.
         if operation != "YIELD_VALUE" and _operation(frame, ahead=1) != "YIELD_FROM":
