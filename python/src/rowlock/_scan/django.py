@@ -102,6 +102,8 @@ async def _handle_async(handler: Any, request: Any) -> Any:
         try:
             response = await _get_response_async(handler, request)
             recorded.status = response.status_code
+            if recorded.is_wanted:
+                await sync_to_async(recorded.read_result)(_Orm())
             return response
         finally:
             _describe(recorded, request)

@@ -156,6 +156,7 @@ _DEFAULTS = {
     "postgres": ("PGHOST", "PGPORT", 5432),
     "mysql": ("MYSQL_HOST", "MYSQL_TCP_PORT", 3306),
 }
+_ROW_WRITERS = ("INSERT", "UPDATE")
 _mysql_sockets: dict[tuple[str, ...], list[str]] = {}
 
 _current: contextvars.ContextVar[Request | None] = contextvars.ContextVar("request", default=None)
@@ -188,6 +189,7 @@ class Request:
         self.is_recording = False
         self._on_any_thread = on_any_thread
         self._written_bytes: int | None = None
+        self._writes_read: set[str] = set()
         self._test: Test | None = None
         self._frame: FrameType | None = None
 
@@ -297,15 +299,19 @@ class Request:
         self.hints["target"] = target
 
     def read_result(self, database: Database) -> None:
-        """Has the command read the rows that the request has left, which no fix may forbid."""
-        words = (sql.lstrip()[:6].upper() for sql in self.statements)
-        if self.state is None or not any(word in ("INSERT", "UPDATE") for word in words):
+        """Has the command read the rows that the request has left, which no fix may forbid.
+
+        It does so again only after a new write, so a loop of commits does not repeat it.
+        """
+        writes = {sql for sql in self.statements if sql.lstrip()[:6].upper() in _ROW_WRITERS}
+        if self.state is None or writes <= self._writes_read:
             return
-        before, self.is_recording = self.state, False
+        self._writes_read = writes
+        before, was_recording, self.is_recording = self.state, self.is_recording, False
         # The request can be raced even if it has left a failed transaction.
         with contextlib.suppress(Exception):
             self.read_state(database)
-        self.state = before
+        self.state, self.is_recording = before, was_recording
 
     def skip(self, reason: str, remedy: str | None = None) -> None:
         """Keeps the request out of the races. The first reason is reported."""

@@ -37,6 +37,9 @@ def install() -> None:
     sqlalchemy = import_module("sqlalchemy")
     engine, session = sqlalchemy.engine.Engine, import_module("sqlalchemy.orm").Session
     sqlalchemy.event.listen(engine, "before_cursor_execute", _adapter.before_statement)
+    sqlalchemy.event.listen(engine, "commit", _adapter.before_commit)
+    # That is what a commit becomes in a test that has a transaction around it.
+    sqlalchemy.event.listen(engine, "release_savepoint", _adapter.before_commit)
     sqlalchemy.event.listen(session, "before_flush", _adapter.before_flush)
     sqlalchemy.event.listen(session, "after_flush_postexec", _adapter.after_flush)
     databases.append(_adapter)
@@ -71,6 +74,18 @@ class _Adapter(Database):
         with request.guard():
             if self._is_first_use(connection.engine):
                 self._read_state(request, connection.engine, connection.connection, cursor)
+
+    def before_commit(self, connection: Any, *_: object) -> None:
+        """Reads the rows that the request leaves, while it still has a connection."""
+        request = self._request
+        if not (request and request.is_recording and request.is_wanted) or connection.invalidated:
+            return
+        if _address(connection.engine) == self._address:
+            self._engine, self._proxy = connection.engine, connection.connection
+            try:
+                request.read_result(self)
+            finally:
+                self._engine = self._proxy = None
 
     def record_unflushed(self, request: Request) -> None:
         if request is not self._request:
