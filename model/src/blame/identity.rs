@@ -10,8 +10,8 @@ use crate::Dialect;
 use crate::call_stack::StackFrame;
 use crate::sql_text::{Statement, Token, Verb};
 
-/// What all violations that one race causes have in common, whatever their kinds, routes and values:
-/// the check, its table and the act of each [`Blame`].
+/// The identity of a race: the check, its table and the act of each [`Blame`]. All violations that one
+/// race causes share it, whatever their kinds, routes and values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity(BTreeSet<(Site, Option<String>, Site)>);
 
@@ -97,12 +97,7 @@ fn condition(statement: &Statement<'_>) -> Range<usize> {
         let end = statement.find(0, &LATER_CLAUSES).unwrap_or(all);
         return end..end;
     };
-    let depth = statement.depth(start);
-    let ends = |&at: &usize| {
-        statement.depth(at) < depth
-            || (statement.depth(at) == depth && statement.is(at, &LATER_CLAUSES))
-    };
-    start..(start..all).find(ends).unwrap_or(all)
+    start..statement.clause_end(start, &LATER_CLAUSES)
 }
 
 /// Returns the line of a frame without white space, and those that follow while a bracket is open.

@@ -146,6 +146,17 @@ impl<'a> Statement<'a> {
         (from..self.tokens.len()).find(|at| self.depth(*at) == 0 && self.is(*at, keywords))
     }
 
+    /// Returns the position at which a clause that contains `from` ends: that of the first of `keywords`
+    /// inside the same parentheses, or else of the one that closes them, or else the end of the statement.
+    pub fn clause_end(&self, from: usize, keywords: &[&str]) -> usize {
+        let depth = self.depth(from);
+        let ends = |at: &usize| {
+            self.depth(*at) < depth || (self.depth(*at) == depth && self.is(*at, keywords))
+        };
+        let end = self.tokens.len();
+        (from..end).find(ends).unwrap_or(end)
+    }
+
     /// Returns the positions from `from` on that are directly inside the same parentheses as it.
     pub(super) fn siblings(&self, from: usize) -> impl Iterator<Item = usize> {
         let depth = self.depth(from);

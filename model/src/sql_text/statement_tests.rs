@@ -182,3 +182,12 @@ fn a_truncated_statement_is_read_without_a_panic() {
         }
     }
 }
+
+#[test]
+fn a_clause_ends_at_a_keyword_of_its_own_depth_or_with_its_parentheses() {
+    let statement = parse("a (b (c LIMIT 1) d) LIMIT 2", Postgres);
+    let clause = |from, keywords| statement.text(from..statement.clause_end(from, keywords));
+    assert_eq!(clause(0, &["limit"]), "a (b (c LIMIT 1) d)");
+    assert_eq!(clause(2, &["limit"]), "b (c LIMIT 1) d");
+    assert_eq!(clause(0, &[]), statement.source());
+}

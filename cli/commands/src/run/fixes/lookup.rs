@@ -74,10 +74,9 @@ impl Lookup {
             return None;
         };
         let depth = statement.depth(at);
-        let inside = (at..statement.tokens().len()).take_while(|p| statement.depth(*p) >= depth);
-        let end = at + inside.count();
+        let end = statement.clause_end(at, &[]);
         let find = |from: usize, keywords: &[&str]| {
-            (from..end).find(|p| statement.depth(*p) == depth && statement.is(*p, keywords))
+            Some(statement.clause_end(from, keywords)).filter(|found| *found < end)
         };
         if find(at, &["union", "intersect", "except"]).is_some() {
             return None;
@@ -114,9 +113,7 @@ impl Lookup {
 fn is_whole_question(statement: &Statement<'_>, table: usize, clause: usize) -> bool {
     let end = statement.tokens().len();
     let is_guard = |at: usize| {
-        let query = at + 4..end;
-        let inside = query.take_while(|p| statement.depth(*p) > statement.depth(at));
-        let after = at + 5 + inside.count();
+        let after = statement.clause_end(at + 4, &[]) + 1;
         statement.is_phrase(at, &["where", "not", "exists"])
             && (at..after).contains(&table)
             && (after == end || statement.is(after, &["on", "returning", "limit"]))
@@ -144,8 +141,7 @@ impl Reader<'_> {
         let statement = self.statement;
         while range.len() > 2
             && statement.is_symbol(range.start, '(')
-            && (range.start + 1..range.end - 1)
-                .all(|at| statement.depth(at) > statement.depth(range.start))
+            && statement.clause_end(range.start + 1, &[]) == range.end - 1
         {
             range = range.start + 1..range.end - 1;
         }
@@ -255,8 +251,7 @@ impl Reader<'_> {
         }
         let single = |from: usize| Some(Test::In(vec![self.value(from..end)?]));
         let list = |from: usize| {
-            let depth = statement.depth(from);
-            let is_last = (from + 1..end - 1).all(|p| statement.depth(p) > depth);
+            let is_last = statement.clause_end(from + 1, &[]) == end - 1;
             let mut bounds = vec![from];
             bounds.extend((from..end).filter(|p| statement.is_symbol(*p, ',')));
             bounds.push(end - 1);

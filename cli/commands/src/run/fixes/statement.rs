@@ -106,9 +106,7 @@ pub(super) fn alias_at(statement: &Statement<'_>, table: usize) -> usize {
 /// Returns the positions of the `WHERE` condition.
 fn condition(statement: &Statement<'_>) -> Option<Range<usize>> {
     let start = statement.find(0, &["where"])? + 1;
-    let end = statement
-        .find(start, &AFTER_WHERE)
-        .unwrap_or(statement.tokens().len());
+    let end = statement.clause_end(start, &AFTER_WHERE);
     (start < end).then_some(start..end)
 }
 
