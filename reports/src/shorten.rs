@@ -42,6 +42,46 @@ pub fn shorten(sql: &str, limit: usize) -> String {
     text
 }
 
+/// Like [`shorten`], but gives up the joins of a query and its later clauses before its condition, which
+/// tells what it has looked for. `sql` must be on one line.
+pub(crate) fn shorten_to_condition(sql: &str, limit: usize) -> String {
+    let short = shorten(sql, limit);
+    let sql = &mask(sql);
+    let tokens = tokens(sql);
+    let is = |token: &Token, words: &[&str]| is_keyword(sql, *token, words);
+    if width(sql) <= limit || !tokens.first().is_some_and(|first| is(first, &["SELECT"])) {
+        return short;
+    }
+    let clauses = tokens.iter().enumerate().filter(|(_, t)| is(t, &["WHERE"]));
+    let Some((at, clause)) = clauses.min_by_key(|(_, token)| token.depth) else {
+        return short;
+    };
+    let is_outer = |token: &&Token| token.depth == 0;
+    if clause.depth > 0 {
+        // A test of existence or a count has its condition in a subquery.
+        let open = tokens[..at].iter().rfind(is_outer);
+        let Some((open, close)) = open.zip(tokens[at..].iter().find(is_outer)) else {
+            return short;
+        };
+        let head = shorten(&sql[..open.end], limit / 3);
+        let tail = truncate(&sql[close.start..], limit / 6);
+        let room = limit.saturating_sub(width(&head) + width(&tail));
+        let inner = shorten_to_condition(sql[open.end..close.start].trim(), room);
+        return format!("{head}{inner}{tail}");
+    }
+    let mut later = tokens[at..].iter().filter(is_outer);
+    let next = later.find(|token| is(token, &["GROUP", "ORDER", "LIMIT", "FOR"]));
+    let end = next.map_or(sql.len(), |token| token.start);
+    let condition = without_subqueries(sql[clause.start..end].trim_end());
+    if short.contains(&condition) {
+        return short;
+    }
+    let room = limit.saturating_sub(width(&condition) + width("  …"));
+    let head = shorten(&sql[..clause.start], room.max(limit / 3));
+    let rest = if next.is_some() { " …" } else { "" };
+    truncate(&format!("{head} {condition}{rest}"), limit)
+}
+
 /// Elides the assignments of an `UPDATE` on one line, except those to `columns`. Returns `None` if it
 /// has none of them.
 pub(crate) fn with_assignments(sql: &str, columns: &[&str]) -> Option<String> {
@@ -350,6 +390,23 @@ fn without_clause(text: &str, heads: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_query_keeps_its_condition_rather_than_its_joins() {
+        let query = "SELECT r.id, r.score, u.name FROM review r JOIN talk t ON (r.talk_id = t.id) \
+                     JOIN person u ON (r.user_id = u.id) WHERE (r.talk_id = 1 AND r.user_id = 2) \
+                     ORDER BY r.id LIMIT 1";
+        assert_eq!(
+            shorten_to_condition(query, 90),
+            "SELECT … FROM review r JOIN talk t ON (…) JOIN… WHERE (r.talk_id = 1 AND r.user_id = 2) …"
+        );
+        let count = "SELECT count(*) FROM (SELECT id, name, email, created_at FROM person \
+                     WHERE email = $1) AS found";
+        assert_eq!(
+            shorten_to_condition(count, 80),
+            "SELECT count(*) FROM (SELECT … FROM person WHERE email = $1) AS found"
+        );
+    }
 
     const CLAIM: &str = "UPDATE job SET state = 'running', owner = $1\n  WHERE id = (SELECT id FROM job \
                          WHERE state = 'ready' ORDER BY id FOR UPDATE SKIP LOCKED LIMIT 1)\n  RETURNING id, payload;";

@@ -29,8 +29,8 @@ use crate::explain::{Explanation, is_of_workers, is_same_version, process};
 use crate::frame::{EventKind, Frame, Tone};
 use crate::layout::{padding, pluralize, truncate, truncate_start, width, wrap};
 use crate::shorten::{
-    has_subquery, is_legible, keywords, one_line, shorten, shorten_statement, with_assignments,
-    without_qualifiers,
+    has_subquery, is_legible, keywords, one_line, shorten_statement, shorten_to_condition,
+    with_assignments, without_qualifiers,
 };
 use crate::style::{Palette, paint};
 use crate::terminal::{self, RenderOptions, highlighted_events};
@@ -602,7 +602,7 @@ fn wrapped_action(frame: &Frame, room: usize, count: usize) -> Option<Vec<String
     if is_legible(&sql, room.saturating_sub(width(&args))) {
         return None;
     }
-    let lines = wrap_within(&shorten(&sql, limit), room, count + 1);
+    let lines = wrap_within(&shorten_to_condition(&sql, limit), room, count + 1);
     Some(with_arguments(lines, &args, room))
 }
 
