@@ -42,7 +42,7 @@ pub struct Fixes {
     pub orms: Vec<Orm>,
 }
 
-/// A change with which a complete search finds no violation, and which keeps the serial outcomes.
+/// A change with which a complete search finds nothing but other races, and which keeps the serial outcomes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Fix {
     /// What is changed.
@@ -61,6 +61,10 @@ pub struct Fix {
     /// this violation and for new ones.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_bounded: bool,
+    /// What is still wrong in a run with the change, if it leaves another race of the same processes.
+    /// There may be more such races.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remaining: Option<String>,
     /// A sentence on what that server could not explore, and where a violation may therefore remain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left_out: Option<String>,
@@ -84,6 +88,8 @@ pub enum Change {
     ParentLock {
         /// The table of that row.
         table: String,
+        /// The column by which it is found.
+        key: String,
     },
     /// A statement locks its rows in a fixed order.
     Order {

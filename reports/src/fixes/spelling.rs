@@ -6,7 +6,8 @@ use rowlock_model::Isolation;
 
 use super::{Change, Fix, Orm};
 
-/// What an ORM calls the parts of a change. `COLUMN` stands for the name of a column.
+/// What an ORM calls the parts of a change. `TABLE` and `COLUMN` stand for names in the database, and
+/// `Model` for the class of a table.
 struct Spelling {
     name: &'static str,
     /// What makes a query `FOR UPDATE`, and `FOR UPDATE OF` its first table, unless that takes raw SQL.
@@ -24,7 +25,7 @@ fn spelling(orm: Orm) -> Spelling {
         Orm::Django => Spelling {
             name: "Django",
             lock: Some((".select_for_update()", ".select_for_update(of=[\"self\"])")),
-            parent: "Parent.objects.select_for_update().get(pk=id)",
+            parent: "Model.objects.select_for_update().get(COLUMN=...)",
             transaction: "transaction.atomic()",
             order: ".order_by(\"COLUMN\")",
             unique: "UniqueConstraint(fields=[...], name=...) in Meta.constraints",
@@ -35,7 +36,7 @@ fn spelling(orm: Orm) -> Spelling {
                 ".with_for_update(), or with_for_update=True in get()",
                 ".with_for_update(of=Model)",
             )),
-            parent: "session.execute(select(Parent).filter_by(id=id).with_for_update())",
+            parent: "session.execute(select(Model).filter_by(COLUMN=...).with_for_update())",
             transaction: "begin(), without AUTOCOMMIT",
             order: ".order_by(Model.COLUMN)",
             unique: "UniqueConstraint(...) in __table_args__",
@@ -46,7 +47,7 @@ fn spelling(orm: Orm) -> Spelling {
                 "{ transaction, lock: true }",
                 "{ transaction, lock: { level: 'UPDATE', of: Model } }",
             )),
-            parent: "await Parent.findByPk(id, { transaction, lock: true })",
+            parent: "await Model.findOne({ where: { COLUMN }, transaction, lock: true })",
             transaction: "sequelize.transaction(), and pass { transaction } to each",
             order: "{ order: ['COLUMN'] }",
             unique: "indexes: [{ unique: true, fields: [...] }]",
@@ -57,7 +58,7 @@ fn spelling(orm: Orm) -> Spelling {
                 "{ where, lock: { mode: 'pessimistic_write' } } in find() or findOne()",
                 ".setLock('pessimistic_write', undefined, ['\"alias\"'])",
             )),
-            parent: "await manager.findOne(Parent, { where: { id }, lock: { mode: \
+            parent: "await manager.findOne(Model, { where: { COLUMN }, lock: { mode: \
                      'pessimistic_write' } })",
             transaction: "dataSource.transaction(), through its manager",
             order: "{ order: { COLUMN: 'ASC' } }",
@@ -70,7 +71,7 @@ fn spelling(orm: Orm) -> Spelling {
                 ".select().from(table).where(...).for('update')",
                 ".select().from(table).where(...).for('update', { of: table })",
             )),
-            parent: "await tx.select().from(parent).where(eq(parent.id, id)).for('update')",
+            parent: "await tx.select().from(TABLE).where(eq(TABLE.COLUMN, ...)).for('update')",
             transaction: "db.transaction(), through its tx",
             order: ".orderBy(table.COLUMN)",
             unique: "unique().on(...)",
@@ -78,7 +79,7 @@ fn spelling(orm: Orm) -> Spelling {
         Orm::Knex => Spelling {
             name: "Knex",
             lock: Some((".forUpdate()", ".forUpdate('table')")),
-            parent: "await trx('parent').where({ id }).forUpdate()",
+            parent: "await trx('TABLE').where({ COLUMN }).forUpdate()",
             transaction: "knex.transaction(), through its trx",
             order: ".orderBy('COLUMN')",
             unique: "table.unique([...])",
@@ -89,7 +90,7 @@ fn spelling(orm: Orm) -> Spelling {
                 "{ lockMode: LockMode.PESSIMISTIC_WRITE }",
                 "{ lockMode: LockMode.PESSIMISTIC_WRITE, lockTableAliases: [alias] }",
             )),
-            parent: "await em.findOne(Parent, id, { lockMode: LockMode.PESSIMISTIC_WRITE })",
+            parent: "await em.findOne(Model, { COLUMN }, { lockMode: LockMode.PESSIMISTIC_WRITE })",
             transaction: "em.transactional()",
             order: "{ orderBy: { COLUMN: 'asc' } }",
             unique: "@Unique({ properties: [...] })",
@@ -97,7 +98,7 @@ fn spelling(orm: Orm) -> Spelling {
         Orm::Prisma => Spelling {
             name: "Prisma",
             lock: None,
-            parent: "await tx.$queryRaw`SELECT 1 FROM parent WHERE id = ${id} FOR UPDATE`",
+            parent: "await tx.$queryRaw`SELECT 1 FROM TABLE WHERE COLUMN = ${value} FOR UPDATE`",
             transaction: "prisma.$transaction(), through its tx",
             order: "ORDER BY COLUMN in $queryRaw",
             unique: "@@unique([...])",
@@ -173,7 +174,14 @@ fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
             is_in_full.then(|| "send the changed statement as raw SQL".to_owned())?
         }
         Change::Lock { clause } => lock(clause != "FOR UPDATE").to_owned(),
-        Change::ParentLock { .. } if is_in_full => format!("first run {}", spelling.parent),
+        Change::ParentLock { table, key } if is_in_full => {
+            let query = spelling.parent.replace("TABLE", table);
+            let mut text = format!("first run {}", query.replace("COLUMN", key));
+            if !spelling.parent.contains("TABLE") {
+                text += &format!(" on the model of `{table}`");
+            }
+            text
+        }
         Change::ParentLock { .. } => lock(false).to_owned(),
         Change::Order { column } => spelling
             .order

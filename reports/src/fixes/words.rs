@@ -1,6 +1,7 @@
 //! Puts a checked fix, and the advice that takes its place, into words.
 
 use rowlock_model::ErrorClass;
+use rowlock_model::redact::mask;
 use rowlock_model::sql_text::Verb;
 
 use super::{Advice, Change, Fix, Fixes, Need, Objection, Orm, Sender, Unchecked, spelling};
@@ -36,7 +37,7 @@ impl Fix {
         match &self.change {
             Change::Lock { .. } => "lock the rows that are checked".to_owned(),
             Change::BeginImmediate { .. } => "use BEGIN IMMEDIATE".to_owned(),
-            Change::ParentLock { table } => format!("lock the row of `{table}`"),
+            Change::ParentLock { table, .. } => format!("lock the row of `{table}`"),
             Change::Order { .. } => "lock the rows in one order".to_owned(),
             Change::UniqueIndex { .. } => "add a unique index".to_owned(),
             Change::Isolation { level } => {
@@ -94,10 +95,14 @@ impl Fix {
             None => format!("every order ({})", pluralize(self.states, "state")),
         };
         let caveat = self.left_out.iter().map(|text| format!("; {text}"));
-        format!(
+        let mut text = format!(
             "Checked: {result} in {extent}{}.",
             String::from_iter(caveat)
-        )
+        );
+        if let Some(remaining) = &self.remaining {
+            text += &format!(" Another race remains: {}.", mask(remaining));
+        }
+        text
     }
 
     /// Describes the change. `orms` applies unless the call stacks of its statements are known.
@@ -222,5 +227,22 @@ impl Fixes {
             None if self.tried > 0 => "no change has passed its trial",
             None => return None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_postponed_fix_is_not_said_to_have_failed_or_run_out_of_time() {
+        let fixes = Fixes {
+            is_postponed: true,
+            is_out_of_time: true,
+            tried: 1,
+            ..Fixes::default()
+        };
+        let reason = "the scan ended before its turn; repeat this race alone";
+        assert_eq!(fixes.shortfall().as_deref(), Some(reason));
     }
 }

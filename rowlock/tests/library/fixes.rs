@@ -142,7 +142,8 @@ fn checked_fixes(scenario: &Scenario, case: &Case) -> (Fixes, Vec<String>) {
     assert!(report.problems.is_empty(), "{:?}", report.problems);
     let fixes = report.fixes.unwrap_or_default();
     let mut failures = Vec::new();
-    for fix in fixes.found.iter().filter(|fix| fix.new_errors.is_empty()) {
+    let is_complete = |fix: &&Fix| fix.new_errors.is_empty() && fix.remaining.is_none();
+    for fix in fixes.found.iter().filter(is_complete) {
         let path = &*scenario.source.path;
         let text = with_fix(scenario, case, fix);
         let verdict = Scenario::parse(Source::new(path, text)).map(|fixed| {
@@ -264,6 +265,16 @@ fn a_count_gets_a_lock_on_the_parent_and_no_index() {
 }
 
 #[test]
+fn a_parent_is_not_locked_after_a_committed_change_to_its_rows() {
+    let delete = "{ sql = 'DELETE FROM member WHERE team_id = 2' }";
+    let steps = format!("{delete}, {}", JOIN.replace("LIMIT", "1"));
+    assert_eq!(fixes("postgres", NO_RACE, &steps).found, []);
+    let steps = format!("{{ sql = 'BEGIN' }}, {steps}, {{ sql = 'COMMIT' }}");
+    let found = advice("postgres", NO_RACE, &steps);
+    assert!(found.starts_with("fix: lock the row of `team`"), "{found}");
+}
+
+#[test]
 fn a_foreign_key_decides_which_row_is_the_parent() {
     let club = "CREATE TABLE club (code int PRIMARY KEY); INSERT INTO club VALUES (1);
         ALTER TABLE member ADD FOREIGN KEY (team_id) REFERENCES club (code)";
@@ -354,8 +365,8 @@ fn a_change_is_spelled_in_the_orm_that_sent_its_statement() {
     assert_eq!(
         hints(&fix),
         [
-            "Django: first run Parent.objects.select_for_update().get(pk=id), with all these \
-          statements in transaction.atomic()"
+            "Django: first run Model.objects.select_for_update().get(id=...) on the model of `team`, \
+             with all these statements in transaction.atomic()"
         ]
     );
     let mut without_stack = fix.clone();

@@ -319,19 +319,41 @@ impl<'a> Deriver<'a> {
             .cloned()
     }
 
+    /// Returns whether the process commits an `INSERT` or a `DELETE` in the table before it first sends the
+    /// check.
+    fn changes_rows_before(&self, Span { check, table, .. }: Span<'a>) -> bool {
+        let history = self.history;
+        let mut checks = history.alike(check);
+        let first = checks.find(|sent| sent.process.label == check.process.label);
+        let first = first.unwrap_or(check);
+        history.before(first).any(|sent| {
+            let is_committed = sent.transaction.is_none() || sent.transaction != first.transaction;
+            let changes_rows = sent.statement.writes().iter().any(|write| {
+                write.table.matches(&table.name)
+                    && matches!(write.verb, Verb::Insert | Verb::Delete)
+            });
+            is_committed && changes_rows
+        })
+    }
+
     fn lock_parent(&self, span: Span<'a>) -> Option<(Change, Edit)> {
         let (parent, key, column) = self.parent(span)?;
+        // A parent guards its rows only if they come and go under its lock. Others would see this change
+        // without its consequences, even if that does no harm with the rows of this case.
+        if parent.name != span.table.name && self.changes_rows_before(span) {
+            return None;
+        }
         let action = Action::LockParent {
             table: quote(&parent.name, &span.check.statement),
             key: quote(key, &span.check.statement),
             searched: Arc::clone(&span.table.name),
             column,
         };
-        let table = parent.name.to_string();
-        Some((
-            Change::ParentLock { table },
-            self.edit_until_act(span, action)?,
-        ))
+        let change = Change::ParentLock {
+            table: parent.name.to_string(),
+            key: key.to_string(),
+        };
+        Some((change, self.edit_until_act(span, action)?))
     }
 
     fn immediate(&self) -> Change {

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::rewrite::{Rewrite, Rewriter};
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::{DbError, Dialect, ErrorClass, Guarantee, Outcome, Value};
 use rowlock_oracle::SerialOutcomes;
+use rowlock_oracle::windows::telling_subjects;
 use rowlock_real::proxy::Errors;
 use rowlock_reports::fixes::{Change, Fix};
 use rowlock_scenarios::Case;
@@ -41,6 +42,16 @@ impl Rewriter for Rules {
 
 /// A limit has kept a trial from being as thorough as the search of the finding.
 pub(super) struct CutShort;
+
+/// What the searches with one change have shown.
+struct Searched {
+    /// The result without the tolerated findings.
+    found: Exploration,
+    /// The new errors.
+    errors: Errors,
+    /// The description of a violation that the change leaves, even if that is tolerated.
+    remaining: Option<String>,
+}
 
 /// What all trials for one violation have in common.
 pub(super) struct Trier<'a> {
@@ -88,7 +99,8 @@ impl<'t> Trier<'t> {
         trier.serial.are_comparable().then_some(trier)
     }
 
-    fn trial<'a>(&'a self, case: &Case, candidate: Option<&'a Candidate>) -> Trial<'a> {
+    /// Returns a trial that tolerates no finding.
+    fn trial<'a>(&self, case: &Case, candidate: Option<&'a Candidate>) -> Trial<'a> {
         let mut case = case.clone();
         case.guarantees
             .retain(|g| *g != Guarantee::NoDeadlock || !self.excuses_deadlocks);
@@ -117,7 +129,7 @@ impl<'t> Trier<'t> {
                 Some(Change::UniqueIndex { sql, .. }) => Some(sql),
                 _ => None,
             },
-            tolerated: &self.tolerated,
+            tolerated: &[],
             errors: ErrorRules {
                 known: self.known.clone(),
                 has_change: candidate.is_some(),
@@ -140,19 +152,24 @@ impl<'t> Trier<'t> {
         violation.finding.as_ref().is_some_and(is_covered)
     }
 
-    /// Searches the case with a change. Returns the result without the tolerated findings, and the new
-    /// errors, unless it cannot run.
-    fn search(
-        &self,
-        trials: &mut dyn Trials,
-        candidate: &Candidate,
-    ) -> Option<(Exploration, Errors)> {
-        let trial = self.trial(trials.case(), Some(candidate));
-        let (mut found, errors) = trials.search(&trial)?;
+    /// Searches the case with a change, unless it cannot run. A search does not tell which findings it has
+    /// tolerated, so the first one tolerates none.
+    fn search(&self, trials: &mut dyn Trials, candidate: &Candidate) -> Option<Searched> {
+        let mut trial = self.trial(trials.case(), Some(candidate));
+        let (mut found, mut errors) = trials.search(&trial)?;
+        let remaining = found.verdict.violation().map(|own| own.detail.clone());
+        if remaining.is_some() && found.violations().all(|own| self.is_tolerated(own)) {
+            trial.tolerated = &self.tolerated;
+            (found, errors) = trials.search(&trial)?;
+        }
         let mut violations = found.take_violations();
         violations.retain(|violation| !self.is_tolerated(violation));
         found.add_violations(violations);
-        Some((found, errors))
+        Some(Searched {
+            found,
+            errors,
+            remaining,
+        })
     }
 
     /// Returns whether a search has had as many delays as the finding needs. The levels beyond the first
@@ -169,7 +186,12 @@ impl<'t> Trier<'t> {
         trials: &mut dyn Trials,
         candidate: &Candidate,
     ) -> Result<Option<Fix>, CutShort> {
-        let Some((found, mut errors)) = self.search(trials, candidate) else {
+        let Some(Searched {
+            found,
+            mut errors,
+            remaining,
+        }) = self.search(trials, candidate)
+        else {
             return Ok(None);
         };
         match found.verdict {
@@ -194,6 +216,7 @@ impl<'t> Trier<'t> {
             states: found.counts.states,
             runs: found.counts.orders.map(|_| found.counts.executions),
             is_bounded: found.scope.switches.is_some(),
+            remaining,
             left_out: found.notes.first().map(ToString::to_string),
         }))
     }
@@ -201,6 +224,9 @@ impl<'t> Trier<'t> {
 
 /// Returns the findings that the fix of `own` may leave. A trial does not look for checks, so the other
 /// races are known by their findings, and none of those may cover the one to be fixed.
+///
+/// Two checks of one table are one race if they go wrong in the same way. A change that left one of them
+/// would remove only a part of what was reported, such as a second mail but not the second success.
 fn tolerated(own: &Violation, others: &[Violation]) -> Vec<Finding> {
     let Some(finding) = &own.finding else {
         return Vec::new();
@@ -208,12 +234,14 @@ fn tolerated(own: &Violation, others: &[Violation]) -> Vec<Finding> {
     let of_other_race = |other: &Violation| {
         let has_checks = !own.blame.is_empty() && !other.blame.is_empty();
         let theirs = other.finding.clone();
-        theirs.filter(|theirs| has_checks || is_unrelated(finding, theirs))
+        theirs.filter(|theirs| {
+            let is_same_race = shares_checked_table(own, other) && has_part_of(theirs, finding);
+            is_unrelated(finding, theirs) || (has_checks && !is_same_race)
+        })
     };
     let mut all = Vec::from_iter(others.iter().filter_map(of_other_race));
     // A race is reported by its worst run, but has milder ones, and can coincide with a third.
-    let unrelated = all.iter().filter(|other| is_unrelated(finding, other));
-    let subjects = unrelated.flat_map(|other| &other.subjects);
+    let subjects = all.iter().flat_map(|other| &other.subjects);
     let subjects = BTreeSet::from_iter(subjects.filter(|s| !finding.subjects.contains(s)).cloned());
     if !subjects.is_empty() {
         use FindingKind::{Answer, Differs, Lost, Overwrite, Twice};
@@ -228,6 +256,22 @@ fn tolerated(own: &Violation, others: &[Violation]) -> Vec<Finding> {
     all
 }
 
+fn shares_checked_table(own: &Violation, other: &Violation) -> bool {
+    own.blame.iter().any(|own| {
+        let mut theirs = other.blame.iter();
+        theirs.any(|theirs| theirs.check.table == own.check.table)
+    })
+}
+
+/// Returns whether `other` has one of the things that are wrong in `finding`.
+fn has_part_of(other: &Finding, finding: &Finding) -> bool {
+    let is_shared = |subject: &Subject| {
+        let table = subject.table().cloned().map(Subject::Table);
+        other.subjects.contains(subject) || table.is_some_and(|t| other.subjects.contains(&t))
+    };
+    telling_subjects(finding).any(is_shared)
+}
+
 /// Returns whether `other` belongs to another race than `finding`, if their checks are unknown. One that
 /// shares a table or another subject with it is probably the same race, unless its data is right.
 fn is_unrelated(finding: &Finding, other: &Finding) -> bool {
@@ -240,9 +284,21 @@ fn is_unrelated(finding: &Finding, other: &Finding) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rowlock_model::finding::Subject;
-
     use super::*;
+
+    #[test]
+    fn a_second_success_is_a_part_of_a_finding_but_the_text_of_a_page_is_not() {
+        let of = |kind, subjects: &[Subject]| Finding {
+            kind,
+            subjects: subjects.iter().cloned().collect(),
+        };
+        let column = |name: &str| Subject::Column("account".into(), name.into());
+        let subjects = [column("balance"), Subject::Status, Subject::Body(None)];
+        let own = of(FindingKind::Twice, &subjects);
+        let is_part = |subject| has_part_of(&of(FindingKind::Differs, &[subject]), &own);
+        assert!(is_part(Subject::Status) && is_part(Subject::Table("account".into())));
+        assert!(!is_part(Subject::Body(None)) && !is_part(column("name")));
+    }
 
     #[test]
     fn a_fix_may_leave_only_the_findings_of_other_races() {
