@@ -11,16 +11,14 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Outcome;
 use crate::call_stack::StackFrame;
 use crate::cause::Change;
 use crate::finding::{Finding, FindingKind, Subject};
-use crate::sql_text::Verb;
 use crate::verdict::Violation;
 
 pub use identity::Identity;
 
-/// A check and its act, which the same process sent in this order.
+/// A check and its act, which were sent in this order, and by one process unless the kind says otherwise.
 ///
 /// Most violations have one. A write skew and a deadlock have one for each process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +39,12 @@ pub struct Blame {
 pub enum BlameKind {
     /// Another process changed the rows that the check returned, or the number that it wrote.
     StaleRead,
+    /// The check went stale, but the process has stopped short of the write that it guards, and only its
+    /// answer is wrong. The act is that write in the other process, which has passed the same check.
+    Forestalled,
+    /// The check went stale, but no write has relied on it. The act is a later query that has seen a write
+    /// of the other process, so the two results were never true together.
+    Reread,
     /// The process holds the lock of the check while it waits for that of the act.
     Deadlock,
 }
@@ -109,17 +113,13 @@ impl Violation {
         let describe = |violation: &Violation| {
             let blame = violation.blame.first()?;
             let change = blame.interference.as_ref()?;
-            let act = violation.schedule.events.get(blame.act.event)?;
-            let is_query = matches!(&act.outcome,
-                Some(Outcome::Done(result)) if Verb::of_tag(&result.tag) == Verb::Select);
-            Some((
-                is_query,
-                (act.actor.clone(), change.table.clone(), change.kind),
-            ))
+            let check = violation.schedule.events.get(blame.check.event)?;
+            let missed = (check.actor.clone(), change.table.clone(), change.kind);
+            Some((blame.kind == BlameKind::StaleRead, missed))
         };
         self.finding.as_ref().is_some_and(is_wording)
             && matches!((describe(self), describe(other)),
-                (Some((true, own)), Some((false, theirs))) if own == theirs)
+                (Some((false, own)), Some((true, theirs))) if own == theirs)
     }
 
     /// Returns whether the first check of `other` is among its own. Different processes can share the

@@ -4,7 +4,18 @@ use serde::{Deserialize, Serialize};
 
 /// The calls in the user's own code that led to an event, innermost first. Frames of libraries and of
 /// the runtime are left out. Empty if the place is unknown.
+///
+/// If the user's code has no such call, the last frame can be the [definition](Mention::Definition) of
+/// a view.
 pub type CallStack = Vec<StackFrame>;
+
+/// Returns the frames of a stack that are calls in progress.
+pub fn calls(stack: &[StackFrame]) -> &[StackFrame] {
+    match stack {
+        [calls @ .., last] if last.mention == Mention::Definition => calls,
+        _ => stack,
+    }
+}
 
 /// One call in a [`CallStack`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +31,8 @@ pub struct StackFrame {
     /// The ORM through which this line reached the driver. Only the innermost frame can have one.
     pub orm: Option<Orm>,
     /// The file and line from which an installed package called the ORM or the driver on behalf of
-    /// this line, such as `django_otp/models.py:320`. Only the innermost frame can have one.
+    /// this line, such as `django_otp/models.py:320`. Only the innermost frame and the
+    /// [definition](Mention::Definition) of a view can have one.
     pub library: Option<String>,
     /// How much of the statement its function spells out.
     #[serde(default)]
@@ -34,6 +46,9 @@ pub struct StackFrame {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mention {
+    /// The function is not running. The frame is the first line of the view for whose request a
+    /// framework or a package sends the statement, as when it loads the user or saves the session.
+    Definition,
     /// None of its tables.
     Nothing,
     /// A table, but the values that are written are left to a caller.

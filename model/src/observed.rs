@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::inspection::TableState;
+use crate::schedule::Event;
 use crate::{Dialect, Row};
 
 /// The observed reads and writes of a run that violates a property.
@@ -16,9 +17,8 @@ pub struct Observed {
     pub dialect: Dialect,
     /// The label of a process that has ended with an unhandled error, if the judge has found one.
     pub failed: Option<String>,
-    /// The step that opens the window of the violation, if other orders have shown it: the violation
-    /// occurs if its process pauses just after it, but not just before it.
-    pub opening: Option<usize>,
+    /// The opening of the window of the violation, if other orders have shown it.
+    pub opening: Option<Opening>,
     /// The data or events that the property has checked.
     pub subject: Subject,
     /// The tables that the run may have written, without their rows.
@@ -27,6 +27,25 @@ pub struct Observed {
     pub accesses: Vec<(usize, Access)>,
     /// The writes of the statement of each step, if it runs alone after the setup.
     pub alone: BTreeMap<usize, Vec<RowChange>>,
+}
+
+/// The start of the stretch of statements in which a pause of a process leads to a violation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Opening {
+    /// The violation occurs if its process pauses just after this step, but not just before it.
+    pub step: usize,
+    /// The earlier steps of the process whose windows are still open, in ascending order.
+    pub enclosing: Vec<usize>,
+    /// The [statements](statements_of) that the process sends if it pauses just before the step, so that
+    /// the result of that step is fresh. It is `None` if that order has not been run.
+    pub if_fresh: Option<Vec<Arc<str>>>,
+}
+
+/// Returns the SQL that the process with this label sends in a run, on any of its sessions.
+pub fn statements_of(events: &[Event], label: &str) -> Vec<Arc<str>> {
+    let is_own = |event: &&Event| event.actor.split('/').next() == Some(label);
+    let sql = |event: &Event| Some(Arc::clone(&event.statement.as_ref()?.sql));
+    events.iter().filter(is_own).filter_map(sql).collect()
 }
 
 /// The data or events that a violated property has checked.

@@ -197,6 +197,20 @@ pub struct Event {
     pub outcome: Option<Outcome>,
 }
 
+/// Returns the outcome with which the statement of `events[start]` has ended, or else its last wait.
+pub fn final_outcome(events: &[Event], start: usize) -> Option<&Outcome> {
+    let own = events[start..].iter();
+    let own = own.filter(|event| event.actor == events[start].actor);
+    let mut last = None;
+    for outcome in own.filter_map(|event| event.outcome.as_ref()) {
+        last = Some(outcome);
+        if !matches!(outcome, Outcome::Waits(_) | Outcome::Pauses(_)) {
+            break;
+        }
+    }
+    last
+}
+
 /// A statement as sent to the server, or another request that a schedule records in its place.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Statement {

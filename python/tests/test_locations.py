@@ -246,6 +246,55 @@ def test_a_lookup_that_generic_code_repeats_is_blamed_where_it_is_spelled_out(tm
     assert blamed_lines(tmp_path, REVALIDATED) == marks(REVALIDATED)
 
 
+FORESTALLED = """\
+import os, sys, psycopg
+connection = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+def add():
+    old = connection.execute("SELECT n FROM counter WHERE n = 0").fetchall()  # check
+    new = connection.execute("SELECT n FROM counter WHERE 1 = n").fetchall()
+    if old and new:
+        sys.exit(9)
+    if old:
+        connection.execute("UPDATE counter SET n = 1")  # act
+"""
+
+
+def test_a_process_that_stops_short_of_its_write_has_the_act_of_the_other(tmp_path):
+    assert blamed_lines(tmp_path, FORESTALLED) == marks(FORESTALLED)
+
+
+HOOK = """\
+import os, psycopg
+connection = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+FIND, ADD, found = "SELECT n FROM counter WHERE n = 1", "INSERT INTO counter VALUES (1)", []
+def load():
+    found.extend(connection.execute(FIND))
+def save(error):
+    found or connection.execute(ADD)
+"""
+
+HOOKED = """\
+import sys, flask
+sys.path.append("site-packages")
+import extension
+app = flask.Flask(__name__)
+app.before_request(extension.load)
+app.teardown_request(extension.save)
+@app.get("/")  # view
+def index():
+    return ""
+def add():
+    app.test_client().get("/")
+"""
+
+
+def test_a_statement_that_only_a_package_sends_is_shown_at_the_view(tmp_path):
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages/extension.py").write_text(HOOK)
+    view = marks(HOOKED)["view"]
+    assert blamed_lines(tmp_path, HOOKED) == {"check": view, "act": view}
+
+
 def blamed_lines(tmp_path, source):
     """Returns the lines of the check and the act in a race of the function `add` of a module."""
     (tmp_path / "program.py").write_text(source)

@@ -1,10 +1,9 @@
 //! The check and the act of a violation, and the answers of its requests, as all formats show them.
 
-use rowlock_model::Outcome;
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
-use rowlock_model::call_stack::StackFrame;
+use rowlock_model::call_stack::{Mention, StackFrame};
 use rowlock_model::cause::{Change, Fact};
-use rowlock_model::schedule::Event;
+use rowlock_model::schedule::{Event, final_outcome};
 use rowlock_model::verdict::Violation;
 
 use crate::explain::{self, Phrase};
@@ -39,8 +38,11 @@ pub struct StatementView {
     /// That event, with the outcome that the statement had after any wait. The survivor of a deadlock has
     /// its wait.
     pub frame: Frame,
-    /// Its source line. That of a script is the line of its step.
+    /// Its source line. That of a script is the line of its step. If no function spells it out, this is
+    /// the innermost one that leads to it, or else the definition of the view.
     pub place: Option<StackFrame>,
+    /// The line that leads to it in the function that both checks and acts, unless that is its place.
+    pub caller: Option<StackFrame>,
     /// The table concerned, if it is known.
     pub table: Option<String>,
 }
@@ -54,20 +56,6 @@ pub struct Interference {
     pub change: Change,
     /// The same in words, without a final period.
     pub words: Phrase,
-}
-
-/// Returns the outcome with which the statement of `events[start]` has ended, or else its last wait.
-pub fn final_outcome(events: &[Event], start: usize) -> Option<&Outcome> {
-    let own = events[start..].iter();
-    let own = own.filter(|event| event.actor == events[start].actor);
-    let mut last = None;
-    for outcome in own.filter_map(|event| event.outcome.as_ref()) {
-        last = Some(outcome);
-        if !matches!(outcome, Outcome::Waits(_) | Outcome::Pauses(_)) {
-            break;
-        }
-    }
-    last
 }
 
 /// Returns whether a call is a step of a scenario file or of an isolation spec.
@@ -85,13 +73,35 @@ impl StatementView {
         let events = &violation.schedule.events;
         let mut frame = Frame::from_event(events.get(blamed.event)?);
         frame.outcome = final_outcome(events, blamed.event).map(OutcomeText::from_outcome);
+        let place = place(violation, blamed);
+        let is_elsewhere = |caller: &StackFrame| {
+            place.is_some_and(|own| (&own.path, own.line) != (&caller.path, caller.line))
+        };
         Some(StatementView {
             role,
             event: blamed.event,
             frame,
-            place: place(violation, blamed).cloned(),
+            place: place.cloned(),
+            caller: blamed.caller.clone().filter(is_elsewhere),
             table: blamed.table.clone(),
         })
+    }
+
+    /// Returns whether its place is the definition of a view, since no code of the application sends it.
+    pub(crate) fn is_at_view(&self) -> bool {
+        let place = self.place.as_ref();
+        place.is_some_and(|place| place.mention == Mention::Definition)
+    }
+
+    /// Returns a remark on its place: that the line does not send it, or which function has called there.
+    pub(crate) fn place_remark(&self) -> Option<String> {
+        if self.is_at_view() {
+            return Some("sent for this view by the framework, not by your code".to_owned());
+        }
+        let caller = self.caller.as_ref()?;
+        let mut text = format!("called from {caller}");
+        text.extend(caller.function.iter().map(|name| format!(", in {name}")));
+        Some(text)
     }
 
     /// Returns its place with its function, such as `views.py:11, in accept`, and the line of an
@@ -120,10 +130,16 @@ impl StatementView {
     }
 }
 
+/// Returns the [place](StatementView::place) that a report shows for a check or an act.
 fn place<'a>(violation: &'a Violation, blamed: &'a BlamedStatement) -> Option<&'a StackFrame> {
-    let innermost = || violation.stacks.get(&blamed.event)?.first();
-    let step = || innermost().filter(|call| is_script_step(call));
-    blamed.place.as_ref().or_else(step)
+    let nearest = || {
+        let stack = violation.stacks.get(&blamed.event)?;
+        let view = stack
+            .last()
+            .filter(|last| last.mention == Mention::Definition);
+        view.or(stack.first())
+    };
+    blamed.place.as_ref().or_else(nearest)
 }
 
 /// Returns the source line at which a violation is reported: that of its first check, or else that of
@@ -132,7 +148,10 @@ pub(crate) fn location(violation: &Violation) -> Option<&StackFrame> {
     let Some(blame) = violation.blame.first() else {
         return offending_steps(violation).pop().map(|(_, call)| call);
     };
-    place(violation, &blame.check).or_else(|| place(violation, &blame.act))
+    let spelled_out = blame.check.place.as_ref().or(blame.act.place.as_ref());
+    spelled_out
+        .or_else(|| place(violation, &blame.check))
+        .or_else(|| place(violation, &blame.act))
 }
 
 /// Returns the statements that break a property which the user has stated, each with its source line.
@@ -161,10 +180,10 @@ impl BlameView {
     /// A script is short, and its author knows it by its steps. A run with a fault, or of workers that
     /// never exit, has a history that two statements do not tell.
     pub(crate) fn summary(violation: &Violation) -> Vec<BlameView> {
-        let all = BlameView::all(violation);
-        let is_program = all
+        let is_program = violation
+            .blame
             .iter()
-            .flat_map(BlameView::statements)
+            .flat_map(|blame| [&blame.check, &blame.act])
             .filter_map(|statement| statement.place.as_ref())
             .any(|place| !is_script_step(place));
         let mut facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
@@ -176,7 +195,7 @@ impl BlameView {
         });
         let is_of_workers = explain::is_of_workers(&Frame::from_events(&violation.schedule.events));
         if is_program && !has_fault && !is_of_workers {
-            all
+            BlameView::all(violation)
         } else {
             Vec::new()
         }
@@ -184,7 +203,7 @@ impl BlameView {
 
     fn new(violation: &Violation, blame: &Blame) -> Option<BlameView> {
         let (first, second) = match blame.kind {
-            BlameKind::StaleRead => ("check", "act"),
+            BlameKind::StaleRead | BlameKind::Forestalled | BlameKind::Reread => ("check", "act"),
             BlameKind::Deadlock => ("lock", "wait"),
         };
         let interference = blame.interference.as_ref().and_then(|change| {

@@ -2,7 +2,7 @@
 //! file or replayed on a server.
 
 use rowlock_model::Outcome;
-use rowlock_model::call_stack::CallStack;
+use rowlock_model::call_stack::{CallStack, calls};
 use rowlock_model::schedule::{Choice, Event, Loss, Statement};
 use rowlock_model::verdict::Violation;
 
@@ -200,7 +200,7 @@ impl Frame {
     pub fn from_violation(violation: &Violation) -> Vec<Frame> {
         let mut frames = Frame::from_events(&violation.schedule.events);
         for (at, frame) in frames.iter_mut().enumerate() {
-            frame.stack = violation.stacks.get(&at).cloned().unwrap_or_default();
+            frame.stack = calls(violation.stacks.get(&at).map_or(&[], Vec::as_slice)).to_vec();
         }
         frames
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use anstyle::Style;
 use rowlock_model::blame::{BlameKind, WrongRows};
-use rowlock_model::call_stack::{CallStack, StackFrame};
+use rowlock_model::call_stack::{CallStack, StackFrame, calls};
 use rowlock_model::cause::ChangeKind;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::redact;
@@ -172,6 +172,12 @@ struct BlamedObject {
     session: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     location: Option<serde_json::Value>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    location_is_view: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    through: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    caller: Option<serde_json::Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     table: Option<String>,
     sql: Option<String>,
@@ -192,12 +198,17 @@ struct InterferenceObject {
 impl BlameObject {
     fn new(blame: BlameView) -> BlameObject {
         let blamed = |view: StatementView| {
+            let location_is_view = view.is_at_view();
+            let frame = |frame: &StackFrame| serde_json::json!(FrameObject::new(frame));
             let statement = view.frame.statement;
             let args = statement.iter().flat_map(|statement| statement.args.iter());
             BlamedObject {
                 index: view.event,
                 session: view.frame.actor,
-                location: view.place.map(|p| serde_json::json!(FrameObject::new(&p))),
+                location: view.place.as_ref().map(frame),
+                location_is_view,
+                through: view.place.and_then(|place| place.library),
+                caller: view.caller.as_ref().map(frame),
                 table: view.table,
                 args: args.map(value).collect(),
                 sql: statement.map(|statement| statement.sql.to_string()),
@@ -456,7 +467,7 @@ pub fn steps(
             index,
             event,
             relevant_events.contains(&index),
-            stacks.get(&index).map_or(&[], Vec::as_slice),
+            calls(stacks.get(&index).map_or(&[], Vec::as_slice)),
         );
         out.push_str(&line(&object));
         out.push('\n');

@@ -179,6 +179,36 @@ fn the_statement_that_failed_is_the_act() {
 }
 
 #[test]
+fn the_act_is_a_write_that_a_fresh_check_prevents() {
+    let visit = Ignore("UPDATE person SET visits = visits + 1");
+    let reset = Ignore("UPDATE page SET n = 0");
+    let program = |explorer: Explorer| {
+        explorer.process("reader", move |mut worker: Worker| async move {
+            let mut session = worker.session();
+            let members = session.execute(FIND_MEMBER.sql(), &[]).await?;
+            session.execute(visit.sql(), &[]).await?;
+            if members.affected == 0 {
+                session.execute(reset.sql(), &[]).await?;
+                session.execute(STORE_ACCOUNT.sql(), &[5.into()]).await?;
+            }
+            Ok::<(), DbError>(())
+        })
+    };
+    // `reset` stores what the row already has, so only the run with a fresh check points to it.
+    let restore = Ignore("UPDATE account SET n = 7 WHERE id = 1");
+    let both = with_process(program(database()), "writer", &[ADD_MEMBER, restore]);
+    let found = findings(both.keep_going());
+    assert_eq!(found, [pairs(&[(FIND_MEMBER, reset)])]);
+}
+
+#[test]
+fn of_several_writes_to_the_table_the_act_is_the_one_that_the_check_has_missed() {
+    let add_other = Ignore("INSERT INTO member (id) VALUES (2)");
+    let found = findings(twins(&[FIND_MEMBER, add_other, ADD_MEMBER]).keep_going());
+    assert_eq!(found, [pairs(&[(FIND_MEMBER, ADD_MEMBER)])]);
+}
+
+#[test]
 fn a_write_skew_and_a_deadlock_have_a_pair_for_each_side() {
     let both = |first: &[Step], second: &[Step]| {
         let explorer = with_process(database(), "first", first);

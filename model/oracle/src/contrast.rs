@@ -18,7 +18,7 @@ use crate::outcome::Outcome;
 const TABLES_SHOWN: usize = 5;
 const ROWS_SHOWN: usize = 6;
 
-/// What a report shows of a run and of the closest serial run.
+/// The rows and the answers that a report shows of a run and of the closest serial run.
 ///
 /// It holds the values as they are. They are masked and cut only for a finding that is reported.
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -6,13 +6,14 @@
 //! other stale reads, such as that of a session, open none.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use rowlock_model::Outcome;
 use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::sql_text::Verb;
 
-/// What is wrong with a run.
+/// The symptoms of a run that no serial run matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Symptoms {
     /// The finding of the judge.
@@ -26,15 +27,17 @@ pub struct Symptoms {
 pub struct Pause<'a> {
     /// Whether the statement [may be a check](may_be_check).
     pub follows_check: bool,
-    /// What is wrong with the run, if anything.
+    /// The symptoms of the run, if it has any.
     pub symptoms: Option<&'a Symptoms>,
 }
 
 /// A race, as indexes into a list of pauses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Window {
     /// The first pause that has its facts.
     pub opening: usize,
+    /// The openings of the earlier windows that are still open there, in ascending order.
+    pub enclosing: Vec<usize>,
     /// The pause that has them with the fewest others, and among those with the worst kind.
     pub clearest: usize,
     /// Whether a write opens it while a window that is at least as bad is open. Unless it has a check
@@ -57,7 +60,8 @@ pub fn may_be_check(outcome: Option<&Outcome>) -> bool {
     match Verb::of_tag(&result.tag) {
         Verb::Select => true,
         Verb::Update | Verb::Delete => result.affected == 0,
-        _ => false,
+        // The rows of a cursor are fixed when it is declared.
+        _ => &*result.tag == "DECLARE CURSOR",
     }
 }
 
@@ -125,6 +129,7 @@ impl Symptoms {
 /// Returns the windows of one process, given its pauses in the order of its statements. The pause before
 /// the first statement is a serial run, and is not among them.
 pub fn windows(pauses: &[Pause<'_>]) -> Vec<Window> {
+    let mut extents: Vec<Range<usize>> = Vec::new();
     let window = |opening: usize| {
         let symptoms = pauses[opening].symptoms?;
         let before = opening.checked_sub(1).and_then(|at| pauses[at].symptoms);
@@ -140,9 +145,13 @@ pub fn windows(pauses: &[Pause<'_>]) -> Vec<Window> {
             let others = later.facts().difference(&own).count();
             is_open.then_some((others, later.finding.kind, at))
         });
-        let (.., clearest) = open.min()?;
+        let (.., clearest) = open.clone().min()?;
+        let enclosing = extents.iter().filter(|extent| extent.contains(&opening));
+        let enclosing = enclosing.map(|extent| extent.start).collect();
+        extents.push(opening..opening + open.count());
         Some(Window {
             opening,
+            enclosing,
             clearest,
             is_later_stage: !is_worse && !pauses[opening].follows_check,
         })
@@ -215,6 +224,20 @@ mod tests {
     fn a_race_inside_another_is_shown_where_the_other_has_closed() {
         let pauses = ["r:twice a", "r:twice a b", "w:lost b", "w:"];
         assert_eq!(openings(&pauses), [(0, 0), (1, 2)]);
+    }
+
+    #[test]
+    fn a_window_encloses_a_later_one_only_while_its_own_facts_last() {
+        let enclosing = |texts: [&str; 2]| {
+            let all = texts.map(symptoms);
+            let pauses = all.each_ref().map(|symptoms| Pause {
+                follows_check: true,
+                symptoms: symptoms.as_ref(),
+            });
+            windows(&pauses).remove(1).enclosing
+        };
+        assert_eq!(enclosing(["answer status", "twice log status"]), [0]);
+        assert!(enclosing(["answer body", "twice log body"]).is_empty());
     }
 
     #[test]

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::BlamedStatement;
 use super::identity::signature;
+use super::{BlameKind, BlamedStatement};
 use crate::Dialect;
-use crate::call_stack::{CallStack, Mention, StackFrame};
+use crate::call_stack::{CallStack, Mention, StackFrame, calls};
 use crate::verdict::Violation;
 
 impl Violation {
@@ -14,18 +14,21 @@ impl Violation {
     pub fn place_blame(&mut self, dialect: Dialect) {
         let stack = |event: usize| stack_of_call(&self.stacks, event);
         let events = &self.schedule.events;
-        let fill = |own: &mut BlamedStatement, partner: usize| {
+        let fill = |own: &mut BlamedStatement, partner: usize, is_incidental: bool| {
             let ours = stack(own.event);
             let theirs = stack(partner);
-            own.place = place(&ours, &theirs).cloned();
             own.caller = fork(&ours, &theirs).map(|at| ours[at].clone());
+            let decision = own.caller.clone().filter(|_| is_incidental);
+            own.place = decision.or_else(|| place(&ours, &theirs).cloned());
             let sent = events.get(own.event).and_then(|e| e.statement.as_ref());
             let sql = sent.map_or("", |statement| &statement.sql);
             own.signature = signature(own, sql, dialect);
         };
         for blame in &mut self.blame {
-            fill(&mut blame.check, blame.act.event);
-            fill(&mut blame.act, blame.check.event);
+            fill(&mut blame.check, blame.act.event, false);
+            // A query changes nothing, so the line that matters is the one that combines its result.
+            let is_incidental = blame.kind == BlameKind::Reread;
+            fill(&mut blame.act, blame.check.event, is_incidental);
         }
     }
 }
@@ -33,8 +36,8 @@ impl Violation {
 /// Returns the stack of an event, with what its frames mention of any statement of the same call. An ORM
 /// also reads and writes related tables, which the call need not name.
 pub(super) fn stack_of_call(stacks: &BTreeMap<usize, CallStack>, event: usize) -> CallStack {
-    let mut own = stacks.get(&event).cloned().unwrap_or_default();
-    for other in stacks.values() {
+    let mut own = calls(stacks.get(&event).map_or(&[], Vec::as_slice)).to_vec();
+    for other in stacks.values().map(|stack| calls(stack)) {
         if own.len() == other.len() && own.iter().zip(other).all(|(a, b)| is_same_line(a, b)) {
             for (frame, same) in own.iter_mut().zip(other) {
                 frame.mention = frame.mention.max(same.mention);

@@ -289,6 +289,27 @@ pub fn words(sql: &str, dialect: Dialect) -> impl Iterator<Item = &str> {
     tokens(sql, dialect).filter(|token| token.starts_with(is_in_word))
 }
 
+/// Returns the keywords and names of a statement. Constants are omitted, and so are names with a
+/// digit, because programs generate those of savepoints, cursors and prepared statements.
+pub fn shape(sql: &str, dialect: Dialect) -> String {
+    let quote = if dialect == Dialect::Postgres {
+        '"'
+    } else {
+        '`'
+    };
+    let mut words = Vec::new();
+    for token in tokens(sql, dialect) {
+        if token.starts_with(quote) {
+            words.push(token);
+        } else if token.starts_with(is_in_word) {
+            // A generated alias must not take the name of its column with it.
+            words.extend(token.split('.'));
+        }
+    }
+    words.retain(|word| !word.is_empty() && !word.contains(|c: char| c.is_ascii_digit()));
+    words.join(" ")
+}
+
 fn is_in_word(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '.')
 }

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::Outcome;
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
+use rowlock_model::observed::Opening;
 use rowlock_model::schedule::{Event, Loss};
 use rowlock_model::verdict::{Counts, Exploration, Verdict, Violation};
 use rowlock_oracle::{KnownTurn, SearchFacts, SerialOutcomes, vacuity};
@@ -176,8 +177,8 @@ struct Explorer<'a> {
     promising: Vec<Vec<(usize, Move)>>,
     /// The kind of the finding whose order is being repeated.
     repeated: Option<FindingKind>,
-    /// The index of the move that opens its window, if that is known.
-    opening: Option<usize>,
+    /// See [`Sighted::opening`](findings::Sighted::opening).
+    opening: Option<Opening>,
     /// A description of the outcome of each run, if they are wanted.
     outcomes: Option<Vec<String>>,
     /// The observations of the last run, if it had a witness and a violation.
@@ -708,8 +709,8 @@ impl<'a> Explorer<'a> {
             }
             self.witness = run.finish_witness(self.case, &checks, &violation);
             if let Some(witness) = &mut self.witness {
-                let first_events = &self.progress.first_events;
-                witness.opening = self.opening.and_then(|at| first_events.get(at).copied());
+                let opening = self.opening.as_ref();
+                witness.opening = opening.and_then(|own| self.progress.in_events(own));
             }
             violation.output = match run.histories.reuse {
                 // Nobody reads it, and the programs would have to run for it.

@@ -8,6 +8,7 @@
 //!          UPDATE product SET stock = 0 WHERE id = 1 → 1 affected
 //! ```
 
+use rowlock_model::blame::BlameKind;
 use rowlock_model::verdict::Violation;
 
 use super::{Form, STATEMENT_MIN_WIDTH, decisive_columns, statement_and_result, wrap_within};
@@ -44,7 +45,12 @@ pub(crate) fn render(
         if blame.act.event == blame.check.event {
             lines.push(role(&blame.act, options) + "the same statement");
         } else {
-            lines.extend(statement(violation, &blame.act, "", options));
+            let remark = match blame.kind {
+                BlameKind::Forestalled => format!("({})", blame.act.frame.actor),
+                BlameKind::Reread => "(sees the change)".to_owned(),
+                BlameKind::StaleRead | BlameKind::Deadlock => String::new(),
+            };
+            lines.extend(statement(violation, &blame.act, &remark, options));
         }
         lines.push(String::new());
     }
@@ -87,6 +93,7 @@ fn statement(
     let remark = (!remark.is_empty()).then(|| paint(palette.dim, remark));
     let heading = Vec::from_iter(place.into_iter().chain(remark)).join(" ");
     let lines = (!heading.is_empty()).then_some(heading).into_iter();
+    let lines = lines.chain(view.place_remark().map(|text| paint(palette.dim, &text)));
     let starts = std::iter::once(role(view, options)).chain(std::iter::repeat(" ".repeat(INDENT)));
     let lines = starts.zip(lines.chain(text));
     lines.map(|(start, text)| start + &text).collect()

@@ -51,6 +51,7 @@ fn statement(view: &View<'_>, blamed: &StatementView) -> Markup {
                     b { (place) }
                     @if let Some(function) = &place.function { " in " (truncate(function, 80)) }
                 }
+                @if let Some(remark) = blamed.place_remark() { p.muted { (remark) } }
                 @if !place.excerpt.is_empty() { (source::excerpt(place)) }
             }
             @if let Some(statement) = &frame.statement {

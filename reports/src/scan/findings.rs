@@ -1,6 +1,7 @@
 //! Groups the sightings of a scan into findings, and ranks them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::finding::Subject;
@@ -8,9 +9,9 @@ use rowlock_model::verdict::Violation;
 
 use super::{Coverage, FindingKind, Identity, Race, RaceReport, Reason, ScanReport, Sighting};
 use crate::explain::Explanation;
-use crate::finding;
 use crate::policy::{Entry, FailOn, Policy};
 use crate::status::Status;
+use crate::{blame, finding};
 
 impl Race {
     /// Returns its routes as one phrase.
@@ -68,7 +69,13 @@ impl<'a> Finding<'a> {
     /// Returns the place of its check, or else of its act.
     pub(super) fn place(&self) -> Option<&'a StackFrame> {
         let blame = self.sighting.blame.first()?;
-        blame.check.place.as_ref().or(blame.act.place.as_ref())
+        let nearest = || {
+            let location = blame::location(self.violation()?)?;
+            // The view of an installed package is no file of the project.
+            Path::new(&location.path).is_relative().then_some(location)
+        };
+        let spelled_out = blame.check.place.as_ref().or(blame.act.place.as_ref());
+        spelled_out.or_else(nearest)
     }
 
     /// Returns its position in a report: by its kind, and within one by what it affects.

@@ -175,8 +175,14 @@ pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
     let mut text = sighting.detail.clone() + ".";
     match sighting.finding.kind {
         FindingKind::Error if has_status && sighting.answers.len() == 2 => return None,
+        // The answers have named the request that failed, and its route follows the label.
+        FindingKind::Error | FindingKind::Failed => {
+            let mut labels = ["request-1: ", "request-2: "].into_iter();
+            let rest = labels.find_map(|label| text.strip_prefix(label));
+            return Some(rest.unwrap_or(&text).to_owned());
+        }
         // These begin with the label of a request.
-        FindingKind::Error | FindingKind::Failed | FindingKind::Stuck | FindingKind::Leak => {}
+        FindingKind::Stuck | FindingKind::Leak => {}
         _ => text
             .get_mut(..1)
             .into_iter()

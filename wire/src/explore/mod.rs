@@ -47,7 +47,7 @@ use rowlock_oracle::{Answer, AnswerKind};
 use rowlock_program::{Denial, Exit, Program, ServerState};
 
 pub use self::clock::StartTime;
-pub use self::outline::{Outline, shape};
+pub use self::outline::Outline;
 use self::recording::{Recording, Sharing, Step};
 pub use self::seeds::Seeds;
 use crate::{Greeting, protocol_of};

@@ -4,34 +4,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::{Dialect, sql_text};
+use rowlock_model::Dialect;
+use rowlock_model::sql_text::shape;
 
 use super::recording::{NodeId, Step};
 use super::sql_of;
 
 /// The statements of one history of a program, with one text for each [`shape`].
 pub type Outline = BTreeSet<Arc<str>>;
-
-/// Returns the keywords and names of a statement. Constants are omitted, and so are names with a
-/// digit, because programs generate those of savepoints, cursors and prepared statements.
-pub fn shape(sql: &str, dialect: Dialect) -> String {
-    let quote = if dialect == Dialect::Postgres {
-        '"'
-    } else {
-        '`'
-    };
-    let mut words = Vec::new();
-    for token in sql_text::tokens(sql, dialect) {
-        if token.starts_with(quote) {
-            words.push(token);
-        } else if token.starts_with(|c: char| c.is_alphanumeric() || matches!(c, '_' | '.')) {
-            // A generated alias must not take the name of its column with it.
-            words.extend(token.split('.'));
-        }
-    }
-    words.retain(|word| !word.is_empty() && !word.contains(|c: char| c.is_ascii_digit()));
-    words.join(" ")
-}
 
 /// Returns the outline of each history that is complete, or after which a server has responded.
 /// `nodes` holds the parent and the step of each node of a recording, with the parents first.

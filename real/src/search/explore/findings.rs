@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::observed::Opening;
 use rowlock_model::schedule::{Schedule, Statement};
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::{Verdict, Violation};
-use rowlock_model::{Guarantee, Outcome, Property};
+use rowlock_model::{Guarantee, Property};
 use rowlock_oracle::windows::{Symptoms, is_explained_by};
 
 use super::{Explorer, Move, Progress};
@@ -95,8 +96,8 @@ pub(super) struct Sighted {
     pub(super) violation: Violation,
     pub(super) symptoms: Symptoms,
     pub(super) moves: Vec<(usize, Move)>,
-    /// The index of the move that opens its window, if a sweep has chosen it for one.
-    pub(super) opening: Option<usize>,
+    /// The opening of its window, if a sweep has chosen it for one. Its steps are indexes of moves.
+    pub(super) opening: Option<Opening>,
     /// See [`Window::is_later_stage`](rowlock_oracle::windows::Window::is_later_stage).
     pub(super) is_later_stage: bool,
     /// Whether only an answer is wrong, which may have been the text of an earlier run.
@@ -118,24 +119,16 @@ impl Sighted {
     /// Returns whether there is no reason to report `other` beside it.
     fn supersedes(&self, other: &Sighted) -> bool {
         if other.opening.is_some() {
-            let window = |own: &Sighted| (own.moves.first().copied(), own.opening);
+            let window = |own: &Sighted| {
+                let step = own.opening.as_ref().map(|opening| opening.step);
+                (own.moves.first().copied(), step)
+            };
             window(self) == window(other) && self.finding().kind <= other.finding().kind
         } else if self.opening.is_none() && self.finding() == other.finding() {
             self.intricacy <= other.intricacy
         } else {
             self.finding().covers(other.finding())
         }
-    }
-}
-
-impl Execution<'_> {
-    /// Returns the event in which the statement of the event `start` has completed, if it has.
-    pub(in crate::search) fn completion(&self, start: usize) -> Option<usize> {
-        (start..self.events.len()).find(|at| {
-            let later = &self.events[*at];
-            later.actor == self.events[start].actor
-                && !matches!(later.outcome, Some(Outcome::Waits(_)))
-        })
     }
 }
 
@@ -441,7 +434,7 @@ impl Explorer<'_> {
         logs_stacks: bool,
     ) -> Option<Violation> {
         self.repeated = Some(sighted.finding().kind);
-        self.opening = sighted.opening;
+        self.opening.clone_from(&sighted.opening);
         self.policy.logs_stacks = logs_stacks;
         let repeated = self.repeat(database, baseline, &sighted.moves);
         self.repeated = None;

@@ -1,14 +1,15 @@
 //! Finds the statements that open the [windows](rowlock_oracle::windows) of a finding.
 //!
-//! Any run in which one process is paused once, and the others then run without a preemption, tells
-//! what that pause leads to. A *sweep* adds the runs that are missing: a pause after each statement that
+//! A *sample* is any run in which one process is paused once, and the others then run without a
+//! preemption. A *sweep* adds the runs that are missing: a pause after each statement that
 //! can go stale, and one before each that seems to open a window.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rowlock_model::observed::{Opening, statements_of};
 use rowlock_model::sql_text::{Statement, TransactionControl};
-use rowlock_oracle::windows::{Pause, may_be_check, windows};
+use rowlock_oracle::windows::{Pause, Symptoms, may_be_check, windows};
 
 use super::findings::{Sighted, uses_only_cache};
 use super::{Move, Progress};
@@ -48,14 +49,24 @@ struct Position {
     follows_check: bool,
 }
 
-/// What is known about the pauses of the processes of one group.
+/// The result of a run in which a process was paused.
+#[derive(Debug)]
+struct Sample {
+    sighted: Option<Sighted>,
+    /// The statements of that process.
+    sent: Vec<Arc<str>>,
+}
+
+/// The samples of the processes of one group, and the statements after which they can be paused.
 #[derive(Debug, Default)]
 struct Sweep {
     /// A process of the group with its first move, and the first move of another process.
     starts: Option<[(usize, Move); 2]>,
     solo: Option<Vec<SoloMove>>,
-    /// The sighting of each pause that has been run, by the number of moves before it.
-    samples: BTreeMap<usize, Option<Sighted>>,
+    /// The statements of a process of the group in a serial run in which it comes last.
+    sent_if_last: Option<Vec<Arc<str>>>,
+    /// Each pause that has been run, by the number of moves before it.
+    samples: BTreeMap<usize, Sample>,
 }
 
 /// The results of the runs with at most one pause, by the group of the process that goes first.
@@ -66,6 +77,12 @@ pub(super) struct Pauses {
     written: BTreeSet<Arc<str>>,
     /// The orders that have been asked for. A program need not follow them.
     requested: Vec<Order>,
+}
+
+impl Sample {
+    fn symptoms(&self) -> Option<&Symptoms> {
+        self.sighted.as_ref().map(|sighted| &sighted.symptoms)
+    }
 }
 
 impl Sweep {
@@ -95,7 +112,7 @@ impl Sweep {
     }
 
     /// Returns each position with the result of a pause there, or before the next one, if that is known.
-    fn results(&self, written: &BTreeSet<Arc<str>>) -> Vec<(Position, Option<Option<&Sighted>>)> {
+    fn results(&self, written: &BTreeSet<Arc<str>>) -> Vec<(Position, Option<&Sample>)> {
         let positions = self.positions(written);
         let result = |(at, position): (usize, &Position)| {
             let next = positions.get(at + 1).map(|next| next.after + 1);
@@ -103,7 +120,7 @@ impl Sweep {
             let sample = samples
                 .next()
                 .filter(|(moves, _)| next.is_none_or(|n| **moves < n));
-            (*position, sample.map(|(_, sighted)| sighted.as_ref()))
+            (*position, sample.map(|(_, sample)| sample))
         };
         positions.iter().enumerate().map(result).collect()
     }
@@ -122,12 +139,12 @@ impl Sweep {
         for (at, (position, result)) in results.iter().enumerate() {
             let next = results
                 .get(at + 1)
-                .and_then(|(next, result)| Some((next.follows_check, &(*result)??.symptoms)));
+                .and_then(|(next, result)| Some((next.follows_check, (*result)?.symptoms()?)));
             let precedes_opening = next.is_some_and(|(follows_check, symptoms)| {
                 follows_check || symptoms.exceeds(last_known)
             });
             match result {
-                Some(sighted) => last_known = sighted.map(|sighted| &sighted.symptoms),
+                Some(sample) => last_known = sample.symptoms(),
                 None if position.follows_check || precedes_opening => {
                     let before = solo[..position.moves].iter();
                     let before = before.map(|own| (process, own.choice));
@@ -156,13 +173,23 @@ impl Pauses {
         for sweep in self.sweeps.values() {
             let results = sweep.results(&self.written).into_iter();
             let known = Vec::from_iter(results.filter_map(|(at, result)| Some((at, result?))));
-            let pauses = known.iter().map(|(position, sighted)| Pause {
+            let pauses = known.iter().map(|(position, sample)| Pause {
                 follows_check: position.follows_check,
-                symptoms: sighted.map(|sighted| &sighted.symptoms),
+                symptoms: sample.symptoms(),
             });
             for window in windows(&Vec::from_iter(pauses)) {
-                found.extend(known[window.clearest].1.map(|sighted| Sighted {
-                    opening: Some(known[window.opening].0.after),
+                let step = |at: &usize| known[*at].0.after;
+                let opening = Opening {
+                    step: step(&window.opening),
+                    enclosing: window.enclosing.iter().map(step).collect(),
+                    if_fresh: match window.opening.checked_sub(1) {
+                        Some(before) => Some(known[before].1.sent.clone()),
+                        None => sweep.sent_if_last.clone(),
+                    },
+                };
+                let clearest = known[window.clearest].1.sighted.as_ref();
+                found.extend(clearest.map(|sighted| Sighted {
+                    opening: Some(opening),
                     is_later_stage: window.is_later_stage,
                     ..sighted.clone()
                 }));
@@ -173,6 +200,16 @@ impl Pauses {
 }
 
 impl Progress {
+    /// Replaces the moves of the last run in an opening with their events.
+    pub(super) fn in_events(&self, opening: &Opening) -> Option<Opening> {
+        let event = |at: &usize| self.first_events.get(*at).copied();
+        Some(Opening {
+            step: event(&opening.step)?,
+            enclosing: opening.enclosing.iter().filter_map(event).collect(),
+            if_fresh: opening.if_fresh.clone(),
+        })
+    }
+
     /// Records the last run, which has ended with this sighting or without any.
     pub(super) fn add_pause(
         &mut self,
@@ -194,13 +231,16 @@ impl Progress {
             let sweep = pauses.sweeps.entry(Arc::clone(&member.group)).or_default();
             sweep.starts = sweep.starts.or(own.zip(other).map(|(a, b)| [*a, *b]));
         }
-        let first = self
-            .moves
-            .first()
-            .map(|(process, _)| &run.members[*process]);
-        let Some(sweep) = first.and_then(|member| pauses.sweeps.get_mut(&member.group)) else {
+        let [first, last] = [self.moves.first(), self.moves.last()]
+            .map(|own| own.map(|(process, _)| &run.members[*process]));
+        if let (Some(FirstTurn::Complete(_)), Some(last)) = (self.first_turn, last) {
+            let sweep = pauses.sweeps.entry(Arc::clone(&last.group)).or_default();
+            sweep.sent_if_last = Some(statements_of(&run.events, &last.label));
+        }
+        let Some(first) = first else {
             return;
         };
+        let sweep = pauses.sweeps.entry(Arc::clone(&first.group)).or_default();
         let describe = |at: usize| {
             let event = run.events.get(self.first_events[at]);
             let event =
@@ -219,7 +259,13 @@ impl Progress {
             }
         };
         match self.first_turn {
-            Some(FirstTurn::Paused(moves)) => _ = sweep.samples.insert(moves, sighted.cloned()),
+            Some(FirstTurn::Paused(moves)) => {
+                let sample = Sample {
+                    sighted: sighted.cloned(),
+                    sent: statements_of(&run.events, &first.label),
+                };
+                sweep.samples.insert(moves, sample);
+            }
             Some(FirstTurn::Complete(moves)) if sweep.solo.is_none() => {
                 let solo = sweep.solo.insert((0..moves).map(describe).collect());
                 let reaches = solo.iter().filter_map(|own| own.reach.as_ref());

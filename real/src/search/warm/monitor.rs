@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Instant;
 
-use rowlock_model::schedule::{Choice, StatementKind};
+use rowlock_model::schedule::{Choice, StatementKind, final_outcome};
 use rowlock_model::sql_text::{self, Verb, fold};
 use rowlock_model::{Dialect, Outcome};
 use rowlock_oracle::{KnownTurn, Run, TurnPosition};
@@ -164,9 +164,8 @@ impl Monitor<'_> {
             if usize::from(owner.0) != process {
                 continue;
             }
-            let end = run.completion(start).map(|end| &run.events[end]);
             let mut hasher = DefaultHasher::new();
-            match end.and_then(|end| end.outcome.as_ref()) {
+            match final_outcome(&run.events, start) {
                 Some(Outcome::Done(result)) => (result.affected, &result.rows).hash(&mut hasher),
                 Some(Outcome::Failed(_)) => has_succeeded = false,
                 _ => {}

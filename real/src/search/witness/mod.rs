@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::inspection::{TableState, Trace};
-use rowlock_model::observed::{Observed, RowChange, Subject};
+use rowlock_model::observed::{Observed, Opening, RowChange, Subject};
 use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
 use rowlock_model::sql_text::fold;
 use rowlock_model::verdict::Violation;
@@ -105,7 +105,7 @@ pub(super) struct Witness {
     /// See [`Observed::failed`].
     failed: Option<String>,
     /// See [`Observed::opening`].
-    pub(super) opening: Option<usize>,
+    pub(super) opening: Option<Opening>,
     /// Whether every process has ended.
     is_finished: bool,
 }
@@ -518,7 +518,7 @@ impl Witness {
             .filter_map(|s| Some((s.end?, s.alone.clone())));
         let observed = Observed {
             dialect: self.dialect,
-            opening: self.opening,
+            opening: self.opening.take(),
             accesses: self.accesses(),
             alone: BTreeMap::from_iter(alone),
             subject: self.subject,

@@ -4,6 +4,7 @@ use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::cause::Cause;
 use rowlock_model::finding::Finding;
+use rowlock_model::observed::Opening;
 use rowlock_model::verdict::{Exploration, Remainder, Violation};
 use rowlock_model::{Guarantee, Property};
 use rowlock_oracle::windows::telling_subjects;
@@ -59,9 +60,9 @@ impl ActiveExploration {
         }
     }
 
-    /// Adds the trace, the stacks and the blame to a counterexample. `opening` is the step that opens its
-    /// window, if that is known.
-    pub(super) fn explain(&mut self, violation: &mut Violation, opening: Option<usize>) {
+    /// Adds the trace, the stacks and the blame to a counterexample. `opening` is that of its window, if
+    /// it is known.
+    pub(super) fn explain(&mut self, violation: &mut Violation, opening: Option<&Opening>) {
         let sought = violation.finding.as_ref().map(|finding| Finding {
             kind: finding.kind,
             subjects: telling_subjects(finding).cloned().collect(),
@@ -80,10 +81,10 @@ impl ActiveExploration {
     }
 
     /// Adds the trace to a counterexample, unless the replay does not repeat it exactly.
-    fn record(&mut self, violation: &mut Violation, opening: Option<usize>) {
+    fn record(&mut self, violation: &mut Violation, opening: Option<&Opening>) {
         let schedule = &violation.schedule;
         let mut recorder = self.global.start_recording();
-        recorder.evidence.opening = opening;
+        recorder.evidence.opening = opening.cloned();
         recorder.evidence.stacks.clone_from(&violation.stacks);
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
         recorder.anomaly = anomalies.find(|anomaly| violation.property == *anomaly);

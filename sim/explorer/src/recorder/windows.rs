@@ -3,10 +3,12 @@
 //! A search reports the smallest run for each finding. That run can combine several races, or have
 //! several stale reads of which only one matters. [`rowlock_oracle::windows`] tells them apart.
 
+use rowlock_model::blame::Blame;
 use rowlock_model::finding::Finding;
+use rowlock_model::observed::{Opening, statements_of};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Violation};
-use rowlock_oracle::windows::{Pause, Symptoms, is_explained_by, may_be_check, windows};
+use rowlock_oracle::windows::{Pause, Symptoms, Window, is_explained_by, may_be_check, windows};
 
 use crate::explorer::ActiveExploration;
 use crate::runtime::response_outcome;
@@ -24,9 +26,17 @@ struct Sample {
     path: Vec<Choice>,
 }
 
+/// The runs in which one process was paused.
+struct Sweep {
+    process: usize,
+    /// The run in which it comes last.
+    serial: Vec<Choice>,
+    samples: Vec<Sample>,
+}
+
 impl ActiveExploration {
-    /// Adds a violation for each further check that goes stale, and removes those without a check that
-    /// they explain. `tolerated` holds the findings that the caller does not want.
+    /// Adds a violation for each further check that goes stale, and removes those that they explain
+    /// better. `tolerated` holds the findings that the caller does not want.
     pub(super) fn separate_races(&mut self, exploration: &mut Exploration, tolerated: &[Finding]) {
         self.switch_plans(&[]);
         self.global.config.tolerated.clear();
@@ -35,34 +45,39 @@ impl ActiveExploration {
         let processes = Vec::from_iter((0..actors.len()).filter(|at| !has_twin(*at)));
         let sweeps = Vec::from_iter(processes.into_iter().filter_map(|at| self.sweep(at)));
         let mut races = Vec::new();
-        for samples in &sweeps {
-            let pauses = samples.iter().map(|sample| Pause {
+        for sweep in &sweeps {
+            let pauses = sweep.samples.iter().map(|sample| Pause {
                 follows_check: sample.follows_check,
                 symptoms: sample.symptoms.as_ref(),
             });
             for window in windows(&Vec::from_iter(pauses)) {
-                let Sample { symptoms, path, .. } = &samples[window.clearest];
+                let Sample { symptoms, path, .. } = &sweep.samples[window.clearest];
                 let is_wanted = |own: &&Symptoms| !tolerated.iter().any(|t| t.covers(&own.finding));
                 let wanted = symptoms.as_ref().filter(is_wanted);
-                races.extend(wanted.map(|symptoms| (symptoms, path, window)));
+                races.extend(wanted.map(|symptoms| (symptoms, path, sweep, window)));
             }
         }
         races.sort_by_key(|(symptoms, ..)| symptoms.rank());
+        // Only the run with a fresh check tells which write to another table has relied on it.
+        let is_settled = |blame: &Blame| blame.act.table == blame.check.table;
         let is_blamed = |finding: &Finding| {
             let mut known = exploration.violations();
-            known.any(|known| known.finding.as_ref() == Some(finding) && !known.blame.is_empty())
+            known.any(|known| {
+                known.finding.as_ref() == Some(finding) && known.blame.iter().any(is_settled)
+            })
         };
         if matches!(races[..], [(only, ..)] if is_blamed(&only.finding)) {
             return;
         }
         let mut found = Vec::new();
         let mut known = Vec::new();
-        for (symptoms, path, window) in races {
+        for (symptoms, path, sweep, window) in races {
             let replayed = self.global.replay(&mut self.checks, path).ok();
             let Some(mut violation) = replayed.and_then(ReplayResult::into_violation) else {
                 continue;
             };
-            self.explain(&mut violation, Some(window.opening));
+            let opening = self.opening(sweep, &window);
+            self.explain(&mut violation, Some(&opening));
             known.push(symptoms);
             if !window.is_later_stage || !violation.blame.is_empty() {
                 found.push(violation);
@@ -73,19 +88,48 @@ impl ActiveExploration {
         }
         let is_replaced = |violation: &Violation| {
             let mut finding = violation.finding.iter();
-            violation.blame.is_empty() && finding.any(|own| is_explained_by(own, &known))
+            let has_other_act = |swept: &Violation| {
+                let mut pairs = swept.blame.iter().zip(&violation.blame);
+                swept.supersedes(violation)
+                    && pairs.any(|(a, b)| {
+                        a.check.signature == b.check.signature && a.act.signature != b.act.signature
+                    })
+            };
+            (violation.blame.is_empty() && finding.any(|own| is_explained_by(own, &known)))
+                || found.iter().any(has_other_act)
         };
         let mut searched = exploration.take_violations();
         searched.retain(|violation| !is_replaced(violation));
         exploration.add_violations(searched.into_iter().chain(found));
     }
 
+    fn opening(&mut self, sweep: &Sweep, window: &Window) -> Opening {
+        let before = window.opening.checked_sub(1);
+        let path = before.map_or(&sweep.serial, |at| &sweep.samples[at].path);
+        let replayed = self.global.replay(&mut self.checks, path).ok();
+        let label = &self.global.config.actors[sweep.process].name;
+        Opening {
+            step: window.opening,
+            enclosing: window.enclosing.clone(),
+            if_fresh: replayed.map(|run| statements_of(&run.schedule.events, label)),
+        }
+    }
+
     /// Runs a process alone, and pauses it after each step. Returns `None` if an order cannot be judged.
-    fn sweep(&mut self, process: usize) -> Option<Vec<Sample>> {
+    fn sweep(&mut self, process: usize) -> Option<Sweep> {
+        let start = self.global.mark();
+        let mut serial = Vec::new();
+        // Only its statements matter, however it ends.
+        let _ = self.run_others_first(process, &mut serial);
+        self.global.undo_to(start);
         let start = self.global.mark();
         let samples = self.sample_pauses(process);
         self.global.undo_to(start);
-        samples
+        Some(Sweep {
+            process,
+            serial,
+            samples: samples?,
+        })
     }
 
     fn sample_pauses(&mut self, process: usize) -> Option<Vec<Sample>> {

@@ -20,7 +20,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use rowlock_model::Dialect;
-use rowlock_model::call_stack::{CallStack, Orm};
+use rowlock_model::call_stack::{CallStack, Mention, Orm, StackFrame};
 use rowlock_scenarios::source::file_frame;
 use serde::Deserialize;
 use tempfile::TempDir;
@@ -47,6 +47,31 @@ struct Call {
     orm: Option<Orm>,
     /// See [`rowlock_model::call_stack::StackFrame::library`].
     library: Option<String>,
+    /// The view of the current request, if the framework is known.
+    view: Option<View>,
+}
+
+/// The view for whose request a statement is sent.
+#[derive(Debug, PartialEq, Deserialize)]
+struct View {
+    /// The absolute path and the first line of its definition.
+    path: String,
+    line: u32,
+    name: String,
+    /// The innermost line outside the application that has called the ORM or the driver.
+    sender: Option<String>,
+    /// Whether the stack has only a frame of a package, for lack of one of the application.
+    is_bypassed: bool,
+}
+
+impl View {
+    fn frame(&self) -> Option<StackFrame> {
+        Some(StackFrame {
+            library: self.sender.clone(),
+            mention: Mention::Definition,
+            ..file_frame(Path::new(&self.path), self.line, Some(self.name.clone()))?
+        })
+    }
 }
 
 impl Call {
@@ -182,9 +207,13 @@ impl StackLogger {
             let libraries = calls.clone().map(|call| call.library.as_ref());
             let library = libraries.reduce(|a, b| a.filter(|_| a == b));
             innermost.library = library.flatten().cloned();
-            let orms = calls.map(|call| call.orm);
+            let orms = calls.clone().map(|call| call.orm);
             innermost.orm = orms.reduce(|a, b| a.filter(|_| a == b)).flatten();
         }
+        let views = calls.map(|call| call.view.as_ref());
+        let view = views.reduce(|a, b| a.filter(|_| a == b)).flatten();
+        let view = view.filter(|view| !self.is_damaged && (stack.is_empty() || view.is_bypassed));
+        stack.extend(view.and_then(View::frame));
         stack
     }
 

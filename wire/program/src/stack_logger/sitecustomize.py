@@ -24,6 +24,9 @@ INTERMEDIARIES = frozenset(
 # Those of them that an application may have too, and that count only if they are installed.
 COMMON_NAMES = ("databases", "mysql", "playhouse", "pony", "tortoise")
 
+# The parts of them that send statements of their own, such as those for users and sessions.
+SENDERS = ("django.contrib.", "django.forms.", "django.views.")
+
 # The files that packages have installed in each directory of `sys.path`.
 INSTALLED = {}
 
@@ -41,6 +44,16 @@ DISPATCHERS = (
     ("flask.app", "wsgi_app"),
     ("starlette.routing", "handle"),
 )
+
+# The functions that know the view of the current request, each with a getter for its variables.
+VIEW_HOLDERS = {
+    ("django.core.handlers.exception", "inner"): lambda own: own["request"].resolver_match.func,
+    ("flask.app", "wsgi_app"): lambda own: own["self"].view_functions[own["ctx"].request.endpoint],
+    ("starlette.routing", "handle"): lambda own: own["self"].endpoint,
+}
+
+# The path, the first line and the name of each function or class that has served as a view.
+DEFINITIONS = {}
 
 RUNTIME = os.path.dirname(os.__file__) + os.sep
 SCRIPTS = os.path.dirname(sys.executable or "")
@@ -104,8 +117,31 @@ def packaged_name(path):
     return None
 
 
+def definition(view):
+    import inspect
+
+    view = getattr(view, "view_class", None) or getattr(view, "cls", None) or inspect.unwrap(view)
+    if view not in DEFINITIONS:
+        line = inspect.getsourcelines(view)[1]
+        path = os.path.abspath(inspect.getsourcefile(view))
+        DEFINITIONS[view] = {"path": path, "line": line, "name": view.__name__}
+    return DEFINITIONS[view]
+
+
+def current_view():
+    """Returns the definition of the view of the current request, if that is known yet."""
+    for frame in callers():
+        holder = VIEW_HOLDERS.get((frame.f_globals.get("__name__"), frame.f_code.co_name))
+        if holder:
+            try:
+                return definition(holder(frame.f_locals))
+            except (AttributeError, LookupError, OSError, TypeError, ValueError):
+                return None
+    return None
+
+
 def current_origin():
-    own, packaged, library = [], [], None
+    own, packaged, library, sender = [], [], None, None
     for frame in callers():
         code = frame.f_code
         if code.co_filename.startswith("<") or frame.f_globals is globals() or not frame.f_lineno:
@@ -120,6 +156,8 @@ def current_origin():
         function = None if code.co_name.startswith("<") else code.co_name
         entry = (path, frame.f_lineno, function, code.co_firstlineno)
         package = module.split(".")[0]
+        if sender is None and (module + ".").startswith(SENDERS) and packaged_name(path):
+            sender = "%s:%d" % (packaged_name(path), frame.f_lineno)
         if package in INTERMEDIARIES and (package not in COMMON_NAMES or packaged_name(path)):
             continue
         if packaged_name(path):
@@ -128,7 +166,13 @@ def current_origin():
             packaged.append(entry)
         elif not path.startswith(RUNTIME) and os.path.dirname(path) != SCRIPTS:
             own.append(entry)
-    return {"stack": own[:FRAMES_MAX] or packaged[:1], "orm": orm(), "library": library}
+    view = current_view()
+    return {
+        "stack": own[:FRAMES_MAX] or packaged[:1],
+        "orm": orm(),
+        "library": library,
+        "view": view and dict(view, sender=sender or library, is_bypassed=not own),
+    }
 
 
 def origin():
@@ -147,8 +191,8 @@ def origin():
             break
         if module == "sqlalchemy.orm.persistence" and name in FLUSHES:
             for state, *_ in frame.f_back.f_locals.get(FLUSHES[name], ()):
-                # The last assignment completes the change.
-                changes.extend(origins_of_change(state, name)[-1:])
+                origins = origins_of_change(state, name)
+                changes.extend([completion(origins)] if origins else [])
         is_automatic |= (module, name) == ("sqlalchemy.orm.session", "_autoflush")
     if not changes or not changes[0]["stack"] or any(each != changes[0] for each in changes):
         return dict(call, stack=[]) if is_automatic else call
@@ -166,6 +210,18 @@ def origins_of_change(state, flush):
     functions = {function_of(known[key]) for key in changed}
     # The line must not depend on which of a function's assignments have stored a new value.
     return [known[key] for key in assigned if function_of(known[key]) in functions]
+
+
+def completion(origins):
+    """Returns the origin of the last assignment to an object, which completes the change.
+
+    If a function has begun the change and left the rest to a helper, that call counts.
+    """
+    last = origins[-1]
+    authors = {function_of(each) for each in origins}
+    stack = last["stack"]
+    depths = [at for at, (path, _, _, first) in enumerate(stack) if (path, first) in authors]
+    return dict(last, stack=stack[max(depths, default=0) :])
 
 
 def function_of(call):

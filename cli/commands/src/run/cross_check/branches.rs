@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::Dialect;
+use rowlock_model::sql_text::shape;
 use rowlock_real::proxy::Exchange;
 use rowlock_scenarios::Case;
-use rowlock_wire::explore::shape;
 use rowlock_wire::replay::{Replayed, Replayer};
 
 use super::twins::Difference;

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::blame::BlamedStatement;
-use rowlock_model::call_stack::StackFrame;
+use rowlock_model::call_stack::{StackFrame, calls};
 use rowlock_model::rewrite::TransactionState;
-use rowlock_model::schedule::{Choice, Event, StatementKind};
+use rowlock_model::schedule::{Choice, Event, StatementKind, final_outcome};
 use rowlock_model::sql_text::Statement;
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Value};
-use rowlock_reports::blame::final_outcome;
 use rowlock_reports::fixes::Sender;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, StepAction};
@@ -138,10 +137,8 @@ impl<'a> History<'a> {
     }
 
     pub(super) fn stack(&self, sent: &Sent<'_>) -> &'a [StackFrame] {
-        self.violation
-            .stacks
-            .get(&sent.event)
-            .map_or(&[], Vec::as_slice)
+        let stack = self.violation.stacks.get(&sent.event);
+        calls(stack.map_or(&[], Vec::as_slice))
     }
 
     /// Returns the line that stands for a statement.

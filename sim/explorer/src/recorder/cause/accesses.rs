@@ -175,15 +175,18 @@ impl<'a> Accesses<'a> {
         self.events[start_of(self.events, step)].statement.as_ref()
     }
 
-    /// Returns the SQL statements that a step sends or continues, of which a batch has several.
-    pub(super) fn parsed(&self, step: usize) -> impl Iterator<Item = sql_text::Statement<'a>> {
-        let dialect = match self.server {
+    pub(super) fn dialect(&self) -> Dialect {
+        match self.server {
             Server::Simulated([db, _]) => db.dialect(),
             Server::Observed(dialect, _) => dialect,
-        };
+        }
+    }
+
+    /// Returns the SQL statements that a step sends or continues, of which a batch has several.
+    pub(super) fn parsed(&self, step: usize) -> impl Iterator<Item = sql_text::Statement<'a>> {
         let sent = self.statement(step);
         let sent = sent.filter(|sent| sent.kind == StatementKind::Sql);
-        sql_text::Statement::batch(sent.map_or("", |sent| &sent.sql), dialect)
+        sql_text::Statement::batch(sent.map_or("", |sent| &sent.sql), self.dialect())
     }
 
     /// Returns whether the statement of a step has the name of a table in it.
@@ -192,6 +195,12 @@ impl<'a> Accesses<'a> {
             let mut names = statement.tokens().iter().filter_map(|token| token.name());
             names.any(|name| is_named(table, &fold(name)))
         })
+    }
+
+    /// Returns whether a step writes rows, or tries to.
+    pub(super) fn is_write(&self, step: usize) -> bool {
+        self.writes.iter().any(|write| write.step == step)
+            || self.parsed(step).any(|sent| !sent.writes().is_empty())
     }
 
     /// Returns whether a step writes to a table, or tries to.

@@ -7,8 +7,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
-use rowlock_model::call_stack::{Mention, StackFrame};
+use rowlock_model::call_stack::{Mention, StackFrame, calls};
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
+use rowlock_model::sql_text::TransactionControl::{Begin, Commit, Rollback};
 use rowlock_model::sql_text::{Statement, fold, is_named};
 
 use super::accesses::{Accesses, Write};
@@ -29,10 +30,11 @@ pub(super) fn derive(cause: &Cause, effects: &Effects<'_>, log: &Accesses<'_>) -
             effects,
             log,
         };
+        let (kind, act) = stale.act();
         Some(Blame {
-            kind: BlameKind::StaleRead,
+            kind,
             check: blamed(log, stale.check(), Some(&change.table)),
-            act: blamed(log, stale.act(), None),
+            act: blamed(log, act, None),
             interference: is_made.then(|| change.clone()),
         })
     });
@@ -67,7 +69,7 @@ fn is_mirror(first: &Blame, other: &Blame, cause: &Cause, log: &Accesses<'_>) ->
         log.events[step].actor == log.events[first.check.event].actor
             && sql(step) == sql(other.check.event)
     };
-    other.kind == BlameKind::StaleRead && !is_skew && (0..log.events.len()).any(is_shared)
+    other.kind != BlameKind::Deadlock && !is_skew && (0..log.events.len()).any(is_shared)
 }
 
 /// Describes the statement of a step. Without a `table`, it is about the first one that it names.
@@ -98,15 +100,11 @@ fn acquisitions(cause: &Cause, log: &Accesses<'_>) -> Vec<Blame> {
         _ => None,
     });
     let sides = waits.clone().filter_map(|(session, step, ..)| {
-        let (.., held) = waits
+        let (_, blocked, _, held) = waits
             .clone()
             .find(|(_, _, blocker, _)| *blocker == session)?;
-        let taken = held.map(|(taken, _)| taken).or_else(|| {
-            // The lock is unknown, as for a duplicate key, so one of its writes took it.
-            let mut writes = log.earlier_writes(step).into_iter();
-            let first = writes.next().filter(|first| *first < step);
-            first.filter(|_| writes.all(|later| later == step))
-        })?;
+        let taken = held.map(|(taken, _)| taken);
+        let taken = taken.or_else(|| locking_write(log, step, blocked))?;
         Some(Blame {
             kind: BlameKind::Deadlock,
             check: blamed(log, taken, None),
@@ -117,19 +115,37 @@ fn acquisitions(cause: &Cause, log: &Accesses<'_>) -> Vec<Blame> {
     sides.collect()
 }
 
+/// Returns the write that has taken an unknown lock, such as that of a duplicate key, in the transaction
+/// that waits in `step`. It is the first to the table of the statement that it has `blocked`, or else the
+/// only one.
+fn locking_write(log: &Accesses<'_>, step: usize, blocked: usize) -> Option<usize> {
+    let is_own = |at: &usize| log.events[*at].actor == log.events[step].actor;
+    let is_boundary = |at: usize| {
+        let mut controls = log.parsed(at).filter_map(|sent| sent.transaction_control());
+        controls.any(|own| matches!(own, Begin | Commit { .. } | Rollback { .. }))
+    };
+    let earlier = (0..start_of(log.events, step)).rev().filter(is_own);
+    let open = earlier.take_while(|at| !is_boundary(*at));
+    let writes = Vec::from_iter(open.filter(|at| log.is_write(*at)));
+    let table = blamed(log, blocked, None).table;
+    let is_contested = |at: &&usize| table.iter().any(|table| log.writes_to(**at, table));
+    let only = writes.first().filter(|_| writes.len() == 1);
+    writes.iter().rfind(is_contested).or(only).copied()
+}
+
 /// A read that has missed a change.
-struct StaleRead<'a> {
-    read: usize,
-    change: &'a Change,
-    cause: &'a Cause,
-    effects: &'a Effects<'a>,
-    log: &'a Accesses<'a>,
+pub(super) struct StaleRead<'a> {
+    pub(super) read: usize,
+    pub(super) change: &'a Change,
+    pub(super) cause: &'a Cause,
+    pub(super) effects: &'a Effects<'a>,
+    pub(super) log: &'a Accesses<'a>,
 }
 
 impl StaleRead<'_> {
     /// Returns whether the reader takes a step. The requests that one server handles at the same time
     /// differ only in their sessions.
-    fn is_own(&self, step: usize) -> bool {
+    pub(super) fn is_own(&self, step: usize) -> bool {
         let [reader, writer, event] =
             [self.read, self.change.step, step].map(|at| &self.log.events[at]);
         if process(reader) == process(writer) {
@@ -139,15 +155,20 @@ impl StaleRead<'_> {
         }
     }
 
+    /// Returns the write that the read has missed, unless the run ends before it.
+    pub(super) fn missed(&self) -> Option<&Write<'_>> {
+        let mut writes = self.log.writes.iter();
+        writes.find(|write| self.log.change(write).as_ref() == Some(self.change))
+    }
+
     /// Returns the first of the lookups that have missed the change and search by the same columns.
     /// Code that has found a row relies on it from then on, whereas a lookup that has found none counts
     /// only if it [leads to the read](Self::leads_to_read).
     fn check(&self) -> usize {
         let log = self.log;
-        let is_missed = |write: &&Write<'_>| log.change(write).as_ref() == Some(self.change);
         // The values of a row are taken from one particular read, and not from that of a middleware.
         let is_lookup = self.change.kind != ChangeKind::Update && log.is_query(self.read);
-        let Some(missed) = log.writes.iter().find(is_missed).filter(|_| is_lookup) else {
+        let Some(missed) = self.missed().filter(|_| is_lookup) else {
             return self.read;
         };
         let columns = self.searched_columns(self.read, missed.table);
@@ -174,11 +195,11 @@ impl StaleRead<'_> {
     fn leads_to_read(&self, lookup: usize) -> bool {
         let stacks = &self.effects.evidence.stacks;
         let stack = |step: usize| stacks.get(&start_of(self.log.events, step));
-        let sender = stack(lookup).and_then(|frames| frames.first());
+        let sender = stack(lookup).and_then(|frames| calls(frames).first());
         sender.zip(stack(self.read)).is_none_or(|(sender, frames)| {
             let is_sender =
                 |frame: &StackFrame| frame.path == sender.path && frame.function == sender.function;
-            frames.iter().any(is_sender) || frames.iter().all(|own| own.mention == Mention::Nothing)
+            frames.iter().any(is_sender) || frames.iter().all(|own| own.mention <= Mention::Nothing)
         })
     }
 
@@ -196,45 +217,5 @@ impl StaleRead<'_> {
         names
             .filter(|name| columns.iter().any(|column| is_named(column, name)))
             .collect()
-    }
-
-    /// Returns the step that has relied on the read. That is the read itself if only an answer has.
-    fn act(&self) -> usize {
-        let log = self.log;
-        let effects = self.effects;
-        let table = &self.change.table;
-        let later = (self.read + 1..log.events.len()).filter(|step| self.is_own(*step));
-        let first = |is_wanted: &dyn Fn(usize) -> bool| later.clone().find(|at| is_wanted(*at));
-        let overwrites = |step: usize| {
-            let mut facts = self.cause.facts.iter();
-            facts.any(|fact| matches!(fact, Fact::Overwrote { change, .. } if change.step == step))
-        };
-        let is_lookup = |step: &usize| log.is_query(*step) && log.names(*step, table);
-        let last_lookup = later.clone().rfind(is_lookup);
-        // A program fails by itself if a second lookup no longer finds its row.
-        let has_failed =
-            effects.evidence.failed.as_deref() == Some(process(&log.events[self.read]));
-        let writes_what_was_read = |step: usize| {
-            let mut read = log.tables.names().filter(|name| log.names(self.read, name));
-            read.any(|name| log.writes_to(step, name))
-        };
-        let sees_other_change = |step: usize| {
-            let mut facts = self.cause.facts.iter();
-            facts.any(|fact| matches!(fact, Fact::Saw { read, .. } if *read == step))
-        };
-        let is_write = |step: usize| log.parsed(step).any(|sent| !sent.writes().is_empty());
-        effects
-            .failure
-            .filter(|step| *step >= self.read && self.is_own(*step))
-            .or_else(|| first(&overwrites))
-            .or_else(|| first(&|step| log.writes_to(step, table)))
-            .or(last_lookup.filter(|_| has_failed))
-            .or_else(|| first(&writes_what_was_read))
-            .or_else(|| first(&|step| effects.steps.contains(&step) && is_write(step)))
-            .or_else(|| first(&|step| effects.steps.contains(&step)))
-            .or_else(|| first(&sees_other_change))
-            .or_else(|| first(&is_write))
-            .or(last_lookup)
-            .unwrap_or(self.read)
     }
 }

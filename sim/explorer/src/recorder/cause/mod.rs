@@ -7,9 +7,10 @@
 //! (`reorder`). If the run still allows several explanations, it gives none. Without a pattern, it
 //! looks for the reason why the statement at which the property failed got its result (`results`, `locks`).
 //! In the live mode, it considers only the job concerned (`jobs`). The checks and acts to blame follow
-//! from the facts (`blame`).
+//! from the facts (`blame`, `act`).
 
 mod accesses;
+mod act;
 mod blame;
 mod faults;
 mod jobs;
@@ -26,6 +27,7 @@ use rowlock_model::call_stack::CallStack;
 use rowlock_model::cause::{Cause, Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::inspection::Trace;
+use rowlock_model::observed::Opening;
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::{ErrorClass, Guarantee, Outcome};
 use rowlock_oracle::Differences;
@@ -62,10 +64,16 @@ pub(crate) struct Evidence {
     pub(crate) is_judged: bool,
     /// The label of a process that has ended with an unhandled error.
     pub(crate) failed: Option<String>,
-    /// The step that opens its [window](rowlock_oracle::windows).
-    pub(crate) opening: Option<usize>,
+    /// The opening of its [window](rowlock_oracle::windows).
+    pub(crate) opening: Option<Opening>,
     /// The call stacks that are known, by step.
     pub(crate) stacks: BTreeMap<usize, CallStack>,
+}
+
+impl Evidence {
+    fn opening_step(&self) -> Option<usize> {
+        self.opening.as_ref().map(|opening| opening.step)
+    }
 }
 
 /// What happened in a simulated run besides its reads, writes and results.
@@ -125,6 +133,12 @@ pub(super) fn derive(
             })
         }),
     };
+    if found.cause.facts.is_empty()
+        && effects.evidence.is_judged
+        && let Some(victim) = victim_that_gave_up(trace, log)
+    {
+        found = waits::deadlock(trace, log, victim);
+    }
     if let Some(side_effects) = side_effects {
         let run = results::Run {
             subject,
@@ -197,7 +211,7 @@ fn find_effects<'a>(
             let label = label.or(log.events.last().map(process));
             // An error before the opening also occurs without the race, so it is handled.
             let failure = label.and_then(|label| fatal_error(trace, log, label));
-            effects.failure = failure.filter(|step| Some(*step) >= effects.evidence.opening);
+            effects.failure = failure.filter(|step| Some(*step) >= effects.evidence.opening_step());
             effects.steps.extend(effects.failure);
         }
         Subject::Cycle(_) | Subject::Waits | Subject::Other => {}
@@ -234,6 +248,14 @@ fn fatal_error(trace: &Trace, log: &Accesses<'_>, label: &str) -> Option<usize> 
         _ => false,
     };
     (!own.clone().any(recovers)).then_some(failed)
+}
+
+/// Returns the step in which a process has lost a deadlock, if it has not tried again. A process that
+/// handles the error has not failed, but its answer and its rows are those of no serial run.
+fn victim_that_gave_up(trace: &Trace, log: &Accesses<'_>) -> Option<usize> {
+    let is_victim = |event: &Event| error_class(event) == Some(ErrorClass::Deadlock);
+    let victim = log.events.iter().rposition(is_victim)?;
+    fatal_error(trace, log, process(&log.events[victim])).filter(|last| *last == victim)
 }
 
 /// States who wrote the rows that the property looked at, unless the facts already do.

@@ -6,6 +6,7 @@ use rowlock_engine::trace::{TraceEvent, is_same_version};
 use rowlock_model::cause::{Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::ENQUEUE;
+use rowlock_model::observed::Opening;
 use rowlock_model::schedule::Event;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
@@ -125,8 +126,8 @@ pub(super) fn explain<'a>(
     if effects.writes.is_empty() && effects.failure.is_none() && has_jobs {
         return double_claim(effects, log).unwrap_or_default();
     }
-    let opened = effects.evidence.opening;
-    let opened = opened.and_then(|step| opened_by(step, effects, log));
+    let opening = effects.evidence.opening.as_ref();
+    let opened = opening.and_then(|opening| in_window(opening, effects, log));
     let mut found = opened.unwrap_or_else(|| weigh(effects, log, has_jobs, reorder));
     // A stale read that is itself the last effect was not acted on.
     if let [Fact::Missed { read, .. }] = found.cause.facts[..]
@@ -152,6 +153,29 @@ pub(super) fn explain<'a>(
         };
     }
     found
+}
+
+/// Explains effects by the opening of their window, or by that of an enclosing one.
+///
+/// A process that has passed a stale check can read further rows of the same table on its way to the
+/// write. If it writes the row of that check and not theirs, they only add to the symptoms of one race.
+fn in_window<'a>(
+    opening: &Opening,
+    effects: &Effects<'a>,
+    log: &'a Accesses<'a>,
+) -> Option<Derivation> {
+    let own = opened_by(opening.step, effects, log)?;
+    let writes_its_row = |found: &Derivation| {
+        let mut facts = found.cause.facts.iter();
+        facts.any(|fact| matches!(fact, Fact::Overwrote { .. }))
+    };
+    if writes_its_row(&own) || own.cause.pattern != Some(Pattern::CheckThenAct) {
+        return Some(own);
+    }
+    let enclosing = opening.enclosing.iter();
+    let mut outer = enclosing.filter_map(|step| opened_by(*step, effects, log));
+    let guarding = outer.find(|outer| outer.tables == own.tables && writes_its_row(outer));
+    Some(guarding.unwrap_or(own))
 }
 
 /// Explains effects by the step that opens their window, if that has missed a write.
@@ -221,7 +245,8 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
 }
 
 /// Explains effects by a step on a real server that opens their window, although its reads are unknown.
-/// That is so for a write that finds no row, and for a query that sees its own transaction's writes.
+/// That is so for a write that finds no row, for a cursor, and for a query that sees its own transaction's
+/// writes.
 fn unobserved(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
     let Some(Outcome::Done(result)) = &log.events[step].outcome else {
         return None;
@@ -235,7 +260,7 @@ fn unobserved(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
         let table = log.tables.name(write.table);
         write.step > step
             && process(&log.events[write.step]) != process(&log.events[step])
-            && (log.is_query(step) || write.old.is_none())
+            && (!log.is_write(step) || write.old.is_none())
             && table.is_some_and(|table| log.names(step, table))
     })?;
     let mut found = Derivation::default();
@@ -271,7 +296,7 @@ fn weigh<'a>(
     });
     let mut candidates = searches.find(|found| !found.is_empty()).unwrap_or_default();
     // The window was not yet open after these reads.
-    if let Some(opening) = effects.evidence.opening {
+    if let Some(opening) = effects.evidence.opening_step() {
         candidates
             .retain(|links| !matches!(links[0], Link::Missed((read, _), _) if read < opening));
     }
@@ -298,7 +323,7 @@ fn weigh<'a>(
         effects.evidence.is_judged
             && !effects
                 .evidence
-                .opening
+                .opening_step()
                 .is_some_and(|step| log.is_query(step))
             && stale.chain(unknown).any(|step| !named.contains(&sql(step)))
     };

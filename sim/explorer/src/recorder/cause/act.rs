@@ -1,0 +1,190 @@
+//! Chooses the act of a stale read.
+//!
+//! The act is a write that the process would not have made, or would have made with other values, had the
+//! read been fresh. The run in which it pauses just before the read shows which ones those are. Among them,
+//! the act is the one that is most like the write which made the read stale, since that is what the read
+//! was there to guard. Among equals, it is the first.
+
+use std::cmp::Reverse;
+
+use rowlock_model::blame::BlameKind;
+use rowlock_model::call_stack::calls;
+use rowlock_model::cause::Fact;
+use rowlock_model::sql_text::shape;
+
+use super::accesses::Write;
+use super::blame::StaleRead;
+use super::{process, start_of};
+
+/// The likeness of a statement to the write that a read has missed. Earlier fields weigh more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Likeness {
+    has_same_row: bool,
+    /// The same code sends both.
+    has_same_origin: bool,
+    has_same_table: bool,
+    /// It writes any table of the read.
+    has_read_table: bool,
+}
+
+impl StaleRead<'_> {
+    /// Returns the step that has relied on the read, and how the two are related. That step is the read
+    /// itself if the process has sent nothing of note after it.
+    pub(super) fn act(&self) -> (BlameKind, usize) {
+        let guarded = self.guarded_write();
+        // A process that goes on to repeat the missed write has handled any earlier error.
+        let is_handled = |failure: usize| {
+            guarded.is_some_and(|step| step > failure && self.likeness(step).has_same_origin)
+        };
+        let failure = self.effects.failure;
+        let failure = failure.filter(|at| *at >= self.read && self.is_own(*at) && !is_handled(*at));
+        if let Some(step) = failure.or(guarded) {
+            return (BlameKind::StaleRead, step);
+        }
+        if self.has_rival_passed_check() {
+            return (BlameKind::Forestalled, self.change.step);
+        }
+        if let Some(step) = self.later_steps().find(|step| self.sees_rival(*step)) {
+            return (BlameKind::Reread, step);
+        }
+        let write = self.later_steps().find(|step| self.log.is_write(*step));
+        (BlameKind::StaleRead, write.unwrap_or(self.read))
+    }
+
+    fn later_steps(&self) -> impl DoubleEndedIterator<Item = usize> {
+        (self.read + 1..self.log.events.len()).filter(|step| self.is_own(*step))
+    }
+
+    /// Returns the step that the rule of this module chooses, unless nothing links any to the read or to
+    /// the violation.
+    fn guarded_write(&self) -> Option<usize> {
+        let log = self.log;
+        let effects = self.effects;
+        let failed_lookup = self.failed_lookup();
+        let surplus = self.surplus_writes();
+        let rank = |step: usize| {
+            let likeness = if Some(step) == failed_lookup {
+                Likeness {
+                    has_same_table: true,
+                    ..Likeness::default()
+                }
+            } else {
+                self.likeness(step)
+            };
+            let is_alike = likeness != Likeness::default();
+            let is_surplus = match &surplus {
+                // If only an answer is wrong, the other writes are those of a session or a cache.
+                Some(surplus) => surplus.contains(&step) && (is_alike || !effects.steps.is_empty()),
+                None => is_alike,
+            };
+            let departs = is_surplus || self.stores_wrong_value(step);
+            let is_effect = effects.steps.contains(&step);
+            (departs || is_alike || is_effect)
+                .then(|| (departs, likeness, log.is_write(step), Reverse(step)))
+        };
+        let (.., Reverse(step)) = self.later_steps().filter_map(rank).max()?;
+        Some(step)
+    }
+
+    /// Returns the writes that the process does not send if the read is fresh, if that is known. Values are
+    /// not compared, since many are generated.
+    fn surplus_writes(&self) -> Option<Vec<usize>> {
+        let log = self.log;
+        let opening = self.effects.evidence.opening.as_ref()?;
+        // The read of another process, or of an enclosing window, is stale in that run too.
+        let is_covered = self.is_own(opening.step) && opening.step <= self.read;
+        let if_fresh = opening.if_fresh.as_ref().filter(|_| is_covered)?;
+        let mut unmatched = Vec::from_iter(if_fresh.iter().map(|sql| shape(sql, log.dialect())));
+        let mut starts = Vec::new();
+        for (step, event) in log.events.iter().enumerate() {
+            let Some(sent) = event.statement.as_ref().filter(|_| self.is_own(step)) else {
+                continue;
+            };
+            let own = shape(&sent.sql, log.dialect());
+            match unmatched.iter().position(|other| *other == own) {
+                Some(at) => drop(unmatched.swap_remove(at)),
+                None => starts.push(step),
+            }
+        }
+        let is_surplus =
+            |step: &usize| starts.contains(&start_of(log.events, *step)) && log.is_write(*step);
+        Some(self.later_steps().filter(is_surplus).collect())
+    }
+
+    /// Returns whether a step undoes a change, or writes a row that the violation is about.
+    fn stores_wrong_value(&self, step: usize) -> bool {
+        let undoes = |fact: &Fact| {
+            matches!(fact, Fact::Overwrote { change, lost, .. }
+                if change.step == step && !lost.is_empty())
+        };
+        self.cause.facts.iter().any(undoes)
+            || self.effects.writes.iter().any(|write| write.step == step)
+    }
+
+    fn likeness(&self, step: usize) -> Likeness {
+        let log = self.log;
+        let has_same_table = log.writes_to(step, &self.change.table);
+        let writes_row = |missed: &Write<'_>| {
+            let mut writes = log.writes.iter();
+            writes.any(|own| own.step == step && own.chain == missed.chain)
+        };
+        let mut read = log.tables.names().filter(|name| log.names(self.read, name));
+        Likeness {
+            has_same_row: self.missed().is_some_and(writes_row),
+            has_same_origin: has_same_table && self.have_same_origin(step, self.change.step),
+            has_same_table,
+            has_read_table: has_same_table || read.any(|name| log.writes_to(step, name)),
+        }
+    }
+
+    /// Returns whether two steps send statements of one shape through the same calls, as far as those are
+    /// known.
+    fn have_same_origin(&self, first: usize, second: usize) -> bool {
+        let log = self.log;
+        let origin = |step: usize| {
+            let stack = self
+                .effects
+                .evidence
+                .stacks
+                .get(&start_of(log.events, step));
+            let frames = calls(stack.map_or(&[], Vec::as_slice)).iter();
+            let lines = Vec::from_iter(frames.map(|frame| (&frame.path, frame.line)));
+            let sent = log.statement(step);
+            (lines, sent.map(|sent| shape(&sent.sql, log.dialect())))
+        };
+        origin(first) == origin(second)
+    }
+
+    /// Returns the last lookup in the changed table if the process has failed without an error of the
+    /// server, as a program does when a second lookup no longer finds its row.
+    fn failed_lookup(&self) -> Option<usize> {
+        let log = self.log;
+        let failed = self.effects.evidence.failed.as_deref();
+        let has_failed = failed == Some(process(&log.events[self.read]));
+        let is_lookup = |step: &usize| log.is_query(*step) && log.names(*step, &self.change.table);
+        self.later_steps().rfind(is_lookup).filter(|_| has_failed)
+    }
+
+    /// Returns whether the other process has made the same check before its write.
+    fn has_rival_passed_check(&self) -> bool {
+        let events = self.log.events;
+        let is_rivals = |step: &usize| events[*step].actor == events[self.change.step].actor;
+        let mut earlier = (0..self.change.step).filter(is_rivals);
+        self.effects.evidence.is_judged
+            && self.read < self.change.step
+            && earlier.any(|step| self.have_same_origin(step, self.read))
+    }
+
+    /// Returns whether a query has seen a write that another process has made since the read.
+    fn sees_rival(&self, step: usize) -> bool {
+        let log = self.log;
+        let is_news = |write: &&Write<'_>| {
+            !self.is_own(write.step) && write.step >= self.read.min(self.change.step)
+        };
+        let sees = |write| {
+            let mut reads = log.reads.iter().filter(|read| read.step == step);
+            reads.any(|read| log.sees(read, write) == Some(true))
+        };
+        log.is_query(step) && log.writes.iter().filter(is_news).any(sees)
+    }
+}
