@@ -147,6 +147,7 @@ impl<'a> Checker<'a> {
             .add_all_pinned(selected, elapsed, report)
             .and_then(|()| {
                 let spent = elapsed + start.elapsed();
+                self.add_advice(selected.case, report);
                 self.add_fixes(backend, selected, surroundings, options, spent, report)
             });
         if let Err(failure) = result {

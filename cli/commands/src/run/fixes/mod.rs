@@ -29,6 +29,7 @@ pub(crate) use self::index::may_violate;
 use self::keys::Keys;
 pub(crate) use self::lookup::searched_columns;
 use self::trial::Trier;
+pub(crate) use self::unchecked::reads_session;
 use super::backend::{Backend, SearchOptions, TrialLimits, Trials};
 use super::check::Checker;
 use super::suite::SelectedCase;
@@ -52,28 +53,29 @@ pub(crate) struct Surroundings<'a> {
 }
 
 impl Checker<'_> {
-    /// Adds the unchecked advice for the violation in `report`. Returns whether fixes are wanted.
-    pub(crate) fn add_advice(&self, case: &Case, report: &mut CaseReport) -> bool {
-        let (Some(result), Some(violation)) = (report.result(), report.violation()) else {
-            return false;
-        };
+    /// Returns the violation in `report`, if the options ask for a fix or for advice on it.
+    fn violation_to_fix<'r>(&self, report: &'r CaseReport) -> Option<&'r Violation> {
         let is_wanted = match self.config.fixes {
             TryFixes::Never => false,
-            TryFixes::Auto => !result.as_expected,
+            TryFixes::Auto => !report.result()?.as_expected,
             TryFixes::Always => true,
         };
-        if is_wanted {
+        report.violation().filter(|_| is_wanted)
+    }
+
+    /// Adds the unchecked advice for the violation in `report`, if that is wanted.
+    pub(crate) fn add_advice(&self, case: &Case, report: &mut CaseReport) {
+        if let Some(violation) = self.violation_to_fix(report) {
             let unchecked = unchecked::advice(&History::new(case, violation));
             report.fixes = unchecked.map(|advice| Fixes {
                 unchecked: Some(advice),
                 ..Fixes::default()
             });
         }
-        is_wanted
     }
 
-    /// Adds the fix for the violation in `report`, if one is wanted. `backend` has found it, and the search
-    /// has `spent` this much of the time in `options`.
+    /// Adds the fix for the violation in `report` to its [advice](Self::add_advice), if one is wanted.
+    /// `backend` has found it, and the search has `spent` this much of the time in `options`.
     pub(crate) fn add_fixes(
         &self,
         backend: &mut dyn Backend,
@@ -84,10 +86,9 @@ impl Checker<'_> {
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
         // Only the author knows what the right outcome of a run for review would be.
-        let is_wanted = self.add_advice(selected.case, report)
-            && report
-                .violation()
-                .is_some_and(|found| !found.is_for_review());
+        let is_wanted = self
+            .violation_to_fix(report)
+            .is_some_and(|found| !found.is_for_review());
         let explore = &self.config.explore;
         // Each change would take all episodes of the live mode.
         let is_live = report.exploration().is_some_and(|e| e.scope.live.is_some());

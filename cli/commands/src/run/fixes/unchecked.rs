@@ -7,7 +7,7 @@ use rowlock_oracle::{Table, compared_columns};
 use rowlock_reports::fixes::{Need, Unchecked};
 
 use super::CACHE_TABLE;
-use super::history::{History, Sent};
+use super::history::History;
 use super::statement::is_row_query;
 
 /// Returns the advice for the first check and act of a violation, if it has any.
@@ -22,6 +22,7 @@ pub(super) fn advice(history: &History<'_>) -> Option<Unchecked> {
     let tests_existence =
         check.statement.has_phrase(&["exists"]) && !is_row_query(&check.statement);
     let is_computed = check.has_rows() && !tests_existence;
+    let is_private = |name: &str| name == CACHE_TABLE || reads_session(name, check.outcome);
     let mut changes = blame.interference.iter();
     let need = if blame.kind == BlameKind::Deadlock {
         Need::LockOrder
@@ -29,7 +30,7 @@ pub(super) fn advice(history: &History<'_>) -> Option<Unchecked> {
         Need::RetryDuplicate
     } else if is_duplicate {
         Need::HandleDuplicate
-    } else if table.as_deref().is_some_and(|name| is_private(name, check)) {
+    } else if table.as_deref().is_some_and(is_private) {
         Need::SharedRow
     } else if !check.has_rows() || changes.any(|change| change.kind == ChangeKind::Insert) {
         Need::KeepAbsent
@@ -44,17 +45,16 @@ pub(super) fn advice(history: &History<'_>) -> Option<Unchecked> {
     })
 }
 
-/// Returns whether the table of a check stands in for a cache, or has the name and the columns of a
-/// framework's sessions.
-fn is_private(name: &str, check: &Sent<'_>) -> bool {
-    let Some(Outcome::Done(result)) = check.outcome else {
+/// Returns whether the result of a query has the table and the columns of a framework's sessions.
+pub(crate) fn reads_session(table: &str, outcome: Option<&Outcome>) -> bool {
+    let Some(Outcome::Done(result)) = outcome else {
         return false;
     };
     let columns = result.columns.iter().map(|column| (*column.name).into());
     let table = Table {
-        name: name.into(),
+        name: table.into(),
         columns: columns.collect(),
         rows: Vec::new(),
     };
-    name == CACHE_TABLE || (!table.columns.is_empty() && compared_columns(&table, &[]).is_empty())
+    !table.columns.is_empty() && compared_columns(&table, &[]).is_empty()
 }
