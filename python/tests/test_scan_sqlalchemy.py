@@ -129,6 +129,29 @@ def test_a_table_that_only_sqlite_accepts_stops_only_its_requests(tmp_path, real
     assert "foreign key from `account` to `tag`" in str(summary["notes"])
 
 
+def test_a_fix_claims_only_what_is_true(tmp_path, real_server):
+    command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
+    command += ["--noconftest", "fixes_suite.py", "--rowlock-scan", "--rowlock-on=postgres"]
+    command += ["--rowlock-fixes=auto", "--rowlock-jobs=1", "--rowlock-format=json"]
+    command += [f"--rowlock-output={tmp_path / 'report.json'}"]
+    variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "ROWLOCK_REAL_SERVER": "always"}
+    subprocess.run(command, cwd=SOURCE, env=os.environ | variables)
+    *objects, summary = map(json.loads, (tmp_path / "report.json").read_text().splitlines())
+    fixes = {}
+    for each in objects:
+        if each["type"] == "finding" and len(each["routes"]) == 1:
+            fixes.setdefault(each["routes"][0], []).append(each["fixes"])
+
+    # A lock at the second query would prevent the second notice, but not the second success.
+    twice = fixes["POST /confirm"][0]
+    assert twice["tried"] > 0 and twice["found"] == []
+    first, second = (each["found"][0]["remaining"] for each in fixes["POST /visit"])
+    assert "address.state" in first and "reader.visits" in second
+    # Only the rows after the last request have two loans of one reader.
+    assert [each["objection"] for each in fixes["POST /borrow"]] == ["duplicates"]
+    assert "GET /page" not in fixes and "flash message" in str(summary["notes"])
+
+
 def test_no_secret_is_reported(tmp_path, real_server):
     command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
     command += ["-psecrets_suite", "secrets_suite.py", "--provider-key", "Zq9-option"]

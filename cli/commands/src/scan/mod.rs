@@ -15,6 +15,7 @@ mod protocol;
 mod queue;
 mod race;
 mod record;
+mod session;
 mod shape;
 mod state;
 mod tables;

@@ -24,7 +24,8 @@ use rowlock_scenarios::scenario::{
 
 use super::capture::{Captured, Handler, PausedFork};
 use super::fitting::Fitting;
-use super::shape::names;
+use super::session::is_session_text;
+use super::shape::{head, names};
 use super::state::State;
 use super::warm::WarmForks;
 use super::{ScanOptions, aging};
@@ -425,7 +426,7 @@ fn script_for_simulator(state: &State) -> String {
         let settings = "foreign_key_checks = 0, sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
         return format!("{schema}\nSET {settings};\n{rows}");
     }
-    let head = |sql: &str| Vec::from_iter(names(sql.split('(').next().unwrap_or(sql), *database));
+    let head = |sql: &str| Vec::from_iter(names(head(sql, *database), *database));
     let is_late = |sql: &&str| {
         let head = head(sql);
         let has = |word: &str| head.iter().take(4).any(|other| other == word);
@@ -558,7 +559,7 @@ impl<'a> Racing<'a> {
         self.report.server = Some(proxy.version());
         let reporter = self.reporter(&checker, &selected, true);
         let on_finding = |found: &Exploration| {
-            for violation in found.violations() {
+            for violation in found.violations().filter(|own| !is_session_text(own)) {
                 reporter.report(violation, found, &[]);
             }
         };
@@ -608,6 +609,14 @@ impl<'a> Racing<'a> {
         self.report.runs = found.counts.runs();
         let input = String::from_iter(self.job.requests.iter().map(|r| r.input.clone() + "\n"));
         for violation in found.violations() {
+            if is_session_text(violation) {
+                let routes = self.job.race.routes.join("` with `");
+                self.notes.push(format!(
+                    "Not a finding: the page of `{routes}` can show an outdated session, as when a \
+                     flash message appears twice."
+                ));
+                continue;
+            }
             let mut sighting = reporter.report(violation, &found, &notes);
             if sighting.report.is_some()
                 && !violation.is_for_review()

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_model::sql_text::{Statement, Token, Verb, Write};
+use rowlock_model::sql_text::{Statement, Token, Verb, Write, skip_quoted_or_comment};
 use rowlock_real::proxy::{Catalog, CatalogTable};
 
 use crate::Dialect;
@@ -65,6 +65,16 @@ fn lowercase_names(tokens: &[Token]) -> impl Iterator<Item = String> {
 pub(super) fn names(sql: &str, dialect: Dialect) -> impl Iterator<Item = String> {
     Statement::batch(sql, dialect)
         .flat_map(|statement| Vec::from_iter(lowercase_names(statement.tokens())))
+}
+
+/// Returns a statement up to its first parenthesis. That names the table of a `CREATE TABLE` or an
+/// `INSERT`, whose rows would take long to read.
+pub(super) fn head(sql: &str, dialect: Dialect) -> &str {
+    let mut at = 0;
+    while let Some(next) = sql[at..].chars().next().filter(|next| *next != '(') {
+        at = skip_quoted_or_comment(sql, at, dialect).unwrap_or(at + next.len_utf8());
+    }
+    &sql[..at]
 }
 
 /// The verbs, tables and columns of a statement. It has no constants and no lengths of lists.
@@ -167,6 +177,12 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_parenthesis_in_a_name_does_not_end_the_head() {
+        let sql = r#"INSERT INTO "prix (€)" (a) VALUES (1)"#;
+        assert_eq!(head(sql, Dialect::Postgres), r#"INSERT INTO "prix (€)" "#);
+    }
 
     fn usage(sql: &str) -> Usage {
         let mut known = Vocabulary::of_tables(&["account", "entry"], &["id", "balance"]);

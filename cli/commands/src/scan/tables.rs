@@ -10,6 +10,7 @@ use rowlock_reports::fixes::{Change, Fixes, Objection, Uniqueness};
 use rowlock_reports::scan::ScanReport;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::shape::head;
 use crate::Dialect;
 use crate::run::fixes::{may_violate, searched_columns};
 
@@ -39,7 +40,7 @@ impl TableLog {
         let mut tables: BTreeMap<_, String> = BTreeMap::new();
         for range in sql_text::statements(script, dialect) {
             let sql = &script[range];
-            let head = Statement::parse(sql.split('(').next().unwrap_or(sql), dialect);
+            let head = Statement::parse(head(sql, dialect), dialect);
             let head = head.filter(|head| head.verb() == Verb::Insert);
             if let Some(table) = head.and_then(|head| head.table()) {
                 tables.entry(table).or_default().extend([sql, ";\n"]);
