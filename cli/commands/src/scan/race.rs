@@ -27,7 +27,8 @@ use rowlock_scenarios::scenario::{
 
 use super::capture::{Captured, Handler, PausedFork};
 use super::fitting::Fitting;
-use super::shape::names;
+use super::session::is_session_text;
+use super::shape::{head, names};
 use super::state::State;
 use super::warm::WarmForks;
 use super::{ScanOptions, aging};
@@ -443,7 +444,7 @@ fn script_for_simulator(state: &State) -> String {
         let settings = "foreign_key_checks = 0, sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
         return format!("{schema}\nSET {settings};\n{rows}");
     }
-    let head = |sql: &str| Vec::from_iter(names(sql.split('(').next().unwrap_or(sql), *database));
+    let head = |sql: &str| Vec::from_iter(names(head(sql, *database), *database));
     let is_late = |sql: &&str| {
         let head = head(sql);
         let has = |word: &str| head.iter().take(4).any(|other| other == word);
@@ -612,7 +613,8 @@ impl<'a> Racing<'a> {
         self.report.server = Some(proxy.version());
         let reporter = self.reporter(&checker, &selected, true);
         let on_finding = |found: &Exploration| {
-            for violation in found.violations().filter(|own| job.counts(own)) {
+            let is_finding = |own: &&Violation| job.counts(own) && !is_session_text(own);
+            for violation in found.violations().filter(is_finding) {
                 reporter.report(violation, found, &[]);
             }
         };
@@ -663,6 +665,14 @@ impl<'a> Racing<'a> {
         self.report.runs = found.counts.runs();
         let input = self.job.input();
         for violation in found.violations().filter(|own| self.job.counts(own)) {
+            if is_session_text(violation) {
+                let routes = self.job.race.routes.join("` with `");
+                self.notes.push(format!(
+                    "Not a finding: the page of `{routes}` can show an outdated session, as when a \
+                     flash message appears twice."
+                ));
+                continue;
+            }
             let mut sighting = reporter.report(violation, &found, &notes);
             if sighting.report.is_some()
                 && !violation.is_for_review()
