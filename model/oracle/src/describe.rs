@@ -8,7 +8,7 @@ use rowlock_model::{Value, redact};
 
 use crate::Differences;
 use crate::form::{Canonicalizer, count};
-use crate::lines::{Atom, Cell, Line, Place, Source};
+use crate::lines::{Atom, Cell, Line, Place, Source, looks_generated};
 
 const DIFFERENCES_SHOWN: usize = 10;
 const VALUE_CHARS_SHOWN: usize = 60;
@@ -68,6 +68,37 @@ fn show_atom(forms: &Canonicalizer<'_>, placed: Option<&(Place, Atom)>) -> Strin
     let mut names = path.split(['.', '#', ':']);
     let field = names.rfind(|name| name.starts_with(char::is_alphabetic));
     format!("`{}`", show("", field.unwrap_or_default(), &value))
+}
+
+/// Returns the texts between the tags of a page, without the words that may be generated or secret.
+fn page_texts(page: &str) -> Vec<String> {
+    let shown = |word| if looks_generated(word) { "…" } else { word };
+    let texts = page.split('<').filter_map(|part| part.split_once('>'));
+    let texts = texts.map(|(_, text)| Vec::from_iter(text.split_whitespace().map(shown)).join(" "));
+    texts.filter(|text| !text.is_empty()).collect()
+}
+
+/// Describes a text that only one of two pages of different lengths has. The first word in which such
+/// pages differ is usually a tag.
+fn page_difference(ours: &Cell, theirs: &Cell) -> Option<String> {
+    let texts = |cell: &Cell| {
+        let page = cell.value.as_str().filter(|text| text.starts_with('<'));
+        page.map(page_texts)
+    };
+    if ours.atoms.len() == theirs.atoms.len() {
+        return None;
+    }
+    let (ours, theirs) = texts(ours).zip(texts(theirs))?;
+    let surplus = |own: &[String], other: &[String]| {
+        let text = own.iter().find(|text| !other.contains(text));
+        text.map(|text| shorten(text))
+    };
+    match (surplus(&ours, &theirs), surplus(&theirs, &ours)) {
+        (Some(ours), Some(theirs)) => Some(format!("has `{ours}` instead of `{theirs}`")),
+        (Some(ours), None) => Some(format!("also has `{ours}`")),
+        (None, Some(theirs)) => Some(format!("lacks `{theirs}`")),
+        (None, None) => None,
+    }
 }
 
 fn times(count: usize) -> String {
@@ -271,6 +302,10 @@ impl<'a> Difference<'a> {
             let ours = &line.cells[0].value;
             let theirs = &other.cells[0].value;
             format!("{actor} is {ours} instead of {theirs}")
+        } else if let Some((ours, theirs)) = find_cell(line, subject).zip(find_cell(other, subject))
+            && let Some(difference) = page_difference(ours, theirs)
+        {
+            format!("{actor} {difference} in its body")
         } else {
             let atoms = |line| find_cell(line, subject).map_or(&[][..], |cell| &cell.atoms);
             let ours = atoms(line);
@@ -338,5 +373,16 @@ impl<'a> Difference<'a> {
         let keys = "an answer has the key of the wrong row, or two have the same one";
         let found = self.data_sentence().or_else(|| self.join(true));
         found.unwrap_or_else(|| keys.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_quoted_without_its_tags_and_tokens() {
+        let page = "<div id=\"a\">\n <p>Already\n invited.</p><b>Key x7Kq9</b></div>";
+        assert_eq!(page_texts(page), ["Already invited.", "Key …"]);
     }
 }
