@@ -43,7 +43,11 @@ impl Drawn {
             let least = counts.iter().copied().min().unwrap_or(0);
             let runs = counts.iter().filter(|count| **count > least).count();
             if runs > 0 {
-                is_closed &= matches!(atom, Atom::Word(_) | Atom::Null) && runs >= CHOICE_RUNS_MIN;
+                let is_plain = match atom {
+                    Atom::Word(word) => !looks_generated(word),
+                    other => *other == Atom::Null,
+                };
+                is_closed &= is_plain && runs >= CHOICE_RUNS_MIN;
                 varying.insert(atom.clone());
             } else if least > 0 {
                 constant.insert(atom.clone());

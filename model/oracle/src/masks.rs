@@ -1,17 +1,32 @@
-//! The parts of answers that are not compared, because they differ between runs of the same serial order
-//! in more than generated values.
+//! The parts of an outcome that are not compared, because they differ between runs of the same serial
+//! order in more than generated values.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::finding::Subject;
 
 use crate::form::{Canonicalizer, count};
-use crate::lines::{Cell, Line, Source};
+use crate::lines::{Cell, Line, Place, Source};
 
-/// Each mask has the [table](Line::table) of a line, and one of its parts.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Masks(BTreeSet<(Arc<str>, Subject)>);
+pub(crate) struct Masks {
+    /// Each has the [table](Line::table) of an answer or an output, and one of its parts.
+    answers: BTreeSet<(Arc<str>, Subject)>,
+    /// The texts and lists in rows and effects whose length varies, so that a position in them means
+    /// nothing. Each has the subject of its cell.
+    texts: BTreeMap<Place, Subject>,
+}
+
+/// Returns the place of the whole text that has a word at `place`.
+fn whole_text(place: &Place) -> Place {
+    let path = place.path.split('#').next().unwrap_or_default();
+    Place {
+        table: Arc::clone(&place.table),
+        column: Arc::clone(&place.column),
+        path: path.to_owned(),
+    }
+}
 
 /// Returns the cells of an answer or an output, except for a status.
 fn contents(line: &Line) -> &[Cell] {
@@ -41,18 +56,44 @@ impl Masks {
             each.map(move |cell| ((key(cell), &cell.subject), sign))
         });
         for ((table, _), subject) in count(cells).into_keys() {
-            self.0.insert((Arc::clone(table), subject.clone()));
+            self.answers.insert((Arc::clone(table), subject.clone()));
+        }
+    }
+
+    /// Masks the texts in rows and effects that have different numbers of words in two runs of the same
+    /// order with the same keys.
+    pub(crate) fn learn_lengths(&mut self, base: &[Line], repeated: &[Line]) {
+        let ours = base.iter().map(|line| (line, line.sign));
+        let signed = ours.chain(repeated.iter().map(|line| (line, -line.sign)));
+        let data = signed.filter(|(line, _)| line.actor().is_none());
+        let cells = data.flat_map(|(line, sign)| line.cells.iter().map(move |cell| (cell, sign)));
+        // The actors have taken other branches, which says nothing about the texts of each branch.
+        if !count(cells.clone().map(|(cell, sign)| (&cell.subject, sign))).is_empty() {
+            return;
+        }
+        let places = cells.flat_map(|(cell, sign)| {
+            let each = cell.atoms.iter();
+            each.map(move |(place, _)| ((place, &cell.subject), sign))
+        });
+        for (place, subject) in count(places).into_keys() {
+            self.texts.insert(whole_text(place), subject.clone());
         }
     }
 
     /// Removes the masked parts from the lines of a run.
     pub(crate) fn apply(&self, lines: &mut Vec<Line>) {
-        if self.0.is_empty() {
+        if !self.texts.is_empty() {
+            for cell in lines.iter_mut().flat_map(|line| &mut line.cells) {
+                let is_masked = |place: &Place| self.texts.contains_key(&whole_text(place));
+                cell.atoms.retain(|(place, _)| !is_masked(place));
+            }
+        }
+        if self.answers.is_empty() {
             return;
         }
         lines.retain_mut(|line| {
             let is_masked = |cell: &Cell| {
-                self.0
+                self.answers
                     .contains(&(Arc::clone(&line.table), cell.subject.clone()))
             };
             line.cells.retain(|cell| !is_masked(cell));
@@ -61,6 +102,7 @@ impl Masks {
     }
 
     pub(crate) fn subjects(&self) -> BTreeSet<Subject> {
-        self.0.iter().map(|(_, subject)| subject.clone()).collect()
+        let of_answers = self.answers.iter().map(|(_, subject)| subject);
+        of_answers.chain(self.texts.values()).cloned().collect()
     }
 }

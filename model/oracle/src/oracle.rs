@@ -10,14 +10,14 @@ use rowlock_model::sql_text::Statement;
 use crate::draws::Drawn;
 use crate::form::{Anchors, Canonicalizer, Form, count};
 use crate::ignore::Ignored;
-use crate::lines::{Atom, Line, Splitter};
+use crate::lines::{Atom, Cell, Line, Splitter};
 use crate::masks::Masks;
 use crate::outcome::{Outcome, Sample};
 use crate::overwrites::{self, Column};
 use crate::shift::Shifts;
 use crate::varying::VARIES;
 use crate::volatility::Volatility;
-use crate::{Run, SerialRun, describe, fences};
+use crate::{Run, SerialRun, describe, fences, judge};
 
 /// The distance up to which two times are equal even if the runs took no time, in microseconds. The
 /// clock of a program may be ahead of the server's.
@@ -30,8 +30,8 @@ const ROUNDED_TIME_TOLERANCE_MICROS: f64 = 2e6;
 /// that is a little ahead. Simulated runs of programs lie within it unless they sleep.
 const QUIET_FRACTION_MICROS: i64 = 50_000;
 
-/// How often a serial order is repeated to tell whether a truth value is random. A fair one is the
-/// same in all of them once in 65,536 cases.
+/// How often a serial order is repeated to tell whether a truth value, or the length of a token, is
+/// random. A fair choice between two is the same in all of them once in 65,536 cases.
 const FLAG_REPETITIONS: usize = 16;
 
 /// The same for another value, which has more alternatives.
@@ -232,32 +232,80 @@ impl Oracle {
     /// complete serial run with other such values, but with the same keys, seeds and clock.
     #[must_use]
     pub fn with_draws(self, redrawn: &[Run]) -> Oracle {
-        self.learn_draws(redrawn, Some)
+        let others = Vec::from_iter(redrawn.iter().map(|run| self.changes(run)));
+        self.learn_draws(None, &others, Some)
     }
 
-    /// Learns where small random choices are stored, which can be equal by chance in a few runs. The
-    /// runs in `repetitions` repeat the first complete serial run with the same keys.
+    /// Learns which values vary by chance, although they can be equal in a few runs: small random
+    /// choices, texts with a random number of words, and tokens that seldom change. The runs in
+    /// `repetitions` repeat the complete serial run of `order` with the same keys.
     #[must_use]
-    pub fn with_repetitions(self, repetitions: &[Run]) -> Oracle {
-        self.learn_draws(repetitions, Drawn::into_small_choice)
+    pub fn with_repetitions(
+        mut self,
+        order: &[Arc<str>],
+        repetitions: &[Run],
+        dialect: Dialect,
+    ) -> Oracle {
+        let mut others = Vec::from_iter(repetitions.iter().map(|run| self.changes(run)));
+        if self.base(None).is_some_and(|first| first.order == order) {
+            others.extend(self.repetitions.iter().skip(1).cloned());
+        }
+        let Some(base) = self.base(Some(order)) else {
+            return self;
+        };
+        let mut masks = self.masks.clone();
+        for lines in &others {
+            masks.learn_lengths(&base.lines, lines);
+        }
+        self.set_masks(masks);
+        others.iter_mut().for_each(|lines| self.masks.apply(lines));
+        let learned = self.learn_draws(Some(order), &others, Drawn::into_small_choice);
+        let is_rejected = |run: &Run| judge(&learned, run, &[], dialect).is_some();
+        if learned.instability.is_some() || repetitions.iter().any(is_rejected) {
+            learned.learn_draws(Some(order), &others, Some)
+        } else {
+            learned
+        }
+    }
+
+    /// Returns the order of the complete serial run whose outcome is most like that of `run`. Among
+    /// equally close ones, it is the first.
+    pub fn closest_order(&self, run: &Run) -> Option<&[Arc<str>]> {
+        let (outcome, forms) = self.outcome(run);
+        let distance = |serial: &&Sample| {
+            let ours = outcome.lines.iter().map(|line| (line, line.sign));
+            let signed = ours.chain(serial.lines.iter().map(|line| (line, -line.sign)));
+            let cells = signed.flat_map(|(line, sign)| line.cells.iter().map(move |c| (c, sign)));
+            count(cells.map(|(cell, sign)| (forms.erased_cell(cell), sign))).len()
+        };
+        let closest = self.complete().min_by_key(distance);
+        closest.map(|sample| &sample.order[..])
     }
 
     /// Returns the number of [repetitions](Self::with_repetitions) after which it is unlikely that a
-    /// race in this run is only a random choice.
+    /// race in this run is only a random choice. It is 0 if no serial run has as many rows and effects.
     pub fn repetitions_needed(&self, run: &Run) -> usize {
         let (outcome, forms) = self.outcome(run);
+        // A token of another length, say, changes the words around it once the text is encoded.
+        let has_token = |cell: &Cell| {
+            let is_generated = |placed| forms.is_erased(placed) || forms.is_renamed(placed);
+            cell.atoms.len() > 1 && cell.atoms.iter().any(is_generated)
+        };
         let needed = |serial: &Sample| {
             let ours = outcome.data().map(|line| (line, line.sign));
             let signed = ours.chain(serial.data().map(|line| (line, -line.sign)));
-            let atoms = signed.flat_map(|(line, sign)| line.atoms().map(move |a| (a, sign)));
-            if !count(atoms.clone().map(|((place, _), sign)| (place, sign))).is_empty() {
+            let cells = signed.flat_map(|(line, sign)| line.cells.iter().map(move |c| (c, sign)));
+            if !count(cells.clone().map(|(cell, sign)| (&cell.subject, sign))).is_empty() {
                 return 0;
             }
-            let differing = |wants_flags: bool| {
-                let own = atoms
-                    .clone()
-                    .filter(|((_, a), _)| a.is_flag() == wants_flags);
-                !count(own.map(|(placed, sign)| (forms.erased_atom(placed), sign))).is_empty()
+            let atoms = cells.flat_map(|(cell, sign)| {
+                let is_near_token = has_token(cell);
+                let each = cell.atoms.iter();
+                each.map(move |placed| (placed, is_near_token || placed.1.is_flag(), sign))
+            });
+            let differing = |wants_few_values: bool| {
+                let own = atoms.clone().filter(|(_, few, _)| *few == wants_few_values);
+                !count(own.map(|(placed, _, sign)| (forms.erased_atom(placed), sign))).is_empty()
             };
             if differing(true) && !differing(false) {
                 FLAG_REPETITIONS
@@ -268,6 +316,12 @@ impl Oracle {
         let of_answers = self.data_forms.contains(&forms.form(outcome.data()));
         let least = if of_answers { VALUE_REPETITIONS } else { 0 };
         self.complete().map(needed).fold(least, usize::max)
+    }
+
+    /// Returns the complete serial run of `order`, or the first one.
+    fn base(&self, order: Option<&[Arc<str>]>) -> Option<&Sample> {
+        let mut complete = self.complete();
+        complete.find(|sample| order.is_none_or(|order| sample.order == order))
     }
 
     /// Describes how the data of a repetition differs from the run that it repeats, if it does.
@@ -283,8 +337,7 @@ impl Oracle {
     /// Masks the parts of answers in which `repetitions` differ from the complete run of `order`, or
     /// from the first one, although their generated values are erased.
     fn mask_variations(&mut self, order: Option<&[Arc<str>]>, repetitions: &[Vec<Line>]) {
-        let is_base = |sample: &&Sample| order.is_none_or(|order| sample.order == order);
-        let Some(base) = self.complete().find(is_base) else {
+        let Some(base) = self.base(order) else {
             return;
         };
         let forms = self.canonicalizer(self.period);
@@ -292,8 +345,13 @@ impl Oracle {
         for lines in repetitions {
             masks.learn(&forms, &base.lines, lines);
         }
-        for sample in &mut self.samples {
-            masks.apply(&mut sample.outcome.lines);
+        self.set_masks(masks);
+    }
+
+    fn set_masks(&mut self, masks: Masks) {
+        let of_samples = self.samples.iter_mut().map(|s| &mut s.outcome.lines);
+        for lines in of_samples.chain(&mut self.repetitions) {
+            masks.apply(lines);
         }
         self.masks = masks;
     }
@@ -307,16 +365,21 @@ impl Oracle {
         }
     }
 
-    fn learn_draws(mut self, redrawn: &[Run], keep: fn(Drawn) -> Option<Drawn>) -> Oracle {
-        let base = self.samples.iter().find(|sample| sample.is_complete);
-        let Some(base) = base.filter(|_| !redrawn.is_empty()) else {
+    /// `others` are the changes of runs that repeat the [base](Self::base) of `order`.
+    fn learn_draws(
+        mut self,
+        order: Option<&[Arc<str>]>,
+        others: &[Vec<Line>],
+        keep: fn(Drawn) -> Option<Drawn>,
+    ) -> Oracle {
+        let Some(base) = self.base(order).filter(|_| !others.is_empty()) else {
             return self;
         };
-        let others = Vec::from_iter(redrawn.iter().map(|run| self.changes(run)));
-        let mut runs = vec![&base.lines[..]];
+        let base = base.lines.clone();
+        let mut runs = vec![&base[..]];
         runs.extend(others.iter().map(Vec::as_slice));
         self.volatility.compare_draws(&runs, keep);
-        self.mask_variations(None, &others);
+        self.mask_variations(order, others);
         if self.instability.is_some() {
             self.instability = self.find_instability();
         }

@@ -1,7 +1,7 @@
 //! Collects the outcome of a run, and the outcomes of the serial runs that it is compared with.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -406,9 +406,10 @@ pub(super) struct Baseline {
     initial: Arc<[Table]>,
     runs: Vec<Run>,
     errors: Errors,
-    /// The first order that ends, and the outcomes of its repetitions since the oracle was made.
+    /// The first order that ends.
     first_order: Vec<Turn>,
-    repetitions: Vec<Run>,
+    /// The outcomes of the orders that have been repeated since the oracle was made.
+    repetitions: BTreeMap<Vec<Turn>, Vec<Run>>,
     /// The other orders that end, until each has had a perturbed run.
     other_orders: Vec<Vec<Turn>>,
     /// The last outcome that the oracle has rejected, unless it has been reconsidered.
@@ -550,7 +551,7 @@ impl SerialRuns<'_> {
         let mut has_learned = self.perturb_other_orders(baseline);
         let rejects = |oracle: &Oracle| judge(oracle, &suspect.run, &[], dialect).is_some();
         if baseline.oracle.as_ref().is_some_and(rejects) {
-            has_learned |= self.repeat_first_order(baseline, &suspect.run);
+            has_learned |= self.repeat_closest_order(baseline, &suspect.run);
         }
         let upheld = &mut baseline.upheld;
         upheld.retain(|earlier| earlier.finding != suspect.finding);
@@ -577,31 +578,39 @@ impl SerialRuns<'_> {
         !runs.is_empty()
     }
 
-    /// Learns the random choices that could explain `suspect`. Returns false if there is nothing new.
-    fn repeat_first_order(&mut self, baseline: &mut Baseline, suspect: &Run) -> bool {
+    /// Learns the random choices that could explain `suspect`, from the order that is closest to it.
+    /// Returns false if there is nothing new.
+    fn repeat_closest_order(&mut self, baseline: &mut Baseline, suspect: &Run) -> bool {
         let Some(oracle) = &baseline.oracle else {
             return false;
         };
-        let known = baseline.repetitions.len();
+        // Only the first order can show that the oracle is stable after all.
+        let closest = oracle.closest_order(suspect);
+        let closest = closest.filter(|_| oracle.instability().is_none());
+        let is_closest = |order: &Vec<Turn>| closest == Some(&names(self.case, order)[..]);
+        let order = distinct_orders(self.case).into_iter().find(is_closest);
+        let order = order.unwrap_or_else(|| baseline.first_order.clone());
+        let repetitions = baseline.repetitions.entry(order.clone()).or_default();
+        let known = repetitions.len();
         let mut needed = oracle.repetitions_needed(suspect);
         // A signed time, as in a link that resets a password, is the same in all runs of one second.
-        let ends = baseline.runs.first().zip(baseline.repetitions.last());
+        let ends = baseline.runs.last().zip(repetitions.last());
         if needed > 0
-            && ends.is_some_and(|(first, last)| last.start_micros < first.end_micros + 1_000_000)
+            && ends.is_some_and(|(base, last)| last.start_micros < base.end_micros + 1_000_000)
         {
             needed = needed.max(known + 1);
         }
-        let runs = (known..needed).map_while(|_| self.repeat(&baseline.first_order).ok());
-        baseline.repetitions.extend(runs);
-        if baseline.repetitions.len() == known {
+        repetitions.extend((known..needed).map_while(|_| self.repeat(&order).ok()));
+        if repetitions.len() == known {
             return false;
         }
-        let mut learned = oracle.clone().with_repetitions(&baseline.repetitions);
-        let is_rejected = |run: &Run| judge(&learned, run, &[], self.case.database).is_some();
-        if baseline.repetitions.iter().any(is_rejected) {
-            learned = learned.with_draws(&baseline.repetitions);
-        }
-        baseline.oracle = Some(learned);
+        let order = names(self.case, &order);
+        let dialect = self.case.database;
+        baseline.oracle = Some(
+            oracle
+                .clone()
+                .with_repetitions(&order, repetitions, dialect),
+        );
         true
     }
 

@@ -421,6 +421,65 @@ fn draws_that_pick_rows_do_not_erase_their_values() {
     assert_ne!(judgment, None);
 }
 
+/// Returns the oracle of one serial run, before and after it has learned from `repetitions` of that.
+fn repeated_oracles(pair: &Pair, perturbed: &str, repetitions: &[&str]) -> [Oracle; 2] {
+    let oracle = Oracle::new(&pair.serial, &[pair.run(perturbed, BOTH)], &[]).unwrap();
+    let runs = Vec::from_iter(repetitions.iter().map(|text| pair.run(text, BOTH)));
+    let order = oracle.closest_order(&runs[0]).unwrap().to_vec();
+    let learned = oracle.clone();
+    [
+        oracle,
+        learned.with_repetitions(&order, &runs, Dialect::Postgres),
+    ]
+}
+
+#[test]
+fn a_text_of_random_length_is_masked_but_its_neighbors_are_not() {
+    let short = "t(n,text): 2,lorem ipsum";
+    let long = "t(n,text): 2,dolor sit amet";
+    let longer = "t(n,text): 2,a b c d";
+    let pair = Pair::new("t(n,text):").serial(short, BOTH);
+    for perturbed in [short, long] {
+        let [first, learned] = repeated_oracles(&pair, perturbed, &[short, long]);
+        assert_ne!(first.repetitions_needed(&pair.run(longer, BOTH)), 0);
+        assert_eq!(learned.instability(), None);
+        assert_eq!(detail(&learned, &pair.run(longer, BOTH)), None);
+        assert_eq!(
+            detail(&learned, &pair.run("t(n,text): 1,a b c d", BOTH)),
+            race("t.n is 1 instead of 2")
+        );
+        assert_eq!(
+            learned.blind_spots(),
+            ["not compared, because it varies even without concurrency: `t.text`"]
+        );
+    }
+}
+
+#[test]
+fn an_encoded_length_beside_a_token_may_have_a_value_that_no_repetition_had() {
+    let state = |length: &str, token: usize| format!("t(data): gASV{length}wEA id{token}x9");
+    let pair = Pair::new("t(data):").serial(&state("J", 100), BOTH);
+    let repetitions = Vec::from_iter((0..16).map(|at| state(["J", "K"][at % 2], at)));
+    let repetitions = Vec::from_iter(repetitions.iter().map(String::as_str));
+    let [first, learned] = repeated_oracles(&pair, &state("J", 101), &repetitions);
+    let suspect = pair.run(&state("I", 102), BOTH);
+    assert_eq!(first.repetitions_needed(&suspect), 16);
+    assert_eq!(detail(&learned, &suspect), None);
+}
+
+#[test]
+fn a_random_choice_is_learned_from_the_closest_order() {
+    let mut pair = Pair::new("t(n,color):")
+        .serial("t(n,color): 1,none", BOTH)
+        .serial("t(n,color): 2,red", BOTH);
+    pair.serial[2].order = vec!["other".into(), "app".into()];
+    let blue = "t(n,color): 2,blue";
+    let [first, learned] = repeated_oracles(&pair, "t(n,color): 1,none", &[blue]);
+    assert_ne!(detail(&first, &pair.run(blue, BOTH)), None);
+    assert_eq!(detail(&learned, &pair.run(blue, BOTH)), None);
+    assert_ne!(detail(&learned, &pair.run("t(n,color): 3,red", BOTH)), None);
+}
+
 #[test]
 fn serial_outcomes_do_not_depend_on_when_they_were_recorded() {
     let outcomes = |delay: i64| {
