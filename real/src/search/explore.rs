@@ -617,7 +617,7 @@ impl<'a> Explorer<'a> {
         if let Some(gap) = &progress.gap {
             return Some(self.incomplete(IncompleteReason::Program(gap.clone())));
         }
-        if let Some(reason) = rejected_request(self.case, &progress.accepted) {
+        if let Some(reason) = rejected_request(self.case, &progress.accepted, self.known_turns()) {
             return Some(self.incomplete(IncompleteReason::Program(reason)));
         }
         vacuity(self.facts()).map(Verdict::Vacuous)
