@@ -219,3 +219,14 @@ def test_races_of_calls_with_sqlalchemy(scan, postgres):  # noqa: F811
     assert "4 passed" in result.stdout
     assert routes == {"call stock.restock", "call stock.take_async"}
     assert summary["skipped"] == 1
+
+
+def test_a_mock_is_named_after_what_it_replaces_or_its_variable():
+    mocks.install()
+    handler = mock.Mock()
+    assert mocks._name(handler.delay, sys._getframe()) == "handler.delay"
+    with mock.patch("os.getlogin") as function, mock.patch("os.environ.copy") as method:
+        assert mocks._name(function, None) == "getlogin"
+        assert mocks._name(method, None) == "environ.copy"
+    with mock.patch.object(asyncio.Queue, "put", handler):
+        assert mocks._name(handler, None) == "Queue.put"

@@ -14,10 +14,11 @@ import datetime
 import functools
 import itertools
 import sys
+from collections.abc import Iterator
 from types import FrameType, ModuleType
 from typing import Any
 
-from rowlock._scan import paused
+from rowlock._scan import paused, sources
 from rowlock._scan.recorder import Test, preloaders, session
 
 _MODULES = ("unittest.mock", "mock.mock")
@@ -31,6 +32,9 @@ _BOOKKEEPERS = ("_increment_mock_call", "_execute_mock_call")
 _LOGGING = frozenset(
     "critical debug error exception fatal getLogger get_logger info log print warn warning".split()
 )
+
+# The attribute in which a mock keeps the name of what it replaces.
+_TARGET = "_rowlock_target"
 
 _installed: set[str] = set()
 # In a fork, how many more calls of each mock are effects, by its key.
@@ -48,6 +52,7 @@ def install() -> None:
             with contextlib.suppress(AttributeError):
                 _watch_calls(sys.modules[name])
                 _watch_records(sys.modules[name])
+                _watch_patches(sys.modules[name])
 
 
 def effects(test: Test) -> dict[str, float]:
@@ -98,6 +103,33 @@ def _watch_records(module: ModuleType) -> None:
         owner = module.AsyncMockMixin if name.startswith("await") else module.NonCallableMock
         # Only `method_calls` is no property.
         setattr(owner, name, watched(name, vars(owner).get(name)))
+
+
+def _watch_patches(module: ModuleType) -> None:
+    original = module._patch.__enter__
+
+    @functools.wraps(original)
+    def enter(patch: Any) -> Any:
+        mock = original(patch)
+        with contextlib.suppress(Exception):
+            is_mock = issubclass(type(mock), module.NonCallableMock)
+            if is_mock and mock._mock_name in (None, patch.attribute):
+                vars(mock).setdefault(_TARGET, _target(patch))
+        return mock
+
+    module._patch.__enter__ = enter
+
+
+def _target(patch: Any) -> str:
+    """Names what an active patch replaces, with the class or the object that it belongs to."""
+    name: str = patch.attribute
+    if issubclass(type(patch.target), ModuleType):
+        return name
+    if issubclass(type(patch.target), type):
+        return f"{patch.target.__name__}.{name}"
+    # An object has a name only if `patch` was given a path, which its getter then holds.
+    [path] = getattr(patch.getter, "args", [type(patch.target).__name__])
+    return f"{path.rpartition('.')[2]}.{name}"
 
 
 def _lineage(mock: Any) -> list[Any]:
@@ -162,12 +194,21 @@ def _repeat_last_answer(mock: Any) -> None:
 
 
 def _name(mock: Any, caller: FrameType | None) -> str:
-    """Returns the name that `patch` has given it, or else the one by which its caller knows it."""
+    """Returns the name of what it replaces, its own, or else that of a variable that holds it."""
     name: str = mock._extract_mock_name()
     root = _lineage(mock)[-1]
+    own = root._extract_mock_name()
+    known = vars(root).get(_TARGET) or root._mock_name or next(_variables(root, caller), own)
+    return f"{known}{name.removeprefix(own)}"
+
+
+def _variables(mock: Any, caller: FrameType | None) -> Iterator[str]:
+    """Yields the names by which its caller, and then the test, know a mock."""
     while caller and caller.f_globals.get("__name__") in _MODULES:
         caller = caller.f_back
-    if caller and not root._mock_name:
-        known = (variable for variable, value in caller.f_globals.items() if value is root)
-        return next(known, "mock") + name.removeprefix("mock")
-    return name
+    scopes = [caller.f_globals] if caller else []
+    while caller:
+        if sources.of_file(caller.f_code.co_filename) is sources.Source.TEST:
+            scopes.append(dict(caller.f_locals))
+        caller = caller.f_back
+    return (variable for scope in scopes for variable, value in scope.items() if value is mock)
