@@ -311,9 +311,8 @@ fn a_finding_says_how_its_race_came_about() {
     let findings = Findings::new(&scan, &policy(Vec::new()));
     expect![[r#"
         1. Done twice, in POST /keys after 19 such requests
-          At a limit: after 19 such requests, two more both succeed. The test stops short of that, so the
-            scan added the changes of 19 such requests to its rows. Sent twice at once, both requests got
-            200.
+          At a limit: after 19 such requests, two more both succeed. To get there, the scan added the
+            changes of 19 such requests to the rows of the test. Sent twice at once, both requests got 200.
           Key differs.
           test: test_bank.py::test_it
           repeat it: pytest --rowlock-scan --rowlock-only 'POST /keys'
@@ -363,7 +362,7 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
         Raced: 1 of 1 distinct request that writes, 0 of 2 direct calls, and 0 pairs
         Recorded: 20 requests from 4 tests; 9 writing
         Cost: 48 runs and 5 starts of the server
-        Skipped direct calls: 2 of 2 races; -v lists the routes
+        Skipped: 2 of 2 races with a direct call; -v lists the routes
           2: an argument is a model object
             remedy: none is known; to leave the route out, use --ignore-route
 

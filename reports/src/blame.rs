@@ -249,8 +249,13 @@ fn join(answers: &[String]) -> String {
 }
 
 /// Returns a sentence with the answers of the serial run, after a space. It is empty unless the same
-/// requests got other answers in it.
-fn serial_answers(answers: &[String], serial: &[String]) -> String {
+/// requests got other answers in it. If `may_depend_on_order`, it says that it describes only one order.
+fn serial_answers(answers: &[String], serial: &[String], may_depend_on_order: bool) -> String {
+    let order = if may_depend_on_order {
+        " in the most similar order"
+    } else {
+        ""
+    };
     let sorted = |answers: &[String]| {
         let mut sorted = answers.to_vec();
         sorted.sort_unstable();
@@ -258,8 +263,10 @@ fn serial_answers(answers: &[String], serial: &[String]) -> String {
     };
     match serial {
         _ if serial.len() != answers.len() || sorted(serial) == sorted(answers) => String::new(),
-        [first, second] if first == second => format!(" Sent one at a time, both get {first}."),
-        _ => format!(" Sent one at a time, they get {}.", join(serial)),
+        [first, second] if first == second => {
+            format!(" Sent one at a time{order}, both get {first}.")
+        }
+        _ => format!(" Sent one at a time{order}, they get {}.", join(serial)),
     }
 }
 
@@ -280,7 +287,7 @@ pub(crate) fn answers(routes: &[String], answers: &[String], serial: &[String]) 
         _ => return None,
     };
     let times = if routes.len() == 1 { " twice" } else { "" };
-    let serial = serial_answers(answers, serial);
+    let serial = serial_answers(answers, serial, matches!(routes, [a, b] if a != b));
     Some(format!("Sent{times} at once, {concurrent}.{serial}"))
 }
 
@@ -292,7 +299,7 @@ mod tests {
     fn serial_answers_are_told_only_if_they_differ() {
         let told = |answers: &str, serial: &str| {
             let list = |text: &str| Vec::from_iter(text.split(' ').map(str::to_owned));
-            serial_answers(&list(answers), &list(serial))
+            serial_answers(&list(answers), &list(serial), false)
         };
         assert_eq!(
             told("302 302", "302 404"),
@@ -303,6 +310,14 @@ mod tests {
             " Sent one at a time, both get 200."
         );
         assert_eq!(told("404 200", "200 404"), "");
+    }
+
+    #[test]
+    fn the_serial_answers_of_two_routes_are_those_of_one_order() {
+        let [routes, ours, serial] = [["A", "B"], ["201", "200"], ["403", "200"]];
+        let list = |texts: [&str; 2]| texts.map(str::to_owned);
+        let told = answers(&list(routes), &list(ours), &list(serial)).unwrap();
+        assert!(told.ends_with("in the most similar order, they get 403 and 200."));
         // This serial run lacks a request that gave way.
         assert_eq!(told("200 409", "200"), "");
     }

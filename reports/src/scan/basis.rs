@@ -135,8 +135,8 @@ impl Basis {
                 "arrive together"
             };
             sentences.push(format!(
-                "At a limit: after {earlier}, two more {outcome}. The test stops short of that, so \
-                 the scan added the changes of {earlier} to its rows."
+                "At a limit: after {earlier}, two more {outcome}. To get there, the scan added the \
+                 changes of {earlier} to the rows of the test."
             ));
         }
         match &self.opponent {

@@ -262,14 +262,17 @@ fn raced(findings: &Findings<'_>) -> String {
         0 => String::new(),
         count => format!("; {} not recorded", pluralize(count as u64, "test")),
     };
-    let mut others = match findings.raced_calls() {
-        (_, 0) => String::new(),
-        (raced, all) => format!(
-            ", {} of {}",
-            number(raced),
-            pluralize(all as u64, "direct call")
-        ),
-    };
+    let (raced_calls, calls) = findings.raced_calls();
+    let mut parts = Vec::new();
+    if all > 0 || calls == 0 {
+        let [raced, all] = [raced, all].map(number);
+        parts.push(format!("{raced} of {all} distinct {requests}"));
+    }
+    if calls > 0 {
+        let calls = pluralize(calls as u64, "direct call");
+        parts.push(format!("{} of {calls}", number(raced_calls)));
+    }
+    parts[0] += &format!("{shard}{cut_short}");
     let bases = || findings.raced().map(|race| &race.race.basis);
     let made = [
         (
@@ -282,12 +285,11 @@ fn raced(findings: &Findings<'_>) -> String {
         ),
     ];
     for (count, words) in made.into_iter().filter(|(count, _)| *count > 0) {
-        others += &format!(", {} {words}", number(count));
+        parts.push(format!("{} {words}", number(count)));
     }
     format!(
-        "Raced: {} of {} distinct {requests}{shard}{cut_short}{others}, and {}{unrecorded}",
-        number(raced),
-        number(all),
+        "Raced: {}, and {}{unrecorded}",
+        parts.join(", "),
         pluralize(pairs.count() as u64, "pair"),
     )
 }
@@ -348,9 +350,9 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     let (calls, requests): (Vec<_>, Vec<_>) =
         all.iter().partition(|race| race.race.basis.has_call());
     let list = |title, races, reason| reasons(title, races, reason, scan.option_prefix, is_verbose);
-    lines.extend(list("Skipped", &requests, skip));
-    lines.extend(list("Skipped direct calls", &calls, skip));
-    lines.extend(list("Cut short", &all, cut));
+    lines.extend(list(("Skipped", ""), &requests, skip));
+    lines.extend(list(("Skipped", " with a direct call"), &calls, skip));
+    lines.extend(list(("Cut short", ""), &all, cut));
     lines.extend(scan.notes.iter().cloned());
     if !findings.accepted.is_empty() || findings.unmatched > 0 {
         let unmatched = match findings.unmatched {
@@ -366,9 +368,10 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     lines
 }
 
-/// Counts the races that have a reason, and lists the reasons, the most frequent first.
+/// Counts the races that have a reason, and lists the reasons, the most frequent first. `qualifier` follows
+/// the number of `races`.
 fn reasons(
-    title: &str,
+    (title, qualifier): (&str, &str),
     races: &[&RaceReport],
     reason: fn(&RaceReport) -> Option<&Reason>,
     option_prefix: &str,
@@ -393,7 +396,7 @@ fn reasons(
     };
     let total = number(total);
     let all = pluralize(races.len() as u64, "race");
-    let mut lines = vec![format!("{title}: {total} of {all}{hint}")];
+    let mut lines = vec![format!("{title}: {total} of {all}{qualifier}{hint}")];
     let shown = if is_verbose {
         groups.len()
     } else {
