@@ -362,7 +362,7 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
         Raced: 1 of 1 distinct request that writes, 0 of 2 direct calls, and 0 pairs
         Recorded: 20 requests from 4 tests; 9 writing
         Cost: 48 runs and 5 starts of the server
-        Skipped direct calls: 2 of 2 races; -v lists the routes
+        Skipped: 2 of 2 races with a direct call; -v lists the routes
           2: an argument is a model object
             remedy: none is known; to leave the route out, use --ignore-route
 

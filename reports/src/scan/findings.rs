@@ -1,16 +1,18 @@
 //! Groups the sightings of a scan into findings, and ranks them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use rowlock_model::call_stack::StackFrame;
+use rowlock_model::cause::Pattern;
 use rowlock_model::finding::Subject;
 use rowlock_model::verdict::Violation;
 
 use super::{Coverage, FindingKind, Identity, Race, RaceReport, Reason, ScanReport, Sighting};
 use crate::explain::Explanation;
-use crate::finding;
 use crate::policy::{Entry, FailOn, Policy};
 use crate::status::Status;
+use crate::{blame, finding};
 
 impl Race {
     /// Returns its routes as one phrase.
@@ -79,7 +81,13 @@ impl<'a> Finding<'a> {
     /// Returns the place of its check, or else of its act.
     pub(super) fn place(&self) -> Option<&'a StackFrame> {
         let blame = self.sighting.blame.first()?;
-        blame.check.place.as_ref().or(blame.act.place.as_ref())
+        let nearest = || {
+            let location = blame::location(self.violation()?)?;
+            // The view of an installed package is no file of the project.
+            Path::new(&location.path).is_relative().then_some(location)
+        };
+        let spelled_out = blame.check.place.as_ref().or(blame.act.place.as_ref());
+        spelled_out.or_else(nearest)
     }
 
     /// Returns its position in a report: by its kind, and within one by what it affects.
@@ -108,6 +116,13 @@ impl<'a> Finding<'a> {
         let words = finding::headline(&outcome);
         let violation = self.violation().filter(|v| !v.is_for_review());
         match violation.and_then(|v| Explanation::from_violation(v).pattern) {
+            // Each has done its own work once, but one should have stopped the other.
+            Some(pattern @ Pattern::WriteSkew)
+                if outcome.kind == FindingKind::Twice
+                    && matches!(&self.race.race.routes[..], [a, b] if a != b) =>
+            {
+                format!("Both went through ({})", pattern.name())
+            }
             Some(pattern) => format!("{words} ({})", pattern.name()),
             None => words.to_owned(),
         }

@@ -20,6 +20,7 @@ mod queue;
 mod race;
 mod record;
 mod rival;
+mod session;
 mod shape;
 mod state;
 mod tables;
