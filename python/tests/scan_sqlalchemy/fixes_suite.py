@@ -30,6 +30,7 @@ class Loan(Base):
     __tablename__ = "loan"
     id = Column(Integer, primary_key=True)
     reader_id = Column(ForeignKey("reader.id"))
+    returned = Column(String(10))
 
 
 class WebSession(Base):
@@ -69,7 +70,7 @@ def visit():
 
 @app.post("/borrow")
 def borrow():
-    if session.query(Loan).filter_by(reader_id=1).first() is None or request.args:
+    if session.query(Loan).filter_by(reader_id=1, returned=None).first() is None or request.args:
         session.add(Loan(reader_id=1))
     session.commit()
     return ""

@@ -449,7 +449,6 @@ impl<'a> Deriver<'a> {
         let lines = lines.map(|(_, line)| format!("{line}\n"));
         let script = check.site.step.as_ref().map(|_| check.site.sql.to_string());
         let evidence = Evidence {
-            primary_key: self.keys.unique(table).next(),
             references: columns.filter_map(reference).collect(),
             results: values.map(ToString::to_string).collect(),
             input: self.input,

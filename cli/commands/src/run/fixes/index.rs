@@ -18,8 +18,6 @@ const NAME_MAX: usize = 63;
 /// The facts that tell the values that vary between requests from the constants of the program. The
 /// statement alone cannot, because an ORM sends both in the same way.
 pub(super) struct Evidence<'a> {
-    /// The folded name of the primary key of the table.
-    pub(super) primary_key: Option<&'a str>,
     /// The folded names of the columns that refer to other tables, each with whether the process has read
     /// that table before.
     pub(super) references: Vec<(String, bool)>,
@@ -127,24 +125,21 @@ impl Indexer<'_> {
     }
 
     /// Returns whether the code may be content with several rows. It is if it picks one by an order, such
-    /// as the latest, or if it lists the rows of a parent, which it can then count.
-    fn allows_several(&self, keys: &[String]) -> bool {
+    /// as the first, or if it lists the rows of a parent, which it can then count. Nor does asking whether
+    /// a parent has any row at all show that it may have only one.
+    fn allows_several(&self, uniqueness: &Uniqueness) -> bool {
+        let keys = &uniqueness.columns;
         let statement = self.statement;
         let end = statement.tokens().len();
-        let picks_one = |at: usize| {
-            let next = statement.name_end(at + 2);
-            let column = statement.table_at(at + 2).map(|name| name.name);
-            let is_by_key = column.as_deref() == self.evidence.primary_key
-                && (next == end || statement.is(next, &["asc", "limit", "for", "fetch"]));
-            statement.is_phrase(at, &["order", "by"]) && !is_by_key
-        };
         let is_bounded = statement.is_phrase(0, &["select", "1", "from"])
             || (0..end).any(|at| statement.is(at, &["limit", "fetch", "exists"]));
         let is_by_parent = keys
             .iter()
             .all(|key| self.evidence.reference(key).is_some());
         let is_list = statement.is(0, &["select"]) && !is_bounded && is_by_parent;
-        (0..end).any(picks_one) || statement.has_phrase(&["offset"]) || is_list
+        let is_any_child = is_by_parent && keys.len() == 1 && uniqueness.filters.is_empty();
+        let picks_one = statement.has_phrase(&["order", "by"]) || statement.has_phrase(&["offset"]);
+        picks_one || is_list || is_any_child
     }
 
     /// Returns a term as a condition in SQL and as a filter, given the expression that it tests.
@@ -227,7 +222,7 @@ pub(super) fn unique_index(
         conditions.push(condition);
         uniqueness.filters.push(filter);
     }
-    if indexer.allows_several(&uniqueness.columns) {
+    if indexer.allows_several(&uniqueness) {
         return None;
     }
     let name = index_name(&uniqueness);
@@ -344,7 +339,6 @@ mod tests {
             rows: Vec::new(),
         };
         let evidence = Evidence {
-            primary_key: Some("id"),
             references: vec![("user_id".to_owned(), true)],
             results: ["5".to_owned()].into(),
             input: "/users/1\nname=ann&kind=4&to=a@b.c",
@@ -383,9 +377,13 @@ mod tests {
             ),
             ("status = 'open'", Some("((1)) WHERE status = 'open'")),
             ("user_id = 5 AND kind = 4", Some("(user_id, kind)")),
-            ("user_id = 5 ORDER BY id ASC LIMIT 1", Some("(user_id)")),
-            ("user_id = 5 ORDER BY id DESC LIMIT 1", None),
-            ("user_id = 5 LIMIT 1 OFFSET 2", None),
+            ("email = 'a@b.c' LIMIT 1", Some("(email)")),
+            // The code may expect several rows.
+            ("email = 'a@b.c' ORDER BY id ASC LIMIT 1", None),
+            ("email = 'a@b.c' ORDER BY id DESC LIMIT 1", None),
+            ("email = 'a@b.c' LIMIT 1 OFFSET 2", None),
+            ("user_id = 5 ORDER BY id ASC LIMIT 1", None),
+            ("user_id = 5 LIMIT 1", None),
             // Nothing shows whether these vary.
             ("user_id = 5 AND status = 10", None),
             ("user_id = 5 AND status = 'order.new'", None),
