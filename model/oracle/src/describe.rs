@@ -9,6 +9,7 @@ use rowlock_model::{Value, redact};
 use crate::Differences;
 use crate::form::{Canonicalizer, count};
 use crate::lines::{Atom, Cell, Line, Place, Source, looks_generated};
+use crate::tokens::has_uuid_form;
 
 const DIFFERENCES_SHOWN: usize = 10;
 const VALUE_CHARS_SHOWN: usize = 60;
@@ -61,6 +62,8 @@ fn show_atom(forms: &Canonicalizer<'_>, placed: Option<&(Place, Atom)>) -> Strin
         Atom::Null => return "`null`".to_owned(),
         Atom::Uuid(_) => return "a UUID".to_owned(),
         _ if forms.is_erased(placed) => return "a generated value".to_owned(),
+        // It may be a part of a secret, which would not be recognized.
+        Atom::Word(word) if has_uuid_form(word) => return "a token".to_owned(),
         Atom::Time(micros) => Value::TimestampTz(*micros),
         Atom::Number(text, _) | Atom::Word(text) => Value::Text(Arc::clone(text)),
     };

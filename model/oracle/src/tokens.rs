@@ -131,15 +131,28 @@ pub fn replace_in_text(text: &Arc<str>, replace: Replace<'_>) -> Arc<str> {
     }
 }
 
-/// Divides a text into parts, each with the token that follows it. Only the last one has none.
+/// Returns whether a word has the digits of a UUID without hyphens, whatever its version. One in 32 MD5
+/// hashes and random tokens of that length passes for a UUID.
+pub(crate) fn has_uuid_form(word: &str) -> bool {
+    word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Divides a text into parts, each with the token that follows it, if any. Whatever has the
+/// [form of a UUID](has_uuid_form) is set apart, so that the number of parts does not depend on chance.
 pub(crate) fn split(text: &str) -> Vec<(&str, Option<Token>)> {
     let mut parts = Vec::new();
     let mut start = 0;
     for found in PATTERN.captures_iter(text) {
-        if let Some((token, whole)) = parse_token(&found).zip(found.get(0)) {
-            parts.push((&text[start..whole.start()], Some(token)));
-            start = whole.end();
+        let whole = found.get(0).expect("every match has group 0");
+        let before = &text[start..whole.start()];
+        match parse_token(&found) {
+            Some(token) => parts.push((before, Some(token))),
+            None if has_uuid_form(whole.as_str()) => {
+                parts.extend([(before, None), (whole.as_str(), None)]);
+            }
+            None => continue,
         }
+        start = whole.end();
     }
     parts.push((&text[start..], None));
     parts

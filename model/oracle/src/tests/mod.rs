@@ -468,6 +468,18 @@ fn an_encoded_length_beside_a_token_may_have_a_value_that_no_repetition_had() {
 }
 
 #[test]
+fn a_hash_that_passes_for_a_uuid_is_like_any_other() {
+    let uuid = "t(password): md5$aB3x$0123456789ab4def8123456789abcdef";
+    let other = "t(password): md5$cD4y$0123456789ab0def0123456789abcdef";
+    let third = "t(password): md5$eF5z$fedcba9876540def0123456789abcdef";
+    let fourth = "t(password): md5$gH6w$aaaaba9876540def0123456789abcdef";
+    for [serial, concurrent] in [[uuid, other], [other, uuid], [other, fourth]] {
+        let pair = Pair::new("t(password):").serial(serial, BOTH);
+        assert_eq!(pair.judge(Some(third), concurrent, BOTH), None);
+    }
+}
+
+#[test]
 fn a_random_choice_is_learned_from_the_closest_order() {
     let mut pair = Pair::new("t(n,color):")
         .serial("t(n,color): 1,none", BOTH)
