@@ -1,21 +1,23 @@
 //! The parts of an outcome that are not compared, because they differ between runs of the same serial
 //! order in more than generated values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::finding::Subject;
 
 use crate::form::{Canonicalizer, count};
 use crate::lines::{Cell, Line, Place, Source};
+use crate::outcome::Sample;
+use crate::overwrites::Column;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Masks {
     /// Each has the [table](Line::table) of an answer or an output, and one of its parts.
     answers: BTreeSet<(Arc<str>, Subject)>,
     /// The texts and lists in rows and effects whose length varies, so that a position in them means
-    /// nothing. Each has the subject of its cell.
-    texts: BTreeMap<Place, Subject>,
+    /// nothing. Each has the subject of its cell, since the effects of one kind share their places.
+    texts: BTreeSet<(Place, Subject)>,
 }
 
 /// Returns the place of the whole text that has a word at `place`.
@@ -76,7 +78,7 @@ impl Masks {
             each.map(move |(place, _)| ((place, &cell.subject), sign))
         });
         for (place, subject) in count(places).into_keys() {
-            self.texts.insert(whole_text(place), subject.clone());
+            self.texts.insert((whole_text(place), subject.clone()));
         }
     }
 
@@ -84,8 +86,9 @@ impl Masks {
     pub(crate) fn apply(&self, lines: &mut Vec<Line>) {
         if !self.texts.is_empty() {
             for cell in lines.iter_mut().flat_map(|line| &mut line.cells) {
-                let is_masked = |place: &Place| self.texts.contains_key(&whole_text(place));
-                cell.atoms.retain(|(place, _)| !is_masked(place));
+                let text = |place: &Place| (whole_text(place), cell.subject.clone());
+                cell.atoms
+                    .retain(|(place, _)| !self.texts.contains(&text(place)));
             }
         }
         if self.answers.is_empty() {
@@ -101,8 +104,26 @@ impl Masks {
         });
     }
 
+    /// Returns the masked columns of the tables whose rows a serial run changes. A lost update there
+    /// leaves no trace in the outcome.
+    pub(crate) fn updated_columns(&self, samples: &[Sample]) -> Vec<Column> {
+        let is_updated = |place: &&Place| {
+            let mut lines = samples.iter().flat_map(|sample| &sample.lines);
+            lines.any(|line| {
+                line.source == Source::Row && line.sign < 0 && line.table == place.table
+            })
+        };
+        let column = |place: &Place| Column {
+            table: Arc::clone(&place.table),
+            name: Arc::clone(&place.column),
+        };
+        let places = self.texts.iter().map(|(place, _)| place);
+        places.filter(is_updated).map(column).collect()
+    }
+
     pub(crate) fn subjects(&self) -> BTreeSet<Subject> {
         let of_answers = self.answers.iter().map(|(_, subject)| subject);
-        of_answers.chain(self.texts.values()).cloned().collect()
+        let of_texts = self.texts.iter().map(|(_, subject)| subject);
+        of_answers.chain(of_texts).cloned().collect()
     }
 }

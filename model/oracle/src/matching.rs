@@ -180,8 +180,17 @@ impl Comparison<'_> {
     /// Returns whether a direct call has been turned away. It has noticed the other one, and no convention
     /// says what it then returns: a worker that has lost a job may answer that there is more to do.
     fn has_turned_away_call(&self) -> bool {
+        let turn_aways = |outcome: &Outcome, actor: &Actor| {
+            outcome.processes[actor.process].conduct.turn_aways()
+        };
         self.run.actors.iter().any(|actor| {
-            actor.answer.is_of_call() && self.run.processes[actor.process].conduct.turn_aways() > 0
+            // A purge of expired rows, say, matches none even if the call runs alone.
+            let samples = self.oracle.samples.iter();
+            let alone = samples.filter_map(|sample| match &sample.actors[..] {
+                [only] if only.class == actor.class => Some(turn_aways(sample, only)),
+                _ => None,
+            });
+            actor.answer.is_of_call() && turn_aways(&self.run, actor) > alone.max().unwrap_or(0)
         })
     }
 

@@ -398,7 +398,9 @@ impl Oracle {
             watched: if self.erases_times {
                 self.watched.clone()
             } else {
-                overwrites::columns(&self.samples, &forms)
+                let mut columns = overwrites::columns(&self.samples, &forms);
+                columns.extend(self.masks.updated_columns(&self.samples));
+                columns
             },
             ..self
         }

@@ -456,6 +456,16 @@ fn a_text_of_random_length_is_masked_but_its_neighbors_are_not() {
 }
 
 #[test]
+fn a_masked_text_is_watched_for_lost_updates() {
+    let short = "t(id,notes): 1,first ok";
+    let long = "t(id,notes): 1,first looks good";
+    let pair = Pair::new("t(id,notes): 1,first").serial(short, BOTH);
+    let [first, learned] = repeated_oracles(&pair, short, &[short, long]);
+    assert_eq!(first.watches().count(), 0);
+    assert!(learned.watches_read("SELECT notes FROM t", Dialect::Postgres));
+}
+
+#[test]
 fn an_encoded_length_beside_a_token_may_have_a_value_that_no_repetition_had() {
     let state = |length: &str, token: usize| format!("t(data): gASV{length}wEA id{token}x9");
     let pair = Pair::new("t(data):").serial(&state("J", 100), BOTH);

@@ -436,6 +436,15 @@ fn a_call_that_was_turned_away_may_return_anything() {
 }
 
 #[test]
+fn a_write_that_never_matches_does_not_turn_a_call_away() {
+    const PURGE: &str = "DELETE FROM t WHERE n < 0 ?none";
+    let redeem = format!("{PURGE}; UPDATE t SET n = 0 => call redeem 201");
+    let refuse = format!("{PURGE} => call redeem 202");
+    let program = Program::new("t(n): 1", [("t(n): 0", &redeem), ("t(n): 0", &refuse)]);
+    program.assert(&[("t(n): 0", &[&redeem, &redeem], "answer response:status")]);
+}
+
+#[test]
 fn bodies_are_compared_with_their_keys_renamed() {
     let new = |id: u32, number: u32, token: &str| {
         let body = format!(r#"{{"id": {id}, "number": {number}, "token": "{token}"}}"#);
