@@ -107,7 +107,7 @@ async def _handle_async(handler: Any, request: Any) -> Any:
             response = await _get_response_async(handler, request)
             recorded.status = response.status_code
             if recorded.is_wanted:
-                await sync_to_async(recorded.read_result)(_Orm())
+                await sync_to_async(recorded.read_result)(_orm)
             return response
         finally:
             _describe(recorded, request)

@@ -121,7 +121,13 @@ def definition(view):
     import inspect
 
     view = getattr(view, "view_class", None) or getattr(view, "cls", None) or inspect.unwrap(view)
+    if getattr(view, "__qualname__", None) == "WrappedAPIView":
+        # REST framework's `api_view` makes a class without source, whose handlers call the function.
+        handler = getattr(view, next(name for name in view.http_method_names if name != "options"))
+        view = inspect.unwrap(inspect.getclosurevars(handler).nonlocals["func"])
     if view not in DEFINITIONS:
+        # A failure is remembered too, because it comes after the whole module has been parsed.
+        DEFINITIONS[view] = None
         line = inspect.getsourcelines(view)[1]
         path = os.path.abspath(inspect.getsourcefile(view))
         DEFINITIONS[view] = {"path": path, "line": line, "name": view.__name__}
@@ -135,7 +141,7 @@ def current_view():
         if holder:
             try:
                 return definition(holder(frame.f_locals))
-            except (AttributeError, LookupError, OSError, TypeError, ValueError):
+            except Exception:
                 return None
     return None
 
