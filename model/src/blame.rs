@@ -45,6 +45,10 @@ pub enum BlameKind {
     /// The check went stale, but no write has relied on it. The act is a later query that has seen a write
     /// of the other process, so the two results were never true together.
     Reread,
+    /// No stale check is known. The check is a write, and another process runs between it and the act.
+    /// Either that process writes to the same table, which is the interference, and the act reads both
+    /// writes; or the act is a second write, and that process sees only the first.
+    Interrupted,
     /// The process holds the lock of the check while it waits for that of the act.
     Deadlock,
 }
@@ -81,17 +85,33 @@ impl BlamedStatement {
     }
 }
 
+impl Blame {
+    /// Returns whether it names the cause of its violation, and not only a place at which a process was
+    /// [interrupted](BlameKind::Interrupted).
+    pub fn is_cause(&self) -> bool {
+        self.kind != BlameKind::Interrupted
+    }
+}
+
 impl Violation {
+    /// Returns whether it has a check and an act that are its [cause](Blame::is_cause).
+    pub fn has_cause(&self) -> bool {
+        self.blame.iter().any(Blame::is_cause)
+    }
+
     /// Returns whether there is no reason to report `other` beside it. Both come from one search.
     ///
     /// Each check is a finding of its own, for which the violation with the worst kind stands. One
-    /// without a check is superseded by any whose finding [covers](Finding::covers) its own.
+    /// without a [cause](Self::has_cause) is superseded by any whose finding [covers](Finding::covers)
+    /// its own, unless that one tells less about the same finding.
     pub fn supersedes(&self, other: &Violation) -> bool {
         let (Some(own), Some(theirs)) = (&self.finding, &other.finding) else {
             return false;
         };
-        match (self.blame.first(), other.blame.first()) {
-            (_, None) => own.covers(theirs),
+        let causes = [self, other].map(|found| found.blame.iter().find(|own| own.is_cause()));
+        let tells_less = self.blame.is_empty() && !other.blame.is_empty() && theirs.covers(own);
+        match causes.into() {
+            (_, None) => own.covers(theirs) && !tells_less,
             (None, Some(_)) => false,
             _ if self.is_near_miss_of(other) => false,
             _ if other.is_near_miss_of(self) => true,

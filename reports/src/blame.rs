@@ -26,12 +26,15 @@ pub struct BlameView {
     pub act: StatementView,
     /// The write that made the check stale.
     pub interference: Option<Interference>,
+    /// The words for a process that only reads between two writes, without a final period.
+    pub onlooker: Option<Phrase>,
 }
 
 /// A check or an act.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatementView {
-    /// Its name in a report: `check` or `act`, and in a deadlock `lock` or `wait`.
+    /// Its name in a report: `check` or `act`, in a deadlock `lock` or `wait`, and around an interruption
+    /// `first` or `second`.
     pub role: &'static str,
     /// The index of the event that sent it.
     pub event: usize,
@@ -110,7 +113,7 @@ impl StatementView {
         let place = self.place.as_ref()?;
         let mut text = place.to_string();
         text.extend(place.function.iter().map(|name| format!(", in {name}")));
-        text.extend(place.library.iter().map(|line| format!(", through {line}")));
+        text.extend(through(place).map(|line| format!(", through {line}")));
         Some(text)
     }
 
@@ -168,6 +171,24 @@ pub(crate) fn offending_steps(violation: &Violation) -> Vec<(&Event, &StackFrame
     steps.into_iter().filter_map(located).collect()
 }
 
+/// Returns the label of the process of a session. That of its second session ends with `/2`.
+pub(crate) fn process(session: &str) -> &str {
+    session.split('/').next().unwrap_or_default()
+}
+
+/// Returns the process that runs between the statements of a blame, unless several do.
+fn sole_other<'a>(violation: &'a Violation, blame: &Blame) -> Option<&'a str> {
+    let events = violation
+        .schedule
+        .events
+        .get(blame.check.event..blame.act.event)?;
+    let mut processes = events.iter().map(|event| process(&event.actor));
+    let own = processes.next()?;
+    let mut others = processes.filter(|other| *other != own);
+    let first = others.next()?;
+    others.all(|other| other == first).then_some(first)
+}
+
 impl BlameView {
     /// Returns the checks and acts of a violation.
     pub fn all(violation: &Violation) -> Vec<BlameView> {
@@ -204,6 +225,7 @@ impl BlameView {
     fn new(violation: &Violation, blame: &Blame) -> Option<BlameView> {
         let (first, second) = match blame.kind {
             BlameKind::StaleRead | BlameKind::Forestalled | BlameKind::Reread => ("check", "act"),
+            BlameKind::Interrupted => ("first", "second"),
             BlameKind::Deadlock => ("lock", "wait"),
         };
         let interference = blame.interference.as_ref().and_then(|change| {
@@ -226,7 +248,9 @@ impl BlameView {
         if blame.kind == BlameKind::Deadlock && !has_failed {
             act.frame = Frame::from_event(&violation.schedule.events[act.event]);
         }
+        let has_onlooker = blame.kind == BlameKind::Interrupted && interference.is_none();
         Some(BlameView {
+            onlooker: has_onlooker.then(|| explain::onlooker(sole_other(violation, blame))),
             kind: blame.kind,
             check: StatementView::new(violation, &blame.check, first)?,
             act,
@@ -291,9 +315,28 @@ pub(crate) fn answers(routes: &[String], answers: &[String], serial: &[String]) 
     Some(format!("Sent{times} at once, {concurrent}.{serial}"))
 }
 
+/// Returns the line of an installed package that has sent the statement of a place, unless that is the
+/// place itself, as when the whole application is installed.
+pub(crate) fn through(place: &StackFrame) -> Option<&String> {
+    let own = place.to_string();
+    place.library.as_ref().filter(|line| !own.ends_with(*line))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_installed_application_is_not_named_twice() {
+        let place = |library: &str| StackFrame {
+            path: "node_modules/shop/store.js".to_owned(),
+            line: 7,
+            library: Some(library.to_owned()),
+            ..StackFrame::default()
+        };
+        assert_eq!(through(&place("shop/store.js:7")), None);
+        assert!(through(&place("orm/query.js:7")).is_some());
+    }
 
     #[test]
     fn serial_answers_are_told_only_if_they_differ() {

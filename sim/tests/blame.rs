@@ -88,7 +88,8 @@ fn blamed(violation: &Violation) -> Pairs {
     let named = BTreeSet::from_iter(facts.iter().flat_map(Fact::steps));
     for blame in &violation.blame {
         let is_named = named.contains(&blame.check.event);
-        assert!(is_named || blame.kind == BlameKind::Deadlock, "{facts:?}");
+        let has_no_read = matches!(blame.kind, BlameKind::Deadlock | BlameKind::Interrupted);
+        assert!(is_named || has_no_read, "{facts:?}");
     }
     let all = violation.blame.iter();
     all.map(|own| (sql(&own.check), sql(&own.act))).collect()
@@ -229,4 +230,34 @@ fn a_write_skew_and_a_deadlock_have_a_pair_for_each_side() {
         &[begin, page, account, commit],
     );
     assert_eq!(found, [pairs(&[(account, page), (page, account)])]);
+}
+
+#[test]
+fn a_write_that_is_read_back_too_late_is_paired_with_that_read() {
+    let visit = Ignore("UPDATE person SET visits = visits + 1");
+    let at_limit = Require("SELECT id FROM person WHERE visits >= 2");
+    let [begin, commit] = [Ignore("BEGIN"), Ignore("COMMIT")];
+    let bystander = Ignore("SELECT n FROM page");
+    for steps in [
+        &[visit, at_limit, LOG][..],
+        &[begin, visit, commit, bystander, at_limit, LOG],
+    ] {
+        let found = findings(twins(steps).keep_going());
+        assert_eq!(found, [pairs(&[(visit, at_limit)])], "{steps:?}");
+    }
+}
+
+#[test]
+fn two_writes_are_paired_if_another_process_sees_only_the_first() {
+    let debit = Ignore("UPDATE account SET n = n - 1 WHERE id = 1");
+    let credit = Ignore("UPDATE account SET n = n + 1 WHERE id = 2");
+    let visit = Ignore("UPDATE person SET visits = visits + 1");
+    let explorer = with_process(database(), "transfer", &[debit, visit, credit]);
+    let explorer = explorer.process("page", |mut worker: Worker| async move {
+        let mut session = worker.session();
+        let total = session.execute("SELECT sum(n) FROM account", &[]).await?;
+        session.emit("total", &total.rows[0]);
+        Ok::<(), DbError>(())
+    });
+    assert_eq!(findings(explorer.keep_going()), [pairs(&[(debit, credit)])]);
 }

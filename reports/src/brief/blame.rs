@@ -12,7 +12,7 @@ use rowlock_model::blame::BlameKind;
 use rowlock_model::verdict::Violation;
 
 use super::{Form, STATEMENT_MIN_WIDTH, decisive_columns, statement_and_result, wrap_within};
-use crate::blame::{BlameView, StatementView};
+use crate::blame::{BlameView, StatementView, process};
 use crate::frame::Tone;
 use crate::layout::width;
 use crate::shorten::{one_line, without_qualifiers};
@@ -34,10 +34,15 @@ pub(crate) fn render(
 ) -> String {
     let mut lines = Vec::new();
     for blame in blames {
-        let session = format!("({})", blame.check.frame.actor);
+        let session = format!("({})", label(blame, &blame.check.frame.actor));
         lines.extend(statement(violation, &blame.check, &session, options));
-        if let Some(interference) = &blame.interference {
-            let words = wrap_within(&interference.words.to_string(), room(options) - 2, 2);
+        let interference = blame.interference.as_ref().map(|other| {
+            let words = other.words.to_string();
+            words.replacen(&other.session, label(blame, &other.session), 1)
+        });
+        let onlooker = blame.onlooker.as_ref().map(ToString::to_string);
+        if let Some(words) = interference.or(onlooker) {
+            let words = wrap_within(&words, room(options) - 2, 2);
             let indented =
                 |line: &String| format!("{:INDENT$}  {}", "", paint(options.palette.warn, line));
             lines.extend(words.iter().map(indented));
@@ -46,15 +51,32 @@ pub(crate) fn render(
             lines.push(role(&blame.act, options) + "the same statement");
         } else {
             let remark = match blame.kind {
-                BlameKind::Forestalled => format!("({})", blame.act.frame.actor),
+                BlameKind::Forestalled => format!("({})", label(blame, &blame.act.frame.actor)),
                 BlameKind::Reread => "(sees the change)".to_owned(),
-                BlameKind::StaleRead | BlameKind::Deadlock => String::new(),
+                BlameKind::Interrupted if blame.interference.is_some() => "(sees both)".to_owned(),
+                BlameKind::StaleRead | BlameKind::Interrupted | BlameKind::Deadlock => {
+                    String::new()
+                }
             };
             lines.extend(statement(violation, &blame.act, &remark, options));
         }
         lines.push(String::new());
     }
     lines.into_iter().map(|line| line + "\n").collect()
+}
+
+/// Returns the name of a session of a pair. It has the number of its connection only if that tells it
+/// from another session of the pair, or in a deadlock, whose other side can be the same process.
+fn label<'a>(blame: &BlameView, session: &'a str) -> &'a str {
+    let own = blame.statements().map(|view| &*view.frame.actor);
+    let writer = blame.interference.iter().map(|other| &*other.session);
+    let mut sessions = own.into_iter().chain(writer);
+    let has_sibling = sessions.any(|other| other != session && process(other) == process(session));
+    if has_sibling || blame.kind == BlameKind::Deadlock {
+        session
+    } else {
+        process(session)
+    }
 }
 
 /// Returns the first [`INDENT`] columns of the first line of a statement.

@@ -197,6 +197,15 @@ pub(crate) fn interference(writer: &str, change: &Change, is_between: bool) -> P
     }
 }
 
+/// Says that a process, whose label may be unknown, reads between two writes of another.
+pub(crate) fn onlooker(reader: Option<&str>) -> Phrase {
+    let what = " runs in between, and sees only the first";
+    match reader {
+        Some(reader) => phrase![session(reader), what],
+        None => phrase!["another process", what],
+    }
+}
+
 impl Narrator<'_> {
     fn actor(&self, step: usize) -> Piece {
         session(&self.frames[step].actor)

@@ -174,6 +174,10 @@ pub enum Need {
     KeepAbsent,
     /// The check reads a session or a cache, and must become atomic with the act.
     SharedRow,
+    /// A query must see a write of its own process without those that others make after it.
+    ReadWithWrite,
+    /// Others must see both of two writes, or neither.
+    WriteTogether,
     /// The locks of a deadlock must be taken in one order.
     LockOrder,
 }

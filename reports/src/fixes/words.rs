@@ -193,6 +193,20 @@ impl Unchecked {
                     "It is kept in a session or a cache, which a row lock cannot protect.".to_owned(),
                 ),
             ),
+            Need::ReadWithWrite => (
+                "write and read in one statement or transaction".to_owned(),
+                format!("so that nothing changes {table} {span}"),
+                Some(
+                    "For example, use the value that the write returns, or lock a row that both \
+                     processes need until after the read."
+                        .to_owned(),
+                ),
+            ),
+            Need::WriteTogether => (
+                "make both writes in one statement or transaction".to_owned(),
+                format!("so that nothing sees the state {span}"),
+                None,
+            ),
             Need::LockOrder => (
                 "take the locks in one order everywhere".to_owned(),
                 format!("or retry after the deadlock in {act}"),

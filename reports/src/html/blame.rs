@@ -29,6 +29,7 @@ fn pair(view: &View<'_>, blame: &BlameView) -> Markup {
                     (step_link(view, interference.change.step)) ")."
                 }
             }
+            @if let Some(words) = &blame.onlooker { p.interference { (view.phrase(words)) "." } }
             (statement(view, &blame.act))
         }
     }

@@ -68,11 +68,21 @@ impl Findings {
         is_explained_by(finding, &Vec::from_iter(windows.map(|own| &own.symptoms)))
     }
 
+    /// Returns whether a violation has no blame, and none of these windows accounts for it.
+    fn lacks_lines(&self, windows: &[Sighted]) -> bool {
+        let known = Vec::from_iter(windows.iter().map(|own| &own.symptoms));
+        let confirmed = self.confirmed.iter().map(|(_, found)| found);
+        confirmed
+            .chain(&self.unblamed)
+            .filter(|found| found.blame.is_empty())
+            .filter_map(|found| found.finding.as_ref())
+            .any(|finding| !is_explained_by(finding, &known))
+    }
+
     /// Removes the violations that were confirmed before a sweep, if those of its windows explain them.
     fn drop_provisional(&mut self) {
         let confirmed = self.confirmed.iter();
-        let windows =
-            confirmed.filter(|(own, found)| own.opening.is_some() && !found.blame.is_empty());
+        let windows = confirmed.filter(|(own, found)| own.opening.is_some() && found.has_cause());
         let known = Vec::from_iter(windows.map(|(own, _)| own.symptoms.clone()));
         let known = Vec::from_iter(&known);
         self.confirmed
@@ -295,7 +305,11 @@ impl Explorer<'_> {
         if !self.findings.is_sweeping {
             return false;
         }
-        self.findings.next_pause = self.progress.pauses.next_order();
+        let pauses = &mut self.progress.pauses;
+        self.findings.next_pause = pauses.next_order(false);
+        if self.findings.next_pause.is_none() && self.findings.lacks_lines(&pauses.windows()) {
+            self.findings.next_pause = pauses.next_order(true);
+        }
         if self.findings.next_pause.is_some() {
             return true;
         }
@@ -405,7 +419,7 @@ impl Explorer<'_> {
     /// Keeps the violation of a repetition, and passes it on unless a sweep is about to improve on it.
     fn add_confirmed(&mut self, database: &Database, sighted: Sighted, violation: Violation) {
         let confirmed = &mut self.findings.confirmed;
-        if sighted.is_later_stage && violation.blame.is_empty() && !confirmed.is_empty() {
+        if sighted.is_later_stage && !violation.has_cause() && !confirmed.is_empty() {
             return;
         }
         // A more readable order replaces one that has no check.

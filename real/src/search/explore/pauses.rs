@@ -2,7 +2,8 @@
 //!
 //! A *sample* is any run in which one process is paused once, and the others then run without a
 //! preemption. A *sweep* adds the runs that are missing: a pause after each statement that
-//! can go stale, and one before each that seems to open a window.
+//! can go stale, and one before each that seems to open a window. If those leave a finding without lines, it
+//! also pauses after each write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -125,8 +126,9 @@ impl Sweep {
         positions.iter().enumerate().map(result).collect()
     }
 
-    /// Returns the orders that remain to be run, as far as the results so far tell.
-    fn missing_orders(&self, written: &BTreeSet<Arc<str>>) -> Vec<Order> {
+    /// Returns the orders that remain to be run, as far as the results so far tell. Unless
+    /// `tries_writes`, a pause after a write is needed only to find the opening of a window.
+    fn missing_orders(&self, written: &BTreeSet<Arc<str>>, tries_writes: bool) -> Vec<Order> {
         let Some([(process, first), other]) = self.starts else {
             return Vec::new();
         };
@@ -145,7 +147,7 @@ impl Sweep {
             });
             match result {
                 Some(sample) => last_known = sample.symptoms(),
-                None if position.follows_check || precedes_opening => {
+                None if tries_writes || position.follows_check || precedes_opening => {
                     let before = solo[..position.moves].iter();
                     let before = before.map(|own| (process, own.choice));
                     missing.push(before.chain([other]).collect());
@@ -158,10 +160,12 @@ impl Sweep {
 }
 
 impl Pauses {
-    /// Returns the start of the next run of a sweep, or `None` if that is complete.
-    pub(super) fn next_order(&mut self) -> Option<Order> {
+    /// Returns the start of the next run of a sweep, or `None` if that is complete. With `tries_writes`,
+    /// it pauses after each write too.
+    pub(super) fn next_order(&mut self, tries_writes: bool) -> Option<Order> {
         let sweeps = self.sweeps.values();
-        let mut missing = sweeps.flat_map(|sweep| sweep.missing_orders(&self.written));
+        let mut missing =
+            sweeps.flat_map(|sweep| sweep.missing_orders(&self.written, tries_writes));
         let order = missing.find(|order| !self.requested.contains(order))?;
         self.requested.push(order.clone());
         Some(order)

@@ -79,7 +79,7 @@ impl ActiveExploration {
             let opening = self.opening(sweep, &window);
             self.explain(&mut violation, Some(&opening));
             known.push(symptoms);
-            if !window.is_later_stage || !violation.blame.is_empty() {
+            if !window.is_later_stage || violation.has_cause() {
                 found.push(violation);
             }
         }

@@ -60,7 +60,9 @@ pub(super) struct Deriver<'a> {
 impl<'a> Deriver<'a> {
     /// Returns the fix that the blame calls for, followed by those to fall back on if it fails its trial.
     pub(super) fn candidates(&self) -> Vec<Candidate> {
-        let blames = &self.history.violation.blame;
+        // No lock follows from the place of an interruption.
+        let blames = self.history.violation.blame.iter();
+        let blames = Vec::from_iter(blames.filter(|blame| blame.is_cause()));
         let mut spans = Vec::from_iter(blames.iter().filter_map(|blame| self.span(blame)));
         let levels = self.levels(&spans);
         if blames.is_empty() {

@@ -232,7 +232,7 @@ fn tolerated(own: &Violation, others: &[Violation]) -> Vec<Finding> {
         return Vec::new();
     };
     let of_other_race = |other: &Violation| {
-        let has_checks = !own.blame.is_empty() && !other.blame.is_empty();
+        let has_checks = own.has_cause() && other.has_cause();
         let theirs = other.finding.clone();
         theirs.filter(|theirs| {
             let is_same_race = shares_checked_table(own, other) && has_part_of(theirs, finding);

@@ -26,6 +26,10 @@ pub(super) fn advice(history: &History<'_>) -> Option<Unchecked> {
     let mut changes = blame.interference.iter();
     let need = if blame.kind == BlameKind::Deadlock {
         Need::LockOrder
+    } else if blame.kind == BlameKind::Interrupted && blame.interference.is_some() {
+        Need::ReadWithWrite
+    } else if blame.kind == BlameKind::Interrupted {
+        Need::WriteTogether
     } else if is_duplicate && is_computed {
         Need::RetryDuplicate
     } else if is_duplicate {

@@ -73,7 +73,7 @@ fn is_mirror(first: &Blame, other: &Blame, cause: &Cause, log: &Accesses<'_>) ->
 }
 
 /// Describes the statement of a step. Without a `table`, it is about the first one that it names.
-fn blamed(log: &Accesses<'_>, step: usize, table: Option<&String>) -> BlamedStatement {
+pub(super) fn blamed(log: &Accesses<'_>, step: usize, table: Option<&String>) -> BlamedStatement {
     let named = || {
         let written = log.parsed(step).flat_map(|statement| statement.writes());
         let mut names = written

@@ -7,12 +7,13 @@
 //! (`reorder`). If the run still allows several explanations, it gives none. Without a pattern, it
 //! looks for the reason why the statement at which the property failed got its result (`results`, `locks`).
 //! In the live mode, it considers only the job concerned (`jobs`). The checks and acts to blame follow
-//! from the facts (`blame`, `act`).
+//! from the facts (`blame`, `act`), or else from the write that opens the window (`interruption`).
 
 mod accesses;
 mod act;
 mod blame;
 mod faults;
+mod interruption;
 mod jobs;
 mod locks;
 mod races;
@@ -110,6 +111,21 @@ struct Effects<'a> {
 
 /// Derives the cause of a violation. `trace`, `log` and `simulated` belong to the same run.
 pub(super) fn derive(
+    subject: &Subject,
+    evidence: Evidence,
+    trace: &Trace,
+    log: &Accesses<'_>,
+    simulated: Option<(&mut Rerun<'_>, &SideEffects)>,
+) -> Derivation {
+    let opening = evidence.opening_step().filter(|_| evidence.is_judged);
+    let mut found = derive_from_effects(subject, evidence, trace, log, simulated);
+    if let Some(opening) = opening {
+        interruption::add(&mut found, opening, log);
+    }
+    found
+}
+
+fn derive_from_effects(
     subject: &Subject,
     evidence: Evidence,
     trace: &Trace,

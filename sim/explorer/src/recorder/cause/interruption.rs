@@ -1,0 +1,136 @@
+//! Finds two statements of one process that must not be interrupted, where no check has gone stale.
+//!
+//! The evidence is a window that a write opens: the violation occurs if the process pauses once that
+//! write is committed, but not if it pauses just before.
+
+use rowlock_model::blame::{Blame, BlameKind};
+use rowlock_model::cause::Fact;
+use rowlock_oracle::windows::may_be_check;
+
+use super::accesses::{Accesses, Write};
+use super::blame::blamed;
+use super::{Derivation, faults, process};
+
+/// A write, a later statement of its process, and the statement of another process that connects them.
+struct Interruption<'a> {
+    first: &'a Write<'a>,
+    between: usize,
+    second: usize,
+    /// The write of the other process that the second statement sees, if that is a query.
+    seen: Option<&'a Write<'a>>,
+    /// Whether the second statement is about another table than the first.
+    changes_table: bool,
+}
+
+/// Adds an [interrupted](BlameKind::Interrupted) pair to a derivation that has no blame, if the step
+/// `opening` commits a write and the reads of the run show one.
+pub(super) fn add(found: &mut Derivation, opening: usize, log: &Accesses<'_>) {
+    let is_other_cause = |fact: &Fact| {
+        matches!(
+            fact,
+            Fact::Waits { .. } | Fact::Fault(_) | Fact::Expired { .. } | Fact::Discarded(_)
+        )
+    };
+    if !found.blame.is_empty()
+        || found.cause.facts.iter().any(is_other_cause)
+        || log.events.iter().any(faults::is_failure)
+    {
+        return;
+    }
+    let candidates = published(opening, log).into_iter().flat_map(|first| {
+        let read_back = read_back(first, opening, log);
+        read_back.into_iter().chain(half_done(first, opening, log))
+    });
+    let Some(best) = candidates.min_by_key(|own| (own.changes_table, own.second)) else {
+        return;
+    };
+    let table = log.tables.name(best.first.table).map(str::to_owned);
+    let blame = Blame {
+        kind: BlameKind::Interrupted,
+        check: blamed(log, best.first.step, table.as_ref()),
+        act: blamed(log, best.second, None),
+        interference: best.seen.and_then(|write| log.change(write)),
+    };
+    // Without any steps, a report shows all of them.
+    if !found.steps.is_empty() {
+        let steps = [blame.check.event, best.between, blame.act.event];
+        found.steps.extend(steps);
+    }
+    found.blame.push(blame);
+}
+
+fn is_same_process(log: &Accesses<'_>, step: usize, other: usize) -> bool {
+    process(&log.events[step]) == process(&log.events[other])
+}
+
+/// Returns the writes that the step `opening` makes visible to other processes.
+fn published<'a>(opening: usize, log: &'a Accesses<'a>) -> Vec<&'a Write<'a>> {
+    let event = log.events.get(opening);
+    let Some(event) = event.filter(|event| !may_be_check(event.outcome.as_ref())) else {
+        return Vec::new();
+    };
+    let own = log.writes.iter().filter(|write| {
+        write.is_committed && write.step <= opening && log.events[write.step].actor == event.actor
+    });
+    let last = own.clone().next_back().map(|write| write.transaction);
+    own.filter(|write| Some(write.transaction) == last)
+        .collect()
+}
+
+/// Finds the first query that reads `first` back, and sees a later write of another process with it.
+fn read_back<'a>(
+    first: &'a Write<'a>,
+    opening: usize,
+    log: &'a Accesses<'a>,
+) -> Option<Interruption<'a>> {
+    let mut queries = log.reads.iter().filter(|read| {
+        read.step > opening && is_same_process(log, read.step, opening) && log.is_query(read.step)
+    });
+    queries.find_map(|read| {
+        let seen = log.writes.iter().find(|other| {
+            (opening..read.step).contains(&other.step)
+                && !is_same_process(log, other.step, opening)
+                && other.table == first.table
+                && log.sees(read, other) == Some(true)
+                && (other.chain == first.chain || log.sees(read, first) == Some(true))
+        })?;
+        Some(Interruption {
+            first,
+            between: seen.step,
+            second: read.step,
+            seen: Some(seen),
+            changes_table: false,
+        })
+    })
+}
+
+/// Finds the later writes of the process that another one misses, although it sees `first`.
+fn half_done<'a>(
+    first: &'a Write<'a>,
+    opening: usize,
+    log: &'a Accesses<'a>,
+) -> Vec<Interruption<'a>> {
+    let later = log.writes.iter().filter(|write| {
+        write.is_committed && write.step > opening && is_same_process(log, write.step, opening)
+    });
+    let interruption = |second: &Write<'_>| {
+        let mut reads = log.reads.iter().filter(|read| {
+            (opening..second.step).contains(&read.step) && !is_same_process(log, read.step, opening)
+        });
+        let sees_first = reads
+            .clone()
+            .find(|read| log.sees(read, first) == Some(true))?;
+        let misses_second = reads.any(|read| {
+            is_same_process(log, read.step, sees_first.step)
+                && log.sees(read, second) == Some(false)
+        });
+        misses_second.then_some(Interruption {
+            first,
+            between: sees_first.step,
+            second: second.step,
+            seen: None,
+            changes_table: second.table != first.table,
+        })
+    };
+    later.filter_map(interruption).collect()
+}
