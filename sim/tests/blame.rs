@@ -6,7 +6,7 @@ use rowlock_explorer::{Explorer, Worker};
 use rowlock_model::blame::{BlameKind, BlamedStatement};
 use rowlock_model::cause::Fact;
 use rowlock_model::verdict::Violation;
-use rowlock_model::{DbError, Guarantee, Session as _};
+use rowlock_model::{DbError, Guarantee, Host as _, Session as _};
 use rowlock_postgres::Postgres;
 
 use self::Step::{Ignore, Load, Require, RequireNone, Store};
@@ -256,7 +256,7 @@ fn two_writes_are_paired_if_another_process_sees_only_the_first() {
     let explorer = explorer.process("page", |mut worker: Worker| async move {
         let mut session = worker.session();
         let total = session.execute("SELECT sum(n) FROM account", &[]).await?;
-        session.emit("total", &total.rows[0]);
+        worker.host.emit("total", &total.rows[0]);
         Ok::<(), DbError>(())
     });
     assert_eq!(findings(explorer.keep_going()), [pairs(&[(debit, credit)])]);
