@@ -617,7 +617,10 @@ impl<'a> Explorer<'a> {
         if let Some(gap) = &progress.gap {
             return Some(self.incomplete(IncompleteReason::Program(gap.clone())));
         }
-        if let Some(reason) = rejected_request(self.case, &progress.accepted, self.known_turns()) {
+        // A recorded request has no wrong path. It may be refused in its test too, or have been done already.
+        if self.known_turns().is_empty()
+            && let Some(reason) = rejected_request(self.case, &progress.accepted)
+        {
             return Some(self.incomplete(IncompleteReason::Program(reason)));
         }
         vacuity(self.facts()).map(Verdict::Vacuous)

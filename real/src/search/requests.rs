@@ -7,7 +7,7 @@ use rowlock_model::redact;
 use rowlock_model::sql_text::Verb;
 use rowlock_oracle::{Departure, KnownTurn, TurnResult, describe_unwritten, is_call};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::{Body, Process};
+use rowlock_scenarios::scenario::Body;
 
 use crate::proxy::Halt;
 use crate::proxy::execution::Execution;
@@ -80,19 +80,12 @@ impl Execution<'_> {
 }
 
 /// Names a request that is not among the `accepted` ones, although its server must not fail.
-/// Each element of `accepted` has the index of a process and the title of a request. A request that is
-/// `known` to be rejected in its test too, such as a wrong password, has reached its code.
+/// Each element of `accepted` has the index of a process and the title of a request.
 pub(super) fn rejected_request(
     case: &Case,
     accepted: &BTreeSet<(usize, Arc<str>)>,
-    known: &[KnownTurn],
 ) -> Option<String> {
-    let is_refusal = |process: &Process| {
-        let mut refused = known.iter().filter(|turn| turn.status >= 400);
-        refused.any(|turn| case.processes[turn.process].group == process.group)
-    };
-    let mut others = case.processes.iter().filter(|own| !is_refusal(own));
-    others.find_map(|process| {
+    case.processes.iter().find_map(|process| {
         let may_fail = matches!(&process.body, Body::External(external) if external.may_fail);
         let mut titles = process.http_requests().iter().map(|request| &request.title);
         let is_accepted = |title: &Arc<str>| {
