@@ -331,8 +331,11 @@ mod tests {
         let place = |library: &str| StackFrame {
             path: "node_modules/shop/store.js".to_owned(),
             line: 7,
+            function: None,
+            excerpt: Vec::new(),
+            orm: None,
             library: Some(library.to_owned()),
-            ..StackFrame::default()
+            mention: Mention::Statement,
         };
         assert_eq!(through(&place("shop/store.js:7")), None);
         assert!(through(&place("orm/query.js:7")).is_some());

@@ -207,7 +207,7 @@ impl BlameObject {
                 session: view.frame.actor,
                 location: view.place.as_ref().map(frame),
                 location_is_view,
-                through: view.place.and_then(|place| place.library),
+                through: view.place.as_ref().and_then(blame::through).cloned(),
                 caller: view.caller.as_ref().map(frame),
                 table: view.table,
                 args: args.map(value).collect(),
