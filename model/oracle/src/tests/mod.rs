@@ -170,7 +170,7 @@ fn only_named_tables_and_those_of_frameworks_are_ignored() {
         let pair = Pair::new(&format!("{head}: 0")).serial(&format!("{head}: 2"), BOTH);
         let ignore: Vec<String> = ignore.iter().map(ToString::to_string).collect();
         let oracle = Oracle::new(&pair.serial, &[], &ignore)?;
-        Ok::<_, String>(detail(&oracle, &pair.run(&format!("{head}: 1"), BOTH)) == None)
+        Ok::<_, String>(detail(&oracle, &pair.run(&format!("{head}: 1"), BOTH)).is_none())
     };
     assert_eq!(judge("sessions(payload)", &[]), Ok(true));
     assert_eq!(judge("sessions(seats)", &[]), Ok(false));
