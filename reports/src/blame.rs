@@ -356,6 +356,8 @@ mod tests {
             " Sent one at a time, both get 200."
         );
         assert_eq!(told("404 200", "200 404"), "");
+        // This serial run lacks a request that gave way.
+        assert_eq!(told("200 409", "200"), "");
     }
 
     #[test]
@@ -364,7 +366,5 @@ mod tests {
         let list = |texts: [&str; 2]| texts.map(str::to_owned);
         let told = answers(&list(routes), &list(ours), &list(serial)).unwrap();
         assert!(told.ends_with("in the most similar order, they get 403 and 200."));
-        // This serial run lacks a request that gave way.
-        assert_eq!(told("200 409", "200"), "");
     }
 }
