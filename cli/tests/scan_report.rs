@@ -8,6 +8,7 @@ use expect_test::expect;
 use rowlock::Verdict;
 use rowlock::internals::model::blame::{Blame, BlameKind, BlamedStatement};
 use rowlock::internals::model::call_stack::{Mention, StackFrame};
+use rowlock::internals::model::cause::{Change, ChangeKind};
 use rowlock::internals::model::finding::{Finding, Subject};
 use rowlock::internals::reports::html;
 use rowlock::run::{Scenario, Source};
@@ -264,6 +265,23 @@ fn each_check_is_one_finding_of_its_worst_kind_and_is_accepted_alone() {
         ]
     );
     assert!(new(vec![all[0].parse().unwrap()]).contains(&all[1]));
+}
+
+#[test]
+fn a_check_that_misses_a_new_row_is_another_race_than_one_whose_row_changes() {
+    let missing = |kind| {
+        let mut sighting = sighting(FindingKind::Lost, "account", Some((12, "save")));
+        sighting.blame[0].interference = Some(Change {
+            step: 1,
+            kind,
+            table: "account".to_owned(),
+            key: Vec::new(),
+        });
+        race(&["POST /a"], vec![sighting])
+    };
+    let kinds = [ChangeKind::Insert, ChangeKind::Update, ChangeKind::Delete];
+    let scan = scan_of(kinds.map(missing).into());
+    assert_eq!(Findings::new(&scan, &policy(Vec::new())).new.len(), 2);
 }
 
 fn race_with(basis: Basis, route: &str, sightings: Vec<Sighting>) -> RaceReport {

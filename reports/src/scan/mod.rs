@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
 use rowlock_model::blame::{self, Blame};
+use rowlock_model::cause::ChangeKind;
 use rowlock_model::finding;
 pub use rowlock_model::finding::FindingKind;
 use rowlock_model::verdict::Violation;
@@ -207,8 +208,9 @@ pub struct Sighting {
 /// The key that the sightings of one finding share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Identity {
-    /// The checks, their tables and the acts.
-    Blamed(blame::Identity),
+    /// The checks, their tables and the acts, and whether a check has missed a new row. Code that creates
+    /// or updates has two races on the same lines, and a lock on the row closes only one of them.
+    Blamed(blame::Identity, bool),
     /// The routes and what has happened. Without a check, nothing shows that two routes share a cause.
     Unexplained(Vec<String>, finding::Finding),
 }
@@ -228,8 +230,10 @@ impl Sighting {
 
     /// Returns the identity of the finding to which it belongs.
     pub fn identity(&self, race: &Race) -> Identity {
+        let mut missed = self.blame.iter().flat_map(|own| &own.interference);
+        let is_phantom = missed.any(|change| change.kind == ChangeKind::Insert);
         match blame::Identity::of(&self.blame) {
-            Some(identity) => Identity::Blamed(identity),
+            Some(identity) => Identity::Blamed(identity, is_phantom),
             None => Identity::Unexplained(race.routes.clone(), self.finding.clone()),
         }
     }
