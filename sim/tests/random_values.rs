@@ -100,9 +100,12 @@ fn overwrite(read: &'static str, value: &'static str) -> Verdict {
 
 #[test]
 fn a_lost_update_of_an_encrypted_value_does_not_pass() {
-    let encrypted = "'{n}:' || md5(random()::text)";
-    let lost = overwrite("SELECT split_part(secret, ':', 1)::int FROM t", encrypted);
-    assert_eq!(lost.to_string(), "review: overwrite");
+    let read = "SELECT split_part(secret, ':', 1)::int FROM t";
+    let encrypted = "'{n}:' || substr(md5(random()::text), 3)";
+    assert_eq!(overwrite(read, encrypted).to_string(), "review: overwrite");
+    // A whole hash is set apart from its text, which reveals the number.
+    let beside_hash = overwrite(read, "'{n}:' || md5(random()::text)");
+    assert_eq!(beside_hash.to_string(), "violated: no race");
     let locking = "SELECT split_part(secret, ':', 1)::int FROM t FOR UPDATE";
     assert_eq!(overwrite(locking, encrypted), Verdict::Holds);
 }
