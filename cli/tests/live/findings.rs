@@ -90,7 +90,8 @@ const SKEW_BY_KEY: [&str; 4] = [
 /// `no race` would also report the orders in which the keys choose another wallet than they do serially.
 const SOME_BALANCE: &str = r#"at_end = [{ name = "empty", sql = "SELECT max(balance) FROM wallet HAVING max(balance) = 0" }]"#;
 
-/// The first and the third query go stale too, but nothing depends on them.
+/// The first and the third query go stale too, but nothing depends on them. Only the `INSERT` relies on
+/// the second, since the `DELETE` is sent in any case.
 const AMONG_BYSTANDERS: [&str; 6] = [
     "SELECT balance FROM wallet WHERE id = 2",
     "SELECT n FROM fee WHERE n = 30",
@@ -135,7 +136,7 @@ fn explains(database: &str) -> Result<(), Failed> {
         (1, CHECK_THEN_INSERT[0], "INSERT", 1),
         (2, "SELECT id", "UPDATE", 2),
         (3, "UPDATE", "UPDATE", 2),
-        (5, AMONG_BYSTANDERS[1], AMONG_BYSTANDERS[4], 1),
+        (5, AMONG_BYSTANDERS[1], "INSERT", 1),
         (6, UPDATE_OR_INSERT[1], "INSERT", 1),
     ];
     for (at, check, act, count) in pairs {
