@@ -80,20 +80,27 @@ def mysql():
         yield engine.url.set(database="app")
 
 
+def run_scan(directory, suite, *options, on="postgres", **variables):
+    """Returns the finished process, the findings and races of its report, and the summary."""
+    report = directory / "report.json"
+    command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
+    command += [suite, "--rowlock-scan", f"--rowlock-on={on}", *options]
+    command += ["--rowlock-format=json", f"--rowlock-output={report}"]
+    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"} | variables
+    result = subprocess.run(command, cwd=SOURCE, env=environment, capture_output=True, text=True)
+    print(result.stdout, result.stderr)
+    *objects, summary = map(json.loads, report.read_text().splitlines())
+    return result, objects, summary
+
+
 @pytest.fixture
 def assert_finds_the_lost_update(tmp_path):
     def scan(suite, url, on="postgres"):
-        report = tmp_path / "report.json"
-        command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
-        command += [suite, "--rowlock-scan", f"--rowlock-on={on}", "--rowlock-jobs=1"]
-        command += ["--rowlock-format=json", f"--rowlock-output={report}"]
-        variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "TEST_DATABASE_URL": str(url)}
-        output = subprocess.run(
-            command, cwd=SOURCE, env=os.environ | variables, stdout=subprocess.PIPE, text=True
-        ).stdout
-        print(output)
+        result, objects, summary = run_scan(
+            tmp_path, suite, "--rowlock-jobs=1", on=on, TEST_DATABASE_URL=str(url)
+        )
+        output = result.stdout
         assert re.search(r"= 4 passed\b", output) and " error" not in output.splitlines()[-1]
-        *objects, summary = map(json.loads, report.read_text().splitlines())
         findings = [each for each in objects if each["type"] != "raced"]
         finding, unflushed = sorted(findings, key=lambda each: each["routes"])
         assert unflushed["routes"] == ["POST /counters/{key}/assign"]
@@ -119,11 +126,7 @@ def test_flask_with_tests_on_sqlite(assert_finds_the_lost_update, real_server):
 
 
 def test_a_table_that_only_sqlite_accepts_stops_only_its_requests(tmp_path, real_server):
-    command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
-    command += ["sqlite_suite.py", "--rowlock-scan", "--rowlock-on=postgres", "--rowlock-jobs=1"]
-    command += ["--rowlock-format=json", f"--rowlock-output={tmp_path / 'report.json'}"]
-    subprocess.run(command, cwd=SOURCE, env=os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"})
-    *objects, summary = map(json.loads, (tmp_path / "report.json").read_text().splitlines())
+    _, objects, summary = run_scan(tmp_path, "sqlite_suite.py", "--rowlock-jobs=1")
     alone = {(each["type"], *each["routes"]): each for each in objects if len(each["routes"]) == 1}
     assert alone["finding", "POST /deposit"]["kind"] == "lost"
     assert "`visit`" in alone["skipped", "POST /visit"]["reason"]
@@ -134,12 +137,7 @@ def test_a_table_that_only_sqlite_accepts_stops_only_its_requests(tmp_path, real
 
 @pytest.mark.parametrize("locks", [False, True])
 def test_limits_are_raced_although_no_test_comes_near(tmp_path, real_server, locks):
-    command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
-    command += ["limits_suite.py", "--rowlock-scan", "--rowlock-on=postgres"]
-    command += ["--rowlock-format=json", f"--rowlock-output={tmp_path / 'report.json'}"]
-    variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "LOCKS": str(int(locks))}
-    subprocess.run(command, cwd=SOURCE, env=os.environ | variables)
-    *objects, _ = map(json.loads, (tmp_path / "report.json").read_text().splitlines())
+    _, objects, _ = run_scan(tmp_path, "limits_suite.py", LOCKS=str(int(locks)))
     findings = [each for each in objects if each["type"] == "finding"]
     expected = {"POST /buy": 5, "POST /guess": 3, "POST /spend": 29}
     found = {each["routes"][0]: each.get("after") for each in findings}
@@ -150,14 +148,7 @@ def test_limits_are_raced_although_no_test_comes_near(tmp_path, real_server, loc
 
 @pytest.mark.parametrize("locks", [False, True])
 def test_a_rival_shows_what_a_copy_cannot(tmp_path, real_server, locks):
-    command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
-    command += ["rivals_suite.py", "--rowlock-scan", "--rowlock-on=postgres"]
-    command += ["--rowlock-format=json", f"--rowlock-output={tmp_path / 'report.json'}"]
-    variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "LOCKS": str(int(locks))}
-    result = subprocess.run(
-        command, cwd=SOURCE, env=os.environ | variables, capture_output=True, text=True
-    )
-    objects = map(json.loads, (tmp_path / "report.json").read_text().splitlines())
+    result, objects, _ = run_scan(tmp_path, "rivals_suite.py", LOCKS=str(int(locks)))
     rivals = [each for each in objects if each.get("basis") == "rival"]
 
     def routes(kind):
@@ -171,13 +162,10 @@ def test_a_rival_shows_what_a_copy_cannot(tmp_path, real_server, locks):
 
 
 def test_a_fix_claims_only_what_is_true(tmp_path, real_server):
-    command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
-    command += ["--noconftest", "fixes_suite.py", "--rowlock-scan", "--rowlock-on=postgres"]
-    command += ["--rowlock-fixes=auto", "--rowlock-jobs=1", "--rowlock-format=json"]
-    command += [f"--rowlock-output={tmp_path / 'report.json'}"]
-    variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "ROWLOCK_REAL_SERVER": "always"}
-    subprocess.run(command, cwd=SOURCE, env=os.environ | variables)
-    *objects, summary = map(json.loads, (tmp_path / "report.json").read_text().splitlines())
+    options = ["--noconftest", "--rowlock-fixes=auto", "--rowlock-jobs=1"]
+    _, objects, summary = run_scan(
+        tmp_path, "fixes_suite.py", *options, ROWLOCK_REAL_SERVER="always"
+    )
     fixes = {}
     for each in objects:
         if each["type"] == "finding" and len(each["routes"]) == 1:
