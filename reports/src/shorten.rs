@@ -43,7 +43,7 @@ pub fn shorten(sql: &str, limit: usize) -> String {
 }
 
 /// Like [`shorten`], but gives up the joins of a query and its later clauses before its condition, which
-/// tells what it has looked for. `sql` must be on one line.
+/// identifies the rows that it reads. `sql` must be on one line.
 pub(crate) fn shorten_to_condition(sql: &str, limit: usize) -> String {
     let short = shorten(sql, limit);
     let sql = &mask(sql);

@@ -61,7 +61,7 @@ pub struct Fix {
     /// this violation and for new ones.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_bounded: bool,
-    /// What is still wrong in a run with the change, if it leaves another race of the same processes.
+    /// The description of another race of the same processes that the change leaves, if there is one.
     /// There may be more such races.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remaining: Option<String>,

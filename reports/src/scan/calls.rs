@@ -4,7 +4,7 @@
 
 use super::Race;
 
-/// Returns what a call with this answer does, in the singular and in the plural.
+/// Returns the verb phrase for a call with this answer, in the singular and in the plural.
 fn ending(answer: &str) -> [&'static str; 2] {
     match answer.split(' ').next().unwrap_or_default() {
         "200" => ["returns a value", "return a value"],

@@ -35,7 +35,7 @@ enum Effect {
     Update(usize),
 }
 
-/// What a request does for as long as it is short of a limit. Its values are no part of that.
+/// The status of a request and the kinds of its changes, which stay the same until it reaches a limit.
 #[derive(Debug, PartialEq, Eq)]
 struct Behavior {
     status: Option<u16>,
@@ -200,7 +200,7 @@ struct Search<'a, 'b, 'c> {
     job: &'a Job,
     twice: &'a Probed,
     delta: Delta,
-    /// That of the second real request, since the first may also create what the others update.
+    /// The behavior of the second real request, since the first may also create rows that later ones update.
     usual: Behavior,
 }
 

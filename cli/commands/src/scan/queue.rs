@@ -90,7 +90,7 @@ struct Queue {
     extras: VecDeque<(usize, Job)>,
     /// The probes that take their turns among the waiting races.
     probes: VecDeque<(usize, Probing)>,
-    /// The probes that get what all races leave of a budget.
+    /// The probes that start after all races, in the remaining time of the budget.
     late_probes: VecDeque<(usize, Probing)>,
     /// The routes whose probes have left something out, by the cause.
     gaps: BTreeMap<Gap, BTreeSet<String>>,

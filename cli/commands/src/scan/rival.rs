@@ -58,7 +58,7 @@ pub(super) fn races(
         jobs.extend(limit::find(prober, &job, &both));
     }
     for job in &mut jobs {
-        // From the same rows, the rival must do what the original does.
+        // From the same rows, the rival must have the status and the writes of the original.
         let alone = job.known_turns.first().map(|original| KnownTurn {
             process: 1,
             position: TurnPosition::First,

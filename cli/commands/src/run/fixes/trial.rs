@@ -43,7 +43,7 @@ impl Rewriter for Rules {
 /// A limit has kept a trial from being as thorough as the search of the finding.
 pub(super) struct CutShort;
 
-/// What the searches with one change have shown.
+/// The result of the searches with one change.
 struct Searched {
     /// The result without the tolerated findings.
     found: Exploration,

@@ -99,7 +99,7 @@ impl Candidate {
     }
 
     /// Returns whether a race with another request is worth its time. Most pages read tables that some
-    /// request writes, but change nothing because of what they read.
+    /// request writes, but make no write that depends on those reads.
     fn may_race(&self, other: &Candidate, is_thorough: bool) -> bool {
         // One that has written nothing may have been refused because of the other, unless that is a
         // call, which has more likely prepared the test.
