@@ -275,19 +275,28 @@ impl<'a> Difference<'a> {
     /// Describes the column in which a row differs from the most similar of `others`. Numbers come first.
     fn column(&self, line: &'a Line, others: &[&'a Line]) -> Option<Remark> {
         let (other, subjects) = self.closest(line, others)?;
+        let table = &line.table;
+        if subjects.is_empty() {
+            return Some((1, format!("{table} has its columns in another order")));
+        }
         let describe = |subject: &Subject| {
-            let ours = find_cell(line, subject)?;
+            let theirs = find_cell(other, subject);
+            let Some(ours) = find_cell(line, subject) else {
+                return Some((1, format!("{table} lacks the column {}", theirs?.column)));
+            };
+            let Some(theirs) = theirs else {
+                return Some((1, format!("{table} also has the column {}", ours.column)));
+            };
             let is_number = matches!(&ours.atoms[..], [(_, atom)] if atom.number().is_some());
             let change = match line.source {
                 Source::Shift => "the change of ",
                 _ => "",
             };
             let text = format!(
-                "{change}{}.{} is {} instead of {}{}",
-                line.table,
+                "{change}{table}.{} is {} instead of {}{}",
                 ours.column,
                 show_cell(line, ours),
-                show_cell(line, find_cell(other, subject)?),
+                show_cell(line, theirs),
                 row_clause(line, other).unwrap_or_default()
             );
             Some((if is_number { 0 } else { 2 }, text))

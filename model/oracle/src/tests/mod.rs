@@ -114,6 +114,20 @@ fn keys_are_renamed_together_with_their_references() {
 }
 
 #[test]
+fn a_difference_in_the_columns_of_a_table_is_named() {
+    let pair = Pair::new("t(id): 1")
+        .serial("t(id,a): 1,x", ONE)
+        .serial("t(id,a,b): 1,x,y", BOTH);
+    for (state, difference) in [
+        ("t(id): 1", "t lacks the column a"),
+        ("t(id,a,b,c): 1,x,y,z", "t also has the column c"),
+        ("t(id,b,a): 1,y,x", "t has its columns in another order"),
+    ] {
+        assert_eq!(pair.judge(None, state, BOTH), race(difference));
+    }
+}
+
+#[test]
 fn the_identity_of_a_worker_is_erased() {
     for [a, b] in [["host-4711", "host-4712"], ["4711", "4712"], ["w1", "w2"]] {
         let state = |first: &str, second: &str| format!("job(id,owner): 1,{first}|2,{second}");
