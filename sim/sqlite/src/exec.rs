@@ -283,12 +283,14 @@ impl<'a> Exec<'a> {
         }
     }
 
-    fn put_row(&mut self, table: &Table, rowid: i64, row: Row) {
+    /// Stores a row. `replaced` is the rowid of its previous version, which an update can change.
+    fn put_row(&mut self, table: &Table, replaced: Option<i64>, rowid: i64, row: Row) {
+        let rows = &mut self.image.data_mut(table.id).rows;
+        let old = replaced.and_then(|replaced| rows.remove(&replaced));
         if let Some(tracing) = &mut self.tracing {
-            let old = self.image.row(table.id, rowid);
-            tracing.record_write(table, old, Some(&row));
+            tracing.record_write(table, old.as_ref(), Some(&row));
         }
-        self.image.data_mut(table.id).rows.insert(rowid, row);
+        rows.insert(rowid, row);
         self.writes.insert(table.id);
     }
 
@@ -589,7 +591,7 @@ impl Storage for Exec<'_> {
                 return Ok(InsertOutcome::Skipped);
             }
         }
-        self.put_row(table, rowid, Arc::clone(&values));
+        self.put_row(table, None, rowid, Arc::clone(&values));
         self.record_rowid(table, rowid);
         self.rows_written += 1;
         if !table.without_rowid {
@@ -656,8 +658,7 @@ impl Storage for Exec<'_> {
             return Ok(self.stored_row(table, rowid));
         }
         self.rows_written += 1;
-        self.remove_row(table, row.id);
-        self.put_row(table, rowid, Arc::clone(&values));
+        self.put_row(table, Some(row.id), rowid, Arc::clone(&values));
         if self.settings.foreign_keys {
             self.apply_foreign_key_actions(table, &old, Some(&values))?;
         }

@@ -195,7 +195,7 @@ pub(super) fn trace_and_commit(
         parameter_types: [].into(),
         action: ExtendedAction::Execute,
         syncs: true,
-        is_prepared: false,
+        prepared: None,
     };
     let request = ClientRequest::Extended(statement, args.into()).prepare(db.protocol()?);
     trace_request(db, &request)
@@ -215,8 +215,8 @@ fn trace_request(
     Some((result, events.into_iter().map(|(_, event)| event).collect()))
 }
 
-/// Joins each deletion with the insertion of the same row that follows it, which is how SQLite traces
-/// an update.
+/// Joins each deletion with the insertion of the same row that follows it, which is how a `REPLACE` is
+/// traced.
 pub(super) fn join_updates(events: &[(SessionId, TraceEvent)]) -> Vec<(SessionId, TraceEvent)> {
     let mut joined: Vec<(SessionId, TraceEvent)> = Vec::with_capacity(events.len());
     for (session, event) in events {
