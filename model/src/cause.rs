@@ -44,6 +44,8 @@ pub enum Pattern {
     LockUpgrade,
     /// SQLite failed a change of the journal mode because another connection was using the file.
     JournalSwitch,
+    /// InnoDB failed a statement because its table or index is newer than the transaction's snapshot.
+    TableChanged,
     /// A statement waits behind a request for a table lock that has not been granted either.
     LockQueue,
     /// A cycle of waits includes an insert into a locked gap of an index.
@@ -90,6 +92,7 @@ impl Pattern {
             Pattern::LockOrder => "lock order",
             Pattern::LockUpgrade => "lock upgrade",
             Pattern::JournalSwitch => "journal mode switch",
+            Pattern::TableChanged => "table definition changed",
             Pattern::LockQueue => "lock queue",
             Pattern::GapLock => "gap lock",
             Pattern::ExpiredLease => "expired lease",
@@ -229,6 +232,15 @@ pub enum Fact {
         /// The reason for the refusal.
         obstacle: UpgradeObstacle,
     },
+    /// A schema change built a table or one of its indexes after a transaction had taken its snapshot.
+    Rebuilt {
+        /// The step that took the snapshot.
+        snapshot: usize,
+        /// The step in which the schema change took effect.
+        change: usize,
+        /// The name of the table.
+        table: String,
+    },
     /// A session held a lock.
     Held {
         /// The index in [`Trace::states`](crate::inspection::Trace::states) of a state with the lock.
@@ -340,6 +352,9 @@ impl Fact {
                 }
                 UpgradeObstacle::OpenConnection => vec![*read, *write],
             },
+            Fact::Rebuilt {
+                snapshot, change, ..
+            } => vec![*snapshot, *change],
             Fact::Held { taken, fate, .. } => match *fate {
                 LockFate::Kept => vec![*taken],
                 LockFate::Retaken(step) | LockFate::Refused(step) => vec![*taken, step],
@@ -378,6 +393,7 @@ impl Fact {
             | Fact::Committed(_)
             | Fact::Skipped { .. }
             | Fact::NotUpgraded { .. }
+            | Fact::Rebuilt { .. }
             | Fact::Held { .. } => &mut [],
         }
     }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cause::Cause;
+use crate::cause::{Cause, Fact};
 use crate::schedule::SessionId;
 use crate::table_lock::TableLockMode;
 
@@ -32,6 +32,63 @@ pub struct Trace {
     pub independent_steps: Vec<usize>,
     /// Why the run violates its property. Empty for the replay of a schedule on a harness.
     pub cause: Cause,
+}
+
+impl Trace {
+    /// Looks up the locks of a fact, if it is a [`Fact::Waits`].
+    pub fn wait(&self, fact: &Fact) -> Option<ResolvedWait<'_>> {
+        let &Fact::Waits {
+            state: state_index,
+            waiter,
+            step,
+            blocker,
+            held,
+        } = fact
+        else {
+            return None;
+        };
+        let state = self.states.get(state_index)?;
+        let obstacle = match held {
+            Some((_, lock)) => Some(state.locks.get(lock)?),
+            None => state.table_request_ahead(waiter, blocker),
+        };
+        Some(ResolvedWait {
+            state,
+            state_index,
+            waiter,
+            step,
+            blocker,
+            wanted: state.request(waiter),
+            obstacle,
+            taken: held.map(|(taken, _)| taken),
+        })
+    }
+
+    /// Iterates over the waits among the facts of the cause.
+    pub fn waits(&self) -> impl Iterator<Item = ResolvedWait<'_>> {
+        self.cause.facts.iter().filter_map(|fact| self.wait(fact))
+    }
+}
+
+/// A [`Fact::Waits`] with the locks to which it refers.
+#[derive(Clone, Copy, Debug)]
+pub struct ResolvedWait<'a> {
+    /// A state with the wait.
+    pub state: &'a ServerState,
+    /// The index of that state in [`Trace::states`].
+    pub state_index: usize,
+    /// The session that waits.
+    pub waiter: SessionId,
+    /// The step in which it began to wait.
+    pub step: usize,
+    /// The session for which it waits.
+    pub blocker: SessionId,
+    /// The lock that the waiter has asked for, if the state has it.
+    pub wanted: Option<&'a LockEntry>,
+    /// The lock that is in the way, if it is known. The blocker holds it, or has asked for it earlier.
+    pub obstacle: Option<&'a LockEntry>,
+    /// The step that took the obstacle, if that is granted.
+    pub taken: Option<usize>,
 }
 
 /// An edge of the direct serialization graph (Adya, "Weak Consistency", 1999, section 3.1).
@@ -71,6 +128,13 @@ pub struct ServerState {
     pub locks: Vec<LockEntry>,
     /// The edges of the wait-for graph, in ascending order.
     pub waits: Vec<WaitEdge>,
+    /// The names of the locked relations that are not tables, such as views, sequences and indexes.
+    /// Only PostgreSQL lists them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub non_tables: Vec<String>,
+    /// The sessions that have a `lock_timeout`, in ascending order. Only PostgreSQL lists them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with_lock_timeout: Vec<SessionId>,
 }
 
 impl ServerState {
@@ -171,6 +235,10 @@ pub struct IndexState {
     pub records: Vec<(String, bool)>,
     /// The key of each record as a condition in SQL, such as `seat = 5` or `(team, name) = (1, 'a')`.
     pub conditions: Vec<String>,
+    /// The number of the commit that built it. An older [snapshot](OpenTransaction::snapshot) cannot
+    /// use it.
+    #[serde(default)]
+    pub created: u64,
 }
 
 /// A transaction in progress.
@@ -180,6 +248,9 @@ pub struct OpenTransaction {
     pub session: SessionId,
     /// Its ID, if one has been assigned.
     pub id: Option<String>,
+    /// The number of the last commit that its InnoDB read view includes, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<u64>,
 }
 
 /// A lock that a session holds or waits for.

@@ -260,6 +260,7 @@ impl Narrator<'_> {
                 about(" began its transaction with a read, and then could not write")?
             }
             Pattern::JournalSwitch => about(" needed the database file to itself")?,
+            Pattern::TableChanged => about(" was in a transaction that is older than the change")?,
             Pattern::LockUpgrade => "a lock that is already held cannot be made stronger".into(),
             Pattern::GapLock => "an insert deadlocks on a locked gap between rows".into(),
             Pattern::ExpiredLease => about(" lost its claim when the time ran out")?,
@@ -507,6 +508,23 @@ impl Narrator<'_> {
                 let how = phrase![action, " of its foreign key to ", code(parent)];
                 phrase![statement(change.step), " also", what, ", through ", how]
             }
+            Fact::Rebuilt {
+                snapshot,
+                change,
+                table,
+            } => phrase![
+                "The transaction of ",
+                self.actor(*snapshot),
+                " took its snapshot of the database ",
+                step(*snapshot),
+                ", before ",
+                self.actor(*change),
+                " built a new copy or index of ",
+                code(table),
+                " ",
+                step(*change),
+                ". A transaction cannot use one that is newer than its snapshot, and must start over"
+            ],
             Fact::Committed(at) => phrase![
                 "Only that statement was undone, and ",
                 self.actor(*at),
@@ -566,29 +584,19 @@ impl Narrator<'_> {
     }
 
     fn wait(&self, fact: &Fact) -> Option<Phrase> {
-        let &Fact::Waits {
-            state,
-            waiter,
-            step: at,
-            blocker: id,
-            held,
-        } = fact
-        else {
-            return None;
-        };
-        let state = self.trace.states.get(state)?;
-        let blocker = locks::who(self.trace, id);
-        let waited = phrase![self.actor(at), " waited ", step(at)];
-        let is_insert = locks::is_inserting(state, waiter);
-        let Some((taken, lock)) = held else {
-            let relation = if locks::is_behind(state, waiter, id) {
+        let wait = self.trace.wait(fact)?;
+        let state = wait.state;
+        let blocker = locks::who(self.trace, wait.blocker);
+        let waited = phrase![self.actor(wait.step), " waited ", step(wait.step)];
+        let is_insert = locks::is_inserting(state, wait.waiter);
+        let Some((taken, lock)) = wait.taken.zip(wait.obstacle) else {
+            let relation = if locks::is_behind(state, wait.waiter, wait.blocker) {
                 ", whose request for a lock was ahead in the queue"
             } else {
                 ""
             };
             return Some(phrase![waited, " for ", blocker, relation]);
         };
-        let lock = state.locks.get(lock)?;
         if lock.kind == "virtualxid" {
             let transaction = phrase!["the transaction or statement that ", blocker, " had begun "];
             return Some(phrase![

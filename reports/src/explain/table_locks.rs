@@ -1,26 +1,12 @@
 //! Explains the waits for table locks and metadata locks, which schema changes cause.
 
 use rowlock_model::cause::{Cause, Fact};
-use rowlock_model::inspection::{LockEntry, ServerState, Trace};
-use rowlock_model::schedule::SessionId;
+use rowlock_model::inspection::{LockEntry, ResolvedWait, Trace};
 use rowlock_model::table_lock::TableLockMode;
 
 use super::locks::who;
 use super::sentence::{Phrase, code, list, phrase};
 use super::{Narrator, step};
-
-/// A [`Fact::Waits`] for a table lock.
-struct TableWait<'a> {
-    state: &'a ServerState,
-    waiter: SessionId,
-    /// The step in which the wait began.
-    step: usize,
-    blocker: SessionId,
-    /// The lock in the way, which is granted or only requested.
-    obstacle: &'a LockEntry,
-    /// The step that took it, if it is granted.
-    taken: Option<usize>,
-}
 
 /// Returns the server's term for a lock on a whole table.
 fn noun(lock: &LockEntry) -> &'static str {
@@ -30,31 +16,11 @@ fn noun(lock: &LockEntry) -> &'static str {
     }
 }
 
-fn table_wait<'a>(trace: &'a Trace, fact: &Fact) -> Option<TableWait<'a>> {
-    let &Fact::Waits {
-        state,
-        waiter,
-        step,
-        blocker,
-        held,
-    } = fact
-    else {
-        return None;
-    };
-    let state = trace.states.get(state)?;
-    let obstacle = match held {
-        Some((_, lock)) => state.locks.get(lock)?,
-        None => state.table_request_ahead(waiter, blocker)?,
-    };
-    TableLockMode::of(obstacle)?;
-    Some(TableWait {
-        state,
-        waiter,
-        step,
-        blocker,
-        obstacle,
-        taken: held.map(|(taken, _)| taken),
-    })
+/// Returns a wait for a table lock, and the lock that is in its way.
+fn table_wait<'a>(trace: &'a Trace, fact: &Fact) -> Option<(ResolvedWait<'a>, &'a LockEntry)> {
+    let wait = trace.wait(fact)?;
+    let obstacle = wait.obstacle?;
+    TableLockMode::of(obstacle).map(|_| (wait, obstacle))
 }
 
 /// Returns whether a wait for a table lock is part of the cause of a violation.
@@ -67,15 +33,15 @@ impl Narrator<'_> {
     /// Says who is queued behind whom.
     pub(super) fn queue_headline(&self, cause: &Cause) -> Option<Phrase> {
         let mut waits = cause.facts.iter().filter_map(|f| table_wait(self.trace, f));
-        let wait = waits.find(|wait| wait.taken.is_none())?;
+        let (wait, obstacle) = waits.find(|(wait, _)| wait.taken.is_none())?;
         Some(phrase![
             who(self.trace, wait.waiter),
             " was stuck behind ",
             who(self.trace, wait.blocker),
             ", which was itself waiting for a ",
-            noun(wait.obstacle),
+            noun(obstacle),
             " on ",
-            code(&wait.obstacle.object)
+            code(&obstacle.object)
         ])
     }
 
@@ -85,9 +51,9 @@ impl Narrator<'_> {
         let waits = facts.filter(|fact| matches!(fact, Fact::Waits { .. }));
         let waits: Option<Vec<_>> = waits.map(|fact| table_wait(self.trace, fact)).collect();
         let mut waits = waits.filter(|waits| !waits.is_empty())?;
-        waits.sort_by_key(|wait| wait.waiter);
-        let sessions = list(waits.iter().map(|wait| who(self.trace, wait.waiter)));
-        let mut tables = Vec::from_iter(waits.iter().map(|wait| &wait.obstacle.object));
+        waits.sort_by_key(|(wait, _)| wait.waiter);
+        let sessions = list(waits.iter().map(|(wait, _)| who(self.trace, wait.waiter)));
+        let mut tables = Vec::from_iter(waits.iter().map(|(_, obstacle)| &obstacle.object));
         tables.sort_unstable();
         tables.dedup();
         let tables = list(tables.into_iter().map(|table| code(table)));
@@ -110,9 +76,8 @@ impl Narrator<'_> {
 
     /// Words a wait, if it is for a table lock.
     pub(super) fn table_wait(&self, fact: &Fact) -> Option<Phrase> {
-        let wait = table_wait(self.trace, fact)?;
-        let obstacle = wait.obstacle;
-        let request = match wait.state.request(wait.waiter) {
+        let (wait, obstacle) = table_wait(self.trace, fact)?;
+        let request = match wait.wanted {
             Some(wanted) => phrase![
                 " waited ",
                 step(wait.step),

@@ -442,6 +442,38 @@ bugs/row-moved-to-another-partition | serialization failure | got `error 40001";
 }
 
 #[test]
+fn an_update_on_sqlite_is_no_deletion_if_it_changes_the_first_column() {
+    let property = "at_end = [{ name = 'p', sql = \"SELECT 1 FROM wallet WHERE owner = 'xa'\" }]";
+    let steps = r#"{ name = 'r', sql = 'SELECT owner FROM wallet WHERE id = 1' },
+        { sql = "UPDATE wallet SET owner = :r.owner || 'a' WHERE id = 1" }"#;
+    let found = violation("sqlite", property, steps);
+    let text = text(&found);
+    assert_eq!(pattern(&found), Some("lost update"), "{text}");
+    assert!(!text.contains("deleted"), "{text}");
+}
+
+#[test]
+fn a_changed_table_definition_names_the_snapshot_and_the_change_that_rebuilt_the_table() {
+    let property = r#"never = [{ name = 'p', event = "step.error != ''" }]"#;
+    let steps = "{ when = 'ME == 1', sql = 'BEGIN' },
+        { when = 'ME == 1', sql = 'SELECT id FROM seat' },
+        { when = 'ME == 1', sql = 'SELECT id FROM decoy' },
+        { when = 'ME == 2', sql = 'ALTER TABLE decoy ALTER n SET DEFAULT 1' },
+        { when = 'ME == 2', sql = 'ALTER TABLE decoy MODIFY n bigint' }";
+    for database in ["mysql", "mariadb"] {
+        let found = violation(database, property, steps);
+        assert_eq!(pattern(&found), Some("table definition changed"));
+        let expected = [
+            "SELECT id FROM seat",
+            "ALTER TABLE decoy MODIFY n bigint",
+            "SELECT id FROM decoy",
+        ];
+        assert_eq!(relevant_sql(&found), expected, "{}", text(&found));
+        assert!(text(&found).contains("before bob built a new copy or index of `decoy`"));
+    }
+}
+
+#[test]
 fn a_write_that_was_rolled_back_and_retried_is_not_a_stale_read() {
     // On MySQL, the counted query also reads the row that the deadlock victim had updated.
     let source = include_str!("../../../scenarios/locks/victim-keeps-advisory-locks.toml");

@@ -30,15 +30,13 @@ impl MySql {
         let locks = locks(store);
         let sessions = store.sessions();
         let open = sessions.filter(|s| self.is_in_transaction(*s) || store.trx(*s).joined);
-        let transactions = open.map(|session| OpenTransaction {
-            session,
-            id: store.trx(session).id.map(|id| id.to_string()),
-        });
+        let transactions = open.map(|session| transaction(store, session));
         ServerState {
             tables: layouts.map(|layout| table(store, layout)).collect(),
             transactions: transactions.collect(),
             waits: wait_edges(&self.waits(), &locks),
             locks,
+            ..ServerState::default()
         }
     }
 }
@@ -58,16 +56,14 @@ impl Store {
         };
         let waits: Vec<Wait> = self.sessions().map(wait).collect();
         let open = self.sessions().filter(|s| self.trx(*s).joined);
-        let transactions = open.map(|session| OpenTransaction {
-            session,
-            id: self.trx(session).id.map(|id| id.to_string()),
-        });
+        let transactions = open.map(|session| transaction(self, session));
         let layouts = self.schema().tables_by_name();
         let state = ServerState {
             tables: layouts.map(|layout| table(self, layout)).collect(),
             transactions: transactions.collect(),
             waits: wait_edges(&waits, &locks),
             locks,
+            ..ServerState::default()
         };
         let event = TraceEvent::Deadlock(Rc::new(state));
         self.world.trace.push(session, event);
@@ -83,6 +79,15 @@ impl Store {
     }
 }
 
+fn transaction(store: &Store, session: SessionId) -> OpenTransaction {
+    let trx = store.trx(session);
+    OpenTransaction {
+        session,
+        id: trx.id.map(|id| id.to_string()),
+        snapshot: trx.view,
+    }
+}
+
 fn table(store: &Store, layout: &TableLayout) -> TableState {
     let index = |index: &IndexLayout| {
         let keys = store.records(index.id).iter();
@@ -91,6 +96,7 @@ fn table(store: &Store, layout: &TableLayout) -> TableState {
             name: index.name.to_string(),
             records: data.collect(),
             conditions: conditions(store, layout, index),
+            created: index.created,
         }
     };
     let columns = &layout.table.columns;

@@ -29,11 +29,16 @@ impl Postgres {
         let tables = inspector.tables.values();
         let tables = tables.filter(|table| !table.schema.starts_with(TEMPORARY));
         let locks = inspector.locks();
+        let has_lock_timeout =
+            |session: &SessionId| self.store.session(*session).settings.get().lock_timeout_ms > 0;
+        let clients = self.store.sessions().filter_map(client);
         ServerState {
             tables: tables.map(|table| inspector.table(table)).collect(),
             transactions: inspector.transactions(),
             waits: wait_edges(&self.waits(), &locks),
             locks,
+            non_tables: inspector.non_tables(),
+            with_lock_timeout: clients.filter(has_lock_timeout).collect(),
         }
     }
 }
@@ -187,6 +192,7 @@ impl<'a> Inspector<'a> {
             Some(OpenTransaction {
                 session,
                 id: level.has_own_xid.then(|| level.xids[0].0.to_string()),
+                snapshot: None,
             })
         };
         let sessions = self.store.sessions().filter_map(client);
@@ -215,6 +221,27 @@ impl<'a> Inspector<'a> {
             (kind, first, !lock.is_granted)
         });
         locks
+    }
+
+    /// See [`ServerState::non_tables`].
+    fn non_tables(&self) -> Vec<String> {
+        let is_non_table = |id: &RelId| {
+            self.schemas
+                .iter()
+                .any(|schema| match schema.tables.get(id) {
+                    Some(table) => {
+                        table.view.is_some() || table.materialized.is_some() || table.is_type
+                    }
+                    None => schema.name(*id).is_some(),
+                })
+        };
+        let locks = self.store.locks();
+        let relations = BTreeSet::from_iter(locks.iter().filter_map(|lock| match lock.tag {
+            Tag::Relation(id) => Some(id),
+            _ => None,
+        }));
+        let non_tables = relations.into_iter().filter(is_non_table);
+        non_tables.map(|id| self.name(id)).collect()
     }
 
     /// Returns the position of a request in its queue, or `None` if it is granted.

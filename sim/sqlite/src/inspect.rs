@@ -29,13 +29,18 @@ impl Sqlite {
             let state = self.session(*session);
             state.in_transaction || state.lock != Lock::None
         });
-        let transactions = open.map(|session| OpenTransaction { session, id: None });
+        let transactions = open.map(|session| OpenTransaction {
+            session,
+            id: None,
+            snapshot: None,
+        });
         let locks = self.file_locks();
         ServerState {
             tables: tables.map(|t| self.table_state(t, private)).collect(),
             transactions: transactions.collect(),
             waits: wait_edges(&self.waits(), &locks),
             locks,
+            ..ServerState::default()
         }
     }
 

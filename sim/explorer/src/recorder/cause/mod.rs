@@ -17,6 +17,7 @@ mod interruption;
 mod jobs;
 mod locks;
 mod races;
+mod rebuild;
 mod results;
 mod upgrade;
 mod waits;

@@ -7,7 +7,7 @@ use rowlock_model::schedule::{Choice, Loss, SessionId};
 use rowlock_model::{ErrorClass, Outcome, QueryResult, Row};
 
 use super::accesses::{Accesses, Read, Target, Write};
-use super::{Derivation, Effects, SideEffects, Subject, error_class, process, waits};
+use super::{Derivation, Effects, SideEffects, Subject, error_class, fatal_error, process, waits};
 
 /// A pattern and its facts.
 pub(super) type Found = Option<(Pattern, Vec<Fact>)>;
@@ -24,11 +24,8 @@ pub(super) struct Run<'a> {
 impl Run<'_> {
     /// Gives `found` a pattern if it has none, and adds the facts that its statements do not show.
     pub(super) fn complete(&self, found: &mut Derivation) {
-        // SQLite refuses the lock whichever rows were read, so a stale read is beside the point.
-        let refused = self
-            .effects
-            .failure
-            .and_then(|step| self.refused_upgrade(step));
+        // A stale read is beside the point if the statement fails whichever rows were read.
+        let refused = self.effects.failure.and_then(|step| self.refusal(step));
         if let Some((pattern, facts)) = refused {
             *found = Derivation::default();
             found.cause.pattern = Some(pattern);
@@ -82,7 +79,7 @@ impl Run<'_> {
             Self::skipped,
             Self::lock_request,
             Self::stacked_lock,
-            Self::abandoned_upgrade,
+            Self::fatal_refusal,
         ];
         if cause.pattern.is_some() {
             cause.facts.extend(cascade);
@@ -95,6 +92,25 @@ impl Run<'_> {
             cause.is_partial = true;
             cause.facts.splice(..0, facts);
         }
+    }
+
+    /// Explains the failure of a step, if it is due only to when its transaction began to read.
+    fn refusal(&self, step: usize) -> Found {
+        let upgrade = self.refused_upgrade(step);
+        upgrade.or_else(|| self.outdated_snapshot(step))
+    }
+
+    /// Explains wrong rows by a [refusal](Self::refusal) after which a process has given up.
+    fn fatal_refusal(&self) -> Found {
+        if !matches!(self.subject, Subject::Query(_) | Subject::Outcome(_)) {
+            return None;
+        }
+        let events = self.log.events;
+        (0..events.len()).rev().find_map(|step| {
+            let found = self.refusal(step)?;
+            (fatal_error(self.trace, self.log, process(&events[step])) == Some(step))
+                .then_some(found)
+        })
     }
 
     /// Returns the step on whose result the property failed.

@@ -8,7 +8,7 @@ use rowlock_model::preemption::{PausePoint, PointKind};
 use rowlock_model::schedule::{Choice, Event};
 
 use super::results::{Found, Run};
-use super::{Subject, fatal_error, process, start_of};
+use super::start_of;
 
 /// The result codes `SQLITE_BUSY` and `SQLITE_BUSY_SNAPSHOT`.
 const BUSY: &str = "5";
@@ -66,19 +66,6 @@ impl Run<'_> {
             obstacle,
         };
         Some((pattern, vec![fact, Fact::Failed(write)]))
-    }
-
-    /// Explains wrong rows by a refused upgrade after which a process has given up.
-    pub(super) fn abandoned_upgrade(&self) -> Found {
-        if !matches!(self.subject, Subject::Query(_) | Subject::Outcome(_)) {
-            return None;
-        }
-        let events = self.log.events;
-        (0..events.len()).rev().find_map(|step| {
-            let found = self.refused_upgrade(step)?;
-            (fatal_error(self.trace, self.log, process(&events[step])) == Some(step))
-                .then_some(found)
-        })
     }
 
     /// Returns the journal mode that the statement of `step` asks for. In a script, that statement is

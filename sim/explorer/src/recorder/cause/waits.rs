@@ -91,10 +91,7 @@ pub(super) fn is_queued(state: &ServerState, edge: &WaitEdge) -> bool {
 
 /// Returns whether a fact is a wait for a table lock.
 pub(super) fn is_for_table(trace: &Trace, fact: &Fact) -> bool {
-    let &Fact::Waits { state, waiter, .. } = fact else {
-        return false;
-    };
-    let wanted = trace.states[state].request(waiter);
+    let wanted = trace.wait(fact).and_then(|wait| wait.wanted);
     wanted.and_then(TableLockMode::of).is_some()
 }
 
