@@ -55,6 +55,7 @@ fn scenario(database: &str, check: &str, statements: &[&str]) -> String {
 }
 
 const NO_RACE: &str = r#"guarantees = ["no race"]"#;
+const NO_DEADLOCK: &str = r#"guarantees = ["no deadlock"]"#;
 
 const LOST_UPDATE: [&str; 3] = [
     "SELECT n FROM fee",
@@ -77,6 +78,16 @@ const LOCK_ORDER: [&str; 4] = [
     "UPDATE wallet SET balance = balance - 1 WHERE id = OWN",
     "UPDATE wallet SET balance = balance + 1 WHERE id = OTHER",
     "COMMIT",
+];
+
+/// Each process changes one table and reads the other.
+const TABLE_ORDER: [&str; 6] = [
+    "BEGIN",
+    "ALTER TABLE fee ADD note text IF OWN == 1",
+    "DROP TABLE badge IF OWN == 2",
+    "SELECT owner FROM badge IF OWN == 1",
+    "SELECT n FROM fee IF OWN == 2",
+    "ROLLBACK",
 ];
 
 /// With other generated keys, the update matches no row.
@@ -109,16 +120,24 @@ const UPDATE_OR_INSERT: [&str; 3] = [
 ];
 
 fn explains(database: &str) -> Result<(), Failed> {
-    let scenarios = [
+    let mut scenarios = vec![
         scenario(database, NO_RACE, &LOST_UPDATE),
         scenario(database, NO_RACE, &CHECK_THEN_INSERT),
         scenario(database, NO_RACE, &WRITE_SKEW),
-        scenario(database, r#"guarantees = ["no deadlock"]"#, &LOCK_ORDER),
+        scenario(database, NO_DEADLOCK, &LOCK_ORDER),
         scenario(database, SOME_BALANCE, &SKEW_BY_KEY),
         scenario(database, NO_RACE, &AMONG_BYSTANDERS),
         scenario(database, NO_RACE, &UPDATE_OR_INSERT),
     ];
+    let has_table_locks = database == "postgres";
+    scenarios.extend(has_table_locks.then(|| scenario(database, NO_DEADLOCK, &TABLE_ORDER)));
     let (lines, _) = check(&scenarios, &["--on", database], 1)?;
+    if has_table_locks {
+        let case = &lines[scenarios.len() - 1];
+        let wait = "`AccessShareLock` on `fee`, where ann held `AccessExclusiveLock`";
+        assert_eq!(case["pattern"], "lock order", "{case}");
+        assert!(case["explanation"].to_string().contains(wait), "{case}");
+    }
     let patterns = [
         "lost update",
         "check then insert",

@@ -1,8 +1,9 @@
-//! Reconstructs the waits of a run, and the row locks that explain them.
+//! Reconstructs the waits of a run, and the locks that explain them.
 
 use rowlock_model::inspection::{LockEntry, ServerState, WaitEdge};
 use rowlock_model::observed::Subject;
 use rowlock_model::schedule::{Choice, Event, SessionId};
+use rowlock_model::table_lock::TableLockMode;
 use rowlock_model::{Dialect, ErrorClass, Outcome, Row};
 use rowlock_oracle::without;
 
@@ -96,11 +97,16 @@ fn contested<'a>(
 }
 
 impl Witness {
-    /// Returns the locks and the waits after a number of steps. If `closer` is set, the next step
-    /// closes a cycle of waits, and is included up to that point.
-    fn lock_state(&self, events: &[Event], steps: usize, closer: Option<usize>) -> ServerState {
-        let is_open =
-            |sent: &&Sent| sent.start < steps && sent.ending.is_none_or(|e| e.step >= steps);
+    /// Adds the row locks and the waits after a number of steps to a `state` that has the table locks. If
+    /// `closer` is set, the next step closes a cycle of waits, and is included up to that point.
+    fn lock_state(
+        &self,
+        events: &[Event],
+        steps: usize,
+        closer: Option<usize>,
+        mut state: ServerState,
+    ) -> ServerState {
+        let is_open = |sent: &&Sent| sent.is_open(steps);
         let open = self.sent.iter().filter(is_open);
         let (done, mut waiting): (Vec<&Sent>, Vec<&Sent>) =
             open.partition(|sent| sent.end.is_some_and(|end| end < steps));
@@ -115,7 +121,6 @@ impl Witness {
                 held.push((holder, lock));
             }
         }
-        let mut state = ServerState::default();
         state
             .locks
             .extend(held.iter().map(|(holder, lock)| entry(*holder, lock, true)));
@@ -126,15 +131,22 @@ impl Witness {
                 Some(Outcome::Waits(labels)) => &labels[..],
                 _ => &[],
             };
+            let waiter = SessionId(sent.connection as u8);
+            // A statement locks a table before its rows.
+            let table = state.request(waiter).cloned();
             for (blocker, label) in &self.sessions {
                 let other = usize::from(blocker.0);
-                let lock = contested(sent, other, &held);
+                let lock = contested(sent, other, &held).filter(|_| table.is_none());
+                let holds_table = state.locks.iter().any(|own| {
+                    let conflicts = table.iter().any(|wanted| own.blocks_table_lock(wanted));
+                    own.session == Some(*blocker) && own.is_granted && conflicts
+                });
                 let blocks = match named {
                     // A cycle leads to a session that was already waiting.
                     [] if Some(sent.start) == closer && earlier_waiters.len() == 1 => {
                         earlier_waiters[0] == other
                     }
-                    [] => lock.is_some(),
+                    [] => lock.is_some() || holds_table,
                     // The transaction that the server named may have ended since.
                     _ => {
                         let mut own = self.sent.iter().filter(is_open);
@@ -143,14 +155,14 @@ impl Witness {
                     }
                 };
                 if blocks && other != sent.connection {
-                    state
-                        .locks
-                        .extend(lock.map(|lock| entry(sent.connection, lock, false)));
+                    let row = lock.map(|lock| entry(sent.connection, lock, false));
+                    let wanted = row.as_ref().or(table.as_ref());
                     state.waits.push(WaitEdge {
-                        waiter: SessionId(sent.connection as u8),
+                        waiter,
                         blocker: *blocker,
-                        object: lock.map(|lock| lock.object.clone()).unwrap_or_default(),
+                        object: wanted.map(|lock| lock.object.clone()).unwrap_or_default(),
                     });
+                    state.locks.extend(row);
                 }
             }
         }
@@ -161,19 +173,32 @@ impl Witness {
         state
     }
 
+    /// Returns the step that has closed the last cycle of waits.
+    pub(super) fn closer(&self, events: &[Event]) -> Option<usize> {
+        let starts = |event: &Event| matches!(event.choice, Choice::Step(..));
+        let victim = victim(events).or(self.timed_out)?;
+        events[..=victim].iter().rposition(starts)
+    }
+
     /// Returns the states up to the last deadlock, or all if the waits at the end matter.
     pub(super) fn lock_states(&self, events: &[Event]) -> Vec<ServerState> {
-        let starts = |event: &Event| matches!(event.choice, Choice::Step(..));
-        let victim = victim(events).or(self.timed_out);
-        let closer = victim.and_then(|victim| events[..=victim].iter().rposition(starts));
-        let state = |steps| self.lock_state(events, steps, None);
-        match closer {
-            _ if self.subject == Subject::Waits => (0..=events.len()).map(state).collect(),
-            Some(closer) => {
-                let cycle = self.lock_state(events, closer, Some(closer));
-                (0..=closer).map(state).chain([cycle]).collect()
-            }
-            None => Vec::new(),
+        let state = |steps| self.lock_state(events, steps, None, self.table_state(steps));
+        if self.subject == Subject::Waits {
+            return (0..=events.len()).map(state).collect();
         }
+        let Some(closer) = self.closer(events) else {
+            return Vec::new();
+        };
+        let mut tables = self.table_state(closer);
+        tables.locks.extend(self.closing_request.clone());
+        let cycle = self.lock_state(events, closer, Some(closer), tables);
+        let mut states = Vec::from_iter((0..=closer).map(state));
+        // A cycle with a request for a table and an unknown one would pass for a refused upgrade.
+        if cycle.waits.iter().any(|edge| edge.object.is_empty()) {
+            let requests = &mut states[closer].locks;
+            requests.retain(|lock| lock.is_granted || TableLockMode::of(lock).is_none());
+        }
+        states.push(cycle);
+        states
     }
 }

@@ -4,16 +4,17 @@
 //! a session of the proxy keeps a snapshot after each commit. The snapshots show the changed rows, and
 //! a query depends on a commit if it has different results before and after it (`rows`). After a
 //! reset, each writing statement runs alone, which shows what it assigns and what it locks (`locks`).
-//! Whatever these experiments leave open is omitted.
+//! PostgreSQL also lists its table locks (`table_locks`). Whatever these experiments leave open is omitted.
 
 mod locks;
 mod rows;
+mod table_locks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::inspection::{TableState, Trace};
+use rowlock_model::inspection::{LockEntry, ServerState, TableState, Trace};
 use rowlock_model::observed::{Observed, Opening, RowChange, Subject};
 use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
 use rowlock_model::sql_text::fold;
@@ -108,6 +109,10 @@ pub(super) struct Witness {
     pub(super) opening: Option<Opening>,
     /// The last step in which a timeout ended a cycle of waits.
     timed_out: Option<usize>,
+    /// The table locks before each step that sends a request, and after the last step.
+    table_locks: BTreeMap<usize, ServerState>,
+    /// The request for a table lock that has closed the last cycle of waits, if it is known.
+    closing_request: Option<LockEntry>,
     /// Whether every process has ended.
     is_finished: bool,
 }
@@ -142,6 +147,19 @@ impl Sent {
         !self.reach.is_opaque
             && sql_text::statements(sql, dialect).len() == 1
             && commands.iter().any(|c| c.eq_ignore_ascii_case(first))
+    }
+
+    /// Returns whether it is one [plain](Self::is_plain) query or write.
+    fn is_data_statement(&self, dialect: Dialect) -> bool {
+        const COMMANDS: [&str; 7] = [
+            "SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "REPLACE", "MERGE",
+        ];
+        self.is_plain(&COMMANDS, dialect)
+    }
+
+    /// Returns whether it belongs to a transaction that is open after a number of steps.
+    fn is_open(&self, steps: usize) -> bool {
+        self.start < steps && self.ending.is_none_or(|ending| ending.step >= steps)
     }
 
     /// Returns the text before its locking clause, if it is a query that has one.
@@ -202,6 +220,8 @@ impl Execution<'_> {
             failed: None,
             opening: None,
             timed_out: None,
+            table_locks: BTreeMap::new(),
+            closing_request: None,
             is_finished: false,
         });
     }
@@ -233,6 +253,8 @@ impl Execution<'_> {
         let property = &violation.property;
         let mut witness = self.listeners.detach::<Witness>()?;
         witness.is_finished = self.is_finished();
+        let steps = self.events.len();
+        witness.read_table_locks(self, steps);
         witness.failed = checks.failed.map(|at| self.members[at].label.to_string());
         for (at, connection) in self.connections.iter().enumerate() {
             let label = connection.label.as_deref().map(str::to_owned);
@@ -275,11 +297,14 @@ impl Execution<'_> {
 impl Listener for Witness {
     fn on_request(
         &mut self,
-        _: &mut Execution<'_>,
+        run: &mut Execution<'_>,
         at: usize,
         request: &Request,
         step: Option<usize>,
     ) {
+        if let Some(step) = step {
+            self.read_table_locks(run, step);
+        }
         let (Some(statement), Some(start)) = (&request.statement, step) else {
             return;
         };
@@ -354,6 +379,15 @@ impl Listener for Witness {
 }
 
 impl Witness {
+    /// Notes the current table locks as those after a number of steps.
+    fn read_table_locks(&mut self, run: &mut Execution<'_>, steps: usize) {
+        if self.dialect == Dialect::Postgres {
+            let pids = Vec::from_iter(run.connections.iter().map(Connection::pid));
+            let state = table_locks::read(&mut run.observer, &pids);
+            self.table_locks.extend(state.map(|state| (steps, state)));
+        }
+    }
+
     /// Reads a table in every snapshot, if the run may have written it.
     fn watch(&mut self, name: String, item: String) -> Option<()> {
         let folded: Arc<str> = fold(name.rsplit('.').next()?).into();
@@ -452,15 +486,12 @@ impl Witness {
         events: &[Event],
         interrupt: Interrupt<'_>,
     ) -> Option<()> {
-        const COMMANDS: [&str; 7] = [
-            "SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "REPLACE", "MERGE",
-        ];
         let mut session = database.connect_observer().ok()?;
         let mut other = database.connect_observer().ok()?;
-        let has_deadlock = locks::victim(events).or(self.timed_out).is_some();
+        let closer = self.closer(events);
         for at in 0..self.sent.len() {
             let sent = &self.sent[at];
-            let writes = !sent.reach.written.is_empty() && sent.is_plain(&COMMANDS, self.dialect);
+            let writes = !sent.reach.written.is_empty() && sent.is_data_statement(self.dialect);
             if !writes || !self.has_conflict(sent) {
                 continue;
             }
@@ -474,15 +505,16 @@ impl Witness {
                     let before = query_rows(&mut other, &table.item, "")?;
                     let after = query_rows(&mut session, &table.item, "")?;
                     changes.extend(table.changes_alone(id, &before, &after));
-                    let found =
-                        has_deadlock.then(|| table.locks(&before, &mut other, self.dialect));
-                    locks.extend(found.flatten().unwrap_or_default());
+                    let found = closer.and_then(|_| table.locks(&before, &mut other, self.dialect));
+                    locks.extend(found.unwrap_or_default());
                 }
             }
             session.query("ROLLBACK", &[]).ok()?;
             self.sent[at].alone = changes;
             self.sent[at].locks = locks;
         }
+        self.closing_request =
+            closer.and_then(|step| self.find_closing_request(step, &mut session, &mut other));
         session.close(CLOSE_TIMEOUT);
         other.close(CLOSE_TIMEOUT);
         Some(())

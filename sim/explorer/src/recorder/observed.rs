@@ -55,8 +55,8 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
         stacks: violation.stacks.clone(),
     };
     let mut found = cause::derive(&subject, evidence, trace, &log, None);
-    // Only the locks on rows are observed. Any other one could be a gap or an upgrade.
-    let is_unknown = |fact: &Fact| matches!(fact, Fact::Waits { held: None, .. });
+    // Only the locks on rows and tables are observed. Any other one could be a gap or an upgrade.
+    let is_unknown = |fact: &Fact| trace.wait(fact).is_some_and(|wait| wait.obstacle.is_none());
     if found.cause.facts.iter().any(is_unknown) {
         found.cause.pattern = None;
     }
