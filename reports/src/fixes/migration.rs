@@ -105,6 +105,12 @@ pub(super) fn caveat(fix: &Fix) -> Option<&'static str> {
             is_nowait: true, ..
         } => "On busy tables, that can take many attempts.",
         Change::TableLocks {
+            has_lock_timeout: true,
+            ..
+        } => {
+            "Requests queue behind it while it waits, so make sure that your lock_timeout is set before it."
+        }
+        Change::TableLocks {
             dialect: Dialect::Postgres,
             ..
         } => "Requests queue behind it while it waits, so set a lock_timeout as well.",
@@ -145,6 +151,13 @@ pub(super) fn need(
     let queue_hint = format!(
         "Requests for {table} then queue only that long. They still wait while it holds the lock."
     );
+    let stop_writes = |hint: String| {
+        (
+            "first deploy code that no longer writes such rows",
+            format!("to {table}, and only then clean up the old ones and run {last}"),
+            hint,
+        )
+    };
     let (summary, rest, hint) = match need {
         MigrationNeed::LockTablesFirst => (
             "lock the tables first",
@@ -205,6 +218,18 @@ pub(super) fn need(
             format!("if {last} does not get its lock on {table}"),
             "Or end the transaction that it waits for.".to_owned(),
         ),
+        MigrationNeed::StopRejectedWrites => stop_writes(
+            "A concurrent build that fails leaves an invalid index, which must be dropped before a retry."
+                .to_owned(),
+        ),
+        MigrationNeed::LockBeforeCleanup => stop_writes(format!(
+            "Or lock {table} against writes from before the cleanup until after that statement. A request \
+             that writes such a row then fails instead of the migration."
+        )),
+        MigrationNeed::ConstrainBeforeCleanup => stop_writes(format!(
+            "Or, before the cleanup, lock {table} in the same transaction, or add the rule as a NOT VALID \
+             check or foreign key. A request that writes such a row then fails instead of the migration."
+        )),
     };
     (summary.to_owned(), rest, Some(hint))
 }

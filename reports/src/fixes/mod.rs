@@ -119,6 +119,9 @@ pub enum Change {
         tables: Vec<String>,
         /// Whether it fails if one is not free. Otherwise it takes them in the order of the requests.
         is_nowait: bool,
+        /// Whether the migration already has a `lock_timeout` when it deadlocks.
+        #[serde(skip)]
+        has_lock_timeout: bool,
         /// The database.
         #[serde(skip)]
         dialect: Dialect,
@@ -252,6 +255,12 @@ pub enum MigrationNeed {
     HoldBriefly,
     /// The part of a migration that has not got its lock must run again.
     RetryMigration,
+    /// No row that a schema change rejects may be written before it, and no table lock can ensure that.
+    StopRejectedWrites,
+    /// The same, but a table lock from the cleanup of such rows on would do too.
+    LockBeforeCleanup,
+    /// The same, and so would a constraint that PostgreSQL enforces before it validates it.
+    ConstrainBeforeCleanup,
 }
 
 /// A statement, and the code that sends it.

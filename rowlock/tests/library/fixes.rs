@@ -526,6 +526,33 @@ remedy: add `SET SESSION lock_wait_timeout = 0; ...; SET SESSION lock_wait_timeo
 }
 
 #[test]
+fn a_migration_is_told_to_set_a_lock_timeout_only_if_it_has_none() {
+    for (setting, asks_for_timeout) in [
+        ("SET LOCAL lock_timeout = 5000", false),
+        ("SELECT set_config($$lock_timeout$$, $$5s$$, true)", false),
+        ("SET lock_timeout = 0", true),
+    ] {
+        let steps = format!(
+            "{{ sql = 'BEGIN' }}, {{ sql = '{setting}' }}, {{ sql = 'TRUNCATE a' }},
+            {{ sql = 'TRUNCATE b' }}, {{ sql = 'COMMIT' }}"
+        );
+        let found = migration_advice("postgres", &steps, &[&["TABLE b", "TABLE a"]]);
+        assert!(found.starts_with("fix: lock the tables first"), "{found}");
+        let asks = found.contains("set a lock_timeout");
+        assert_eq!(asks, asks_for_timeout, "{found}");
+    }
+}
+
+#[test]
+fn a_chained_transaction_is_locked_at_its_start() {
+    let steps = "{ sql = 'BEGIN' }, { sql = 'TRUNCATE c' }, { sql = 'COMMIT AND CHAIN' },
+        { name = 'first', sql = 'TRUNCATE a' }, { sql = 'TRUNCATE b' }, { sql = 'COMMIT' }";
+    let found = migration_advice("postgres", steps, &[&["TABLE b", "TABLE a"]]);
+    let expected = "fix: lock the tables first, in the order of the requests, before step `first`";
+    assert!(found.starts_with(expected), "{found}");
+}
+
+#[test]
 fn a_lock_without_waiting_covers_the_tables_that_other_trials_have_revealed() {
     let steps = "{ sql = 'BEGIN' }, { sql = 'TRUNCATE a' }, { sql = 'TRUNCATE b' },
         { sql = 'TRUNCATE c' }, { sql = 'COMMIT' }";
@@ -579,17 +606,18 @@ fn the_migration_is_the_process_that_changes_a_table_of_the_deadlock() {
 
 #[test]
 fn a_sequence_is_not_locked_with_lock_table() {
-    let migration = "{ sql = 'BEGIN' }, { sql = 'ALTER TABLE a ADD n int' },
-        { sql = 'ALTER SEQUENCE s RESTART' }, { sql = 'COMMIT' }";
-    let found = migration_advice(
-        "postgres",
-        migration,
-        &[&["SELECT nextval($$s$$)", "TABLE a"]],
-    );
-    assert!(
-        found.starts_with("advice: split the transaction"),
-        "{found}"
-    );
+    for change in ["ALTER SEQUENCE s RESTART", "ALTER TABLE s RENAME TO t"] {
+        let migration = format!(
+            "{{ sql = 'BEGIN' }}, {{ sql = 'ALTER TABLE a ADD n int' }}, {{ sql = '{change}' }},
+            {{ sql = 'COMMIT' }}"
+        );
+        let request = ["SELECT nextval($$s$$)", "TABLE a"];
+        let found = migration_advice("postgres", &migration, &[&request]);
+        assert!(
+            found.starts_with("advice: split the transaction"),
+            "{found}"
+        );
+    }
 }
 
 #[test]

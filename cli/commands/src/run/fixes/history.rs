@@ -8,11 +8,12 @@ use rowlock_model::call_stack::{StackFrame, calls};
 use rowlock_model::rewrite::TransactionState;
 use rowlock_model::schedule::{Choice, Event, StatementKind, final_outcome};
 use rowlock_model::sql_text::Statement;
+use rowlock_model::sql_text::TransactionControl::{Commit, Rollback};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Value};
 use rowlock_reports::fixes::Sender;
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::{Body, Process, Step, StepAction};
+use rowlock_scenarios::scenario::{Body, Process, Step};
 
 use super::edit::Site;
 use super::lookup::mentions;
@@ -63,15 +64,7 @@ pub(super) struct History<'a> {
 /// Returns the text of a script's step, and whether the step is in a loop.
 fn written(process: &Process, name: &str) -> Option<(Arc<str>, bool)> {
     let step = process.steps().iter().find(|step| *step.name == *name)?;
-    Some((Arc::clone(sql_of(step)?), step.for_each.is_some()))
-}
-
-fn sql_of(step: &Step) -> Option<&Arc<str>> {
-    match &step.action {
-        StepAction::Sql(bound) => Some(&bound.text.text),
-        StepAction::Batch(text) => Some(&text.text),
-        _ => None,
-    }
+    Some((Arc::clone(step.sql()?), step.for_each.is_some()))
 }
 
 impl<'a> History<'a> {
@@ -94,7 +87,7 @@ impl<'a> History<'a> {
                 (state, at)
             });
             let transaction = state.is_open().then_some(*start);
-            state.advance(&request.sql, dialect);
+            Statement::batch(&request.sql, dialect).for_each(|part| advance(state, &part));
             let statement = Statement::parse(&request.sql, dialect);
             let is_end = statement.as_ref().is_some_and(ends_transaction);
             if transaction.is_none() || is_end {
@@ -157,7 +150,7 @@ impl<'a> History<'a> {
             .filter(|own| own.event > sent.event);
         let steps = sent.process.steps().iter();
         let steps = steps.skip_while(|step| Some(&step.name) != sent.site.step.as_ref());
-        let written = steps.skip(1).filter_map(sql_of);
+        let written = steps.skip(1).filter_map(Step::sql);
         let written = written.flat_map(|sql| Statement::batch(sql, sent.statement.dialect()));
         later.flat_map(Sent::parts).chain(written).collect()
     }
@@ -219,9 +212,19 @@ impl<'a> History<'a> {
     }
 }
 
+/// Follows one statement. With `AND CHAIN`, the end of a transaction begins the next one.
+fn advance(state: &mut TransactionState, statement: &Statement<'_>) {
+    let dialect = statement.dialect();
+    state.advance(statement.text(0..statement.tokens().len()), dialect);
+    if let Some(Commit { chains: true } | Rollback { chains: true }) =
+        statement.transaction_control()
+    {
+        state.advance("BEGIN", dialect);
+    }
+}
+
 /// Returns whether it is a `COMMIT` or a `ROLLBACK`.
 pub(super) fn ends_transaction(statement: &Statement<'_>) -> bool {
-    use rowlock_model::sql_text::TransactionControl::{Commit, Rollback};
     matches!(
         statement.transaction_control(),
         Some(Commit { .. } | Rollback { .. })

@@ -163,6 +163,8 @@ fn find(
     };
     let mut migration = Migration::find(&history, case.database);
     let mut candidates = VecDeque::from(match &mut migration {
+        // A search on a real server neither pauses between table locks nor controls when a timeout expires.
+        Some(_) if exploration.scope.backend.is_real() => Vec::new(),
         Some(migration) => migration.candidates(|sql| trials.query(sql)),
         None => deriver.candidates(),
     });

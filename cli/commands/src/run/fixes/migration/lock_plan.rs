@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::Row;
-use rowlock_model::cause::Fact;
 use rowlock_model::inspection::{LockEntry, ServerState, Trace};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::table_lock::TableLockMode;
@@ -71,22 +70,11 @@ impl LockPlan {
         let known = self.clone();
         let mut awaited = None;
         let mut held_up = None;
-        for fact in &trace.cause.facts {
-            let &Fact::Waits {
-                state,
-                waiter,
-                blocker,
-                held,
-                ..
-            } = fact
-            else {
+        for wait in trace.waits() {
+            let Some(lock) = wait.obstacle else {
                 continue;
             };
-            let state = &trace.states[state];
-            let lock = held.map(|(_, lock)| &state.locks[lock]);
-            let Some(lock) = lock.or_else(|| state.table_request_ahead(waiter, blocker)) else {
-                continue;
-            };
+            let (state, waiter, blocker) = (wait.state, wait.waiter, wait.blocker);
             let own = table_of(lock).and_then(|t| Some((t, mode_of(state, migration, t)?)));
             let Some((table, own)) = own else {
                 continue;
@@ -139,6 +127,8 @@ impl LockPlan {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::cause::Fact;
+
     use super::*;
 
     const MIGRATION: SessionId = SessionId(0);

@@ -9,8 +9,7 @@ mod lock_plan;
 
 use std::cmp::Reverse;
 
-use rowlock_model::cause::Fact;
-use rowlock_model::inspection::{LockEntry, Trace};
+use rowlock_model::inspection::{LockEntry, ResolvedWait, Trace};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::sql_text::{Statement, TableName};
 use rowlock_model::table_lock::TableLockMode;
@@ -34,50 +33,13 @@ const VERSION_TABLES: [(&str, Orm); 2] = [
     ("alembic_version", Orm::SqlAlchemy),
 ];
 
-/// A [`Fact::Waits`].
-struct Wait<'a> {
-    waiter: SessionId,
-    blocker: SessionId,
-    /// The last step before the state in which it is observed.
-    step: usize,
-    /// The lock that the waiter has asked for, if that is known.
-    wanted: Option<&'a LockEntry>,
-    /// The lock that the blocker holds or has asked for, if that is known.
-    obstacle: Option<&'a LockEntry>,
-}
-
-fn waits(trace: &Trace) -> Vec<Wait<'_>> {
-    let wait = |fact: &Fact| {
-        let &Fact::Waits {
-            state: at,
-            waiter,
-            blocker,
-            held,
-            step,
-        } = fact
-        else {
-            return None;
-        };
-        let state = trace.states.get(at)?;
-        let held = held.and_then(|(_, lock)| state.locks.get(lock));
-        Some(Wait {
-            waiter,
-            blocker,
-            step: step.max(at.saturating_sub(1)),
-            wanted: state.request(waiter),
-            obstacle: held.or_else(|| state.table_request_ahead(waiter, blocker)),
-        })
-    };
-    trace.cause.facts.iter().filter_map(wait).collect()
-}
-
 fn is_strong(lock: Option<&LockEntry>) -> bool {
     lock.and_then(TableLockMode::of)
         .is_some_and(TableLockMode::is_strong)
 }
 
 /// Returns whether the waits form a cycle.
-fn is_deadlock(waits: &[Wait<'_>]) -> bool {
+fn is_deadlock(waits: &[ResolvedWait<'_>]) -> bool {
     let is_waiting = |session| waits.iter().any(|wait| wait.waiter == session);
     !waits.is_empty() && waits.iter().all(|wait| is_waiting(wait.blocker))
 }
@@ -90,7 +52,7 @@ fn names<'s>(statement: &'s Statement<'_>) -> impl Iterator<Item = TableName> + 
     positions.filter_map(|at| statement.table_at(at))
 }
 
-fn names_any(statement: &Statement<'_>, tables: &[&str]) -> bool {
+pub(super) fn names_any(statement: &Statement<'_>, tables: &[&str]) -> bool {
     names(statement).any(|name| tables.iter().any(|table| name.matches(table)))
 }
 
@@ -104,6 +66,30 @@ fn temporary_table(statement: &Statement<'_>) -> Option<String> {
         at += 3;
     }
     Some(statement.table_at(at)?.name)
+}
+
+/// Returns the statement of a transaction before which the locks of `plan` must be taken: the first that
+/// changes or locks anything, or reads a table of the plan. The queries of a migration tool come before it.
+fn first_locking<'a>(
+    statements: &[&'a Sent<'a>],
+    plan: &LockPlan,
+    dialect: Dialect,
+) -> &'a Sent<'a> {
+    let last = statements[statements.len() - 1];
+    // A schema change commits the transaction on MySQL.
+    if dialect != Dialect::Postgres {
+        return last;
+    }
+    let takes_lock = |sent: &&Sent<'_>| {
+        let mut tables = plan.locks().iter();
+        sent.parts().any(|part| {
+            part.changes_schema()
+                || part.is(0, &["lock"])
+                || !part.writes().is_empty()
+                || part.locking_clause().is_some()
+        }) || tables.any(|(table, _)| sent.reads(table))
+    };
+    statements.iter().copied().find(takes_lock).unwrap_or(last)
 }
 
 /// A session in the waits, with the evidence that it runs a migration.
@@ -171,10 +157,10 @@ pub(super) struct Migration<'a> {
     role: Role,
     /// The statements of its transaction so far. There is at least one.
     statements: Vec<&'a Sent<'a>>,
+    /// The one of them before which the locks of the plan must be taken.
+    first: &'a Sent<'a>,
     /// Whether it changes the schema, and does not only lock or empty a table.
     changes_schema: bool,
-    /// The tables of all the waits.
-    contended: Vec<&'a str>,
     /// The table on which it waits or is waited for, if that is known.
     table: Option<&'a str>,
     plan: LockPlan,
@@ -186,8 +172,9 @@ impl<'a> Migration<'a> {
         let trace = history.violation.trace.as_deref();
         // SQLite has one lock for the whole database.
         let trace = trace.filter(|_| dialect != Dialect::Sqlite)?;
-        let waits = waits(trace);
-        let step = waits.iter().map(|wait| wait.step).max()?;
+        let waits = Vec::from_iter(trace.waits());
+        let last_step = |wait: &ResolvedWait<'_>| wait.step.max(wait.state_index.saturating_sub(1));
+        let step = waits.iter().map(last_step).max()?;
         let sides = waits.iter().flat_map(|wait| {
             [
                 (wait.waiter, is_strong(wait.wanted)),
@@ -229,6 +216,7 @@ impl<'a> Migration<'a> {
         };
         let mut locks = own.into_iter().chain(caused).filter_map(|w| w.obstacle);
         let lock = locks.find(|lock| TableLockMode::of(lock).is_some());
+        let plan = LockPlan::default();
         Some(Migration {
             history,
             trace,
@@ -236,10 +224,10 @@ impl<'a> Migration<'a> {
             session,
             role,
             changes_schema: migration.changes_schema || migration.changes_contended_table,
+            first: first_locking(&migration.statements, &plan, dialect),
             statements: migration.statements,
-            contended,
             table: lock.map(|lock| &*lock.object),
-            plan: LockPlan::default(),
+            plan,
         })
     }
 
@@ -248,24 +236,11 @@ impl<'a> Migration<'a> {
         self.statements[self.statements.len() - 1]
     }
 
-    /// Returns the statement before which the locks must be taken: the first that changes or locks
-    /// anything, or reads a table of the plan. The queries of a migration tool come before it.
-    fn first(&self) -> &'a Sent<'a> {
-        // A schema change commits the transaction on MySQL.
-        if self.dialect != Dialect::Postgres {
-            return self.last();
-        }
-        let takes_lock = |sent: &&Sent<'_>| {
-            let mut tables = self.plan.locks().iter();
-            sent.parts().any(|part| {
-                part.changes_schema()
-                    || part.is(0, &["lock"])
-                    || !part.writes().is_empty()
-                    || part.locking_clause().is_some()
-            }) || tables.any(|(table, _)| sent.reads(table))
-        };
-        let mut statements = self.statements.iter().copied();
-        statements.find(takes_lock).unwrap_or(self.last())
+    /// Adds a deadlock to the plan. Returns whether that has changed.
+    fn add_deadlock(&mut self, trace: &Trace, session: SessionId) -> bool {
+        let is_new = self.plan.add_deadlock(trace, session);
+        self.first = first_locking(&self.statements, &self.plan, self.dialect);
+        is_new
     }
 
     /// Describes who sends a statement. Django runs its operations without any code of the application on
@@ -302,7 +277,7 @@ impl<'a> Migration<'a> {
         Unchecked {
             need: Need::Migration(self.need()),
             table: self.table.map(str::to_owned),
-            check: self.sender(self.first()),
+            check: self.sender(self.first),
             act: self.sender(self.last()),
         }
     }
@@ -313,16 +288,11 @@ impl<'a> Migration<'a> {
         query: impl FnOnce(&str) -> Option<Vec<Row>>,
     ) -> Vec<Candidate> {
         let mut all = Vec::new();
-        // A search on a real server sees no table locks, and does not control when a timeout expires.
-        let mut locks = self.trace.states.iter().flat_map(|state| &state.locks);
-        if !locks.any(|lock| TableLockMode::of(lock).is_some()) {
-            return Vec::new();
-        }
         if self.role == Role::Deadlocked {
             if self.dialect == Dialect::Postgres {
                 self.plan = LockPlan::new(&query(PARTITIONS).unwrap_or_default());
             }
-            self.plan.add_deadlock(self.trace, self.session);
+            self.add_deadlock(self.trace, self.session);
             all.push(self.lock_in_order());
         }
         if matches!(self.role, Role::Deadlocked | Role::HeadsQueue) {
@@ -346,10 +316,10 @@ impl<'a> Migration<'a> {
         let trace = violation.trace.as_deref()?;
         let mut sessions = trace.sessions.iter();
         let (session, _) = sessions.find(|(_, label)| label == self.last().session)?;
-        if !is_deadlock(&waits(trace)) {
+        if !is_deadlock(&Vec::from_iter(trace.waits())) {
             return None;
         }
-        let is_new = self.plan.add_deadlock(trace, *session);
+        let is_new = self.add_deadlock(trace, *session);
         if is_nowait {
             // The trials of other changes may have extended the plan since `failed` was derived from it.
             let next = self.lock(self.plan.locks(), true);
@@ -368,11 +338,11 @@ impl<'a> Migration<'a> {
         }
         let history = History::new(case, violation);
         let other = Migration::find(&history, self.dialect)?;
-        let is_changed = |sent: &Sent<'_>| sent.site == self.first().site;
+        let is_changed = |sent: &Sent<'_>| sent.site == self.first.site;
         let is_later = other.role == Role::Deadlocked
             && history.before(other.last()).any(is_changed)
             && !other.statements.iter().any(|sent| is_changed(sent));
-        is_later.then(|| other.sender(other.first()))
+        is_later.then(|| other.sender(other.first))
     }
 
     fn lock_in_order(&self) -> Option<Candidate> {
@@ -385,7 +355,7 @@ impl<'a> Migration<'a> {
     }
 
     fn lock(&self, locks: &[(String, TableLockMode)], is_nowait: bool) -> Option<Candidate> {
-        let first = self.first();
+        let first = self.first;
         let is_postgres = self.dialect == Dialect::Postgres;
         let is_batch = first.parts().nth(1).is_some();
         if locks.is_empty() || (is_batch && !is_postgres) {
@@ -401,6 +371,7 @@ impl<'a> Migration<'a> {
         let change = Change::TableLocks {
             tables: locks.iter().map(|(table, _)| table.clone()).collect(),
             is_nowait,
+            has_lock_timeout: self.has_lock_timeout(),
             dialect: self.dialect,
             changes_schema: self.changes_schema,
         };
@@ -411,7 +382,7 @@ impl<'a> Migration<'a> {
     fn timeouts(&self) -> Vec<String> {
         // MySQL counts whole seconds, and only MariaDB accepts none.
         let seconds = |count: u8| format!("SET SESSION lock_wait_timeout = {count}");
-        match (self.dialect, self.first().transaction) {
+        match (self.dialect, self.first.transaction) {
             (Dialect::Postgres, Some(_)) => {
                 vec![format!("SET LOCAL lock_timeout = '{LOCK_TIMEOUT}'")]
             }
@@ -428,7 +399,7 @@ impl<'a> Migration<'a> {
         };
         // A setting of the session would also apply to later statements. A timeout leaves an invalid index
         // if one of those is `CREATE INDEX CONCURRENTLY`.
-        let reset = match (self.dialect, self.first().transaction) {
+        let reset = match (self.dialect, self.first.transaction) {
             (Dialect::Postgres, Some(_)) => None,
             (Dialect::Postgres, None) => Some("RESET lock_timeout"),
             _ => Some("SET SESSION lock_wait_timeout = DEFAULT"),
@@ -444,20 +415,23 @@ impl<'a> Migration<'a> {
         parts.filter(may_lock).count() == 1
     }
 
-    /// Returns whether a wait is for one of its sequences or views. `LOCK TABLE` rejects those, or cannot
-    /// lock them without their tables.
+    /// Returns whether a wait is for a relation that is not a table. `LOCK TABLE` rejects a sequence or an
+    /// index, and cannot lock a view without its tables.
     fn has_unlockable_relation(&self) -> bool {
-        let mut parts = self.statements.iter().flat_map(|sent| sent.parts());
-        parts.any(|part| {
-            let is_change = part.is(0, &["alter", "drop", "refresh"])
-                && part.is(1, &["sequence", "materialized", "view"]);
-            (is_change || part.is_phrase(0, &["create", "or", "replace", "view"]))
-                && names_any(&part, &self.contended)
+        self.trace.waits().any(|wait| {
+            let mut relations = wait.obstacle.and_then(table_of).into_iter();
+            relations.any(|name| wait.state.non_tables.iter().any(|other| other == name))
         })
     }
 
+    /// Returns whether its session has a `lock_timeout` during the waits.
+    fn has_lock_timeout(&self) -> bool {
+        let mut waits = self.trace.waits();
+        waits.any(|wait| wait.state.with_lock_timeout.contains(&self.session))
+    }
+
     fn candidate(&self, change: Change, action: Action) -> Option<Candidate> {
-        let first = self.first();
+        let first = self.first;
         // It cannot run in a transaction, and a timeout would leave an invalid index or a pending detach.
         let is_concurrent = first.parts().any(|part| part.has_phrase(&["concurrently"]));
         // A change to a program applies to the statements of that form in every program.
