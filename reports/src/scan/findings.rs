@@ -112,12 +112,7 @@ impl<'a> Finding<'a> {
         if self.race.race.basis.has_call() {
             outcome.subjects.remove(&Subject::Status);
         }
-        let has_two_routes = matches!(&self.race.race.routes[..], [a, b] if a != b);
-        let words = match outcome.kind {
-            // Each has done its own work once, but one should have stopped the other.
-            FindingKind::Twice if has_two_routes => "Both went through",
-            _ => finding::headline(&outcome),
-        };
+        let words = headline(&outcome, &self.race.race.routes);
         let violation = self.violation().filter(|v| !v.is_for_review());
         match violation.and_then(|v| Explanation::from_violation(v).pattern) {
             Some(pattern) => format!("{words} ({})", pattern.name()),
@@ -368,5 +363,32 @@ pub(super) fn cut(race: &RaceReport) -> Option<&Reason> {
     match &race.coverage {
         Coverage::CutShort(reason) if skip(race).is_none() => Some(reason),
         _ => None,
+    }
+}
+
+/// Returns the words that introduce the finding of a race between `routes`.
+fn headline(outcome: &rowlock_model::finding::Finding, routes: &[String]) -> &'static str {
+    match (outcome.kind, routes) {
+        // Each has done its own work once, but one should have stopped the other.
+        (FindingKind::Twice, [first, second]) if first != second => "Both went through",
+        _ => finding::headline(outcome),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_two_different_routes_have_both_gone_through() {
+        let words = |kind, routes: [&str; 2]| {
+            let outcome = rowlock_model::finding::Finding::of(kind);
+            headline(&outcome, &routes.map(str::to_owned))
+        };
+        let different = ["POST /pay", "POST /cancel"];
+        assert_eq!(words(FindingKind::Twice, different), "Both went through");
+        assert_eq!(words(FindingKind::Twice, ["POST /pay"; 2]), "Done twice");
+        let lost = FindingKind::Lost;
+        assert_eq!(words(lost, different), lost.headline());
     }
 }
