@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::table_lock::TableLockMode;
+
 /// The action before which a statement is preempted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PointKind {
@@ -57,8 +59,11 @@ pub enum PointKind {
 pub struct PreemptionPoint {
     /// The action that comes next.
     pub kind: PointKind,
-    /// The row, table, index or function of that action. Empty for the other kinds.
+    /// The row, table, index or function of that action. Empty for the other kinds, and if there are
+    /// `locks`.
     pub object: Arc<str>,
+    /// The locks between which a [`PointKind::TableLock`] point lies. `None` for the other kinds.
+    pub locks: Option<Arc<AdjacentLocks>>,
     /// The number of equal points that the step has reached, including this one.
     pub occurrence: u16,
 }
@@ -73,49 +78,103 @@ const INDEX_ENTRY: &str = "its entry in ";
 const EXCLUSION_CHECK: &str = "checking ";
 const TABLE_LOCK: &str = "locking ";
 const AFTER: &str = " after ";
+const AGAIN: &str = " again";
 const JOURNAL_SWITCH: &str = "switching the journal";
 
-/// The two tables of a [`PointKind::TableLock`] point, which are the same if a lock is upgraded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AdjacentTables<'a> {
-    /// The table that the statement has locked last.
-    pub previous: &'a str,
-    /// The table that it locks next.
-    pub next: &'a str,
+/// Tells a statement's request for a table lock from its earlier ones on the same table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum LockStage {
+    /// Any request other than those below: `team`.
+    Initial,
+    /// A request for this mode on a table that the session has locked before (PostgreSQL only):
+    /// `team (ShareLock)`.
+    Upgrade(TableLockMode),
+    /// The exclusive lock with which MySQL's `ALTER TABLE` finishes, after it has built the table in
+    /// place or copied it: `team again`.
+    AfterBuild,
 }
 
-impl AdjacentTables<'_> {
-    /// Follows the name of a table for the exclusive lock with which MySQL's `ALTER TABLE` finishes,
-    /// after it has built the table in place or copied it: `locking person after team again`.
-    pub const AGAIN: &'static str = " again";
+/// A request for a table lock. In its `Display` form, a name with a space or a double quote is quoted
+/// as in SQL.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RequestedLock {
+    /// The name of the table.
+    pub table: Arc<str>,
+    /// Which of the requests for that table it is.
+    pub stage: LockStage,
 }
 
-impl fmt::Display for AdjacentTables<'_> {
+impl RequestedLock {
+    /// Parses the `Display` form.
+    fn parse(text: &str) -> RequestedLock {
+        let upgrade = || {
+            let (name, mode) = text.strip_suffix(')')?.rsplit_once(" (")?;
+            let mode = TableLockMode::from_pg_locks(mode)?;
+            Some((name, LockStage::Upgrade(mode)))
+        };
+        let (name, stage) = match text.strip_suffix(AGAIN) {
+            Some(name) => (name, LockStage::AfterBuild),
+            None => upgrade().unwrap_or((text, LockStage::Initial)),
+        };
+        let table = match name.strip_prefix('"').and_then(|s| s.strip_suffix('"')) {
+            Some(quoted) => quoted.replace("\"\"", "\"").into(),
+            None => name.into(),
+        };
+        RequestedLock { table, stage }
+    }
+}
+
+impl fmt::Display for RequestedLock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{AFTER}{}", self.next, self.previous)
+        if self.table.contains([' ', '"']) {
+            write!(f, "\"{}\"", self.table.replace('"', "\"\""))?;
+        } else {
+            f.write_str(&self.table)?;
+        }
+        match self.stage {
+            LockStage::Initial => Ok(()),
+            LockStage::Upgrade(mode) => write!(f, " ({})", mode.name()),
+            LockStage::AfterBuild => f.write_str(AGAIN),
+        }
+    }
+}
+
+/// The two locks of a [`PointKind::TableLock`] point, which may be on the same table.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct AdjacentLocks {
+    /// The lock that the statement has taken last.
+    pub previous: RequestedLock,
+    /// The lock that it requests next.
+    pub next: RequestedLock,
+}
+
+impl AdjacentLocks {
+    /// Parses a text such as `locking team after person`.
+    fn parse(text: &str) -> Option<AdjacentLocks> {
+        let text = text.strip_prefix(TABLE_LOCK)?;
+        let is_unquoted = |at: &usize| text[..*at].matches('"').count().is_multiple_of(2);
+        let mut separators = text.match_indices(AFTER).map(|(at, _)| at);
+        let at = separators.find(is_unquoted)?;
+        Some(AdjacentLocks {
+            previous: RequestedLock::parse(&text[at + AFTER.len()..]),
+            next: RequestedLock::parse(&text[..at]),
+        })
     }
 }
 
 impl PreemptionPoint {
-    /// Returns the tables between whose locks the point lies, if it is of that kind.
-    pub fn adjacent_tables(&self) -> Option<AdjacentTables<'_>> {
-        let (next, previous) = self.object.split_once(AFTER)?;
-        (self.kind == PointKind::TableLock).then_some(AdjacentTables { previous, next })
-    }
-
     /// Parses the `Display` form. Returns `None` if `text` names no point inside a statement.
     fn parse(text: &str) -> Option<PreemptionPoint> {
         let numbered = text.rsplit_once(" #");
         let numbered = numbered.and_then(|(text, n)| Some((text, n.parse().ok()?)));
         let (text, occurrence) = numbered.unwrap_or((text, 1));
+        let locks = AdjacentLocks::parse(text).map(Arc::new);
         let (kind, object) = match text {
             READ => (PointKind::Read, ""),
             STATEMENT => (PointKind::Statement, ""),
             COMMIT => (PointKind::Commit, ""),
             JOURNAL_SWITCH => (PointKind::JournalSwitch, ""),
-            _ if text.starts_with(TABLE_LOCK) && text.contains(AFTER) => {
-                (PointKind::TableLock, &text[TABLE_LOCK.len()..])
-            }
+            _ if locks.is_some() => (PointKind::TableLock, ""),
             _ if text.ends_with(')') => (PointKind::Row, text),
             _ => [
                 (PointKind::Insert, INSERT),
@@ -130,6 +189,7 @@ impl PreemptionPoint {
         Some(PreemptionPoint {
             kind,
             object: object.into(),
+            locks,
             occurrence,
         })
     }
@@ -151,6 +211,9 @@ impl fmt::Display for PreemptionPoint {
             PointKind::JournalSwitch => JOURNAL_SWITCH,
         };
         write!(f, "{prefix}{}", self.object)?;
+        if let Some(locks) = &self.locks {
+            write!(f, "{}{AFTER}{}", locks.next, locks.previous)?;
+        }
         match self.occurrence {
             1 => Ok(()),
             n => write!(f, " #{n}"),
@@ -264,5 +327,25 @@ mod tests {
         }
         assert_eq!("a server connection".parse(), Ok(PausePoint::Pooler));
         assert!("its comit".parse::<PausePoint>().is_err());
+    }
+
+    #[test]
+    fn the_name_of_a_table_is_not_mistaken_for_a_stage() {
+        let share = TableLockMode::from_pg_locks("ShareLock").unwrap();
+        let upgrade = LockStage::Upgrade(share);
+        for (text, table, stage) in [
+            ("team", "team", LockStage::Initial),
+            ("team (ShareLock)", "team", upgrade),
+            ("team again", "team", LockStage::AfterBuild),
+            (r#""try again""#, "try again", LockStage::Initial),
+            (r#""a"" after b" (ShareLock)"#, r#"a" after b"#, upgrade),
+        ] {
+            let text = format!("locking {text} after {text}");
+            let point = PreemptionPoint::parse(&text).unwrap();
+            assert_eq!(point.to_string(), text);
+            let locks = point.locks.unwrap();
+            assert_eq!(locks.previous, locks.next);
+            assert_eq!((&*locks.next.table, locks.next.stage), (table, stage));
+        }
     }
 }

@@ -3,6 +3,8 @@
 //! These are PostgreSQL's table-level locks (manual, "Explicit Locking", table "Conflicting Lock Modes")
 //! and the metadata locks of MySQL and MariaDB (`MDL_lock` in the server source).
 
+use serde::{Deserialize, Serialize};
+
 use crate::inspection::LockEntry;
 
 /// A mode's name in [`LockEntry::mode`], and its row of the conflict table. The columns are in the order
@@ -47,7 +49,7 @@ const METADATA: Modes = [
 const ROUTINE_MODES: usize = 3;
 
 /// The mode of a lock on a whole table. Two modes can be compared only if they are of the same server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TableLockMode {
     is_metadata: bool,
     index: usize,
@@ -65,11 +67,28 @@ impl TableLockMode {
         Some(TableLockMode { is_metadata, index })
     }
 
-    /// Iterates over PostgreSQL's modes from the weakest up, each with its name in `pg_locks`.
-    pub fn postgres() -> impl Iterator<Item = (&'static str, TableLockMode)> {
+    /// Iterates over PostgreSQL's modes from the weakest up.
+    pub fn postgres() -> impl Iterator<Item = TableLockMode> {
         let is_metadata = false;
-        let modes = POSTGRES.into_iter().enumerate();
-        modes.map(move |(index, (name, _))| (name, TableLockMode { is_metadata, index }))
+        (0..POSTGRES.len()).map(move |index| TableLockMode { is_metadata, index })
+    }
+
+    /// Returns PostgreSQL's mode that has this name in `pg_locks`.
+    pub fn from_pg_locks(name: &str) -> Option<TableLockMode> {
+        TableLockMode::postgres().find(|mode| mode.name() == name)
+    }
+
+    /// Returns its name in [`LockEntry::mode`], such as `AccessExclusiveLock`.
+    pub fn name(self) -> &'static str {
+        self.modes()[self.index].0
+    }
+
+    fn modes(self) -> &'static Modes {
+        if self.is_metadata {
+            &METADATA
+        } else {
+            &POSTGRES
+        }
     }
 
     /// Returns whether it is the mode of a metadata lock.
@@ -85,12 +104,7 @@ impl TableLockMode {
 
     /// Returns whether two sessions cannot hold these modes on one table at the same time.
     pub fn conflicts(self, other: TableLockMode) -> bool {
-        let modes = if self.is_metadata {
-            &METADATA
-        } else {
-            &POSTGRES
-        };
-        modes[self.index].1[other.index] == b'X'
+        self.modes()[self.index].1[other.index] == b'X'
     }
 
     /// Returns its name in PostgreSQL's `LOCK TABLE`, such as `ACCESS EXCLUSIVE`.

@@ -305,7 +305,9 @@ pub use rowlock_model::note::{Note, NoteKind, Setting};
 pub use rowlock_model::plan::{
     PlanChoice, PlanCoverage, PlanForcing, PlanMode, StatementPlan, UnexploredPlan,
 };
-pub use rowlock_model::preemption::{PausePoint, PointKind, PreemptionPoint};
+pub use rowlock_model::preemption::{
+    AdjacentLocks, LockStage, PausePoint, PointKind, PreemptionPoint, RequestedLock,
+};
 pub use rowlock_model::schedule::{
     Choice, Event, Granularity, ProcessId, Run, Schedule, SessionId,
 };

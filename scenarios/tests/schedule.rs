@@ -147,6 +147,7 @@ fn pause_point() -> impl Strategy<Value = PausePoint> {
         PausePoint::Preemption(PreemptionPoint {
             kind,
             object,
+            locks: None,
             occurrence,
         })
     });

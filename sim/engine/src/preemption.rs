@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use rowlock_model::preemption::{AdjacentTables, PauseAt, PointKind, PreemptionPoint};
+use rowlock_model::preemption::{
+    AdjacentLocks, PauseAt, PointKind, PreemptionPoint, RequestedLock,
+};
 
 /// Tracks the preemption points of the current step.
 #[derive(Clone, Debug, Default)]
@@ -15,9 +17,9 @@ pub struct Preemptor {
     has_progressed: bool,
     /// The number of points that count toward [`PauseAt::Nth`].
     counted: u16,
-    reached: Vec<(PointKind, Arc<str>)>,
-    /// The table that the step has locked last.
-    previous_table: Option<Arc<str>>,
+    reached: Vec<(PointKind, Arc<str>, Option<Arc<AdjacentLocks>>)>,
+    /// The table lock that the step has requested last.
+    previous_lock: Option<RequestedLock>,
     /// Whether any of the step's table locks is contended.
     has_contended_table: bool,
     /// The number of points between table locks.
@@ -62,7 +64,7 @@ impl Preemptor {
             return None;
         }
         self.counted = self.counted.saturating_add(u16::from(counts));
-        let point = self.name(kind, object);
+        let point = self.name(kind, object, None);
         let pauses = match self.target.as_ref()? {
             PauseAt::Nth(n) => counts && self.counted == *n,
             PauseAt::NextRow => matches!(kind, PointKind::Row | PointKind::Insert),
@@ -83,22 +85,23 @@ impl Preemptor {
         }
     }
 
-    /// Reports that the step is about to request a lock on `table` that keeps out more than those
+    /// Reports that the step is about to request a table lock that keeps out more than those
     /// that its session holds. `is_contended` comes from [`crate::contention`], and all else must
     /// depend only on the state. Returns the point if the step must pause before the request.
     ///
     /// The first such lock of a step has no point. A lock for which the statement has waited is not
     /// reported again, because a statement can resume late without a preemption.
-    pub fn reach_table_lock(&mut self, table: &str, is_contended: bool) -> Option<PreemptionPoint> {
+    pub fn reach_table_lock(
+        &mut self,
+        next: RequestedLock,
+        is_contended: bool,
+    ) -> Option<PreemptionPoint> {
         let matters = is_contended && self.has_contended_table;
         self.has_contended_table |= is_contended;
-        let previous = self.previous_table.replace(table.into())?;
+        let previous = self.previous_lock.replace(next.clone())?;
         self.table_points = self.table_points.saturating_add(1);
-        let tables = AdjacentTables {
-            previous: &previous,
-            next: table,
-        };
-        let point = self.name(PointKind::TableLock, &tables.to_string());
+        let locks = Arc::new(AdjacentLocks { previous, next });
+        let point = self.name(PointKind::TableLock, "", Some(locks));
         let pauses = match self.target.as_ref()? {
             PauseAt::NthTableLock(n) => self.table_points == *n,
             PauseAt::NthTableLockIfContended(n) => matters && self.table_points == *n,
@@ -109,12 +112,18 @@ impl Preemptor {
     }
 
     /// Names a point that the step has reached.
-    fn name(&mut self, kind: PointKind, object: &str) -> PreemptionPoint {
-        let key = (kind, Arc::from(object));
+    fn name(
+        &mut self,
+        kind: PointKind,
+        object: &str,
+        locks: Option<Arc<AdjacentLocks>>,
+    ) -> PreemptionPoint {
+        let key = (kind, Arc::from(object), locks.clone());
         let earlier = self.reached.iter().filter(|other| **other == key).count();
         let point = PreemptionPoint {
             kind,
             object: Arc::clone(&key.1),
+            locks,
             occurrence: u16::try_from(earlier + 1).unwrap_or(u16::MAX),
         };
         self.reached.push(key);
@@ -131,6 +140,8 @@ impl Preemptor {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::preemption::LockStage;
+
     use super::*;
 
     /// Returns where a statement that locks a row and inserts two pauses.
@@ -165,7 +176,11 @@ mod tests {
             preemptor.set(Some(at));
             let locks = [("a", false), ("b", true), ("c", false), ("d", true)];
             locks.into_iter().find_map(|(table, is_contended)| {
-                Some(preemptor.reach_table_lock(table, is_contended)?.to_string())
+                let lock = RequestedLock {
+                    table: table.into(),
+                    stage: LockStage::Initial,
+                };
+                Some(preemptor.reach_table_lock(lock, is_contended)?.to_string())
             })
         };
         let contended = |number| pause(PauseAt::NthTableLockIfContended(number));

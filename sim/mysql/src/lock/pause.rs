@@ -23,7 +23,7 @@
 //! duplicate and foreign key checks) is not subdivided.
 
 use rowlock_model::Isolation;
-use rowlock_model::preemption::{PointKind, PreemptionPoint};
+use rowlock_model::preemption::{LockStage, PointKind, PreemptionPoint, RequestedLock};
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 
@@ -199,7 +199,7 @@ impl Store {
 
 impl MySql {
     /// Acquires a metadata lock of a schema change or of `LOCK TABLES`, and marks the preemption
-    /// point before it. `label` names the lock in the point.
+    /// point before it.
     ///
     /// Queries and writes have no such points. Their locks conflict only with those of these
     /// statements, so two statements can take their tables in opposite orders whenever this one can
@@ -211,7 +211,7 @@ impl MySql {
         &mut self,
         session: SessionId,
         request: MdlRequest<'_>,
-        label: &str,
+        stage: LockStage,
     ) -> Result<(), Interrupt> {
         let store = &mut self.store;
         if store.preemptor.is_armed_for_tables()
@@ -219,7 +219,11 @@ impl MySql {
             && !store.holds_metadata(session, request.object, request.mode)
         {
             let is_contended = store.record_contention(request.object, request.mode);
-            if let Some(point) = store.preemptor.reach_table_lock(label, is_contended) {
+            let lock = RequestedLock {
+                table: request.object.into(),
+                stage,
+            };
+            if let Some(point) = store.preemptor.reach_table_lock(lock, is_contended) {
                 return Err(Interrupt::Wait(WaitReason::Pause(point)));
             }
         }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use rowlock_model::DbError;
-use rowlock_model::preemption::AdjacentTables;
+use rowlock_model::preemption::LockStage;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, Table};
 use rowlock_sql_mysql_sqlite::plan::program::ProgramKind;
@@ -242,8 +242,8 @@ impl MySql {
 
     /// Locks a table exclusively after it has been copied or built in place.
     fn lock_to_finish(&mut self, session: SessionId, table: &str) -> Result<(), Interrupt> {
-        let label = format!("{table}{}", AdjacentTables::AGAIN);
-        self.lock_preemptibly(session, MdlRequest::new(table, MdlMode::Exclusive), &label)
+        let request = MdlRequest::new(table, MdlMode::Exclusive);
+        self.lock_preemptibly(session, request, LockStage::AfterBuild)
     }
 
     /// Locks the views that use `targets` exclusively, because MySQL stores their columns and
@@ -314,6 +314,6 @@ impl MySql {
         table: &str,
         mode: MdlMode,
     ) -> Result<(), Interrupt> {
-        self.lock_preemptibly(session, MdlRequest::new(table, mode), table)
+        self.lock_preemptibly(session, MdlRequest::new(table, mode), LockStage::Initial)
     }
 }

@@ -411,7 +411,7 @@ impl SessionState {
                 WaitReason::Flush => digest.word(6),
                 WaitReason::Pause(point) => {
                     digest.word(5);
-                    (point.kind, &point.object).hash(digest);
+                    (point.kind, &point.object, &point.locks).hash(digest);
                 }
                 WaitReason::Aborted(response) => response.hash(digest),
             }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rowlock_engine::observation::Observed;
 use rowlock_engine::trace::TraceEvent;
+use rowlock_model::preemption::LockStage;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, QueryResult, Value};
 use rowlock_sql_mysql_sqlite::parse::ast::{
@@ -19,7 +20,7 @@ use crate::exec::execute::UsedTables;
 use crate::exec::functions::connection_id;
 use crate::exec::handler::StatementInfo;
 use crate::lock::TableMode;
-use crate::lock::mdl::{MdlMode, MdlRequest};
+use crate::lock::mdl::{MdlMode, MdlRequest, MdlWaitPolicy};
 use crate::session::state::{Completion, NextTransaction, Savepoint};
 use crate::session::statement::{Interrupt, ParsedStatement, notices};
 use crate::storage::journal::StatementJournal;
@@ -638,6 +639,7 @@ impl MySql {
             journal.locks_tables = true;
             self.unlock_tables(session);
         }
+        let opening_policy = self.opening_policy(session, journal);
         if locks.iter().any(|lock| lock.write) {
             self.check_writable(session)?;
             self.acquire_global_write_intention(session, true)?;
@@ -686,6 +688,7 @@ impl MySql {
         let read = names.iter().filter(|name| !requested[*name]);
         let written = requested.iter().filter(|(_, write)| **write);
         let mut locks: Vec<_> = written.map(|(name, _)| is_requested(name, true)).collect();
+        let writes = locks.len();
         if is_mariadb {
             // MariaDB opens the tables for reading before it blocks writers.
             locks.extend(
@@ -697,6 +700,8 @@ impl MySql {
         if !is_mariadb {
             locks.sort();
         }
+        // The locks that follow the sorted ones are taken while the server opens the tables.
+        let sorted = if is_mariadb { writes } else { locks.len() };
         for (name, mode) in others {
             let write = mode > MdlMode::SharedRead;
             locks.push(if is_mariadb {
@@ -712,12 +717,17 @@ impl MySql {
                 related.map(|(name, mode)| is_requested(&name, mode > MdlMode::SharedRead));
             locks.extend(related);
         }
-        for (name, mode) in &locks {
+        for (at, (name, mode)) in locks.iter().enumerate() {
             let request = MdlRequest {
                 explicit: true,
+                policy: if at < sorted {
+                    MdlWaitPolicy::Wait
+                } else {
+                    opening_policy
+                },
                 ..MdlRequest::new(name, *mode)
             };
-            self.lock_preemptibly(session, request, name)?;
+            self.lock_preemptibly(session, request, LockStage::Initial)?;
         }
         let settings = &self.store.session(session).settings;
         if settings.table_locks && !settings.autocommit {

@@ -19,10 +19,13 @@
 //! its locks and the consequences of one lock request (waiting, locking the newest version instead)
 //! are not split further.
 
+use std::sync::Arc;
+
 use rowlock_engine::contention::TableRequest;
 use rowlock_model::Isolation;
-use rowlock_model::preemption::{PointKind, PreemptionPoint};
+use rowlock_model::preemption::{LockStage, PointKind, PreemptionPoint, RequestedLock};
 use rowlock_model::schedule::SessionId;
+use rowlock_model::table_lock::TableLockMode;
 
 use super::{LockMode, LockModeSet, WaitPolicy, conflicts, conflicts_of_all, mode_name};
 use crate::{RelId, Snapshot, StatementJournal, Stop, Store, Suspended, Tag, VersionId};
@@ -122,12 +125,12 @@ impl Store {
             (None, None) => return Ok(()),
         };
         // A replay needs the mode to tell an upgrade from the step's earlier locks on the table.
-        let name = if held.is_empty() {
-            name.to_string()
-        } else {
-            format!("{name} ({})", mode_name(mode))
+        let upgrade = TableLockMode::from_pg_locks(mode_name(mode)).filter(|_| !held.is_empty());
+        let lock = RequestedLock {
+            table: Arc::clone(name),
+            stage: upgrade.map_or(LockStage::Initial, LockStage::Upgrade),
         };
-        match self.preemptor.reach_table_lock(&name, is_contended) {
+        match self.preemptor.reach_table_lock(lock, is_contended) {
             Some(point) => Err(run.suspend(Suspended::Pause(point, None))),
             None => Ok(()),
         }
