@@ -10,14 +10,14 @@
 //! An upgradable lock waits for no reader, so a pause after it is missed or comes late, which the
 //! comparison of the results reveals.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_util::FutureExt;
-use rowlock_model::preemption::{AdjacentTables, PausePoint, PreemptionPoint};
+use rowlock_model::preemption::{LockStage, PausePoint, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Session, Value};
 use rowlock_scenarios::harness::{HarnessError, Paused};
 
+use super::poll::{await_queued, poll_until};
 use super::with_context;
 use crate::session::LiveSession;
 
@@ -86,12 +86,13 @@ impl MetadataGate {
             self.release().await?;
         }
         for (session, backend, point) in selected {
-            let Some(tables) = point.adjacent_tables() else {
+            let Some(locks) = &point.locks else {
                 continue;
             };
-            let (table, progress) = match tables.previous.strip_suffix(AdjacentTables::AGAIN) {
-                Some(table) => (table, Progress::BeforeBuild),
-                None => (tables.previous, Progress::BeforePause),
+            let table = &*locks.previous.table;
+            let progress = match locks.previous.stage {
+                LockStage::AfterBuild => Progress::BeforeBuild,
+                LockStage::Initial | LockStage::Upgrade(_) => Progress::BeforePause,
             };
             let script = format!("{} FOR UPDATE", read_script(table));
             // If the table does not exist yet, the query fails and the statement does not pause.
@@ -146,36 +147,22 @@ impl MetadataGate {
 
     /// Grants the first request of an `ALTER TABLE`, and awaits its second.
     async fn begin_build(&mut self, pause: &Pause) -> Result<(), HarnessError> {
-        let mut read = Some(self.next_reader.start_batch(&read_script(&pause.table)));
+        let read = self.next_reader.start_batch(&read_script(&pause.table));
         // The next reader queues behind an in-place build, and passes a copy.
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while read.is_some()
-            && !self.is_waiting(self.next_reader.backend()).await?
-            && Instant::now() < deadline
-        {
-            read.take_if(|read| read.now_or_never().is_some());
-        }
+        let is_queued = async || self.is_waiting(self.next_reader.backend()).await;
+        let read = await_queued(read, WAIT_TIMEOUT, is_queued).await?;
         self.release().await?;
         if let Some(read) = read {
             // If it has failed, the statement does not pause.
             let _ = read.await;
         }
         std::mem::swap(&mut self.reader, &mut self.next_reader);
-        self.await_waiting(pause.backend).await
+        poll_until(WAIT_TIMEOUT, async || self.is_waiting(pause.backend).await).await
     }
 
     async fn release(&mut self) -> Result<(), HarnessError> {
         let ended = self.reader.batch_execute("ROLLBACK").await;
         ended.map_err(with_context(CANNOT_PAUSE))?;
-        Ok(())
-    }
-
-    /// Waits, for a limited time, until a connection waits for a table.
-    async fn await_waiting(&mut self, backend: i64) -> Result<(), HarnessError> {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while !self.is_waiting(backend).await? && Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
         Ok(())
     }
 

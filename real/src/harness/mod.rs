@@ -13,6 +13,7 @@ mod index_gate;
 pub(crate) mod metadata_gate;
 pub(crate) mod mysql;
 mod plans;
+mod poll;
 mod pooled;
 pub(crate) mod postgres;
 pub(crate) mod restore;

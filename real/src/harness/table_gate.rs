@@ -11,16 +11,17 @@
 //! results reveals.
 //!
 //! The statement's own `lock_timeout` keeps running while it is held, so a short one can expire there.
+//! A run [reports that](rowlock_scenarios::replay::deadlines::Pacer::expired_hold).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_util::FutureExt;
-use rowlock_model::preemption::{PausePoint, PreemptionPoint};
+use rowlock_model::preemption::{LockStage, PausePoint, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::table_lock::TableLockMode;
 use rowlock_model::{BatchResult, QueryResult, Session, Value};
 use rowlock_scenarios::harness::{HarnessError, Paused};
 
+use super::poll::await_queued;
 use super::suspend::SuspendedBackends;
 use super::with_context;
 use crate::session::{LiveSession, Pending};
@@ -36,28 +37,20 @@ SELECT c.oid::bigint, c.oid::regclass::text, c.relkind IN ('r', 'p'), c.relowner
 FROM pg_class c WHERE c.relname = $1 AND c.relpersistence <> 't'
 ORDER BY pg_table_is_visible(c.oid) DESC, c.oid DESC LIMIT 1";
 
-/// Returns the mode that has this name in `pg_locks`.
-fn mode_named(name: &str) -> Option<TableLockMode> {
-    TableLockMode::postgres().find_map(|(own, mode)| (own == name).then_some(mode))
-}
-
-/// Splits the name of a lock in a point into its table and, for an upgrade, its mode.
-fn table_and_mode(lock: &str) -> (&str, Option<TableLockMode>) {
-    let upgrade = lock.strip_suffix(')').and_then(|s| s.rsplit_once(" ("));
-    let upgrade = upgrade.and_then(|(table, mode)| Some((table, Some(mode_named(mode)?))));
-    upgrade.unwrap_or((lock, None))
-}
-
-/// Returns the mode that stops a session's first lock on a table, or its `upgrade` from the modes
+/// Returns the mode that stops a session's first lock on a table, or its upgrade from the modes
 /// `held`. The weakest one lets the earlier locks of the step pass. It must not conflict with a held
 /// mode, or the server would let the session pass the locker in the queue.
-fn blocking_mode(upgrade: Option<TableLockMode>, held: &[&str]) -> &'static str {
+fn blocking_mode(stage: LockStage, held: &[&str]) -> &'static str {
     let stops = |mode: &TableLockMode| {
-        let mut held = held.iter().copied().filter_map(mode_named);
-        upgrade.is_some_and(|upgrade| mode.conflicts(upgrade)) && !held.any(|m| mode.conflicts(m))
+        let mut held = held
+            .iter()
+            .copied()
+            .filter_map(TableLockMode::from_pg_locks);
+        matches!(stage, LockStage::Upgrade(upgrade) if mode.conflicts(upgrade))
+            && !held.any(|held| mode.conflicts(held))
     };
-    let found = TableLockMode::postgres().map(|(_, mode)| mode).find(stops);
-    found
+    TableLockMode::postgres()
+        .find(stops)
         .and_then(TableLockMode::keywords)
         .unwrap_or("ACCESS EXCLUSIVE")
 }
@@ -117,11 +110,10 @@ impl TableGate {
         backend: i64,
         point: &PreemptionPoint,
     ) -> Result<(), HarnessError> {
-        let Some(tables) = point.adjacent_tables().filter(|_| self.closed.is_none()) else {
+        let Some(locks) = point.locks.as_ref().filter(|_| self.closed.is_none()) else {
             return Ok(());
         };
-        let (table, upgrade) = table_and_mode(tables.previous);
-        let args = [Value::text(table), Value::Int(backend)];
+        let args = [Value::text(&*locks.previous.table), Value::Int(backend)];
         let found = self.query(RELATION, &args).await?;
         let Some([oid, name, is_table, owner, Value::Array(held)]) =
             found.rows.first().map(|row| &row[..])
@@ -130,22 +122,19 @@ impl TableGate {
         };
         let script = if *is_table == Value::Bool(true) {
             let held: Vec<&str> = held.iter().filter_map(Value::as_str).collect();
-            let mode = blocking_mode(upgrade, &held);
+            let mode = blocking_mode(locks.previous.stage, &held);
             format!("BEGIN; LOCK ONLY {name} IN {mode} MODE")
         } else {
             // `LOCK` rejects a sequence, and would include the tables of a view.
             format!("BEGIN; ALTER TABLE {name} OWNER TO {owner}")
         };
-        let mut request = Some(self.locker.start_batch(&script));
+        let request = self.locker.start_batch(&script);
         let is_requested = format!(
             "EXISTS (SELECT FROM pg_locks WHERE pid = {} AND relation = {oid})",
             self.locker()
         );
-        let deadline = Instant::now() + CLOSE_TIMEOUT;
-        while request.is_some() && !self.is_true(&is_requested).await? && Instant::now() < deadline
-        {
-            request.take_if(|request| request.now_or_never().is_some());
-        }
+        let is_queued = async || self.is_true(&is_requested).await;
+        let request = await_queued(request, CLOSE_TIMEOUT, is_queued).await?;
         let pause = Pause {
             session,
             backend,
@@ -211,12 +200,17 @@ mod tests {
 
     #[test]
     fn the_locker_stops_only_the_named_lock() {
-        let mode = |lock, held: &[&str]| blocking_mode(table_and_mode(lock).1, held);
-        assert_eq!(mode("team", &[]), "ACCESS EXCLUSIVE");
-        assert_eq!(mode("team (AccessExclusiveLock)", &[]), "ACCESS SHARE");
-        let adds_key = "team (ShareRowExclusiveLock)";
-        assert_eq!(mode(adds_key, &["RowExclusiveLock"]), "ROW EXCLUSIVE");
-        assert_eq!(mode(adds_key, &["ShareLock"]), "SHARE");
-        assert_eq!(table_and_mode("team (old)"), ("team (old)", None));
+        let upgrade = |name| LockStage::Upgrade(TableLockMode::from_pg_locks(name).unwrap());
+        assert_eq!(blocking_mode(LockStage::Initial, &[]), "ACCESS EXCLUSIVE");
+        assert_eq!(
+            blocking_mode(upgrade("AccessExclusiveLock"), &[]),
+            "ACCESS SHARE"
+        );
+        let adds_key = upgrade("ShareRowExclusiveLock");
+        assert_eq!(
+            blocking_mode(adds_key, &["RowExclusiveLock"]),
+            "ROW EXCLUSIVE"
+        );
+        assert_eq!(blocking_mode(adds_key, &["ShareLock"]), "SHARE");
     }
 }
