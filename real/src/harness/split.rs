@@ -84,15 +84,37 @@ impl SplitStatement {
             parts.push_front(Helper("BEGIN"));
             parts.push_back(Helper("COMMIT"));
         }
-        Some(SplitStatement {
-            statement: statement.clone(),
-            head: String::new(),
+        let ends_transaction = commits || !in_transaction;
+        Some(SplitStatement::from_parts(
+            statement,
+            0,
+            point,
+            parts,
+            ends_transaction,
+        ))
+    }
+
+    /// Creates a statement that has sent none of its `parts`. Its head is the first `head_len` bytes.
+    fn from_parts(
+        whole: &Statement,
+        head_len: usize,
+        point: &PreemptionPoint,
+        parts: VecDeque<Part>,
+        ends_transaction: bool,
+    ) -> SplitStatement {
+        let (head, rest) = whole.sql.split_at(head_len);
+        SplitStatement {
+            statement: Statement {
+                sql: rest.into(),
+                ..whole.clone()
+            },
+            head: head.to_owned(),
             point: point.clone(),
             current: None,
             rest: parts,
-            ends_transaction: commits || !in_transaction,
+            ends_transaction,
             result: None,
-        })
+        }
     }
 
     /// Plans the parts that pause a script between two of its statements.
@@ -107,25 +129,19 @@ impl SplitStatement {
         // There is no point after a leading `BEGIN`.
         let begins = first.starts_with("BEGIN");
         let next = statements.get(usize::from(point.occurrence) + usize::from(begins))?;
-        let (head, rest) = script.sql.split_at(next.start);
         let is_implicit = dialect == Dialect::Postgres && !in_transaction && !begins;
         let mut parts = VecDeque::from([Part::Head, Part::Pause, Part::Statement]);
         if is_implicit {
             parts.push_front(Part::Helper("BEGIN"));
             parts.push_back(Part::Helper("COMMIT"));
         }
-        Some(SplitStatement {
-            statement: Statement {
-                sql: rest.into(),
-                ..script.clone()
-            },
-            head: head.to_owned(),
-            point: point.clone(),
-            current: None,
-            rest: parts,
-            ends_transaction: is_implicit,
-            result: None,
-        })
+        Some(SplitStatement::from_parts(
+            script,
+            next.start,
+            point,
+            parts,
+            is_implicit,
+        ))
     }
 
     /// Plans the parts that pause the first change of the journal mode in `script` after it has read
@@ -138,7 +154,6 @@ impl SplitStatement {
                 statement.requested_journal_mode()?,
             ))
         })?;
-        let (head, rest) = script.sql.split_at(start);
         // After the return to the normal locking mode, the next access still begins with the lock. A
         // connection keeps a write-ahead log open anyway.
         let read = if mode == "wal" {
@@ -148,21 +163,12 @@ impl SplitStatement {
             "SELECT count(*) FROM sqlite_master"
         };
         let mut parts = VecDeque::from([Part::Helper(read), Part::Pause, Part::Statement]);
-        if !sql_text::statements(head, Dialect::Sqlite).is_empty() {
+        if !sql_text::statements(&script.sql[..start], Dialect::Sqlite).is_empty() {
             parts.push_front(Part::Head);
         }
-        Some(SplitStatement {
-            statement: Statement {
-                sql: rest.into(),
-                ..script.clone()
-            },
-            head: head.to_owned(),
-            point: point.clone(),
-            current: None,
-            rest: parts,
-            ends_transaction: false,
-            result: None,
-        })
+        Some(SplitStatement::from_parts(
+            script, start, point, parts, false,
+        ))
     }
 
     /// Returns whether the pause is exactly at the point. The point of a script or a procedure may
