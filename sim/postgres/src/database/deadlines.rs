@@ -6,15 +6,15 @@
 //! time to send its next statement. So a check is enabled if *some* gaps between the waits, in
 //! their order, make it the first deadline after the cycle has closed. Between the table locks with
 //! which a statement begins, no client is involved, so the gaps are at most `LONGEST_STALL_MICROS`.
+//! A `statement_timeout` also runs during the gaps, so it limits every wait that begins later.
 //!
 //! Without timeouts, that holds for every session in a cycle, unless the clock has passed its check
 //! before the cycle closed. The order of the waits is therefore part of the state only from the
 //! first waiter that has a timeout.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use rowlock_engine::database::{Database, ServerEvent};
+use rowlock_engine::database::{Database, ServerEvent, transitive_blockers};
 use rowlock_model::schedule::SessionId;
 
 use super::Postgres;
@@ -36,7 +36,9 @@ struct Waiter {
     give_up_after: i64,
     /// The number of its statement's waits, if that has only locked tables so far.
     lock_waits: Option<u8>,
-    /// Whether it was already waiting when such a statement began.
+    /// `statement_timeout`, if it has one.
+    statement_limit: Option<i64>,
+    /// Whether it was already waiting when a statement of either kind began.
     has_head_start: bool,
     /// The first session of the cycles that pass through this one, if there are any.
     cycle: Option<SessionId>,
@@ -58,11 +60,14 @@ fn can_check_first(waiters: &[Waiter], at: usize) -> bool {
         return false;
     }
     let gives_up_first = |later: &Waiter| {
-        let waits = later.lock_waits.filter(|_| later.cycle == own.cycle);
-        waits.is_some_and(|waits| {
+        let is_canceled = later
+            .statement_limit
+            .is_some_and(|limit| limit <= own.check_after);
+        let runs_out_of_waits = later.lock_waits.is_some_and(|waits| {
             let longest = later.give_up_after.saturating_mul(waits.into());
             longest < own.check_after - (later.since - own.since) - LONGEST_STALL_MICROS
-        })
+        });
+        later.cycle == own.cycle && (is_canceled || runs_out_of_waits)
     };
     if !own.has_head_start && waiters[at + 1..].iter().any(gives_up_first) {
         return false;
@@ -123,17 +128,21 @@ impl Postgres {
 
     /// Returns how often a statement with a timeout has waited, now that it waits or `pauses`.
     /// Returns `None` if it has done more than lock tables, which may have taken any time. The first
-    /// call for a statement marks the sessions that were waiting before it.
+    /// call for such a statement, or for one with a `statement_timeout`, marks the sessions that were
+    /// waiting before it.
     pub(super) fn count_lock_waits(
         &mut self,
         session: SessionId,
         attempt: &Attempt,
         pauses: bool,
     ) -> Option<u8> {
-        if !self.store.session(session).has_timeouts() || !attempt.journal.waits_for_table() {
+        let state = self.store.session(session);
+        if !state.has_timeouts() {
             return None;
         }
-        if attempt.lock_waits.is_none() {
+        let only_locks = attempt.journal.waits_for_table();
+        let is_limited = state.settings.get().statement_timeout_ms > 0;
+        if (only_locks && attempt.lock_waits.is_none()) || (is_limited && attempt.fresh) {
             let is_earlier = |other: &SessionId| *other != session && self.store.is_waiting(*other);
             for other in Vec::from_iter(self.sessions().filter(is_earlier)) {
                 if let Some(pending) = &mut self.store.session_mut(other).pending {
@@ -142,7 +151,9 @@ impl Postgres {
             }
         }
         let earlier = attempt.lock_waits.unwrap_or(0);
-        earlier.checked_add(u8::from(!pauses))
+        earlier
+            .checked_add(u8::from(!pauses))
+            .filter(|_| only_locks)
     }
 
     /// Appends the deadlock checks and the timeouts that no other deadline must precede.
@@ -187,7 +198,9 @@ impl Postgres {
     /// Returns the sessions that wait for a lock, in the order in which they began, as far as the
     /// state records it.
     fn waiters(&self, deadlocked: &[SessionId]) -> Vec<Waiter> {
-        let awaited: Vec<_> = deadlocked.iter().map(|s| self.awaited_by(*s)).collect();
+        let awaited_by =
+            |session: &SessionId| transitive_blockers(*session, |s| self.store.blockers(s));
+        let awaited: Vec<_> = deadlocked.iter().map(awaited_by).collect();
         let cycle = |session: SessionId| {
             let own = &awaited[deadlocked.iter().position(|other| *other == session)?];
             let mut others = deadlocked.iter().zip(&awaited);
@@ -199,12 +212,14 @@ impl Postgres {
             let pending = state.pending.as_ref()?;
             let since = pending.since_micros;
             let timeout = self.first_timeout(session);
+            let limit_ms = state.settings.get().statement_timeout_ms;
             let waiter = Waiter {
                 session,
                 since,
                 check_after: state.settings.get().deadlock_timeout_ms * 1_000,
                 give_up_after: timeout.map_or(i64::MAX, |at| at - since),
                 lock_waits: pending.lock_waits,
+                statement_limit: (limit_ms > 0).then_some(limit_ms * 1_000),
                 has_head_start: pending.has_head_start,
                 cycle: cycle(session),
             };
@@ -214,18 +229,6 @@ impl Postgres {
         let mut waiters: Vec<(u8, Waiter)> = waiting.filter_map(waiter).collect();
         waiters.sort_by_key(|(rank, waiter)| (*rank, waiter.since));
         waiters.into_iter().map(|(_, waiter)| waiter).collect()
-    }
-
-    /// Returns the sessions that a session waits for, directly or not.
-    fn awaited_by(&self, session: SessionId) -> BTreeSet<SessionId> {
-        let mut awaited = BTreeSet::new();
-        let mut unvisited = self.store.blockers(session);
-        while let Some(blocker) = unvisited.pop() {
-            if awaited.insert(blocker) {
-                unvisited.extend(self.store.blockers(blocker));
-            }
-        }
-        awaited
     }
 
     /// Returns the time at which the first timeout of a session expires, if it has one.
@@ -239,6 +242,8 @@ impl Postgres {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     const NEVER: i64 = i64::MAX;
@@ -252,6 +257,7 @@ mod tests {
             check_after,
             give_up_after,
             lock_waits: None,
+            statement_limit: None,
             has_head_start: false,
             cycle: Some(SessionId(0)),
         };
@@ -288,6 +294,7 @@ mod tests {
                 check_after: 1_000_000,
                 give_up_after: NEVER,
                 lock_waits: None,
+                statement_limit: None,
                 has_head_start,
                 cycle: Some(SessionId(0)),
             };
@@ -301,6 +308,31 @@ mod tests {
         };
         assert!(!is_victim(false, 800));
         assert!(is_victim(false, 999));
+        assert!(is_victim(true, 50));
+    }
+
+    #[test]
+    fn a_statement_timeout_precedes_the_check_of_a_wait_that_began_during_the_statement() {
+        let is_victim = |has_head_start, limit| {
+            let request = Waiter {
+                session: SessionId(0),
+                since: 0,
+                check_after: 1_000,
+                give_up_after: NEVER,
+                lock_waits: None,
+                statement_limit: None,
+                has_head_start,
+                cycle: Some(SessionId(0)),
+            };
+            let migration = Waiter {
+                give_up_after: limit,
+                statement_limit: Some(limit),
+                ..request
+            };
+            can_check_first(&[request, migration], 0)
+        };
+        assert!(!is_victim(false, 1_000));
+        assert!(is_victim(false, 1_001));
         assert!(is_victim(true, 50));
     }
 
