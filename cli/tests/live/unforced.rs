@@ -16,14 +16,33 @@ use tempfile::TempDir;
 use crate::commands::{expect_exit, rowlock};
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let is_installed = installed.iter().any(|s| s.dialect == Dialect::MariaDb);
-    let trials = [
+    let is_ignored =
+        |dialect| !installed.iter().any(|s| s.dialect == dialect) && !crate::is_live_required();
+    let on_mariadb = [
         Trial::test("unforced::late_waiter", late_waiter_is_not_a_disagreement),
         Trial::test("unforced::rounds", rounds_reproduce_only_possible_results),
         Trial::test("unforced::replace", triggers_leave_replace_unchanged),
     ];
-    let is_ignored = !is_installed && !crate::is_live_required();
-    trials.map(|t| t.with_ignored_flag(is_ignored)).into()
+    let mut trials =
+        Vec::from(on_mariadb.map(|t| t.with_ignored_flag(is_ignored(Dialect::MariaDb))));
+    let slow = Trial::test(
+        "unforced::slow_statement",
+        a_gate_outlasts_a_lock_timeout_or_says_so,
+    );
+    trials.push(slow.with_ignored_flag(is_ignored(Dialect::Postgres)));
+    trials
+}
+
+fn a_gate_outlasts_a_lock_timeout_or_says_so() -> Result<(), Failed> {
+    let scenario = "cli/tests/live/unforced/slow-statement.toml";
+    let output = rowlock(&["check", scenario, "--confirm", "--format", "json"]);
+    expect_exit(&output, 0)?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let lines = text.lines().flat_map(serde_json::from_str::<Value>);
+    let confirmations = lines.filter(|line| line["type"] == "confirmation");
+    let verdicts = Vec::from_iter(confirmations.map(|line| line["verdict"].clone()));
+    assert_eq!(verdicts, ["confirmed", "unconfirmable"], "{text}");
+    Ok(())
 }
 
 /// Returns the schedule that `check` writes for a scenario on MariaDB.

@@ -19,7 +19,7 @@
 //! locks.
 
 use std::fmt::Write as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rowlock_model::preemption::{PausePoint, PointKind, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
@@ -28,6 +28,7 @@ use rowlock_scenarios::harness::{HarnessError, Paused};
 
 use super::delete_triggers::{DeleteTriggers, STORED_PROGRAMS};
 use super::metadata_gate::MetadataGate;
+use super::poll::poll_until;
 use super::{foreign_key_gate, index_gate, with_context};
 use crate::session::LiveSession;
 
@@ -35,9 +36,13 @@ use crate::session::LiveSession;
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The gate functions. `pass_counted` numbers the calls within one statement.
+///
+/// A wait at a gate stands for time that the statement spends working. Its `statement_timeout` counts
+/// that time, but its `lock_timeout` must not.
 const POSTGRES_FUNCTIONS: &str = r"
 CREATE SCHEMA rowlock_gate;
-CREATE FUNCTION rowlock_gate.pass(name text) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
+CREATE FUNCTION rowlock_gate.pass(name text) RETURNS boolean LANGUAGE plpgsql
+SET lock_timeout = 0 AS $$ BEGIN
     PERFORM pg_advisory_lock_shared(-pg_backend_pid(), hashtext(name));
     RETURN pg_advisory_unlock_shared(-pg_backend_pid(), hashtext(name));
 END $$;
@@ -329,13 +334,10 @@ impl Gates {
             return Ok(false);
         };
         self.call(LockFunction::Open, at).await?;
-        // MySQL reports the session as blocked until it has actually woken up.
-        let deadline = Instant::now() + LEAVE_TIMEOUT;
-        while self.keeper.dialect() != Dialect::Postgres
-            && self.call(LockFunction::IsReached, at).await?
-            && Instant::now() < deadline
-        {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+        if self.keeper.dialect() != Dialect::Postgres {
+            // MySQL reports the session as blocked until it has actually woken up.
+            let has_left = async || Ok(!self.call(LockFunction::IsReached, at).await?);
+            poll_until(LEAVE_TIMEOUT, has_left).await?;
         }
         self.closed.remove(at);
         Ok(true)

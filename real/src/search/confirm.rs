@@ -143,6 +143,8 @@ struct Attempt<'a> {
     reason: Option<String>,
     /// Whether it does not refute the counterexample either.
     is_undecided: bool,
+    /// See [`Pacer::expired_hold`].
+    expired_hold: Option<String>,
     differences: Differences<'a>,
 }
 
@@ -207,19 +209,8 @@ fn try_confirm(
             database.forget_setup().map_err(Halt::Error)?;
             std::thread::sleep(AGREEMENT_INTERVAL);
         }
-        let mut run = attempt(
-            database,
-            counterexample,
-            &baseline,
-            mode,
-            &mut timeouts,
-            interrupt,
-        )?;
-        // Values that vary can pass for a finding that is for review, or change the kind of another.
-        while (violation.is_for_review() || !run.is_violated)
-            && serial_runs(database, counterexample, interrupt).reconsider(&mut baseline)
-        {
-            run = attempt(
+        let mut run = loop {
+            let run = attempt(
                 database,
                 counterexample,
                 &baseline,
@@ -227,7 +218,14 @@ fn try_confirm(
                 &mut timeouts,
                 interrupt,
             )?;
-        }
+            // Values that vary can pass for a finding that is for review, or change the kind of another.
+            let is_doubtful = violation.is_for_review() || !run.is_violated;
+            if !is_doubtful
+                || !serial_runs(database, counterexample, interrupt).reconsider(&mut baseline)
+            {
+                break run;
+            }
+        };
         let differences = &mut run.differences;
         differences.first = differences.unexplained(&earlier);
         if evidence == Evidence::Outcomes && differences.first.is_none() {
@@ -260,6 +258,9 @@ fn try_confirm(
                     outcomes,
                     ignored,
                 });
+            }
+            if let Some(reason) = run.expired_hold {
+                return Ok(Confirmation::Unobservable(reason).into());
             }
         }
     }
@@ -595,10 +596,14 @@ fn attempt<'a>(
     }
     // A program that took another path may fail for an unrelated reason.
     let is_unrelated = violation.property == Property::Failed && differences.has_diverged;
+    let mut outcomes = differences.outcomes.iter().enumerate();
+    let expired_hold =
+        outcomes.find_map(|(number, seen)| pacer.expired_hold(number, &seen.as_ref()?.outcome));
     Ok(Attempt {
         is_violated: is_violated && !is_unrelated,
         reason,
         is_undecided,
+        expired_hold,
         differences,
     })
 }

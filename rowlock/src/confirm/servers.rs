@@ -297,6 +297,9 @@ fn replay_violation(
             }
             .into());
         }
+        Err(ReplayError::CannotDelay(reason)) => {
+            return Ok(Confirmation::Unobservable(reason).into());
+        }
         result => result?,
     };
     let report = ReplayReport {

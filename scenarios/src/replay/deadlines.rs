@@ -10,8 +10,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_model::Outcome;
+use rowlock_model::preemption::{PausePoint, PointKind};
 use rowlock_model::schedule::{Choice, Event, Statement};
+use rowlock_model::{ErrorClass, Outcome};
 
 use super::ReplaySource;
 use crate::scenario::{Case, Process, StepAction};
@@ -140,8 +141,21 @@ pub(super) enum Change {
     Checks,
     /// It times out while another session waits for it.
     TimesOut,
+    /// It pauses between two table locks. A run holds it in its wait for the first, so its
+    /// `lock_timeout` keeps running.
+    IsHeld,
     /// It does anything else that ends a wait.
     Runs,
+}
+
+impl Change {
+    /// Returns the change of a statement that pauses before `point`.
+    pub(super) fn of_pause(point: &PausePoint) -> Change {
+        match point {
+            PausePoint::Preemption(point) if point.kind == PointKind::TableLock => Change::IsHeld,
+            _ => Change::Runs,
+        }
+    }
 }
 
 /// A change in a schedule.
@@ -167,6 +181,8 @@ struct Gap {
 #[derive(Clone, Debug, Default)]
 pub struct Pacer {
     gaps: Vec<Gap>,
+    /// The ends of the holds that a gap may prolong beyond a timeout of the held statement.
+    long_holds: Vec<Moment>,
     /// The times at which the events so far were performed.
     times: Vec<Instant>,
 }
@@ -192,6 +208,7 @@ impl Pacer {
                 (Choice::Deadlock(_), _) => Change::Checks,
                 (Choice::Expire(_), _) if events[..number].iter().any(awaits) => Change::TimesOut,
                 (_, Some(Outcome::Waits(_))) => Change::Waits,
+                (_, Some(Outcome::Pauses(Some(point)))) => Change::of_pause(point),
                 _ => Change::Runs,
             };
             moments.push(Moment {
@@ -206,7 +223,13 @@ impl Pacer {
 
     pub(super) fn of_moments(moments: &[Moment]) -> Result<Pacer, String> {
         let mut gaps = Vec::new();
+        let mut long_holds = Vec::new();
         let mut waits: Vec<&Moment> = Vec::new();
+        let was_held = |wait: &Moment| {
+            let mut own = moments.iter().filter(|m| m.session == wait.session);
+            let previous = own.rfind(|m| m.event < wait.event);
+            previous.is_some_and(|m| m.change == Change::IsHeld)
+        };
         for moment in moments {
             let own = waits.iter().position(|wait| wait.session == moment.session);
             match (moment.change, own) {
@@ -217,7 +240,13 @@ impl Pacer {
                         moment.timeouts.check().as_secs()
                     ));
                 }
-                (Change::Checks, Some(at)) => gaps.extend(gaps_for_check(&waits, at)),
+                (Change::Checks, Some(at)) => {
+                    let held = waits.get(at + 1).copied().filter(|next| was_held(next));
+                    let open_for = time_before_cycle(&waits, at, held.is_some());
+                    gaps.extend(gaps_for_check(&waits, at, open_for));
+                    let may_expire = |held: &&Moment| held.timeouts.limit() < open_for + MARGIN;
+                    long_holds.extend(held.filter(may_expire).cloned());
+                }
                 (Change::TimesOut, Some(at)) if at + 1 == waits.len() => {
                     let limit = moment.timeouts.limit();
                     let earlier = waits[..at].iter();
@@ -233,6 +262,7 @@ impl Pacer {
         gaps.retain(|gap| gap.from < gap.to && gap.length <= LATEST_CHECK + MARGIN);
         Ok(Pacer {
             gaps,
+            long_holds,
             times: Vec::new(),
         })
     }
@@ -240,6 +270,19 @@ impl Pacer {
     /// Returns the number of the first event whose result depends on the delays, if there are any.
     pub fn first_timed_event(&self) -> Option<usize> {
         self.gaps.iter().map(|gap| gap.to).min()
+    }
+
+    /// Returns why no run can follow the schedule, if the event with this number had this `outcome`
+    /// because its statement was held for longer than its `lock_timeout`.
+    pub fn expired_hold(&self, number: usize, outcome: &Outcome) -> Option<String> {
+        let held = self.long_holds.iter().find(|held| held.event == number)?;
+        matches!(outcome, Outcome::Failed(error) if error.class == ErrorClass::Contention).then(|| {
+            format!(
+                "the deadlock needs a slow statement of {}, as on a large table; Rowlock can delay it \
+                 between two table locks only with a lock wait, which its `lock_timeout` ends too soon",
+                held.session
+            )
+        })
     }
 
     /// Returns how long to wait before the next event.
@@ -256,17 +299,27 @@ impl Pacer {
     }
 }
 
+/// Returns the time between the start of `waits[at]` and that of the next wait. The later waits begin
+/// so shortly before its check that none of their deadlines comes first. `is_held` says that the next
+/// waiter is [held](Change::IsHeld) during that time.
+fn time_before_cycle(waits: &[&Moment], at: usize, is_held: bool) -> Duration {
+    let check = waits[at].timeouts.check();
+    let later = waits[at + 1..].iter();
+    let deadlines = later.map(|w| w.timeouts.check().min(w.timeouts.limit()));
+    let first = deadlines.fold(check, Duration::min);
+    if is_held && first > check / 2 {
+        // The hold and the wait after it must each be shorter than the timeout.
+        return check / 2;
+    }
+    check.saturating_sub((first / 2).max(LEAST_MARGIN))
+}
+
 /// Returns the gaps that make the check of `waits[at]` the first deadline after the last wait begins.
-fn gaps_for_check(waits: &[&Moment], at: usize) -> Vec<Gap> {
+/// `open_for` is the [`time_before_cycle`].
+fn gaps_for_check(waits: &[&Moment], at: usize, open_for: Duration) -> Vec<Gap> {
     let own = waits[at];
     let later = &waits[at + 1..];
     let check = own.timeouts.check();
-    // The later waits begin so shortly before the check that none of their deadlines comes first.
-    let deadlines = later
-        .iter()
-        .map(|w| w.timeouts.check().min(w.timeouts.limit()));
-    let lead = (deadlines.fold(check, Duration::min) / 2).max(LEAST_MARGIN);
-    let open_for = check.saturating_sub(lead);
     let before_later = later.first().map(|next| Gap {
         from: own.event,
         to: next.event,
@@ -366,5 +419,29 @@ mod tests {
         expect(&[PLAIN, limited(1_000)], 1, TimesOut, &[1_100]);
         expect(&[PLAIN, limited(500)], 1, TimesOut, &[]);
         assert!(gaps(&[checking(3_600_000), PLAIN], 0, Checks).is_err());
+    }
+
+    #[test]
+    fn a_hold_between_table_locks_counts_against_the_timeout() {
+        let plan = |timeout_ms, pause| {
+            let changes = [
+                ("migration", limited(timeout_ms), pause),
+                ("request", PLAIN, Change::Waits),
+                ("migration", limited(timeout_ms), Change::Waits),
+                ("request", PLAIN, Change::Checks),
+            ];
+            let moment = |(event, (session, timeouts, change)): (_, (&str, _, _))| Moment {
+                event,
+                session: session.into(),
+                timeouts,
+                change,
+            };
+            let moments = Vec::from_iter(changes.into_iter().enumerate().map(moment));
+            let pacer = Pacer::of_moments(&moments).unwrap();
+            (pacer.gaps[0].length.as_millis(), pacer.long_holds.len())
+        };
+        assert_eq!(plan(650, Change::IsHeld), (500, 0));
+        assert_eq!(plan(500, Change::IsHeld), (750, 1));
+        assert_eq!(plan(500, Change::Runs), (750, 0));
     }
 }

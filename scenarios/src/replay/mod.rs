@@ -44,7 +44,7 @@ pub use branch::{BranchMatch, find_matching_branch};
 pub use compare::{Comparison, describe};
 pub use confirmation::{Confirmation, ObservedOutcome};
 pub use mirror::{Agreement, Difference, Mirror, mirror};
-pub use plans::replay_with_any_plans;
+pub use plans::{replay_with_any_plans, replay_with_warm_sessions};
 use rowlock_model::server_id::collect_server_ids;
 pub use trace::{observed_outcomes, replay_with_trace};
 pub use unforced::{check_forced, mirror_forced};
@@ -63,6 +63,9 @@ pub enum ReplayError {
     /// is the same as for [`CannotForce`](Self::CannotForce).
     #[error("{0}")]
     OtherOrder(String),
+    /// The schedule needs a delay that neither a replay nor a free run can cause, for the given reason.
+    #[error("{0}")]
+    CannotDelay(String),
     /// The server lacks something that this schedule needs, such as a pooler.
     #[error("{}", .0.message)]
     Impossible(HarnessError),
@@ -239,8 +242,17 @@ fn run_with_plans(
     const TIMED_RUNS: u32 = 3;
     for _ in 0..TIMED_RUNS {
         let (run, pacer) = run_once(harness, script, plans, stop_at_difference)?;
-        let is_mistimed = matches!(run.conclusion, Conclusion::DivergedAt(at)
-            if pacer.first_timed_event().is_some_and(|first| first <= at));
+        let Conclusion::DivergedAt(at) = run.conclusion else {
+            return Ok(run);
+        };
+        let outcome = run.steps[at]
+            .events
+            .first()
+            .and_then(|e| e.outcome.as_ref());
+        if let Some(reason) = outcome.and_then(|outcome| pacer.expired_hold(at, outcome)) {
+            return Err(ReplayError::CannotDelay(reason));
+        }
+        let is_mistimed = pacer.first_timed_event().is_some_and(|first| first <= at);
         if !(is_mistimed && stop_at_difference) {
             return Ok(run);
         }

@@ -113,6 +113,7 @@ impl EventSource for PinnedSource<'_> {
                     (PinnedAction::Deadlock(of), _) if of == session => Change::Checks,
                     (PinnedAction::Expire(of), _) if of == session => Change::Runs,
                     (_, Some(StepEnd::Blocks)) => Change::Waits,
+                    (_, Some(StepEnd::Pauses(Some(point)))) => Change::of_pause(point),
                     (_, Some(_)) => Change::Runs,
                     (_, None) => continue,
                 };

@@ -64,7 +64,9 @@ pub fn mirror_forced(
     let result = mirror(simulated, live, script);
     match &result {
         Ok(mirrored) if mirrored.difference.is_none() => return result,
-        Err(ReplayError::CannotForce(_) | ReplayError::OtherOrder(_)) => return result,
+        Err(
+            ReplayError::CannotForce(_) | ReplayError::OtherOrder(_) | ReplayError::CannotDelay(_),
+        ) => return result,
         _ => {}
     }
     // The rest of a schedule may be impossible to execute once the order is different, so examine

@@ -128,6 +128,7 @@ impl ReplayItem<'_> {
             }
             ReplayError::CannotForce(_)
             | ReplayError::OtherOrder(_)
+            | ReplayError::CannotDelay(_)
             | ReplayError::Impossible(_) => ReplayFailure::Unsupported(diagnostic),
             ReplayError::Expression(_) | ReplayError::Schedule { .. } => {
                 ReplayFailure::Invalid(diagnostic)

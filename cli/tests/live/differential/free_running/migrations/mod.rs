@@ -275,7 +275,11 @@ impl Server {
         let schedule = ReplaySource::File(&file);
         let is_forced = match replay(&mut self.harness, schedule) {
             Ok(run) => run.conclusion == Conclusion::Confirmed,
-            Err(ReplayError::CannotForce(_) | ReplayError::OtherOrder(_)) => false,
+            Err(
+                ReplayError::CannotForce(_)
+                | ReplayError::OtherOrder(_)
+                | ReplayError::CannotDelay(_),
+            ) => false,
             Err(error) => return Err(format!("{error}\n{text}").into()),
         };
         if is_forced || reproduce(&mut self.harness, schedule, Some(case), 100)?.reproduced > 0 {
