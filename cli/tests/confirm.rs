@@ -69,6 +69,12 @@ fn the_query_of_an_event_is_run_on_sqlite() {
 }
 
 #[test]
+fn a_pragma_that_describes_the_schema_has_the_result_of_sqlite() {
+    let scenario = LATE_WRITE.replace("SELECT 'VALUE' FROM lease", "PRAGMA table_info(lease)");
+    assert_reports(&confirm(&scenario), 0, &["confirmed on SQLite"]);
+}
+
+#[test]
 fn a_scenario_can_excuse_only_a_missing_answer() {
     let excused = |scenario: &str| format!("{scenario}unconfirmable = {{ sqlite = 'no way' }}");
     // A replay does not run a query that has a binding.

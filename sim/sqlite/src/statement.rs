@@ -61,7 +61,9 @@ impl Sqlite {
         limits::work(16).map_err(Interrupt::error)?;
         if let Statement::Control(control) = &parsed.tree {
             if let Some(query) = self.pragma_query(control) {
-                return self.run_statement(session, &query, &[]);
+                let mut result = self.run_statement(session, &query, &[])?;
+                result.tag = "PRAGMA".into();
+                return Ok(result);
             }
             return self.run_control(session, control, parsed);
         }
