@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{Request, Response};
 use rowlock_engine::dataflow::View;
+use rowlock_engine::protocol::ResultType;
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::preemption::PreemptionPoint;
 use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus};
@@ -123,7 +124,8 @@ pub(crate) struct PendingRequest {
     /// The number of the statement's lock waits, if it has a timeout and has only locked tables so
     /// far. See `Postgres::count_lock_waits`.
     pub(crate) lock_waits: Option<u8>,
-    /// Whether this wait began before such a statement of another session.
+    /// Whether this wait began before such a statement of another session, or before one with a
+    /// `statement_timeout`.
     pub(crate) has_head_start: bool,
     /// The start of the statement, for `statement_timeout` and `statement_timestamp()`.
     pub(crate) start_micros: i64,
@@ -190,6 +192,8 @@ pub(crate) struct PreparedText {
     pub(crate) statement: Arc<str>,
     /// The declared or inferred types of all parameters.
     pub(crate) types: Vec<Type>,
+    /// The result type at the time of `PREPARE`.
+    pub(crate) result_type: ResultType,
 }
 
 /// The executor's state for one session.
