@@ -234,7 +234,7 @@ impl Handler<'_> {
         let position = position.unwrap_or(0);
         let reverse = access.reverse;
         let reads = scan.purpose == Purpose::Read;
-        let is_bound = |b: &ColumnPredicate| bounds_scan(self.store, scan.entry, b.condition);
+        let is_bound = |b: &ColumnPredicate| bounds_scan(self.store, scan.entry, b);
         let mut ranges = if bounds.iter().all(is_bound) {
             range::ranges(&layout, index, bounds, reverse)?
         } else {

@@ -644,7 +644,7 @@ impl<'a> PathChooser<'a> {
         let order = order.filter(|_| single || path.unique);
         // Index condition pushdown also tests the predicates that yield no ranges.
         let mut filters = key_predicates(self.store, self.plan, self.entry, 0);
-        filters.retain(|b| !bounds_scan(self.store, self.range, b.condition));
+        filters.retain(|b| !bounds_scan(self.store, self.range, b));
         let pushed = self.bounds.iter().chain(&filters).filter(|b| {
             self.layout.indexes[path.index].columns.contains(&b.column) && b.values.is_some()
         });

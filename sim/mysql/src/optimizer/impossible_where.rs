@@ -26,7 +26,7 @@ pub(crate) fn is_impossible(store: &Store, plan: &SourcePlan<'_>) -> bool {
         };
         let mut bounds = constant_bounds(plan, number, entry);
         // Only the range optimizer notices that `NOT IN (NULL)` is never true.
-        bounds.retain(|b| !b.has_only_nulls() || bounds_scan(store, entry, b.condition));
+        bounds.retain(|b| !b.has_only_nulls() || bounds_scan(store, entry, b));
         (0..table.columns.len()).any(|column| excludes_all_values(layout, &bounds, column))
     })
 }

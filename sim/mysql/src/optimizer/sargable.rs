@@ -1,5 +1,6 @@
 //! Determines which predicates are sargable, that is, usable to restrict an index scan.
 
+use rowlock_model::Value;
 use rowlock_sql_mysql_sqlite::catalog::{Index, TableId};
 use rowlock_sql_mysql_sqlite::exec::storage::{Purpose, SourcePlan};
 use rowlock_sql_mysql_sqlite::plan::expr::{Comparison, Expr};
@@ -7,6 +8,8 @@ use rowlock_sql_mysql_sqlite::plan::query::{
     Body, KeyCondition, KeyOp, Query, RangeEntry, RangeKind, SubPlan,
 };
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
+use rowlock_sql_mysql_sqlite::value::as_decimal;
+use rust_decimal::Decimal;
 
 use super::range::ColumnPredicate;
 use crate::storage::store::Store;
@@ -24,7 +27,7 @@ pub(crate) fn sargable_predicates(
     bound: u64,
 ) -> Vec<ColumnPredicate> {
     let mut predicates = key_predicates(store, plan, entry, bound);
-    predicates.retain(|b| bounds_scan(store, &plan.source.range[entry], b.condition));
+    predicates.retain(|b| bounds_scan(store, &plan.source.range[entry], b));
     predicates
 }
 
@@ -84,11 +87,11 @@ pub(super) fn key_predicates(
     bounds
 }
 
-/// Returns whether the server builds ranges from the condition at position `at` of an entry. It does
-/// not if they would hold all or nearly all rows: for `IS NOT NULL` on a `NOT NULL` column, a very long
-/// `NOT IN` list or, on MariaDB, `<>` and `NOT IN` on a unique column.
-pub(crate) fn bounds_scan(store: &Store, entry: &RangeEntry, at: usize) -> bool {
-    let condition = &entry.conditions[at];
+/// Returns whether the server builds ranges from a predicate of an entry. It does not if they would
+/// hold all or nearly all rows: for `IS NOT NULL` on a `NOT NULL` column, a very long `NOT IN` list, an
+/// excluded value that no row can have or, on MariaDB, `<>` and `NOT IN` on a unique column.
+pub(crate) fn bounds_scan(store: &Store, entry: &RangeEntry, predicate: &ColumnPredicate) -> bool {
+    let condition = &entry.conditions[predicate.condition];
     let (RangeKind::Table(table), Some(column)) = (&entry.kind, condition.column) else {
         return true;
     };
@@ -100,10 +103,31 @@ pub(crate) fn bounds_scan(store: &Store, entry: &RangeEntry, at: usize) -> bool 
     let only_excludes = |arm: &Vec<(KeyOp, usize)>| arm.iter().all(|(op, _)| *op == KeyOp::Ne);
     match condition.op {
         KeyOp::IsNotNull => table.columns[column].not_null.is_none(),
-        KeyOp::Ne => condition.operands.len() <= NOT_IN_VALUES_MAX && !ignores_exclusions(),
+        KeyOp::Ne => {
+            let values = predicate.values.as_deref().unwrap_or(&[]);
+            condition.operands.len() <= NOT_IN_VALUES_MAX
+                && !ignores_exclusions()
+                && !excludes_impossible_integer(store, &table.columns[column].ty, values)
+        }
         KeyOp::Or => !(condition.arms.iter().any(only_excludes) && ignores_exclusions()),
         _ => true,
     }
+}
+
+/// Returns whether the `values` that are excluded from an integer column make the server give up its
+/// ranges. MySQL does if the first has a fraction or any is too great for the type, and MariaDB if any
+/// of several has a fraction.
+fn excludes_impossible_integer(store: &Store, ty: &DeclaredType, values: &[Value]) -> bool {
+    let DeclaredType::Int { bytes, unsigned } = *ty else {
+        return false;
+    };
+    let mut numbers = values.iter().filter(|v| !v.is_null()).map(as_decimal);
+    let has_fraction = |number: Decimal| !number.fract().is_zero();
+    if store.flavor.is_mariadb() {
+        return values.len() > 1 && numbers.any(has_fraction);
+    }
+    let limit = Decimal::from(1_i128 << (8 * u32::from(bytes) - u32::from(!unsigned)));
+    numbers.clone().next().is_some_and(has_fraction) || numbers.any(|number| number >= limit)
 }
 
 /// Returns whether a predicate comes from a row comparison such as `(a, b) = (1, 2)`. MariaDB
