@@ -24,7 +24,7 @@ pub(crate) enum Algorithm {
 }
 
 /// The longest `VARCHAR`, at four bytes per character, whose length prefix is one byte.
-const SHORT_MAX: u32 = 63;
+pub(super) const SHORT_MAX: u32 = 63;
 
 /// The longest `VARCHAR` whose values keep a one-byte length prefix in a longer column too. MariaDB
 /// takes advantage of this.
@@ -42,6 +42,19 @@ fn is_indexed(table: &Table, at: usize) -> bool {
     keys.any(|key| key.column() == Some(at))
 }
 
+/// Returns whether an action makes a nullable column of a table `NOT NULL`.
+fn forbids_null(table: &Table, action: &Alter) -> bool {
+    let is_nullable = |at: usize| table.columns[at].not_null.is_none();
+    match action {
+        Alter::ChangeColumn(at, new) => is_nullable(*at) && new.not_null.is_some(),
+        Alter::AddIndex(index) if index.primary => {
+            let mut columns = index.keys.iter().filter_map(|key| key.column());
+            columns.any(is_nullable)
+        }
+        _ => false,
+    }
+}
+
 impl MySql {
     /// Returns whether the DDL statement uses the copy algorithm.
     pub(crate) fn uses_copy_algorithm(&self, session: SessionId, ddl: &Ddl) -> bool {
@@ -57,8 +70,14 @@ impl MySql {
     ) -> Algorithm {
         let mut changed = table.clone();
         let mut all = Algorithm::Keep;
+        // Outside strict mode NULL is replaced, which MySQL can do only while it copies the rows.
+        let replaces_nulls = !self.store.flavor.is_mariadb()
+            && !self.store.session(session).settings.sql_mode.is_strict();
         for action in actions {
             all = all.max(self.action_algorithm(session, &changed, action));
+            if replaces_nulls && forbids_null(&changed, action) {
+                all = Algorithm::Copy;
+            }
             changed.apply(action);
         }
         let has_key = |table: &Table| table.indexes.iter().any(|index| index.primary);
@@ -136,7 +155,9 @@ impl MySql {
     fn action_algorithm(&self, session: SessionId, table: &Table, action: &Alter) -> Algorithm {
         let is_mysql = !self.store.flavor.is_mariadb();
         let rebuilds = match action {
-            Alter::AddColumn { indexes, .. } => is_mysql || !indexes.is_empty(),
+            Alter::AddColumn {
+                column, indexes, ..
+            } => is_mysql || column.auto_increment || !indexes.is_empty(),
             Alter::DropColumn(at) => is_mysql || is_indexed(table, *at),
             Alter::MoveColumn { .. } => is_mysql,
             Alter::ChangeColumn(at, new)
@@ -171,7 +192,7 @@ impl MySql {
 
     /// Returns whether values stored for column `old` are valid for column `new` without
     /// conversion.
-    fn is_storage_compatible(&self, old: &Column, new: &Column) -> bool {
+    pub(super) fn is_storage_compatible(&self, old: &Column, new: &Column) -> bool {
         let fits = match (&old.ty, &new.ty) {
             (DeclaredType::Varchar(old), DeclaredType::Varchar(new)) => {
                 let is_short = self.store.flavor.is_mariadb() && *old <= ALWAYS_SHORT_MAX;

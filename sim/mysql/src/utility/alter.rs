@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::{Check, Column, Table, unqualified};
+use rowlock_sql_mysql_sqlite::catalog::{Column, Table, unqualified};
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
@@ -13,7 +13,8 @@ use rowlock_sql_mysql_sqlite::plan::Alter;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use super::algorithm::Algorithm;
-use super::ddl::{add_foreign_key_indexes, table_exists_error};
+use super::ddl::{add_foreign_key_indexes, first_free_number, table_exists_error};
+use super::existing_rows::Conversion;
 use crate::database::MySql;
 use crate::exec::handler::Handler;
 use crate::storage::journal::StatementJournal;
@@ -70,6 +71,15 @@ fn assign_row_ids(rows: &mut [(Row, u64)], new: &Table) {
     }
 }
 
+/// Fills the new `AUTO_INCREMENT` column at position `at` with consecutive numbers.
+fn number_rows(rows: &mut [(Row, u64)], at: usize, first: i64) {
+    for (offset, (row, _)) in (0..).zip(rows) {
+        let mut values = row.to_vec();
+        values[at] = Value::Int(first.max(1).saturating_add(offset));
+        *row = values.into();
+    }
+}
+
 /// Renames the constraints whose names look generated from `old_name`, the former name of the table.
 fn rename_constraints(table: &mut Table, old_name: &str, is_mariadb: bool) {
     let old = unqualified(old_name);
@@ -100,6 +110,7 @@ impl MySql {
         session: SessionId,
         table: &Arc<Table>,
         actions: &[Alter],
+        warnings: &mut Vec<(u16, String)>,
     ) -> Result<(), DbError> {
         let mut old = self.store.layout(table.id);
         let mut new = Table::clone(table);
@@ -128,15 +139,6 @@ impl MySql {
                     });
                     sources.remove(*at);
                 }
-                Alter::ChangeColumn(at, column) => {
-                    for (row, _) in &mut rows {
-                        let mut values = row.to_vec();
-                        let dialect = self.store.flavor.dialect();
-                        values[*at] =
-                            coerce_for_storage(column, values[*at].clone(), true, 1, dialect)?;
-                        *row = values.into();
-                    }
-                }
                 Alter::MoveColumn { from, to } => {
                     change_rows(&mut rows, |values| {
                         let value = values.remove(*from);
@@ -163,16 +165,9 @@ impl MySql {
                     old = Rc::new(renamed);
                 }
                 Alter::Rename(name) => self.check_new_name(session, table, name)?,
-                Alter::AddForeignKey(key)
-                    if self.store.session(session).settings.foreign_key_checks
-                        && !rows.iter().all(|(row, _)| self.store.has_parent(key, row)) =>
-                {
-                    let message =
-                        "Cannot add or update a child row: a foreign key constraint fails";
-                    return Err(crate::errors::mysql(1452, "23000", message));
-                }
-                Alter::AddCheck(check) => self.validate_check(session, &new, check, &rows)?,
-                Alter::RenameColumn(..)
+                Alter::ChangeColumn(..)
+                | Alter::RenameColumn(..)
+                | Alter::AddCheck(_)
                 | Alter::DropCheck(_)
                 | Alter::DropIndex(_)
                 | Alter::SetDefault(..)
@@ -192,6 +187,23 @@ impl MySql {
             }
         }
         new.drop_replaced_indexes();
+        let old_column = |source: &ColumnSource| match source {
+            ColumnSource::Column(at) => Some(&table.columns[*at]),
+            ColumnSource::Default(_) => None,
+        };
+        let conversion = Conversion {
+            session,
+            table: &new,
+            old_columns: sources.iter().map(old_column).collect(),
+            is_copy: algorithm == Algorithm::Copy || table.temporary,
+        };
+        if let Some(at) = new.auto_increment()
+            && conversion.old_columns[at].is_none()
+        {
+            number_rows(&mut rows, at, next_auto_increment.unwrap_or(1));
+        }
+        self.convert_rows(&conversion, &mut rows, warnings)?;
+        self.validate_foreign_keys(&conversion, table, actions, &rows)?;
         rename_constraints(&mut new, &table.name, self.store.flavor.is_mariadb());
         let current_auto_increment = self.store.next_auto_increment(table.id);
         let id = new.id;
@@ -202,7 +214,9 @@ impl MySql {
         if rebuilt || table.temporary {
             assign_row_ids(&mut rows, &new);
         }
-        let auto_increment = next_auto_increment.unwrap_or(current_auto_increment);
+        let auto_increment = next_auto_increment
+            .unwrap_or(current_auto_increment)
+            .max(first_free_number(&new, &rows));
         if table.temporary {
             return self.replace_temporary(session, &old, new, &rows, auto_increment);
         }
@@ -218,8 +232,8 @@ impl MySql {
                 self.store.drop_index(index.id);
             }
         }
-        if let Some(next) = next_auto_increment {
-            self.store.set_next_auto_increment(id, next);
+        if next_auto_increment.is_some() {
+            self.store.set_next_auto_increment(id, auto_increment);
         }
         Ok(())
     }
@@ -375,25 +389,7 @@ impl MySql {
         coerce_for_storage(column, value, true, 1, self.store.flavor.dialect())
     }
 
-    /// Fails if an existing row violates a new `CHECK` constraint.
-    fn validate_check(
-        &mut self,
-        session: SessionId,
-        table: &Table,
-        check: &Check,
-        rows: &[(Row, u64)],
-    ) -> Result<(), DbError> {
-        let table = Table {
-            checks: vec![check.clone()],
-            ..table.clone()
-        };
-        self.evaluate_for_ddl(session, |executor| {
-            rows.iter()
-                .try_for_each(|(row, _)| executor.validate_checks(&table, row))
-        })
-    }
-
-    fn evaluate_for_ddl<T>(
+    pub(super) fn evaluate_for_ddl<T>(
         &mut self,
         session: SessionId,
         body: impl FnOnce(&mut Executor<'_, Handler<'_>>) -> Result<T, Stop>,

@@ -234,14 +234,14 @@ impl MySql {
                     return Ok(());
                 }
                 let action = Alter::AddIndex(index.clone());
-                self.alter(session, table, std::slice::from_ref(&action))
+                self.alter(session, table, std::slice::from_ref(&action), warnings)
             }
             Ddl::DropIndex {
                 name,
                 table: Some(table),
                 if_exists,
             } => match table.index(name) {
-                Some(at) => self.alter(session, table, &[Alter::DropIndex(at)]),
+                Some(at) => self.alter(session, table, &[Alter::DropIndex(at)], warnings),
                 None => {
                     let error = cannot_drop(self.store.flavor.dialect(), "INDEX", name);
                     if !*if_exists {
@@ -252,7 +252,7 @@ impl MySql {
                 }
             },
             Ddl::DropIndex { .. } => Err(DbError::unsupported("DROP INDEX without a table", None)),
-            Ddl::AlterTable { table, actions } => self.alter(session, table, actions),
+            Ddl::AlterTable { table, actions } => self.alter(session, table, actions, warnings),
             Ddl::Truncate(table) => self.truncate_table(session, table),
             Ddl::Rename(pairs) => self.rename_tables(session, pairs),
             Ddl::CreateView {
@@ -338,7 +338,8 @@ impl MySql {
                     )),
                 };
             }
-            self.alter(session, table, &[Alter::Rename(Arc::clone(name))])?;
+            let action = Alter::Rename(Arc::clone(name));
+            self.alter(session, table, &[action], &mut Vec::new())?;
         }
         Ok(())
     }
@@ -562,10 +563,7 @@ impl MySql {
             self.store.create_index(table.id, *id);
         }
         if old.is_none() {
-            let next = table.auto_increment().map_or(1, |column| {
-                let number = |(row, _): &(Row, u64)| row[column].as_int();
-                rows.iter().filter_map(number).max().unwrap_or(0) + 1
-            });
+            let next = first_free_number(table, &rows);
             self.store.create_table_counters(table.id, next);
         }
         for (row, number) in &rows {
@@ -635,6 +633,13 @@ impl MySql {
         };
         rows.map(row).collect()
     }
+}
+
+/// Returns the number that follows the greatest one in the `AUTO_INCREMENT` column of `rows`.
+pub(super) fn first_free_number(table: &Table, rows: &[(Row, u64)]) -> i64 {
+    let number = |(row, _): &(Row, u64)| row[table.auto_increment()?].as_int();
+    let greatest = rows.iter().filter_map(number).fold(0, i64::max);
+    greatest.saturating_add(1)
 }
 
 /// Adds an index for each foreign key that lacks one, named after the constraint or its first

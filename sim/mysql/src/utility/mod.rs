@@ -6,6 +6,7 @@ pub(crate) mod control;
 pub(crate) mod create;
 pub(crate) mod databases;
 pub(crate) mod ddl;
+mod existing_rows;
 pub(crate) mod information_schema;
 pub mod lock_views;
 pub(crate) mod prepared;

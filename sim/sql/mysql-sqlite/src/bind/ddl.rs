@@ -518,9 +518,7 @@ impl Binder<'_> {
         def: &ast::ColumnDef,
         after: Option<&Option<ast::Ident>>,
     ) -> Result<Vec<Alter>, DbError> {
-        let generated =
-            |option: &ast::ColumnOption| matches!(option, ast::ColumnOption::Generated { .. });
-        if def.options.iter().any(generated) {
+        if is_generated(def) {
             return errors::unsupported("adding a generated column", def.name.at);
         }
         let column = self.column(def, table.collation)?;
@@ -608,6 +606,9 @@ impl Binder<'_> {
         after: Option<&Option<ast::Ident>>,
     ) -> Result<Vec<Alter>, DbError> {
         let at = self.altered_column(table, name)?;
+        if is_generated(def) || table.columns[at].generated.is_some() {
+            return errors::unsupported("redefining a generated column", def.name.at);
+        }
         let mut column = self.column(def, table.collation)?;
         let mut primary = table
             .indexes
@@ -617,7 +618,30 @@ impl Binder<'_> {
         if primary.any(|key| key.column() == Some(at)) {
             column.not_null = table.columns[at].not_null;
         }
+        let mut extended = table.clone();
+        extended.columns[at] = column.clone();
+        self.column_constraints(&mut extended, at, def)?;
+        name_indexes(&mut extended);
+        let checks = extended.checks.split_off(table.checks.len());
+        let is_mariadb = self.dialect == Dialect::MariaDb;
+        // MariaDB validates the check of a column only if it happens to copy the table.
+        if checks.len() > usize::from(!is_mariadb)
+            || extended.foreign_keys.len() > table.foreign_keys.len()
+        {
+            return errors::unsupported("this constraint on a redefined column", def.name.at);
+        }
         let mut actions = vec![Alter::ChangeColumn(at, Box::new(column))];
+        if is_mariadb {
+            // There, the check of a column is part of the definition that is replaced.
+            let own = format!("{}.{}", unqualified(&table.name), table.columns[at].name);
+            actions.extend(table.check(&own).map(Alter::DropCheck));
+        }
+        for index in extended.indexes.split_off(table.indexes.len()) {
+            actions.push(Alter::AddIndex(Box::new(index)));
+        }
+        for check in checks {
+            actions.push(self.add_check(table, check)?);
+        }
         if let Some(after) = after {
             let to = match after {
                 None => 0,
@@ -639,6 +663,11 @@ impl Binder<'_> {
     fn cannot_drop(&self, kind: &str, name: &str, at: usize) -> DbError {
         errors::cannot_drop(self.dialect, kind, name).at(at)
     }
+}
+
+fn is_generated(def: &ast::ColumnDef) -> bool {
+    let mut options = def.options.iter();
+    options.any(|option| matches!(option, ast::ColumnOption::Generated { .. }))
 }
 
 /// Returns the rank that determines the order in which `ALTER TABLE` actions are applied.

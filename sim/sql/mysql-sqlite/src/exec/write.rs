@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_engine::interrupt;
-use rowlock_model::{DbError, Dialect, Row, Value};
+use rowlock_model::{DbError, Dialect, Value};
 
 use super::insert::implicit_default;
 use super::join::{CurrentRows, ReadRequest, set_current_row, to_tuple};
@@ -140,21 +140,19 @@ impl<'e, S: Storage> Executor<'e, S> {
         Ok(true)
     }
 
-    /// Checks a stored row against the `CHECK` constraints of a table.
+    /// Computes the generated columns of a stored row, and checks it against the `NOT NULL` and
+    /// `CHECK` constraints of a table. `number` is the 1-based row number for error messages.
     ///
     /// # Errors
     /// Returns the error for the first constraint that the row violates.
-    pub fn validate_checks(&mut self, table: &Table, row: &Row) -> Result<(), Stop> {
-        let tuple = Tuple {
-            values: row.clone(),
-            rowid: 0,
-        };
-        for check in &table.checks {
-            if truth(&self.value_for_row(&check.expr, tuple.clone())?) == Some(false) {
-                let name = check.name.as_ref().unwrap_or(&check.text);
-                return Err(self.check_failed(table, name).into());
-            }
-        }
+    pub fn validate_row(
+        &mut self,
+        table: &Table,
+        values: &mut [Value],
+        number: usize,
+    ) -> Result<(), Stop> {
+        let assigned = vec![true; values.len()];
+        self.check_constraints(table, values, &assigned, None, true, number)?;
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::catalog::{Index, KeyPart, Table};
+use crate::catalog::{ConflictAction, Index, KeyPart, Table};
 use crate::plan::expr::Expr;
 use crate::plan::{Alter, walk};
 
@@ -94,7 +94,14 @@ impl Table {
             Alter::DropCheck(at) => {
                 self.checks.remove(*at);
             }
-            Alter::AddIndex(index) => self.indexes.push((**index).clone()),
+            Alter::AddIndex(index) => {
+                if index.primary {
+                    for at in index.keys.iter().filter_map(|key| key.column()) {
+                        self.columns[at].not_null = Some(ConflictAction::Abort);
+                    }
+                }
+                self.indexes.push((**index).clone());
+            }
             Alter::DropIndex(at) => {
                 self.indexes.remove(*at);
             }
