@@ -186,7 +186,7 @@ impl Binder<'_> {
         // A foreign key may reference a key of the same table that is declared later.
         let is_foreign_key =
             |pending: &PendingConstraint<'_>| matches!(pending.option, ColumnOption::ForeignKey(_));
-        let (referring, pending) = pending.into_iter().partition(is_foreign_key);
+        let (mut referring, pending): (Vec<_>, _) = pending.into_iter().partition(is_foreign_key);
         let copied_indexes = new.table.indexes.len();
         self.pending_constraints(&mut new, pending)?;
         let is_foreign_key = |c: &&TableConstraint| matches!(c, TableConstraint::ForeignKey(_));
@@ -194,10 +194,20 @@ impl Binder<'_> {
             self.table_constraint(&mut new, constraint)?;
         }
         move_primary_key(&mut new.table, copied_indexes);
-        self.pending_constraints(&mut new, referring)?;
-        for constraint in create.constraints.iter().filter(is_foreign_key) {
+        // The server adds foreign keys, and so locks their tables, in the order of the text.
+        for constraint in &create.constraints {
+            let TableConstraint::ForeignKey(key) = constraint else {
+                continue;
+            };
+            let offset = name_offset(&key.foreign_table, at);
+            let earlier = referring.extract_if(.., |pending| {
+                matches!(pending.option, ColumnOption::ForeignKey(own)
+                    if name_offset(&own.foreign_table, at) < offset)
+            });
+            self.pending_constraints(&mut new, earlier.collect())?;
             self.table_constraint(&mut new, constraint)?;
         }
+        self.pending_constraints(&mut new, referring)?;
         if let Some(tree) = &create.partition_by {
             new.table.partitioned = Some(self.partitioning(&new.table, tree)?);
             self.check_partitioned_keys(&new.table)?;
