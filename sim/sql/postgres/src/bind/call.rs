@@ -1,5 +1,7 @@
 //! Binds function calls: special syntactic forms, polymorphic functions and overload resolution.
 
+use std::borrow::Cow;
+
 use rowlock_model::{DbError, Value};
 use sqlparser::ast::{
     self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
@@ -7,6 +9,7 @@ use sqlparser::ast::{
 };
 
 use super::datatype::array_of;
+use super::expr::argument_expr;
 use super::names::ExprContext;
 use super::operator::{Candidate, Implementation, candidate, resolve_overload};
 use super::{
@@ -44,7 +47,7 @@ pub(super) struct Call<'a> {
     schema: Option<String>,
     pub(super) name: String,
     pub(super) at: usize,
-    pub(super) args: Vec<&'a ast::Expr>,
+    pub(super) args: Vec<Cow<'a, ast::Expr>>,
     /// The names of named arguments, parallel to `args`.
     names: Vec<Option<String>>,
     pub(super) star: bool,
@@ -131,15 +134,13 @@ impl<'a> Call<'a> {
                     return unsupported("an expression as argument name", self.at);
                 }
             };
-            match value {
-                FunctionArgExpr::Expr(e) => {
-                    self.args.push(e);
+            match argument_expr(value) {
+                Some(tree) => {
+                    self.args.push(tree);
                     self.names.push(name);
                 }
-                FunctionArgExpr::Wildcard => self.star = true,
-                FunctionArgExpr::QualifiedWildcard(_) | FunctionArgExpr::WildcardWithOptions(_) => {
-                    return unsupported("a whole row as function argument", self.at);
-                }
+                None if *value == FunctionArgExpr::Wildcard => self.star = true,
+                None => return unsupported("* with options as function argument", self.at),
             }
         }
         for clause in clauses {
@@ -247,7 +248,7 @@ impl Binder<'_> {
         if call.names.iter().any(Option::is_some) {
             let named: Vec<_> = std::mem::take(&mut call.names)
                 .into_iter()
-                .zip(call.args.iter().copied())
+                .zip(call.args.iter().map(Cow::as_ref))
                 .collect();
             let args = self.named_arguments(None, &call.name, &named, call.at)?;
             return self.call(&call.name, args, call.at);
@@ -274,7 +275,7 @@ impl Binder<'_> {
             call.at,
         )?;
         let names = call.names.iter().cloned();
-        let named_args: Vec<_> = names.zip(call.args.iter().copied()).collect();
+        let named_args: Vec<_> = names.zip(call.args.iter().map(Cow::as_ref)).collect();
         let args = if call.names.iter().any(Option::is_some) {
             self.named_arguments(schema, &call.name, &named_args, call.at)?
         } else {
@@ -391,16 +392,16 @@ impl Binder<'_> {
     fn rounded_time(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
         let digits = match call.args[..] {
             [
-                ast::Expr::Value(ast::ValueWithSpan {
+                Cow::Borrowed(ast::Expr::Value(ast::ValueWithSpan {
                     value: ast::Value::Number(digits, _),
                     ..
-                }),
+                })),
             ] => digits.parse::<u32>().ok(),
             _ => None,
         };
         let Some(digits) = digits else {
             let (near, at) = match call.args.first() {
-                Some(arg) => (arg.to_string(), start_offset(*arg, call.at)),
+                Some(arg) => (arg.to_string(), start_offset(&**arg, call.at)),
                 None => (")".to_owned(), call.at),
             };
             return error("42601", format!("syntax error at or near \"{near}\""), at);
@@ -525,7 +526,7 @@ impl Binder<'_> {
 
     /// Binds a function of the statement's own snapshot, the only snapshot that is modeled.
     fn snapshot_function(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
-        let own = |e: Option<&&ast::Expr>| match e {
+        let own = |e: Option<&ast::Expr>| match e {
             Some(ast::Expr::Function(f)) => {
                 let name = f.name.to_string().to_ascii_lowercase();
                 matches!(
@@ -535,7 +536,7 @@ impl Binder<'_> {
             }
             _ => false,
         };
-        if !own(call.args.last()) {
+        if !own(call.args.last().map(Cow::as_ref)) {
             return unsupported("snapshots other than the current one", call.at);
         }
         let ty = if call.name.starts_with("txid") {
@@ -545,8 +546,7 @@ impl Binder<'_> {
         };
         let (function, args, ty) = match call.name.as_str() {
             "pg_visible_in_snapshot" => {
-                let first = call.args.first().copied();
-                let Some(first) = first.filter(|_| call.args.len() == 2) else {
+                let [first, _] = &call.args[..] else {
                     return unsupported("this call", call.at);
                 };
                 let xid = self.expr(first)?;

@@ -632,6 +632,18 @@ pub(super) fn is_row(tree: &ast::Expr) -> bool {
     row_items(tree).is_some()
 }
 
+/// Returns a function's argument as an expression, which may be `name.*`. Returns `None` for a bare `*`.
+pub(super) fn argument_expr(value: &ast::FunctionArgExpr) -> Option<Cow<'_, ast::Expr>> {
+    match value {
+        ast::FunctionArgExpr::Expr(tree) => Some(Cow::Borrowed(tree)),
+        ast::FunctionArgExpr::QualifiedWildcard(name) => {
+            let star = ast::Expr::QualifiedWildcard(name.clone(), AttachedToken::empty());
+            Some(Cow::Owned(star))
+        }
+        ast::FunctionArgExpr::Wildcard | ast::FunctionArgExpr::WildcardWithOptions(_) => None,
+    }
+}
+
 /// Returns the items of a row constructor, whose stars are not yet expanded.
 pub(super) fn row_items(tree: &ast::Expr) -> Option<Vec<Cow<'_, ast::Expr>>> {
     match tree {
@@ -641,14 +653,7 @@ pub(super) fn row_items(tree: &ast::Expr) -> Option<Vec<Cow<'_, ast::Expr>>> {
                 .args
                 .iter()
                 .map(|a| match a {
-                    ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) => {
-                        Some(Cow::Borrowed(e))
-                    }
-                    ast::FunctionArg::Unnamed(ast::FunctionArgExpr::QualifiedWildcard(name)) => {
-                        let star =
-                            ast::Expr::QualifiedWildcard(name.clone(), AttachedToken::empty());
-                        Some(Cow::Owned(star))
-                    }
+                    ast::FunctionArg::Unnamed(value) => argument_expr(value),
                     _ => None,
                 })
                 .collect(),

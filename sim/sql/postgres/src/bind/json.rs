@@ -131,7 +131,19 @@ impl Binder<'_> {
             _ => return Ok(None),
         };
         match tree {
-            ast::Expr::Identifier(name) => self.table_as_json(name, binary),
+            ast::Expr::Identifier(name) => {
+                let folded = ident(name);
+                let hides = |level: &Level| level.names.columns.iter().any(|c| *c.name == *folded);
+                if self.levels.iter().any(hides) {
+                    return Ok(None);
+                }
+                self.table_as_json(name, binary)
+            }
+            ast::Expr::QualifiedWildcard(name, _)
+                if let [ast::ObjectNamePart::Identifier(name)] = &name.0[..] =>
+            {
+                self.table_as_json(name, binary)
+            }
             row @ ast::Expr::Function(call)
                 if function != "json_agg"
                     && function != "jsonb_agg"
@@ -146,12 +158,7 @@ impl Binder<'_> {
     /// Converts a whole-row reference to a `FROM` item or a variable to JSON.
     fn table_as_json(&mut self, name: &ast::Ident, binary: bool) -> Result<Option<Typed>, DbError> {
         let at = start_of(name.span);
-        let folded = ident(name);
-        let hidden = |level: &Level| level.names.columns.iter().any(|c| *c.name == *folded);
-        if self.levels.iter().any(hidden) {
-            return Ok(None);
-        }
-        if let Some(row) = self.item_row(&folded, at)? {
+        if let Some(row) = self.item_row(&ident(name), at)? {
             let json = self.fields_as_json(row.fields, binary, at)?;
             return Ok(Some(Typed::new(
                 row.null_extension.wrap(json.expr),

@@ -732,6 +732,7 @@ impl Binder<'_> {
                 Some(row) => Some(row),
                 None => self.variable(&ident(part), at)?,
             }
+            && matches!(typed.ty, Type::Row(_) | Type::Record)
         {
             return Ok(typed);
         }

@@ -142,6 +142,26 @@ pub(super) fn expand_isnull(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
+/// Puts parentheses around `name.*` before an operator, because `sqlparser` would end an item of a
+/// select list or an argument at the star.
+pub(super) fn parenthesize_star_operands(tokens: &mut Vec<TokenWithSpan>) {
+    for i in (1..tokens.len().saturating_sub(3)).rev() {
+        let is_star = tokens[i - 1].token != Token::Period
+            && matches!(tokens[i].token, Token::Word(_))
+            && tokens[i + 1].token == Token::Period
+            && tokens[i + 2].token == Token::Mul;
+        let is_operand = match &tokens[i + 3].token {
+            Token::Comma | Token::RParen | Token::SemiColon | Token::EOF => false,
+            word @ Token::Word(_) => is_keyword(word, "IS"),
+            _ => true,
+        };
+        if is_star && is_operand {
+            tokens.insert(i + 3, TokenWithSpan::new(Token::RParen, tokens[i + 2].span));
+            tokens.insert(i, TokenWithSpan::new(Token::LParen, tokens[i].span));
+        }
+    }
+}
+
 /// Rewrites the star in `(row).*` and `$1.*` as a quoted name, because `sqlparser` does not accept it
 /// there.
 pub(super) fn quote_row_stars(tokens: &mut [TokenWithSpan]) {

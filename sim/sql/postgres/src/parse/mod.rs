@@ -239,6 +239,7 @@ fn parse_one(
     compat::alter_attributes_as_columns(&mut folded);
     compat::drop_planner_hints(&mut folded);
     compat::quote_row_stars(&mut folded);
+    compat::parenthesize_star_operands(&mut folded);
     compat::quantify_pattern_operators(&mut folded);
     compat::name_column_definitions(&mut folded);
     collation::drop_clauses(&mut folded);
