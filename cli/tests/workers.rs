@@ -79,11 +79,16 @@ fn a_finding_shows_the_write_that_came_too_late() {
 
 #[test]
 fn a_lease_of_hours_is_not_a_lost_job() {
-    let checked = check(
+    let (code, text) = check(
         &["--crashes=1", "--episodes=12"],
         &leasing_worker("8 hours"),
     );
-    assert_reports(&checked, 0, &["no violation in 12 episodes (seed 1)"]);
+    let checked = (code, Vec::from_iter(text.split_whitespace()).join(" "));
+    let expected = [
+        "no violation in 12 episodes (seed 1)",
+        "no preemptions between table locks",
+    ];
+    assert_reports(&checked, 0, &expected);
 }
 
 #[test]

@@ -179,7 +179,10 @@ impl Scope {
             format!("in each at most one {}", allowed.join(", "))
         });
         clauses.extend(may_pause.then(|| "late timers".to_owned()));
-        clauses.extend((bounds.preemptions == 0).then(|| "atomic statements".to_owned()));
+        clauses.push(match bounds.preemptions {
+            0 => "atomic statements".to_owned(),
+            _ => "no preemptions between table locks".to_owned(),
+        });
         if !self.ignored_services.is_empty() {
             clauses.push(format!("{} not explored", self.ignored_services.join(", ")));
         }

@@ -202,8 +202,8 @@ impl CaseReport {
         let Exploration { verdict, scope, .. } = self.exploration()?;
         let found_nothing = match verdict {
             Verdict::Holds => true,
-            // A random search that finds nothing meets the expectation `holds`.
-            Verdict::Incomplete(_) => scope.random_runs.is_some(),
+            // A random search or a live check that finds nothing meets the expectation `holds`.
+            Verdict::Incomplete(_) => scope.random_runs.is_some() || verdict.is_clean_sample(),
             _ => false,
         };
         self.result()?.scope().filter(|_| found_nothing)
