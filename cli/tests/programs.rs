@@ -327,6 +327,19 @@ fn a_program_without_timers_or_random_choices_gets_no_note() {
 }
 
 #[test]
+fn a_cycle_of_waits_that_only_a_timeout_ends_gets_a_note() {
+    // One instance takes the locks 1 and 2, and the other takes them in the opposite order.
+    let program = shell_command(
+        "SET lock_timeout = 200; UPDATE counter SET n = n + 1 RETURNING n; BEGIN; \
+         SELECT 3 - :last WHERE pg_try_advisory_xact_lock(:last); \
+         SELECT pg_advisory_xact_lock(:last); COMMIT",
+    );
+    let command = format!("({program}) >/dev/null 2>&1 || true");
+    let checked = run(directory().path(), &["--guarantee=no deadlock"], &command);
+    assert_reports(&checked, 0, &["can wait for each other in a cycle"]);
+}
+
+#[test]
 fn hints_name_flags_instead_of_the_keys_of_a_file() {
     let command = shell_command("UPDATE counter SET n = n + 1 WHERE n < 0");
     let checked = run(directory().path(), &[], &command);

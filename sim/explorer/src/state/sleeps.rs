@@ -20,7 +20,7 @@
 //! A cycle of waits that a timeout ends before a deadlock check does needs no slow process. That
 //! advance is free, and the end of the run is checked, as it is after a deadlock.
 
-use rowlock_engine::database::{ServerEvent, Wait};
+use rowlock_engine::database::{ServerEvent, Wait, transitive_blockers};
 use rowlock_model::schedule::{Choice, SessionId};
 
 use super::choices::is_work;
@@ -90,18 +90,19 @@ impl GlobalState {
             return None;
         }
         let connections = self.state.connections.iter();
-        // The time of external programs passes by the rules in `delays`.
-        if connections.filter(|conn| conn.in_flight.is_some()).count() < 2
-            || self.config.has_programs
-        {
+        if connections.filter(|conn| conn.in_flight.is_some()).count() < 2 {
             return None;
         }
         let now = self.db.now_micros();
         let events = self.server_events_at(now);
         let waits = self.db.waits();
+        let blockers = |session: SessionId| {
+            let own = waits.iter().filter(|w| w.session == session && !w.granted);
+            Vec::from_iter(own.flat_map(|wait| &wait.blockers).copied())
+        };
         let is_undetected = |wait: &Wait| {
             !events.contains(&ServerEvent::Deadlock(wait.session))
-                && waits_for_itself(&waits, wait.session)
+                && transitive_blockers(wait.session, blockers).contains(&wait.session)
         };
         if !waits.iter().any(is_undetected) || self.has_overdue_statement(now) {
             return None;
@@ -112,8 +113,12 @@ impl GlobalState {
         deadlines.dedup();
         let mut future = deadlines.into_iter().filter(|at| *at > now);
         let at = future.find(|at| self.has_overdue_statement(*at))?;
-        self.learned.learn(Fact::Slept);
         self.findings.has_timed_out_cycle = true;
+        // The time of external programs passes by the rules in `delays`.
+        if self.config.has_programs {
+            return None;
+        }
+        self.learned.learn(Fact::Slept);
         Some(Choice::Advance(at - now))
     }
 
@@ -268,20 +273,4 @@ impl GlobalState {
             |(at, _)| matches!(node.host_request(at), HostRequest::Sleep(sleep) if sleep.is_timeout),
         )
     }
-}
-
-/// Returns whether a cycle of waits passes through a session.
-fn waits_for_itself(waits: &[Wait], session: SessionId) -> bool {
-    let mut visited = Vec::new();
-    let mut unvisited = vec![session];
-    while let Some(waiter) = unvisited.pop() {
-        let own = waits.iter().filter(|w| w.session == waiter && !w.granted);
-        for blocker in own.flat_map(|wait| &wait.blockers) {
-            if !visited.contains(blocker) {
-                visited.push(*blocker);
-                unvisited.push(*blocker);
-            }
-        }
-    }
-    visited.contains(&session)
 }
