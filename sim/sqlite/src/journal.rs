@@ -38,6 +38,7 @@ impl Sqlite {
             }
             self.file_mut().wal = wal;
             self.file_mut().log = Wal::default();
+            self.world.counters_mut().committed += 1;
         }
         self.session_mut(session).seen_wal = Some(wal);
         Ok(())

@@ -1,9 +1,9 @@
 //! Turns coverage into the reasons for a `vacuous` verdict and into notes.
 
 use rowlock_model::finding::FindingKind;
-use rowlock_model::inconclusive::VacuousReason;
+use rowlock_model::inconclusive::{RejectedStep, VacuousReason};
 use rowlock_model::note::{Note, NoteKind, Setting};
-use rowlock_model::sql_text::statements;
+use rowlock_model::sql_text::{Statement, statements};
 use rowlock_model::verdict::{Bounds, Verdict};
 use rowlock_model::{DbError, Dialect, ErrorClass, Property};
 
@@ -45,6 +45,29 @@ impl ActiveExploration {
         invalid
             .or_else(|| coverage.iter().find_map(Coverage::dead_end))
             .or_else(|| coverage.iter().find_map(|c| c.endless_sleep(bounds)))
+            .or_else(|| self.unraced_connect_script())
+    }
+
+    /// Describes a connect script that has changed the journal mode or the schema. Such a change can fail
+    /// beside another process, but these scripts run one after another, before the search.
+    fn unraced_connect_script(&self) -> Option<String> {
+        let config = &self.global.config;
+        if config.actors.len() < 2 {
+            return None;
+        }
+        config.writers_on_connect.iter().find_map(|program| {
+            let spec = &self.specs[*program];
+            let script = spec.connect.as_ref()?;
+            let subject = Statement::batch(script, self.global.db.dialect()).find_map(|own| {
+                let mode = own.requested_journal_mode().map(|_| "journal mode");
+                mode.or(own.changes_schema().then_some("schema"))
+            })?;
+            Some(format!(
+                "the connect script of `{}` changes the {subject}, but no other process runs at that \
+                 time; make the change a step to check a first start, or do it in the setup",
+                spec.name
+            ))
+        })
     }
 
     /// Returns whether a note says that a deadlock can abort some process.
@@ -177,7 +200,7 @@ impl Coverage<'_> {
     }
 
     /// Names a step. One from a file of SQL has no name of its own, and goes by its text and its line.
-    fn title(&self, statement: &StatementCoverage) -> String {
+    pub(super) fn title(&self, statement: &StatementCoverage) -> String {
         let step = self.declared(statement);
         match step.and_then(|step| step.origin.as_ref()) {
             Some(origin) => format!("`{}` at {origin}", abbreviate(&statement.sql)),
@@ -200,15 +223,14 @@ impl Coverage<'_> {
                 return None;
             }
             Some(format!(
-                "`{}` of `{}` is invalid SQL: {error}",
-                statement.name(),
+                "{} of `{}` is invalid SQL: {error}",
+                self.title(statement),
                 self.spec.name
             ))
         })
     }
 
-    /// Describes the first step that the server always rejects, if it keeps later steps from running or is
-    /// from a file of SQL, all of which is meant to run.
+    /// Describes the first step that is a [dead end](RejectedStep::dead_end).
     fn dead_end(&self) -> Option<String> {
         let mut statements = self.statements.iter();
         statements.find_map(|statement| self.describe_dead_end(statement))
@@ -220,22 +242,18 @@ impl Coverage<'_> {
         if statement.succeeded || step.continues_on_error {
             return None;
         }
-        let is_cut_off = |later: &DeclaredStep| {
-            later.sql.is_some()
-                && !self.index.contains_key(&later.name)
-                && (step.condition.is_none() || step.condition == later.condition)
+        let rejected = RejectedStep {
+            title: self.title(statement),
+            process: &self.spec.name,
+            condition: step.condition.as_deref(),
+            is_from_file: step.origin.is_some(),
+            error,
         };
         let steps = self.spec.steps.iter();
-        let mut rest = steps.skip_while(|own| own.name != step.name);
-        let name = self.title(statement);
-        let process = &self.spec.name;
-        if rest.any(is_cut_off) {
-            return Some(format!(
-                "{name} never succeeds, so the rest of `{process}` never runs: {error}"
-            ));
-        }
-        let is_from_file = step.origin.is_some();
-        is_from_file.then(|| format!("{name} never succeeds: {error}"))
+        let unreached = steps
+            .skip_while(|own| own.name != step.name)
+            .filter(|later| later.sql.is_some() && !self.index.contains_key(&later.name));
+        rejected.dead_end(unreached.map(|later| later.condition.as_deref()))
     }
 
     /// Describes a sleep that keeps the code after it from ever running.
@@ -404,8 +422,8 @@ impl Coverage<'_> {
             CLOCK_READS.iter().any(|read| condition.contains(read))
         };
         let note = Note::assumption(format!(
-            "`{}` of `{}` reads the clock, but the clock {}; ",
-            self.statements.iter().find(reads_clock)?.name(),
+            "{} of `{}` reads the clock, but the clock {}; ",
+            self.title(self.statements.iter().find(reads_clock)?),
             self.spec.name,
             if has_slept {
                 "advances only to end a sleep"

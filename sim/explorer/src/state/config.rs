@@ -25,6 +25,8 @@ pub(crate) struct Config {
     pub(crate) first_session: u8,
     /// The server's count of writes after the setup.
     pub(crate) initial_writes: u64,
+    /// The programs whose connect script has changed the committed state before the first step.
+    pub(crate) writers_on_connect: Vec<usize>,
     /// Whether every process was declared with exactly one session.
     pub(super) one_session_each: bool,
     /// Whether a finished process must have released all its resources.

@@ -347,11 +347,16 @@ impl GlobalState {
         }
         let mut connections = Vec::new();
         let mut base = None;
+        let mut writers_on_connect = Vec::new();
         for (process, actor) in actors.iter().enumerate() {
+            let version = db.committed_version();
             for local in 0..actor.sessions {
                 let id = open_session(&mut db, actor, local as u16)?;
                 base.get_or_insert(id.0);
                 connections.push(Connection::open(process, local as u16));
+            }
+            if db.committed_version() != version {
+                writers_on_connect.push(actor.trie);
             }
         }
         let processes = vec![
@@ -375,6 +380,7 @@ impl GlobalState {
             initial_nodes: Vec::new(),
             first_session: base.unwrap_or(0),
             initial_writes: 0,
+            writers_on_connect,
             one_session_each,
             no_leak: false,
             tolerated: Vec::new(),
