@@ -206,6 +206,14 @@ fn check_migration(sql: &str, guarantee: &str, code: i32) -> String {
 }
 
 #[test]
+fn reports_name_the_statements_of_a_migration_by_their_lines() {
+    let text = check_migration("SELECT 1;\nCLUSTER a;", "no deadlock", 3);
+    assert_contains(&text, "--> m.sql:2:");
+    let text = check_migration("CREATE INDEX CONCURRENTLY ON a (id);", "no deadlock", 0);
+    assert_contains(&text, "(id)` at m.sql:1 of `m` inspects the server");
+}
+
+#[test]
 fn a_migration_that_always_fails_before_its_end_is_vacuous() {
     let sql = "BEGIN;\nALTER TABLE a ADD n int NOT NULL;\nALTER TABLE b ADD n int;\nCOMMIT;";
     let text = check_migration(sql, "no deadlock", 3);
@@ -231,9 +239,63 @@ fn a_migration_without_a_transaction_gets_a_note() {
 }
 
 #[test]
+fn a_migration_that_fails_on_the_row_of_a_request_is_a_race() {
+    let text = "title = 't'\ndatabases = ['postgres']\nguarantees = ['no race']\n\
+                setup = 'CREATE TABLE u (id int, n int); INSERT INTO u VALUES (1, NULL)'\n\
+                process = [{ name = 'm', sql_file = 'm.sql' }, \
+                { name = 'r', step = [{ sql = 'INSERT INTO u (id) VALUES (2)' }] }]";
+    let sql = "BEGIN;\nUPDATE u SET n = 0;\nALTER TABLE u ALTER n SET NOT NULL;\nCOMMIT;";
+    let directory = project(&[("m.toml", text), ("m.sql", sql)]);
+    let output = rowlock(&directory, &["check", "m.toml", "--fixes=auto"], 1);
+    let output = Vec::from_iter(output.split_whitespace()).join(" ");
+    assert_contains(&output, "m: error 23502");
+    assert_contains(
+        &output,
+        "deploy code that no longer writes such rows to `u`",
+    );
+}
+
+#[test]
 fn a_script_that_a_deadlock_stops_has_an_unhandled_error() {
     let text = check_migration("BEGIN; LOCK a; LOCK b; COMMIT;", "no race", 6);
     assert_contains(&text, "error 40P01");
+}
+
+#[test]
+fn a_script_that_a_statement_timeout_stops_does_not_pass_silently() {
+    let check = |order: [&str; 2], code| {
+        let [first, second] = order;
+        let text = format!(
+            "title = 't'\ndatabases = ['postgres']\nguarantees = ['no race']\n\
+             setup = 'CREATE TABLE a (id int); CREATE TABLE b (id int)'\n\
+             [[process]]\nname = 'm'\nconnect = 'SET statement_timeout = 200'\n\
+             step = [{{ batch = 'BEGIN; LOCK a' }}, {{ batch = 'LOCK b; COMMIT' }}]\n\
+             [[process]]\nname = 'r'\nconnect = 'SET statement_timeout = 200'\n\
+             step = [{{ batch = 'BEGIN; LOCK {first}' }}, {{ batch = 'LOCK {second}; COMMIT' }}]"
+        );
+        rowlock(&project(&[("m.toml", &text)]), &["check", "m.toml"], code)
+    };
+    assert_contains(&check(["b", "a"], 6), "error 57014");
+    // Without a cycle, only a slow process can cause the timeout.
+    let note = "a statement timeout can stop a script";
+    assert_contains(&check(["a", "b"], 0), note);
+}
+
+#[test]
+fn a_connect_script_that_switches_the_journal_mode_is_vacuous() {
+    let check = |setup: &str, code| {
+        let text = format!(
+            "title = 't'\ndatabases = ['sqlite']\nguarantees = ['no race']\n\
+             setup = '{setup}CREATE TABLE a (id int)'\n\
+             [[process]]\nname = 'w'\ncount = 2\n\
+             connect = 'PRAGMA busy_timeout = 5000; PRAGMA journal_mode = WAL'\n\
+             step = [{{ sql = 'INSERT INTO a VALUES (1)' }}]"
+        );
+        rowlock(&project(&[("m.toml", &text)]), &["check", "m.toml"], code)
+    };
+    let reason = "the connect script of `w` changes the journal mode";
+    assert_contains(&check("", 3), reason);
+    check("PRAGMA journal_mode = WAL; ", 0);
 }
 
 #[test]
@@ -267,7 +329,9 @@ fn check_old_snapshot(property: &str, options: &str, code: i32) -> String {
 #[test]
 fn an_error_that_no_serial_run_has_counts_unless_the_script_handles_it() {
     let property = "guarantees = ['no race']";
-    assert_contains(&check_old_snapshot(property, "", 6), "r: error 1412");
+    let text = check_old_snapshot(property, "", 6);
+    assert_contains(&text, "r: error 1412");
+    assert_contains(&text, "The transaction of r took its snapshot");
     check_old_snapshot(property, ", on_error = 'continue'", 0);
 }
 

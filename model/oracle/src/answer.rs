@@ -6,7 +6,8 @@ use std::sync::{Arc, LazyLock};
 
 use regex::Regex;
 use rowlock_model::http::Response;
-use rowlock_model::{DbError, ErrorClass};
+use rowlock_model::sql_text::Statement;
+use rowlock_model::{DbError, Dialect, ErrorClass};
 
 use crate::lines::looks_generated;
 
@@ -26,6 +27,8 @@ pub struct Answer {
     pub is_excused: bool,
     /// Whether it is only the end of a script, which has no status or output to say anything with.
     pub(crate) is_mute: bool,
+    /// Whether it is that of a script which changes the schema, and which an error has stopped.
+    pub(crate) is_stopped_migration: bool,
     /// The path to which a response redirects.
     pub(crate) location: Option<Content>,
     /// The body of a response, or the standard output of a process.
@@ -123,16 +126,33 @@ impl Answer {
     }
 
     /// Returns the answer of a script that has stopped at an error which its step does not handle.
+    /// `steps` has the SQL of all its steps.
     ///
-    /// Returns `None` if [its usual answer](Self::of_script) stands: a conflict only turns it away, and a
-    /// fault or a timeout has rules of its own.
-    pub fn of_stopped_script(error: &DbError) -> Option<Answer> {
-        use ErrorClass::{Deadlock, Invalid, Other};
-        matches!(error.class, Deadlock | Invalid | Other).then(|| Answer {
-            text: format!("error {}", error.code).into(),
-            kind: AnswerKind::Unhandled,
-            ..Answer::of_script()
-        })
+    /// A conflict is no [failure](Self::is_failure), because it only turns the script away, and a fault
+    /// has rules of its own. But a *migration*, which is a script that changes the schema, leaves a
+    /// deployment undone when it stops. The only conflict that it may give way to is a lock timeout,
+    /// which is how it asks to do so.
+    pub fn of_stopped_script<'a>(
+        error: &DbError,
+        steps: impl IntoIterator<Item = &'a str>,
+        dialect: Dialect,
+    ) -> Answer {
+        use ErrorClass::{Cancelled, Constraint, Deadlock, Invalid, Other, Serialization, Unique};
+        let steps = steps.into_iter();
+        let mut statements = steps.flat_map(|sql| Statement::batch(sql, dialect));
+        let is_migration = statements.any(|statement| statement.has_schema_change());
+        let is_failure = match error.class {
+            Cancelled | Deadlock | Invalid | Other => true,
+            Constraint | Serialization | Unique => is_migration,
+            _ => false,
+        };
+        let mut answer = Answer::of_script();
+        answer.is_stopped_migration = is_migration;
+        if is_failure {
+            answer.text = format!("error {}", error.code).into();
+            answer.kind = AnswerKind::Unhandled;
+        }
+        answer
     }
 
     /// Returns the answer of a program that has ended with an exit status, or without one for the
@@ -158,6 +178,7 @@ impl Answer {
             kind,
             is_excused: false,
             is_mute: false,
+            is_stopped_migration: false,
             location: None,
             content: Content::default(),
             exceptions: match kind {
@@ -196,6 +217,7 @@ impl Answer {
             },
             is_excused: false,
             is_mute: false,
+            is_stopped_migration: false,
             location: response.location.as_deref().map(|l| Content(l.into())),
             content: Content(Arc::clone(&response.content)),
             exceptions: BTreeSet::new(),

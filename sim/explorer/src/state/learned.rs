@@ -66,6 +66,9 @@ pub(crate) struct Findings {
     pub(crate) has_longer_timeouts: bool,
     /// Whether a timeout could end a cycle of waits before a deadlock check.
     pub(crate) has_timed_out_cycle: bool,
+    /// Whether a script has stopped with an unhandled error in a run that had reached a timeout without the
+    /// clock budget.
+    pub(crate) has_timed_out_script: bool,
     /// For each monitor, whether it has reported its required event.
     pub(crate) occurred: Vec<bool>,
 }
@@ -83,6 +86,7 @@ impl Findings {
             has_timeouts,
             has_longer_timeouts,
             has_timed_out_cycle,
+            has_timed_out_script,
             occurred,
         } = self;
         [
@@ -94,6 +98,7 @@ impl Findings {
             has_timeouts,
             has_longer_timeouts,
             has_timed_out_cycle,
+            has_timed_out_script,
         ]
         .into_iter()
         .chain(occurred)

@@ -262,7 +262,15 @@ impl ActiveExploration {
                 if self.global.findings.has_harmless_deadlock && !self.has_unhandled_deadlock() {
                     texts.push("a deadlock can occur, and is retried or handled".to_owned());
                 }
-                texts.into_iter().map(Note::coverage).collect()
+                let mut notes = Vec::from_iter(texts.into_iter().map(Note::coverage));
+                if self.global.findings.has_timed_out_script {
+                    let note = Note::assumption(
+                        "a statement timeout can stop a script, and such runs are not compared with \
+                         serial ones; ",
+                    );
+                    notes.push(note.setting(Setting::OneClockAdvance, " to compare them"));
+                }
+                notes
             }
             _ => Vec::new(),
         }

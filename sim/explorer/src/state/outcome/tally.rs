@@ -115,7 +115,7 @@ impl GlobalState {
         steps.any(|step| step.sql.is_some())
     }
 
-    /// Returns the answer of a script if the `error` of its pending request stops it with a failure.
+    /// Returns the answer of a script if the `error` of its pending request stops it.
     fn script_failure(&self, process: usize, request: u32, error: &DbError) -> Option<Answer> {
         let node = self.node(process);
         let (at, _) = node.find(request)?;
@@ -123,7 +123,13 @@ impl GlobalState {
         let spec = &self.race.as_ref()?.specs[self.config.actors[process].trie];
         let step = spec.steps.iter().find(|step| step.name == *label)?;
         let is_handled = step.continues_on_error || step.retried_errors.contains(&error.class);
-        Answer::of_stopped_script(error).filter(|_| !is_handled)
+        if is_handled {
+            return None;
+        }
+        let steps = spec.steps.iter().filter_map(|step| step.sql.as_deref());
+        let answer = Answer::of_stopped_script(error, steps, self.db.dialect());
+        // Without this, a script that was turned away would have a state of its own.
+        (answer != Answer::of_script()).then_some(answer)
     }
 
     /// Adds the events and answers of the node that a process has just entered.
@@ -178,10 +184,12 @@ impl GlobalState {
         };
         let is_script = self.is_script(process);
         let failure = error.and_then(|error| self.script_failure(process, request, error));
+        let has_failed = failure.as_ref().is_some_and(Answer::is_failure);
+        self.findings.has_timed_out_script |= has_failed && self.has_timed_out();
         let key = digest_of(&(
             self.state.processes[process].tally,
             (self.config.actors[process].is_external, is_script),
-            failure.is_some(),
+            &failure,
             (exchange.connection, exchange.sql, response),
             (exchange.has_matched, exchange.is_in_transaction),
         ));
