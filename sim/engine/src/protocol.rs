@@ -39,9 +39,17 @@ pub struct ExtendedStatement {
     pub action: ExtendedAction,
     /// Whether a `Sync` message follows, so that this step also ends the implicit transaction.
     pub syncs: bool,
-    /// Whether an earlier step has analyzed the statement that this one executes.
-    pub is_prepared: bool,
+    /// If an earlier step has analyzed the statement that this one executes, the result type that
+    /// the client was told then.
+    pub prepared: Option<ResultType>,
 }
+
+/// The name, type and type modifier of each result column. Those of a prepared statement must not
+/// change.
+pub type ResultType = Arc<[(Arc<str>, Oid, i32)]>;
+
+/// The message of PostgreSQL's error 0A000 for a prepared statement whose [`ResultType`] has changed.
+pub const RESULT_TYPE_CHANGED: &str = "cached plan must not change result type";
 
 /// The operation of an [`ExtendedStatement`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -93,6 +101,16 @@ pub struct Description {
     pub parameters: Vec<TypeInfo>,
     /// The result columns, or `None` if the statement returns no result set.
     pub columns: Option<Vec<ColumnDescription>>,
+}
+
+impl Description {
+    /// Returns the result type, which is empty if the statement returns no result set.
+    pub fn result_type(&self) -> ResultType {
+        let columns = self.columns.iter().flatten();
+        columns
+            .map(|c| (Arc::clone(&c.name), c.type_info.oid, c.type_modifier))
+            .collect()
+    }
 }
 
 /// A result column, as in a `RowDescription` message.

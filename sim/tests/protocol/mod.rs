@@ -21,7 +21,7 @@ fn step(action: ExtendedAction, sql: &str, args: &[Value], syncs: bool) -> Clien
         parameter_types: Arc::default(),
         action,
         syncs,
-        is_prepared: false,
+        prepared: None,
     };
     ClientRequest::Extended(statement, args.into())
 }
@@ -76,6 +76,16 @@ impl Server {
             Response::Batch(Ok(mut batch)) if batch.error.is_none() => batch.replies.pop().unwrap(),
             other => panic!("{request:?} has failed: {:?}", other.error()),
         }
+    }
+
+    /// Describes a statement without parameters, and returns the request that executes it.
+    fn prepare(&mut self, session: SessionId, sql: &str) -> ClientRequest {
+        let report = self.send(session, &describe(sql)).report;
+        let mut request = execute(sql, &[], true);
+        if let ClientRequest::Extended(statement, _) = &mut request {
+            statement.prepared = Some(report.descriptions[0].result_type());
+        }
+        request
     }
 
     fn error_code(&mut self, session: SessionId, request: &ClientRequest) -> String {
@@ -158,7 +168,7 @@ fn declared_types_are_honored() {
         parameter_types: [21].into(),
         action: ExtendedAction::Execute,
         syncs: true,
-        is_prepared: false,
+        prepared: None,
     };
     let with = |n| ClientRequest::Extended(statement.clone(), [Value::Int(n), Value::Null].into());
     let reply = server.send(a, &with(2));
@@ -353,14 +363,27 @@ fn a_prepared_statement_locks_the_tables_of_with_last() {
         let (mut server, [a, b]) = Server::with_sessions();
         let tables = "CREATE TABLE early (id int); CREATE TABLE late (id int)";
         server.ok(a, &query(tables));
-        server.ok(a, &describe(sql));
+        let prepared = server.prepare(a, sql);
         server.ok(b, &query("BEGIN; LOCK TABLE early"));
-        let mut request = execute(sql, &[], true);
-        if let ClientRequest::Extended(statement, _) = &mut request {
-            statement.is_prepared = is_prepared;
-        }
+        let request = if is_prepared {
+            prepared
+        } else {
+            execute(sql, &[], true)
+        };
         assert!(matches!(server.submit(a, &request), Progress::Blocked));
         let reply = server.send(b, &query("LOCK TABLE late NOWAIT"));
         assert_eq!(reply.response.error().is_some(), is_prepared);
     }
+}
+
+/// The errors are those of `EXECUTE` in the golden script `sessions/prepared`.
+#[test]
+fn a_prepared_statement_whose_result_type_has_changed_fails_without_effect() {
+    let (mut server, [a, b]) = Server::with_sessions();
+    server.ok(a, &query("CREATE TABLE widened (id int)"));
+    let insert = server.prepare(a, "INSERT INTO widened VALUES (1) RETURNING *");
+    let select = server.prepare(a, "SELECT id FROM widened");
+    server.ok(b, &query("ALTER TABLE widened ADD note text"));
+    assert_eq!(server.error_code(a, &insert), "0A000");
+    assert!(server.ok(a, &select).rows.is_empty());
 }

@@ -408,7 +408,7 @@ fn step(action: ExtendedAction, sql: Arc<str>, args: Vec<Value>) -> ClientReques
         action,
         syncs: true,
         // MySQL locks the tables of a prepared statement in the same order.
-        is_prepared: false,
+        prepared: None,
     };
     ClientRequest::Extended(statement, args.into())
 }

@@ -67,7 +67,7 @@ impl Outbox {
         }
         fields.extend(error.constraint.iter().map(|name| field(b'n', name)));
         // Rails and the JDBC driver recognize this error by the function that raises it.
-        if &*error.message == super::RESULT_TYPE_CHANGED {
+        if &*error.message == rowlock_engine::protocol::RESULT_TYPE_CHANGED {
             fields.push(field(b'R', "RevalidateCachedQuery"));
         }
         self.send(ErrorResponse::new(fields));

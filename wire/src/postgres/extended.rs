@@ -9,15 +9,13 @@ use pgwire::messages::response::EmptyQueryResponse;
 use rowlock_engine::protocol::{
     ClientRequest, ColumnDescription, Description, ExtendedAction, ExtendedStatement, Oid,
 };
-use rowlock_model::{DbError, QueryResult, TransactionStatus, Value};
+use rowlock_model::{DbError, QueryResult, Value};
 
 use super::codec::{self, Format, Formats};
 use super::copy_format::{CopyOptions, Direction};
 use super::frontend::Frontend;
 use super::lexer::{self, Lexer, Token};
-use super::{
-    Answer, Connection, Purpose, RESULT_TYPE_CHANGED, protocol_violation, untyped_request,
-};
+use super::{Answer, Connection, Purpose, protocol_violation, untyped_request};
 
 /// The kinds of statements that a connection must tell apart.
 #[derive(Clone, Debug)]
@@ -83,7 +81,7 @@ impl Statement {
             parameter_types: Arc::clone(&self.declared_types),
             action,
             syncs,
-            is_prepared: self.description.is_some(),
+            prepared: self.description.as_deref().map(Description::result_type),
         };
         ClientRequest::Extended(statement, args)
     }
@@ -470,14 +468,10 @@ impl Connection {
         let Some(result) = answer.results.first() else {
             return Ok(());
         };
+        // The server rejects such a change, except in utility commands such as `FETCH`.
         if !have_same_types(portal.statement.columns(), answer.columns(0)?) {
-            // PostgreSQL detects this before it executes the statement.
-            let can_undo = self.needs_sync || self.status != TransactionStatus::Idle;
-            return Err(if can_undo || &*result.tag == "SELECT" {
-                DbError::postgres("0A000", RESULT_TYPE_CHANGED)
-            } else {
-                DbError::unsupported("a prepared write whose result type has changed", None)
-            });
+            let feature = "a prepared command whose result type has changed";
+            return Err(DbError::unsupported(feature, None));
         }
         // PostgreSQL takes the snapshot of a query when it is bound.
         if portal.is_overtaken && &*result.tag == "SELECT" {

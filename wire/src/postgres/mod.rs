@@ -39,8 +39,6 @@ use crate::{ClientConnection, Demand, Greeting};
 /// detected itself.
 const ABORT_SQL: &str = "DO $$BEGIN RAISE 'protocol-level error'; END$$";
 
-const RESULT_TYPE_CHANGED: &str = "cached plan must not change result type";
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Startup,
@@ -475,7 +473,7 @@ fn untyped_request(
         parameter_types: Arc::new([]),
         action,
         syncs,
-        is_prepared: false,
+        prepared: None,
     };
     ClientRequest::Extended(statement, args.into())
 }

@@ -13,7 +13,7 @@ use rowlock_sql_postgres::parse::{Statement, StatementKind};
 use rowlock_sql_postgres::plan::oid;
 use rowlock_sql_postgres::plan::types::Type;
 
-use super::prepared::Arguments;
+use super::prepared::{Arguments, check_result_type};
 use super::state::BlockState;
 use super::statement::{Attempt, Interrupt, Parsed};
 use crate::exec::Preparation;
@@ -145,7 +145,7 @@ impl Postgres {
             }
             _ => {}
         }
-        let preparation = if step.is_prepared {
+        let preparation = if step.prepared.is_some() {
             Preparation::Prepared(&step.sql)
         } else {
             Preparation::New(&step.sql)
@@ -153,7 +153,13 @@ impl Postgres {
         let mut result = match &statement.kind {
             StatementKind::Data(_) => {
                 self.run_prepared(session, attempt, preparation, |schema, stamp| {
-                    parsed.bound_plan(arguments, schema, stamp)
+                    let bound = parsed.bound_plan(arguments, schema, stamp)?;
+                    match &step.prepared {
+                        Some(prepared) if statement.is_optimizable() => {
+                            check_result_type(bound, prepared, schema)
+                        }
+                        _ => Ok(bound),
+                    }
                 })
             }
             StatementKind::Control(Control::Call { query }) => {

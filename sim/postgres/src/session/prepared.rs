@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::protocol::{RESULT_TYPE_CHANGED, ResultType};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Value};
 use rowlock_sql_postgres::plan::types::Type;
@@ -12,6 +13,7 @@ use rowlock_sql_postgres::plan::{
     Plan, PlanError, bind, bind_argument, bind_prepared, convert_argument,
 };
 
+use super::state::PreparedText;
 use super::statement::{Attempt, CachedPlan, Interrupt, Parsed, Planned};
 use crate::exec::{Preparation, analysis_locks};
 use crate::storage::catalog::Schema;
@@ -63,6 +65,24 @@ pub(crate) fn convert_arguments(
     arguments
         .map(|(value, ty)| convert_argument(value, *ty, schema).map_err(after_analysis))
         .collect()
+}
+
+/// Returns the plan of a statement that was prepared with the result type `prepared`.
+///
+/// # Errors
+/// Returns 0A000 if the plan has another one (`RevalidateCachedQuery` in the server).
+pub(super) fn check_result_type(
+    (planned, values): (Rc<Planned>, Vec<Value>),
+    prepared: &ResultType,
+    schema: &Schema,
+) -> BoundPlan {
+    if planned.description(schema).result_type() == *prepared {
+        return Ok((planned, values));
+    }
+    Err(PlanError {
+        error: Box::new(DbError::postgres("0A000", RESULT_TYPE_CHANGED)),
+        locks: analysis_locks(&planned.plan).to_vec(),
+    })
 }
 
 impl Parsed {
@@ -210,15 +230,14 @@ impl Postgres {
         }
     }
 
-    /// Analyzes the statement of a `PREPARE` with the named parameter types, and returns the types
-    /// of all parameters.
+    /// Analyzes the statement of a `PREPARE` with the named parameter types.
     pub(crate) fn analyze(
         &mut self,
         session: SessionId,
-        text: &str,
+        text: &Arc<str>,
         types: &[Arc<str>],
         attempt: &mut Attempt,
-    ) -> Result<Vec<Type>, Interrupt> {
+    ) -> Result<PreparedText, Interrupt> {
         let (schema, stamp) = self.store.schema_of(session);
         let mut declared = Vec::new();
         for name in types {
@@ -233,7 +252,11 @@ impl Postgres {
         let statement = self.embedded_statement(text)?;
         let planned = statement.generic_plan(&declared, &schema, stamp);
         let planned = self.finish_analysis(session, text, planned, attempt)?;
-        Ok(planned.plan.params.clone())
+        Ok(PreparedText {
+            statement: Arc::clone(text),
+            types: planned.plan.params.clone(),
+            result_type: planned.description(&schema).result_type(),
+        })
     }
 
     /// Executes `EXECUTE`.
@@ -265,7 +288,8 @@ impl Postgres {
         let statement = self.embedded_statement(&prepared.statement)?;
         let preparation = Preparation::Prepared(&prepared.statement);
         self.run_prepared(session, attempt, preparation, |schema, stamp| {
-            statement.bound_plan(arguments, schema, stamp)
+            let bound = statement.bound_plan(arguments, schema, stamp)?;
+            check_result_type(bound, &prepared.result_type, schema)
         })
     }
 

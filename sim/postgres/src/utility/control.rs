@@ -24,7 +24,6 @@ use rowlock_sql_postgres::parse::control::{
 };
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
 use rowlock_sql_postgres::plan::qualified;
-use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
 use crate::exec::CacheKey;
@@ -193,8 +192,8 @@ impl Postgres {
                 statement,
                 ..
             } => {
-                let types = self.analyze(session, statement, types, attempt)?;
-                self.prepare_named(session, name, types, statement)
+                let statement = self.analyze(session, statement, types, attempt)?;
+                self.prepare_named(session, name, statement)
             }
             Control::Deallocate(name) => self.deallocate(session, name.as_deref()),
             Control::Execute { .. } => unreachable!("EXECUTE is resolved earlier"),
@@ -907,8 +906,7 @@ impl Postgres {
         &mut self,
         session: SessionId,
         name: &Arc<str>,
-        types: Vec<Type>,
-        statement: &Arc<str>,
+        statement: PreparedText,
     ) -> Result<QueryResult, Interrupt> {
         let state = self.store.session_mut(session);
         let prepared = Rc::make_mut(&mut state.prepared);
@@ -919,13 +917,7 @@ impl Postgres {
             )
             .into());
         }
-        prepared.insert(
-            Arc::clone(name),
-            PreparedText {
-                statement: Arc::clone(statement),
-                types,
-            },
-        );
+        prepared.insert(Arc::clone(name), statement);
         Ok(QueryResult::tag("PREPARE"))
     }
 
