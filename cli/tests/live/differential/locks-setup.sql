@@ -18,6 +18,9 @@ CREATE TABLE job (id int PRIMARY KEY, team_id int CONSTRAINT job_team REFERENCES
 ALTER TABLE job ADD CONSTRAINT job_other FOREIGN KEY (other) REFERENCES c NOT VALID;
 INSERT INTO team VALUES (10), (11);
 CREATE SEQUENCE counter;
+CREATE TABLE ticket (id int GENERATED ALWAYS AS IDENTITY, code int);
+CREATE UNIQUE INDEX ticket_code ON ticket (code);
+CREATE TABLE reply (code int REFERENCES ticket (code));
 CREATE TABLE base (id int);
 CREATE TABLE derived () INHERITS (base);
 -- A partitioned table on the referencing side, with a default partition and a second level.

@@ -15,6 +15,7 @@ use rowlock_sql_postgres::plan::partition::Bound as PartitionBound;
 use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
 use super::alter::requires_rewrite;
+use super::object::is_initial_owner;
 use crate::LockMode::{
     AccessExclusive, AccessShare, Exclusive, RowExclusive, RowShare, Share, ShareRowExclusive,
     ShareUpdateExclusive,
@@ -176,7 +177,21 @@ impl Locks<'_> {
                 self.lock_indexes(named, ShareUpdateExclusive);
             }
             Ddl::AttachIndex { table, .. } => self.lock(table.id, Share),
-            Ddl::ReplaceSequence(sequence) => self.lock(sequence.id, ShareRowExclusive),
+            Ddl::ReplaceSequence(sequence) => {
+                self.lock(sequence.id, ShareRowExclusive);
+                self.lock(sequence.id, RowExclusive);
+                if let Some((table, _)) = sequence.owner {
+                    self.lock(table, AccessShare);
+                }
+            }
+            Ddl::SetOwner {
+                table: Some(table),
+                role,
+                ..
+            } if !is_initial_owner(role) => {
+                self.lock_indexes(&table.indexes, AccessExclusive);
+                self.lock_sequences(table.id, None, AccessExclusive);
+            }
             Ddl::RenameSequence { sequence, tables } => {
                 self.lock(sequence.id, AccessExclusive);
                 self.lock_all(tables, ShareUpdateExclusive);
@@ -216,6 +231,14 @@ impl Locks<'_> {
     /// Locks for several steps. A command that recurses to partitions first locks all of them. Until
     /// version 18, those that add a foreign key or a unique constraint lock each as they reach it.
     fn group(&mut self, steps: &[Ddl]) {
+        // `DROP .. CASCADE` removes the named objects last, but locks them before their dependents.
+        if let [
+            ..,
+            named @ (Ddl::DropSequences { .. } | Ddl::DropIndexes { .. }),
+        ] = steps
+        {
+            self.statement(named);
+        }
         let is_lazy = |action: &AlterTable| match action {
             _ if self.is_at_least(PostgresVersion::V18) => false,
             AlterTable::AddIndex(index) => !index.primary,
@@ -381,6 +404,7 @@ impl Locks<'_> {
         }
         let mode = actions.iter().map(required_mode).max();
         self.lock(table.id, mode.unwrap_or(AccessExclusive));
+        self.lock_retyped_identities(table, actions);
         let rewrites = actions.iter().any(requires_rewrite);
         let has_default = |action: &AlterTable| matches!(action, AlterTable::AddColumn { column, .. } if column.default.is_some());
         let mut in_passes: Vec<&AlterTable> = actions.iter().collect();
@@ -465,6 +489,20 @@ impl Locks<'_> {
         }
         if rewrites {
             self.rebuild_indexes(table.id);
+        }
+    }
+
+    /// Locks the sequences of the identity columns whose types the actions change. The server runs
+    /// `ALTER SEQUENCE .. AS` on each before it performs any action.
+    fn lock_retyped_identities(&mut self, table: &Table, actions: &[AlterTable]) {
+        for action in actions {
+            if let AlterTable::SetType { column, .. } = action
+                && let Some(definition) = table.columns.get(*column)
+                && definition.identity.is_some()
+            {
+                self.lock_sequences(table.id, Some(*column), ShareRowExclusive);
+                self.lock_sequences(table.id, Some(*column), RowExclusive);
+            }
         }
     }
 

@@ -183,6 +183,7 @@ impl Exec<'_> {
             Ddl::SetOwner {
                 role,
                 runs_as_owner,
+                ..
             } => self.set_owner(role, *runs_as_owner)?,
             Ddl::CreateDomain(domain) => self.create_domain(domain)?,
             Ddl::Refresh { table, fill } => return self.refresh(table.id, fill.as_deref()),

@@ -15,7 +15,13 @@ use super::EMPTY_SCOPE;
 use crate::exec::run::ExecResult;
 use crate::exec::{Exec, Stop};
 use crate::storage::catalog::{Edit, NewName};
+use crate::utility::role::SUPERUSER;
 use crate::{RelId, errors};
+
+/// Returns whether the role after `OWNER TO` is the one that objects are modeled as belonging to.
+pub(super) fn is_initial_owner(role: &str) -> bool {
+    role == SUPERUSER || matches!(role, "current_user" | "current_role" | "session_user")
+}
 
 impl Exec<'_> {
     /// Executes `CREATE DOMAIN`.
@@ -95,8 +101,7 @@ impl Exec<'_> {
     /// Executes `OWNER TO`. Objects are modeled as belonging to a superuser, so any other owner is
     /// recorded as an unmodeled privilege.
     pub(super) fn set_owner(&mut self, role: &str, runs_as_owner: bool) -> Result<(), Stop> {
-        let is_current = matches!(role, "current_user" | "current_role" | "session_user");
-        if is_current || self.schema.is_superuser(role) {
+        if is_initial_owner(role) || self.schema.is_superuser(role) {
             return Ok(());
         }
         if !self.schema.has_role(role) {

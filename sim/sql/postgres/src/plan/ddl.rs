@@ -184,6 +184,8 @@ pub enum Ddl {
     },
     /// `OWNER TO`.
     SetOwner {
+        /// The object, if it is a table or view.
+        table: Option<Arc<Table>>,
         /// The new owner.
         role: Arc<str>,
         /// Whether the object runs statements with the privileges of its owner.
