@@ -3,7 +3,7 @@
 use rowlock_scenarios::harness::Harness;
 use rowlock_scenarios::replay::{
     Conclusion, ReplayError, ReplaySource, check_forced, find_matching_branch, replay,
-    replay_with_any_plans,
+    replay_with_any_plans, replay_with_warm_sessions,
 };
 
 /// Replays a schedule up to `tries` times, retrying while the server produces a different permitted
@@ -33,6 +33,7 @@ pub fn replay_with_retries(
         }
         if number >= tries || !run.took_other_branch() {
             if let Some(simulated) = simulated.as_deref_mut() {
+                run = replay_with_warm_sessions(harness, script, &run).unwrap_or(run);
                 check_forced(harness, simulated, script, &run)?;
             }
             return Ok((run, number));

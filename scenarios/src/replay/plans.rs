@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use rowlock_model::plan::{PlanChoice, PlanMode};
+use rowlock_model::{Dialect, Outcome};
 
 use super::branch::{BranchMatch, find_branch_with_plans};
 use super::{Conclusion, Replay, ReplayError, ReplaySource, replay, run_with_plans};
@@ -66,6 +67,34 @@ pub fn replay_with_any_plans(
         };
         Ok((run, matched))
     })
+}
+
+/// Repeats a run of a schedule file that has diverged on a PostgreSQL server, each time with sessions
+/// that have cached one of the statements that wait. Returns the first run that confirms the schedule.
+///
+/// The first call of a function in a session compiles it, which briefly locks the tables whose row
+/// types it uses. The simulator takes no such locks, like a session that has called it before.
+pub fn replay_with_warm_sessions(
+    live: &mut dyn Harness,
+    script: ReplaySource<'_>,
+    run: &Replay,
+) -> Option<Replay> {
+    let (ReplaySource::File(file), Conclusion::DivergedAt(at), Dialect::Postgres) =
+        (script, &run.conclusion, live.dialect())
+    else {
+        return None;
+    };
+    let events = file.schedule.events.iter().take(at + 1);
+    let waiting = events.filter(|event| matches!(event.outcome, Some(Outcome::Waits(_))));
+    let statements = waiting.flat_map(|event| &event.statement);
+    statements
+        .map(|statement| PlanChoice::Cached(statement.sql.clone()))
+        .filter(|cached| !script.plans().contains(cached))
+        .find_map(|cached| {
+            let plans = [script.plans(), &[cached]].concat();
+            let run = run_with_plans(live, script, &plans, true).ok()?;
+            (run.conclusion == Conclusion::Confirmed).then_some(run)
+        })
 }
 
 /// Searches for plans and a branch of the simulator that match a complete live run.
