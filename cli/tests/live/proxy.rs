@@ -15,11 +15,13 @@ type Test = (&'static str, fn(&Client) -> TestResult);
 const RUNS_ONCE: [&str; 2] = ["--never", "SELECT id FROM job WHERE runs > 1"];
 const REAL: [&str; 2] = ["--on", "postgres"];
 
-const TESTS: [Test; 14] = [
+const TESTS: [Test; 16] = [
     ("confirms_a_race", confirms_a_race),
     ("confirms_faults", confirms_faults),
     ("confirms_a_preemption", confirms_a_preemption),
     ("forces_a_cached_plan", forces_a_cached_plan),
+    ("confirms_on_a_warm_session", confirms_on_a_warm_session),
+    ("parses_in_the_serial_order", parses_in_the_serial_order),
     ("refutes_a_false_finding", refutes_a_false_finding),
     ("refutes_a_wrong_rule", refutes_a_wrong_rule),
     ("runs_the_serial_orders", runs_the_serial_orders),
@@ -129,6 +131,20 @@ fn forces_a_cached_plan(client: &Client) -> TestResult {
         0,
     )?;
     assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
+    Ok(())
+}
+
+fn confirms_on_a_warm_session(client: &Client) -> TestResult {
+    let lines = client.rowlock(&["check", "compiled.toml", "--confirm"], 0)?;
+    assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
+    Ok(())
+}
+
+/// The program would also fail in a serial run if it prepared its statement before its turn.
+fn parses_in_the_serial_order(client: &Client) -> TestResult {
+    let check = ["check", "--allow-programs", "prepared.toml"];
+    let lines = client.rowlock(&[&check[..], &REAL].concat(), 6)?;
+    assert_eq!(lines[0]["kind"], "error", "{lines:?}");
     Ok(())
 }
 

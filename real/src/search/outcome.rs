@@ -106,11 +106,13 @@ impl Execution<'_> {
                 Answer::of_exit(exit.status(), &self.log(process)?, &errors)
             }
             None if member.is_program() => return Ok(answers),
-            None => {
-                let error = member.unhandled_error.as_ref();
-                let stopped = error.and_then(Answer::of_stopped_script);
-                stopped.unwrap_or_else(Answer::of_script)
-            }
+            None => match &member.unhandled_error {
+                Some(error) => {
+                    let steps = member.steps().iter().filter_map(|step| step.sql());
+                    Answer::of_stopped_script(error, steps.map(|sql| &**sql), self.dialect())
+                }
+                None => Answer::of_script(),
+            },
             Some(_) => Answer::success(),
         };
         if !is_server {
@@ -483,6 +485,15 @@ impl SerialRuns<'_> {
                 is_complete: length == order.len(),
                 run: run.outcome(case, &start, has_run)?,
             });
+        }
+        // A statement that was parsed before the turn of its process may have seen an older schema.
+        if run.has_locked_table
+            && case.has_programs()
+            && std::mem::take(&mut self.policy.unscheduled.parses)
+        {
+            drop(run);
+            self.policy.known_turns = known_turns;
+            return self.run(order, is_perturbed);
         }
         self.monitor.map_or(Ok(()), |own| own.inspect(&run))?;
         for (process, spec) in case.processes.iter().enumerate() {
