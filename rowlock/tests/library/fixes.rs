@@ -609,7 +609,7 @@ fn a_sequence_is_not_locked_with_lock_table() {
     for change in ["ALTER SEQUENCE s RESTART", "ALTER TABLE s RENAME TO t"] {
         let migration = format!(
             "{{ sql = 'BEGIN' }}, {{ sql = 'ALTER TABLE a ADD n int' }}, {{ sql = '{change}' }},
-            {{ sql = 'COMMIT' }}"
+            {{ sql = 'ROLLBACK' }}"
         );
         let request = ["SELECT nextval($$s$$)", "TABLE a"];
         let found = migration_advice("postgres", &migration, &[&request]);
