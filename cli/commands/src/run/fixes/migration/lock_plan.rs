@@ -74,17 +74,18 @@ impl LockPlan {
             let Some(lock) = wait.obstacle else {
                 continue;
             };
-            let (state, waiter, blocker) = (wait.state, wait.waiter, wait.blocker);
+            let state = wait.state;
             let own = table_of(lock).and_then(|t| Some((t, mode_of(state, migration, t)?)));
             let Some((table, own)) = own else {
                 continue;
             };
-            if waiter == migration {
+            if wait.waiter == migration {
                 // The table lock must also keep out the session that has locked a row.
-                let theirs = TableLockMode::of(lock).or_else(|| mode_of(state, blocker, table));
+                let theirs =
+                    TableLockMode::of(lock).or_else(|| mode_of(state, wait.blocker, table));
                 let mode = theirs.map_or(own, |theirs| own.blocking(theirs));
                 awaited = Some((self.root(table), mode));
-            } else if blocker == migration && TableLockMode::of(lock).is_some() {
+            } else if wait.blocker == migration && TableLockMode::of(lock).is_some() {
                 held_up = Some((self.root(table), own));
             }
         }
