@@ -280,11 +280,7 @@ fn declared_step(step: &Step) -> DeclaredStep {
     DeclaredStep {
         name: step.name.clone(),
         condition: step.when_text.clone(),
-        sql: match &step.action {
-            StepAction::Sql(bound) => Some(bound.text.text.clone()),
-            StepAction::Batch(text) => Some(text.text.clone()),
-            _ => None,
-        },
+        sql: step.sql().cloned(),
         action: match &step.action {
             StepAction::Client(action) => Some(action.clone()),
             _ => None,

@@ -60,6 +60,8 @@ pub struct Conduct {
     /// The try-locks that have failed, and the statements with `SKIP LOCKED` that have found no row.
     skips: u32,
     has_deadlocked: bool,
+    /// Whether a schema change has failed with a conflict other than a lock timeout.
+    has_rejected_schema_change: bool,
     /// The tables of the statements that have failed with a conflict or a deadlock.
     refused_tables: BTreeSet<Arc<str>>,
     /// The columns that a write which matched no row has compared with `=`, each with its table.
@@ -176,10 +178,12 @@ impl Conduct {
     fn record_error(&mut self, error: &DbError, statement: Option<&Statement<'_>>) {
         match error.class {
             ErrorClass::Deadlock => self.has_deadlocked = true,
-            ErrorClass::Serialization
-            | ErrorClass::Contention
-            | ErrorClass::Unique
-            | ErrorClass::Constraint => self.conflicts += 1,
+            ErrorClass::Contention => self.conflicts += 1,
+            ErrorClass::Serialization | ErrorClass::Unique | ErrorClass::Constraint => {
+                self.conflicts += 1;
+                self.has_rejected_schema_change |=
+                    statement.is_some_and(Statement::has_schema_change);
+            }
             _ => return,
         }
         let table = statement.and_then(Statement::table);
@@ -221,6 +225,12 @@ impl Conduct {
     /// Returns whether a statement was the victim of a deadlock.
     pub fn has_deadlocked(&self) -> bool {
         self.has_deadlocked
+    }
+
+    /// Returns whether a schema change has failed with a conflict other than a lock timeout, as when
+    /// rows violate the constraint that it adds.
+    pub(crate) fn has_rejected_schema_change(&self) -> bool {
+        self.has_rejected_schema_change
     }
 
     /// Returns how often the process was *turned away*: by a conflict error other than a deadlock, by a

@@ -83,9 +83,13 @@ fn apply_rules(
         return overwrite(oracle, run, accesses, dialect);
     }
     let failed = comparison.unhandled_error();
-    let kind = if comparison.has_extra_work() || comparison.has_extra_success() {
+    // The rows that a migration has failed to remove or to change look like extra or lost work.
+    let has_unfinished_migration = comparison.has_unfinished_migration();
+    let kind = if !has_unfinished_migration
+        && (comparison.has_extra_work() || comparison.has_extra_success())
+    {
         Some(FindingKind::Twice)
-    } else if comparison.has_lost_write() {
+    } else if !has_unfinished_migration && comparison.has_lost_write() {
         Some(FindingKind::Lost)
     } else if failed.is_some() && !comparison.has_complete_rows() {
         Some(FindingKind::Failed)
@@ -170,6 +174,17 @@ fn write_statements(outcome: &Outcome, table: &str) -> (u32, u32) {
 }
 
 impl Comparison<'_> {
+    /// Returns whether a migration has not reached its end, although it does in every serial run.
+    fn has_unfinished_migration(&self) -> bool {
+        let is_unfinished = |outcome: &Outcome| {
+            outcome.actors.iter().any(|actor| {
+                let conduct = &outcome.processes[actor.process].conduct;
+                actor.answer.is_stopped_migration || conduct.has_rejected_schema_change()
+            })
+        };
+        is_unfinished(&self.run) && !self.oracle.complete().any(|serial| is_unfinished(serial))
+    }
+
     /// Returns whether there are more rows or effects than in any serial run, and nothing else that
     /// could make up for them.
     fn has_extra_work(&self) -> bool {

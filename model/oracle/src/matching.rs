@@ -64,9 +64,27 @@ impl Comparison<'_> {
     pub(crate) fn unhandled_error(&self) -> Option<&Actor> {
         let serial = || self.oracle.samples.iter().flat_map(|s| &s.actors);
         self.run.actors.iter().find(|actor| {
-            actor.answer.kind == AnswerKind::Unhandled
+            let is_unhandled = match actor.answer.kind {
+                AnswerKind::Accepted => false,
+                // A migration tool may report the error in its own words.
+                AnswerKind::Refused => self.has_undone_schema_change(actor),
+                AnswerKind::Unhandled => true,
+            };
+            is_unhandled
                 && !serial().any(|s| s.class == actor.class && actor.answer.is_like(&s.answer))
         })
+    }
+
+    /// Returns whether a schema change of a process was rejected, and there is no identical process
+    /// that can have made it instead. A constraint that rejects a write protects the data, but rows
+    /// that reject a constraint leave the deployment undone.
+    fn has_undone_schema_change(&self, actor: &Actor) -> bool {
+        let mut identical = self.run.actors.iter().filter(|a| a.class == actor.class);
+        !actor.is_request()
+            && identical.all(|own| {
+                let conduct = &self.run.processes[own.process].conduct;
+                conduct.has_rejected_schema_change()
+            })
     }
 
     /// Returns the number of actors of each class that have crashed before they could answer.
@@ -81,6 +99,9 @@ impl Comparison<'_> {
     fn excuse(&self, at: usize) -> Option<Excuse> {
         let actor = &self.run.actors[at];
         let conduct = &self.run.processes[actor.process].conduct;
+        if self.has_undone_schema_change(actor) {
+            return None;
+        }
         if !actor.is_request() {
             let mut output = self.run.lines_from(Source::Output(at));
             let says_so =

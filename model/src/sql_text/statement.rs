@@ -325,8 +325,30 @@ impl<'a> Statement<'a> {
     /// Returns whether it creates, changes or drops an object of the schema that is not declared
     /// temporary.
     pub fn changes_schema(&self) -> bool {
-        self.is(0, &["create", "alter", "drop", "rename", "reindex"])
-            && !self.is(1, &["temp", "temporary", "local", "global"])
+        self.changes_schema_at(0)
+    }
+
+    fn changes_schema_at(&self, at: usize) -> bool {
+        self.is(at, &["create", "alter", "drop", "rename", "reindex"])
+            && !self.is(at + 1, &["temp", "temporary", "local", "global"])
+    }
+
+    /// Returns whether it [changes the schema](Self::changes_schema), or is a `DO` block with a command
+    /// that does.
+    pub fn has_schema_change(&self) -> bool {
+        if !self.is(0, &["do"]) {
+            return self.changes_schema();
+        }
+        let has_change = |part: Statement<'_>| {
+            let starts_command = |at: usize| {
+                at == 0
+                    || part.is_symbol(at - 1, ';')
+                    || part.is(at - 1, &["begin", "then", "else", "loop"])
+            };
+            (0..part.tokens.len()).any(|at| starts_command(at) && part.changes_schema_at(at))
+        };
+        let mut bodies = (1..self.tokens.len()).filter_map(|at| self.string(at));
+        bodies.any(|body| Statement::batch(&body, self.dialect).any(has_change))
     }
 
     /// Returns what the statement asks of its transaction, if it is one of the commands for that.

@@ -191,3 +191,21 @@ fn a_clause_ends_at_a_keyword_of_its_own_depth_or_with_its_parentheses() {
     assert_eq!(clause(2, &["limit"]), "b (c LIMIT 1) d");
     assert_eq!(clause(0, &[]), statement.source());
 }
+
+#[test]
+fn a_schema_change_is_found_in_a_do_block() {
+    for (sql, expected) in [
+        ("ALTER TABLE t ADD UNIQUE (a)", true),
+        ("DO $$ BEGIN ALTER TABLE t ADD UNIQUE (a); END $$", true),
+        ("DO $$ BEGIN IF a THEN DROP TABLE t; END IF; END $$", true),
+        ("DO $$ BEGIN DELETE FROM t; DROP TABLE t; END $$", true),
+        ("DO $$ BEGIN INSERT INTO t VALUES ('drop'); END $$", false),
+        (
+            "DO $$ BEGIN CREATE TEMP TABLE t () ON COMMIT DROP; END $$",
+            false,
+        ),
+        ("SELECT 'DROP TABLE t'", false),
+    ] {
+        assert_eq!(parse(sql, Postgres).has_schema_change(), expected, "{sql}");
+    }
+}

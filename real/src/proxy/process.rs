@@ -156,17 +156,18 @@ impl Member {
         self.current().map(|next| Arc::clone(&next.step))
     }
 
+    /// Returns its steps. A program has none.
+    pub(crate) fn steps(&self) -> &[Step] {
+        match &self.client {
+            Client::Script(scripted) => &scripted.script.program().steps,
+            _ => &[],
+        }
+    }
+
     /// Returns the current step if it does not handle `error`.
     fn step_stopped_by(&self, error: &DbError) -> Option<&Step> {
-        let (Client::Script(scripted), Some(name)) = (&self.client, self.step_name()) else {
-            return None;
-        };
-        let step = scripted
-            .script
-            .program()
-            .steps
-            .iter()
-            .find(|step| step.name == name)?;
+        let name = self.step_name()?;
+        let step = self.steps().iter().find(|step| step.name == name)?;
         let is_expected = step.continue_on_error
             || step.retry.contains(&error.class)
             || step.retry_statement.contains(&error.class);

@@ -353,6 +353,15 @@ pub struct Step {
 }
 
 impl Step {
+    /// Returns its statement or its batch as written, if it sends one.
+    pub fn sql(&self) -> Option<&Arc<str>> {
+        match &self.action {
+            StepAction::Sql(bound) => Some(&bound.text.text),
+            StepAction::Batch(text) => Some(&text.text),
+            _ => None,
+        }
+    }
+
     /// Creates an unconditional step on the first session, whose errors are ignored.
     fn plain(name: Arc<str>, action: StepAction, span: Range<usize>) -> Step {
         Step {

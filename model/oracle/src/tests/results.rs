@@ -34,13 +34,18 @@ fn record(conduct: &mut Conduct, text: &str, is_in_transaction: &mut bool) {
     conduct.record(&exchange, Dialect::Postgres);
 }
 
-/// Parses `POST /a 200 BODY`, `exit 0 OUTPUT`, `trace 1`, `excused` or `script`.
+/// Parses `POST /a 200 BODY`, `exit 0 OUTPUT`, `trace 1`, `excused`, `script`, or `stopped SQLSTATE SQL`
+/// for a script with that statement.
 fn answer(text: &str) -> Answer {
     let mut words = text.splitn(if text.contains(" /") { 4 } else { 3 }, ' ');
     let mut next = || words.next().unwrap_or_default();
     match next() {
         "exit" => Answer::of_exit(Ok(next().parse().unwrap()), "", &[]).with_output(next()),
         "script" => Answer::of_script(),
+        "stopped" => {
+            let error = DbError::postgres(next(), "refused");
+            Answer::of_stopped_script(&error, [next()], Dialect::Postgres)
+        }
         "excused" => Answer {
             is_excused: true,
             ..answer("trace 1")
@@ -151,6 +156,87 @@ fn result(oracle: &Oracle, run: &Run, accesses: &[Access]) -> String {
     };
     let subjects = Vec::from_iter(judgment.finding.subjects.iter().map(ToString::to_string));
     format!("{} {}", judgment.finding.kind, subjects.join(","))
+}
+
+/// Returns the result of a run that ends with `rows`, in which a request adds a duplicate after the
+/// migration has looked for one. In the serial runs, the migration gives the answer `success`.
+fn result_of_migration(success: &str, rows: &str, migration: &str) -> String {
+    const INITIAL: &str = "t(id,a): 1,x";
+    const INSERT: &str = "INSERT INTO t => script";
+    let mut program = Program {
+        initial: tables(INITIAL).into(),
+        serial: Vec::new(),
+        perturbed: Vec::new(),
+    };
+    let run = |rows: &str, processes: &[(&str, &str)]| {
+        let mut run = program.run(rows, &Vec::from_iter(processes.iter().map(|own| own.1)));
+        for (process, (group, _)) in run.processes.iter_mut().zip(processes) {
+            process.group = (*group).into();
+        }
+        run
+    };
+    let first = format!("DELETE FROM t ?none; ALTER TABLE t => {success}");
+    let second = format!("DELETE FROM t; ALTER TABLE t => {success}");
+    let refused = "INSERT INTO t ?23505 => stopped 23505 INSERT INTO t";
+    let orders: [(&str, &[(&str, &str)]); 5] = [
+        (INITIAL, &[]),
+        (INITIAL, &[("migration", &first)]),
+        (INITIAL, &[("migration", &first), ("request", refused)]),
+        ("t(id,a): 1,x | 2,x", &[("request", INSERT)]),
+        (INITIAL, &[("request", INSERT), ("migration", &second)]),
+    ];
+    let serial = orders.map(|(rows, processes)| SerialRun {
+        order: processes.iter().map(|own| own.0.into()).collect(),
+        is_complete: processes.len() == 2,
+        run: run(rows, processes),
+    });
+    let concurrent = run(rows, &[("migration", migration), ("request", INSERT)]);
+    program.serial = serial.into();
+    result(&program.oracle(), &concurrent, &[])
+}
+
+#[test]
+fn a_migration_gives_way_only_to_a_lock_timeout() {
+    for (success, ending, expected) in [
+        (
+            "script",
+            "ALTER TABLE t ?23505 => stopped 23505 ALTER TABLE t",
+            "failed",
+        ),
+        (
+            "script",
+            "INSERT INTO u ?23505 => stopped 23505 ALTER TABLE t",
+            "failed",
+        ),
+        (
+            "script",
+            "UPDATE t ?40001 => stopped 40001 ALTER TABLE t",
+            "failed",
+        ),
+        (
+            "script",
+            "ALTER TABLE t ?55P03 => stopped 55P03 ALTER TABLE t",
+            "holds",
+        ),
+        (
+            "script",
+            "INSERT INTO u ?23505 => stopped 23505 INSERT INTO u",
+            "holds",
+        ),
+        ("script", "ALTER TABLE t ?23505 => script", "differs"),
+        ("exit 0", "ALTER TABLE t ?23505 => trace 1", "failed"),
+        ("exit 0", "ALTER TABLE t ?23505 => exit 1", "failed"),
+        (
+            "exit 0",
+            "ALTER TABLE t ?23505 => exit 0 skipped",
+            "differs",
+        ),
+        ("exit 0", "ALTER TABLE t ?55P03 => exit 1", "holds"),
+    ] {
+        let migration = format!("DELETE FROM t ?none; {ending}");
+        let found = result_of_migration(success, "t(id,a): 1,x | 2,x", &migration);
+        assert_eq!(found.split(' ').next(), Some(expected), "{ending}");
+    }
 }
 
 #[test]
