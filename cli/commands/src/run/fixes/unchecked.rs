@@ -2,17 +2,20 @@
 
 use rowlock_model::blame::BlameKind;
 use rowlock_model::cause::{ChangeKind, Fact, Pattern};
-use rowlock_model::{Dialect, ErrorClass, Outcome};
+use rowlock_model::{DbError, Dialect, ErrorClass, Outcome};
 use rowlock_oracle::{Table, compared_columns};
-use rowlock_reports::fixes::{Need, Unchecked};
+use rowlock_reports::fixes::{MigrationNeed, Need, Unchecked};
 
 use super::CACHE_TABLE;
-use super::history::History;
-use super::migration::Migration;
+use super::history::{History, Sent};
+use super::migration::{Migration, names_any};
 use super::statement::is_row_query;
 
 /// Returns the advice for the migration of a violation, or else for its first check and act, if it has any.
 pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecked> {
+    if let Some(advice) = rejected_schema_change(history, dialect) {
+        return Some(advice);
+    }
     if let Some(migration) = Migration::find(history, dialect) {
         return Some(migration.advice());
     }
@@ -22,9 +25,18 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     let blame = history.violation.blame.first()?;
     let check = history.at(blame.check.event)?;
     let act = history.at(blame.act.event)?;
+    // The advice below is for statements that work on rows.
+    if act.statement.has_schema_change() && !matches!(act.outcome, Some(Outcome::Done(_))) {
+        return None;
+    }
     let table = blame.check.table.clone();
-    let is_duplicate =
-        matches!(act.outcome, Some(Outcome::Failed(e)) if e.class == ErrorClass::Unique);
+    // A migration that copies the checked rows has no branch for a row that it finds.
+    let changes_schema = |sent: &Sent<'_>| sent.statement.has_schema_change();
+    let is_copy = table.as_deref().is_some_and(|name| {
+        act.reads(name) && act.statement.table().is_some_and(|own| !own.matches(name))
+    }) && history.before(act).any(changes_schema);
+    let is_duplicate = !is_copy
+        && matches!(act.outcome, Some(Outcome::Failed(e)) if e.class == ErrorClass::Unique);
     // A key that follows from a count or from the last row belongs to a different row of the other process.
     let tests_existence =
         check.statement.has_phrase(&["exists"]) && !is_row_query(&check.statement);
@@ -54,6 +66,46 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
         check: history.sender(check),
         act: history.sender(act),
     })
+}
+
+/// Returns the advice for a schema change that has failed on the rows of a table, after another process
+/// has written some of them.
+fn rejected_schema_change(history: &History<'_>, dialect: Dialect) -> Option<Unchecked> {
+    history.statements.iter().find_map(|act| {
+        let Outcome::Failed(error) = act.outcome? else {
+            return None;
+        };
+        if !act.statement.has_schema_change() || !is_about_rows(error) {
+            return None;
+        }
+        let others = history
+            .statements
+            .iter()
+            .filter(|other| other.process.label != act.process.label && other.has_rows());
+        let mut writes = others.flat_map(|other| other.statement.writes());
+        let write = writes.find(|write| names_any(&act.statement, &[&write.table.name]))?;
+        let need = if act.statement.has_phrase(&["concurrently"]) {
+            MigrationNeed::StopRejectedWrites
+        } else if dialect == Dialect::Postgres && error.class == ErrorClass::Constraint {
+            MigrationNeed::ConstrainBeforeCleanup
+        } else {
+            MigrationNeed::LockBeforeCleanup
+        };
+        Some(Unchecked {
+            need: Need::Migration(need),
+            table: Some(write.table.name),
+            check: history.sender(act),
+            act: history.sender(act),
+        })
+    })
+}
+
+/// Returns whether an error is a constraint violation or a data exception (SQLSTATE classes 23 and 22).
+/// MariaDB reports a null in a column that becomes `NOT NULL` as truncated data (1265).
+fn is_about_rows(error: &DbError) -> bool {
+    matches!(error.class, ErrorClass::Unique | ErrorClass::Constraint)
+        || error.sqlstate().starts_with("22")
+        || &*error.code == "1265"
 }
 
 /// Returns the advice for a transaction whose read lock SQLite has refused to upgrade.
