@@ -4,6 +4,7 @@
 //! to an earlier [`Mark`]. It reports its canonical fingerprint and the footprint of its last step.
 //! Everything above that (processes, clients, faults, budgets) belongs to the explorer.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -139,6 +140,21 @@ pub struct Wait {
     pub object: String,
     /// Whether the lock has been granted, although the session has not resumed yet.
     pub granted: bool,
+}
+
+/// Returns the sessions that `session` waits for, directly or not, given the direct `blockers` of
+/// each session. The result includes `session` if it is in a cycle.
+pub fn transitive_blockers(
+    session: SessionId,
+    mut blockers: impl FnMut(SessionId) -> Vec<SessionId>,
+) -> BTreeSet<SessionId> {
+    let mut reached = BTreeSet::new();
+    let mut unvisited = vec![session];
+    while let Some(waiter) = unvisited.pop() {
+        let direct = blockers(waiter).into_iter();
+        unvisited.extend(direct.filter(|blocker| reached.insert(*blocker)));
+    }
+    reached
 }
 
 /// Describes a paused session, for schedules and reports.

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use rowlock_engine::database::transitive_blockers;
 use rowlock_model::schedule::SessionId;
 
 use super::acquire::is_blocked_by;
@@ -129,14 +130,10 @@ impl Store {
     /// the footprint that the step depends on their waits. The result includes `session` if it is
     /// in a cycle.
     fn reachable_blockers(&mut self, session: SessionId) -> BTreeSet<SessionId> {
-        let mut reached = BTreeSet::new();
-        let mut todo = vec![session];
-        while let Some(next) = todo.pop() {
-            self.record_row_wait_read(next);
-            let blockers = self.row_blockers(next).into_iter();
-            todo.extend(blockers.filter(|blocker| reached.insert(*blocker)));
-        }
-        reached
+        transitive_blockers(session, |waiter| {
+            self.record_row_wait_read(waiter);
+            self.row_blockers(waiter)
+        })
     }
 
     /// Returns the transaction weight used to pick a deadlock victim: modified rows plus lock
