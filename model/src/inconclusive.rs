@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::plan::PlanChoice;
+use crate::{DbError, ErrorClass};
 
 /// Why a search did not cover every interleaving. The strings are meant for display only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,5 +186,46 @@ impl fmt::Display for VacuousReason {
                  timeout, but the clock never advances; set `bounds.clock`"
             }
         })
+    }
+}
+
+/// Returns whether the statement or the data has caused an error, as opposed to timing or a fault.
+pub fn is_rejection(error: &DbError) -> bool {
+    use ErrorClass::{Constraint, Invalid, Other, Unique};
+    matches!(error.class, Unique | Constraint | Invalid | Other)
+}
+
+/// A step of a script that has succeeded in no run, and whose errors the script does not ignore.
+#[derive(Clone, Debug)]
+pub struct RejectedStep<'a> {
+    /// The words that name it in a sentence.
+    pub title: String,
+    /// The name of its process.
+    pub process: &'a str,
+    /// The source text of the condition under which it runs.
+    pub condition: Option<&'a str>,
+    /// Whether it is from a file of SQL, all of which is meant to run.
+    pub is_from_file: bool,
+    /// Its first [rejection](is_rejection).
+    pub error: &'a DbError,
+}
+
+impl RejectedStep<'_> {
+    /// Returns the text of a [`VacuousReason::NotExercised`] if the step keeps later ones from running,
+    /// or is from a file. `unreached` has the condition of each later step with SQL that never ran.
+    pub fn dead_end<'c>(
+        &self,
+        mut unreached: impl Iterator<Item = Option<&'c str>>,
+    ) -> Option<String> {
+        let title = &self.title;
+        let process = self.process;
+        let error = self.error;
+        if unreached.any(|later| self.condition.is_none() || self.condition == later) {
+            return Some(format!(
+                "{title} never succeeds, so the rest of `{process}` never runs: {error}"
+            ));
+        }
+        self.is_from_file
+            .then(|| format!("{title} never succeeds: {error}"))
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rowlock_model::inconclusive::{RejectedStep, is_rejection};
 use rowlock_model::sql_text::Verb;
 use rowlock_model::{DbError, Dialect, ErrorClass};
 use rowlock_scenarios::scenario::{Process, Step, StepAction};
@@ -33,16 +34,15 @@ pub(crate) struct StepResults(BTreeMap<(usize, Arc<str>), StepResult>);
 #[derive(Debug, Default)]
 struct StepResult {
     has_succeeded: bool,
-    /// The first error that the statement or the data has caused, as opposed to timing or a fault.
+    /// The first error that [is a rejection](is_rejection).
     rejection: Option<DbError>,
 }
 
 impl StepResults {
     pub(crate) fn record(&mut self, process: usize, step: Arc<str>, error: Option<&DbError>) {
-        use ErrorClass::{Constraint, Invalid, Other, Unique};
         let result = self.0.entry((process, step)).or_default();
         result.has_succeeded |= error.is_none();
-        let rejection = error.filter(|e| matches!(e.class, Unique | Constraint | Invalid | Other));
+        let rejection = error.filter(|error| is_rejection(error));
         result.rejection = result.rejection.take().or_else(|| rejection.cloned());
     }
 
@@ -55,8 +55,7 @@ impl StepResults {
         }
     }
 
-    /// Describes the first step that the server always rejects, if it keeps later steps from running or is
-    /// from a file of SQL, all of which is meant to run.
+    /// Describes the first step that is a [dead end](RejectedStep::dead_end).
     pub(crate) fn dead_end(&self, processes: &[Process]) -> Option<String> {
         processes.iter().find_map(|process| {
             let results = |step: &Step| {
@@ -72,23 +71,21 @@ impl StepResults {
                 if step.continue_on_error || own.iter().any(|result| result.has_succeeded) {
                     return None;
                 }
-                let is_cut_off = |later: &Step| {
+                let rejected = RejectedStep {
+                    title: match &step.origin {
+                        Some((file, line)) => format!("the statement at {}:{line}", file.path),
+                        None => format!("`{}`", step.name),
+                    },
+                    process: &process.group,
+                    condition: step.when_text.as_deref(),
+                    is_from_file: step.origin.is_some(),
+                    error,
+                };
+                let unreached = steps[at..].iter().filter(|later| {
                     matches!(later.action, StepAction::Sql(_) | StepAction::Batch(_))
                         && results(later).is_empty()
-                        && (step.when_text.is_none() || step.when_text == later.when_text)
-                };
-                let name = match &step.origin {
-                    Some((file, line)) => format!("the statement at {}:{line}", file.path),
-                    None => format!("`{}`", step.name),
-                };
-                if steps[at..].iter().any(is_cut_off) {
-                    let group = &process.group;
-                    return Some(format!(
-                        "{name} never succeeds, so the rest of `{group}` never runs: {error}"
-                    ));
-                }
-                let is_from_file = step.origin.is_some();
-                is_from_file.then(|| format!("{name} never succeeds: {error}"))
+                });
+                rejected.dead_end(unreached.map(|later| later.when_text.as_deref()))
             })
         })
     }

@@ -13,6 +13,7 @@ mod vacuity;
 use std::sync::Arc;
 
 use rowlock_engine::database::Response;
+use rowlock_model::inconclusive::is_rejection;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::{DbError, Dialect, ErrorClass};
 use rustc_hash::FxHashMap;
@@ -48,7 +49,7 @@ struct StatementCoverage {
     error: Option<DbError>,
     /// The first error of class `invalid`, preferring one that is caused by the SQL text.
     invalid: Option<DbError>,
-    /// The first error that the statement or the data has caused, as opposed to timing or a fault.
+    /// The first error that [is a rejection](is_rejection).
     rejection: Option<DbError>,
     deadlocked: bool,
     /// Whether the process finished directly after a deadlock, apart from rolling back.
@@ -207,7 +208,7 @@ impl StatementCoverage {
         if error.class == ErrorClass::Invalid && self.invalid.as_ref().is_none_or(outranks) {
             self.invalid = Some(error.clone());
         }
-        if self.rejection.is_none() && is_rejection(error.class) {
+        if self.rejection.is_none() && is_rejection(error) {
             self.rejection = Some(error.clone());
         }
         if error.class == ErrorClass::Deadlock {
@@ -215,11 +216,6 @@ impl StatementCoverage {
             self.gave_up_on_deadlock |= gives_up();
         }
     }
-}
-
-fn is_rejection(class: ErrorClass) -> bool {
-    use ErrorClass::{Constraint, Invalid, Other, Unique};
-    matches!(class, Unique | Constraint | Invalid | Other)
 }
 
 /// Returns whether a process has finished at `node`, or finishes after rolling back.
