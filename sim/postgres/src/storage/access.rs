@@ -1,6 +1,5 @@
 //! Small accessors and helpers on the store that the executor needs.
 
-use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
 
@@ -123,16 +122,5 @@ impl Store {
             .min()
             .copied();
         (oldest.unwrap_or(next), next)
-    }
-}
-
-impl StatementJournal {
-    /// Returns whether the statement is waiting for a table lock and has done nothing but acquire
-    /// locks so far.
-    pub(crate) fn waits_for_table(&self) -> bool {
-        let is_lock = matches!(self.suspended_state(), Some(Suspended::Lock(..)));
-        let granted = |entry: &Entry| matches!(entry, Entry::Granted(_));
-        (is_lock || self.is_paused_before(PointKind::TableLock))
-            && self.entries().iter().all(granted)
     }
 }

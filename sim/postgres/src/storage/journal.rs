@@ -181,8 +181,13 @@ impl StatementJournal {
         self.cursor = self.entries.len();
     }
 
-    /// Returns whether the statement is waiting or paused before a table lock, and has only acquired
-    /// locks since entry `from`.
+    /// Returns whether the statement is waiting or paused before a table lock, and has done nothing
+    /// but acquire locks so far.
+    pub(crate) fn waits_for_table(&self) -> bool {
+        self.waits_for_table_since(0)
+    }
+
+    /// Like [`waits_for_table`](Self::waits_for_table), but ignores the entries before `from`.
     pub(crate) fn waits_for_table_since(&self, from: usize) -> bool {
         let granted = |entry: &Entry| matches!(entry, Entry::Granted(_));
         let is_waiting = matches!(self.suspended, Some(Suspended::Lock(Tag::Relation(_), _)));
