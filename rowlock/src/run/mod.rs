@@ -357,9 +357,13 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
     let mut diagnostic = Diagnostic::file(&*scenario.source.path, description.what.clone());
     let at = description.position.unwrap_or(0);
     let steps = || case.processes.iter().flat_map(|process| process.steps());
+    let own = &scenario.source;
     let spans = steps().filter_map(|step| match (&step.action, &description.sql) {
-        (StepAction::Sql(bound), Some(sql)) if bound.sql == *sql => Some(bound.locate(at)),
-        (StepAction::Batch(text), Some(sql)) if text.text == *sql => Some(text.locate(at..at + 1)),
+        (StepAction::Sql(bound), Some(sql)) if bound.sql == *sql => Some((own, bound.locate(at))),
+        (StepAction::Batch(text), Some(sql)) if text.text == *sql => Some(match &step.origin {
+            Some((file, line)) => (file, locate_in_file(file, *line, sql, at)),
+            None => (own, text.locate(at..at + 1)),
+        }),
         _ => None,
     });
     // Lists and typed values change the text that is sent.
@@ -372,10 +376,7 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
             .owner
             .as_ref()
             .and_then(|owner| locate_non_step_sql(scenario, case, owner, description.position)),
-        Some(_) => spans
-            .chain(rendered)
-            .next()
-            .map(|span| (&scenario.source, span)),
+        Some(_) => spans.chain(rendered.map(|span| (own, span))).next(),
     };
     if let Some((source, span)) = found {
         point_at(&mut diagnostic, source, span);

@@ -78,11 +78,8 @@ impl ActiveExploration {
     pub(super) fn describe_sql(&self, sql: &Arc<str>) -> String {
         let step = self.coverage().iter().find_map(|coverage| {
             let statement = coverage.statements.iter().find(|each| each.sql == *sql)?;
-            Some(format!(
-                "`{}` of `{}`",
-                statement.name(),
-                coverage.spec.name
-            ))
+            let title = coverage.title(statement);
+            Some(format!("{title} of `{}`", coverage.spec.name))
         });
         let property = || {
             let property = self.checks.properties.iter().find(|p| *p.sql == **sql)?;
