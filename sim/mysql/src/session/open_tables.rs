@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use rowlock_model::preemption::LockStage;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, ErrorClass, Value};
 use rowlock_sql_mysql_sqlite::catalog::{Table, unqualified};
@@ -103,7 +104,8 @@ impl MySql {
         Ok(())
     }
 
-    /// Returns how a query or a write waits for the locks on its tables.
+    /// Returns how a statement waits for the locks on the tables that it opens. It must be called
+    /// before the statement takes its first lock.
     pub(crate) fn opening_policy(
         &self,
         session: SessionId,
@@ -201,6 +203,11 @@ impl MySql {
             _ => false,
         };
         self.begin_ddl(session, temporary, journal)?;
+        let has_query = matches!(
+            ddl,
+            Ddl::CreateTable { rows: Some(_), .. } | Ddl::CreateView { .. }
+        );
+        let query_policy = has_query.then(|| self.opening_policy(session, journal));
         let tables = self.ddl_target_names(session, ddl);
         self.check_ddl_under_lock_tables(session, ddl, &tables)?;
         if !temporary {
@@ -235,9 +242,13 @@ impl MySql {
         if !is_noop_or_error {
             self.lock_for_change(session, ddl, &tables, journal)?;
         }
-        if let Ddl::CreateTable { rows: Some(_), .. } | Ddl::CreateView { .. } = ddl {
+        if let Some(policy) = query_policy {
             for (name, mode) in &planned.locks {
-                self.lock_for_ddl(session, name, *mode)?;
+                let request = MdlRequest {
+                    policy,
+                    ..MdlRequest::new(name, *mode)
+                };
+                self.lock_preemptibly(session, request, LockStage::Initial)?;
             }
         }
         if !is_noop_or_error {
