@@ -92,8 +92,8 @@ def fenced_lease(url):
 )
 def test_a_correct_program_holds(rowlock, program, crashes):
     explorer = rowlock.setup(SCHEMA).process(program, count=2).crashes(crashes)
-    # A crash can leave a report of work that was rolled back, or a claim.
-    if crashes and program in (drain, fenced_lease):
+    # A crash can leave a report of undone work, a row without its message, or a claim.
+    if crashes and program in (drain, unique_token, fenced_lease):
         explorer.assert_review("differs")
     else:
         explorer.assert_holds()
