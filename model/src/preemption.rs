@@ -32,7 +32,8 @@ pub enum PointKind {
     /// Searching for rows that conflict with an entry that was just added to an exclusion
     /// constraint (PostgreSQL only).
     ExclusionCheck,
-    /// Locking a table, or upgrading its lock, after the same step has taken another table lock.
+    /// Locking a table, or upgrading its lock, after the same step has taken another table lock. The
+    /// waits of a concurrent [index build](LockStage::IndexBuild) count as such a lock.
     TableLock,
     /// Asking for the whole file after reading it, in a change of the journal mode (SQLite only).
     JournalSwitch,
@@ -51,7 +52,7 @@ pub enum PointKind {
 /// | `Commit` | `its commit` |
 /// | `IndexEntry` | `its entry in job_pkey` |
 /// | `ExclusionCheck` | `checking booking_during_excl` |
-/// | `TableLock` | `locking team after person` |
+/// | `TableLock` | `locking team after person`, `building an index on team` |
 /// | `JournalSwitch` | `switching the journal` |
 ///
 /// If one step passes equal points, the later ones have a suffix: `inserting into job #2`.
@@ -79,6 +80,7 @@ const EXCLUSION_CHECK: &str = "checking ";
 const TABLE_LOCK: &str = "locking ";
 const AFTER: &str = " after ";
 const AGAIN: &str = " again";
+const INDEX_BUILD: &str = "building an index on ";
 const JOURNAL_SWITCH: &str = "switching the journal";
 
 /// Tells a statement's request for a table lock from its earlier ones on the same table.
@@ -92,6 +94,9 @@ pub enum LockStage {
     /// The exclusive lock with which MySQL's `ALTER TABLE` finishes, after it has built the table in
     /// place or copied it: `team again`.
     AfterBuild,
+    /// The waits for other transactions that PostgreSQL's `CREATE INDEX CONCURRENTLY` makes while it
+    /// holds its table. They always follow the initial lock on that table.
+    IndexBuild,
 }
 
 /// A request for a table lock. In its `Display` form, a name with a space or a double quote is quoted
@@ -132,7 +137,7 @@ impl fmt::Display for RequestedLock {
             f.write_str(&self.table)?;
         }
         match self.stage {
-            LockStage::Initial => Ok(()),
+            LockStage::Initial | LockStage::IndexBuild => Ok(()),
             LockStage::Upgrade(mode) => write!(f, " ({})", mode.name()),
             LockStage::AfterBuild => f.write_str(AGAIN),
         }
@@ -151,6 +156,14 @@ pub struct AdjacentLocks {
 impl AdjacentLocks {
     /// Parses a text such as `locking team after person`.
     fn parse(text: &str) -> Option<AdjacentLocks> {
+        if let Some(table) = text.strip_prefix(INDEX_BUILD) {
+            let previous = RequestedLock::parse(table);
+            let next = RequestedLock {
+                table: Arc::clone(&previous.table),
+                stage: LockStage::IndexBuild,
+            };
+            return Some(AdjacentLocks { previous, next });
+        }
         let text = text.strip_prefix(TABLE_LOCK)?;
         let is_unquoted = |at: &usize| text[..*at].matches('"').count().is_multiple_of(2);
         let mut separators = text.match_indices(AFTER).map(|(at, _)| at);
@@ -159,6 +172,15 @@ impl AdjacentLocks {
             previous: RequestedLock::parse(&text[at + AFTER.len()..]),
             next: RequestedLock::parse(&text[..at]),
         })
+    }
+}
+
+impl fmt::Display for AdjacentLocks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.next.stage {
+            LockStage::IndexBuild => write!(f, "{INDEX_BUILD}{}", self.next),
+            _ => write!(f, "{TABLE_LOCK}{}{AFTER}{}", self.next, self.previous),
+        }
     }
 }
 
@@ -199,7 +221,7 @@ impl fmt::Display for PreemptionPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let prefix = match self.kind {
             PointKind::Read => READ,
-            PointKind::Row => "",
+            PointKind::Row | PointKind::TableLock => "",
             PointKind::Insert => INSERT,
             PointKind::Change => CHANGE,
             PointKind::Call => CALL,
@@ -207,12 +229,11 @@ impl fmt::Display for PreemptionPoint {
             PointKind::Commit => COMMIT,
             PointKind::IndexEntry => INDEX_ENTRY,
             PointKind::ExclusionCheck => EXCLUSION_CHECK,
-            PointKind::TableLock => TABLE_LOCK,
             PointKind::JournalSwitch => JOURNAL_SWITCH,
         };
         write!(f, "{prefix}{}", self.object)?;
         if let Some(locks) = &self.locks {
-            write!(f, "{}{AFTER}{}", locks.next, locks.previous)?;
+            write!(f, "{locks}")?;
         }
         match self.occurrence {
             1 => Ok(()),
@@ -321,6 +342,7 @@ mod tests {
             ("its entry in job_pkey #2", PointKind::IndexEntry),
             ("checking booking_during_excl", PointKind::ExclusionCheck),
             ("locking team after person #2", PointKind::TableLock),
+            ("building an index on team", PointKind::TableLock),
         ] {
             let point = PreemptionPoint::parse(text).unwrap();
             assert_eq!((point.kind, point.to_string().as_str()), (kind, text));

@@ -92,7 +92,9 @@ impl MetadataGate {
             let table = &*locks.previous.table;
             let progress = match locks.previous.stage {
                 LockStage::AfterBuild => Progress::BeforeBuild,
-                LockStage::Initial | LockStage::Upgrade(_) => Progress::BeforePause,
+                LockStage::Initial | LockStage::Upgrade(_) | LockStage::IndexBuild => {
+                    Progress::BeforePause
+                }
             };
             let script = format!("{} FOR UPDATE", read_script(table));
             // If the table does not exist yet, the query fails and the statement does not pause.

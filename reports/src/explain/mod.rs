@@ -255,6 +255,7 @@ impl Narrator<'_> {
             Pattern::LockQueue => self.queue_headline(cause)?,
             Pattern::LockOrder => self
                 .table_order_headline(cause)
+                .or_else(|| self.index_build_headline(cause))
                 .unwrap_or_else(|| "each one holds a lock that another waits for".into()),
             Pattern::LockUpgrade if matches!(cause.facts[..], [Fact::NotUpgraded { .. }, ..]) => {
                 about(" began its transaction with a read, and then could not write")?
@@ -603,7 +604,9 @@ impl Narrator<'_> {
                 waited,
                 " for the end of ",
                 transaction,
-                step(taken)
+                step(taken),
+                ". A concurrent index build waits for the writers of its table and for older \
+                 snapshots, which even a blocked statement holds"
             ]);
         }
         let object = locks::named_target(state, lock, is_insert);

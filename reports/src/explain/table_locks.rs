@@ -60,6 +60,23 @@ impl Narrator<'_> {
         Some(phrase![sessions, " lock ", tables, " in different orders"])
     }
 
+    /// Names the sessions of a deadlock between a concurrent index build and a request for its table.
+    pub(super) fn index_build_headline(&self, cause: &Cause) -> Option<Phrase> {
+        let mut waits = cause.facts.iter().filter_map(|fact| self.trace.wait(fact));
+        let build = waits.find(|wait| wait.obstacle.is_some_and(|l| l.kind == "virtualxid"))?;
+        let mut requests = cause.facts.iter().filter_map(|f| table_wait(self.trace, f));
+        let (_, lock) = requests
+            .find(|(wait, _)| wait.waiter == build.blocker && wait.blocker == build.waiter)?;
+        Some(phrase![
+            "the index build of ",
+            who(self.trace, build.waiter),
+            " waits for ",
+            who(self.trace, build.blocker),
+            ", which waits for its lock on ",
+            code(&lock.object)
+        ])
+    }
+
     /// Says when a lock was granted that the step `asked` has asked for.
     fn acquisition(&self, lock: &LockEntry, asked: usize) -> Phrase {
         let mut later = self.trace.states.iter().skip(asked + 1);

@@ -192,7 +192,8 @@ pub(super) fn need(
         MigrationNeed::EndOlderTransactions => (
             "keep other sessions from waiting for the migration",
             format!("during {last}, which itself waits for their statements to end"),
-            "For example, poll with pg_try_advisory_lock. A concurrent build that fails leaves an \
+            "Run other schema changes and ANALYZE of its table before or after it, and poll for an \
+             advisory lock with pg_try_advisory_lock. A concurrent build that fails leaves an \
              invalid index, which must be dropped before a retry."
                 .to_owned(),
         ),
@@ -228,7 +229,8 @@ pub(super) fn need(
         )),
         MigrationNeed::ConstrainBeforeCleanup => stop_writes(format!(
             "Or, before the cleanup, lock {table} in the same transaction, or add the rule as a NOT VALID \
-             check or foreign key. A request that writes such a row then fails instead of the migration."
+             check or foreign key. A request that writes such a row then fails instead of the migration. \
+             Such a check also rejects any update of a row that has not been cleaned up yet."
         )),
     };
     (summary.to_owned(), rest, Some(hint))

@@ -71,9 +71,11 @@ impl Roles {
 pub(super) fn takes_strong_locks(statement: &Statement<'_>) -> bool {
     if statement.is(0, &["create"]) {
         let links = ["references", "partition", "inherits", "replace"];
-        return links.iter().any(|word| statement.has_phrase(&[word]));
+        // A concurrent build waits for the locks of other transactions while it holds its table.
+        return statement.has_phrase(&["index", "concurrently"])
+            || links.iter().any(|word| statement.has_phrase(&[word]));
     }
-    statement.changes_schema() || statement.is(0, &["truncate", "lock", "cluster", "refresh"])
+    statement.has_schema_change() || statement.is(0, &["truncate", "lock", "cluster", "refresh"])
 }
 
 /// Returns each name in some SQL with the role that it has if it is a table.
@@ -191,8 +193,11 @@ mod tests {
         let is_strong =
             |sql| takes_strong_locks(&Statement::parse(sql, Dialect::Postgres).unwrap());
         assert!(is_strong("DROP TABLE event"));
+        assert!(is_strong("CREATE INDEX CONCURRENTLY ON team (name)"));
         assert!(is_strong("TRUNCATE team, person"));
         assert!(is_strong("CREATE TABLE badge (team int REFERENCES team)"));
+        assert!(is_strong("DO $$ BEGIN DROP TABLE event; END $$"));
+        assert!(!is_strong("DO $$ BEGIN DELETE FROM event; END $$"));
         assert!(!is_strong("CREATE TABLE IF NOT EXISTS badge (id int)"));
         assert!(!is_strong("UPDATE team SET name = 'drop'"));
     }

@@ -12,6 +12,7 @@ use rowlock_sql_postgres::plan::{Plan, PlanKind};
 use super::bound::OuterScope;
 use super::{Exec, Flow, Preparation, Stop};
 use crate::Entry;
+use crate::session::state::BlockState;
 use crate::session::statement::Planned;
 
 /// The result of a statement.
@@ -41,6 +42,15 @@ impl Exec<'_> {
         if let PlanKind::Ddl(ddl) = &plan.kind {
             interrupt::reserve(super::DDL_COST_BYTES)?;
             self.begin_ddl(plan, ddl, has_waited)?;
+            if let Ddl::CreateIndex {
+                table,
+                concurrently: true,
+                ..
+            } = &**ddl
+                && self.store.session(self.session).block == BlockState::Idle
+            {
+                self.store.pause_before_index_build(self.run, &table.name)?;
+            }
         }
         self.take_snapshot(plan)?;
         let outer_ctx = OuterScope {

@@ -7,6 +7,7 @@
 //!   checks look up,
 //! * locks a table after another, or upgrades such a lock, where both are
 //!   [contended](rowlock_engine::contention),
+//! * builds an index concurrently, for which it has locked the table,
 //! * inserts a row,
 //! * adds an index entry of a row or checks an exclusion constraint, where that can change a result
 //!   (see `exec/index_entries.rs`),
@@ -131,6 +132,36 @@ impl Store {
             stage: upgrade.map_or(LockStage::Initial, LockStage::Upgrade),
         };
         match self.preemptor.reach_table_lock(lock, is_contended) {
+            Some(point) => Err(run.suspend(Suspended::Pause(point, None))),
+            None => Ok(()),
+        }
+    }
+
+    /// Marks the preemption point of `CREATE INDEX CONCURRENTLY` between locking its table and waiting
+    /// for other transactions. A statement that asks for the table in between can deadlock with it.
+    ///
+    /// # Errors
+    /// Returns [`Stop::Wait`] if the statement pauses. The rerun continues from this point.
+    pub(crate) fn pause_before_index_build(
+        &mut self,
+        run: &mut StatementJournal,
+        table: &Arc<str>,
+    ) -> Result<(), Stop> {
+        if run.is_replaying() {
+            return Ok(());
+        }
+        if run.is_paused_before(PointKind::TableLock) {
+            run.clear_wait();
+        }
+        if run.suspended_state().is_some() || !self.preemptor.is_armed_for_tables() {
+            return Ok(());
+        }
+        let waits = RequestedLock {
+            table: Arc::clone(table),
+            stage: LockStage::IndexBuild,
+        };
+        // The waits count as contended, since any statement of another session can hold a snapshot.
+        match self.preemptor.reach_table_lock(waits, true) {
             Some(point) => Err(run.suspend(Suspended::Pause(point, None))),
             None => Ok(()),
         }

@@ -3,6 +3,7 @@
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
 
+use super::journal::WaitingSnapshot;
 use super::object::{Key, Object, name};
 use super::write::UniqueState;
 use crate::{
@@ -55,9 +56,7 @@ impl Store {
                     _ if !reads => conflicts(LockMode::Share).intersects(modes),
                     // The server does not wait for other concurrent index builds.
                     Some(Tag::Virtual(_)) => false,
-                    // A statement holds a snapshot during parse analysis, while it waits for its
-                    // table locks.
-                    Some(Tag::Relation(_)) => true,
+                    Some(tag @ Tag::Relation(_)) => store.waits_with_snapshot(other, tag),
                     _ => !xact.snapshots.is_empty(),
                 }
         };
@@ -87,6 +86,20 @@ impl Store {
         }
         run.record(Entry::Done);
         Ok(())
+    }
+
+    /// Returns whether a session that waits for the table `tag` holds a snapshot that an index build
+    /// waits for.
+    fn waits_with_snapshot(&self, session: SessionId, tag: Tag) -> bool {
+        let pending = self.session(session).pending.as_ref();
+        match pending.map(|pending| pending.journal.waiting_snapshot) {
+            Some(WaitingSnapshot::Statement) | None => true,
+            // A name that an earlier transaction has cached may be gone: autovacuum invalidates it.
+            Some(WaitingSnapshot::Catalog) => {
+                self.held_modes(session, tag).is_empty() || !self.xact(session).snapshots.is_empty()
+            }
+            Some(WaitingSnapshot::Ignored) => false,
+        }
     }
 
     /// Returns whether a blocked statement has already written rows and may write to this table.

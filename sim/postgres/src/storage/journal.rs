@@ -85,11 +85,24 @@ pub enum Suspended {
     Pause(PreemptionPoint, Option<VersionId>),
 }
 
+/// What an index build sees of a statement that waits for a table lock (`WaitForOlderSnapshots`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitingSnapshot {
+    /// The snapshot under which it is analyzed.
+    Statement,
+    /// Only the catalog snapshot that it takes if the name of the table is not cached: `LOCK TABLE`.
+    Catalog,
+    /// Nothing, because the build ignores it: `VACUUM` without `FULL`.
+    Ignored,
+}
+
 /// The journal of a statement and the replay position of the current execution.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StatementJournal {
     /// The session that runs the statement.
     pub session: SessionId,
+    /// Follows from the text of the statement, so it is not part of the digest.
+    pub(crate) waiting_snapshot: WaitingSnapshot,
     entries: Vec<Entry>,
     cursor: usize,
     suspended: Option<Suspended>,
@@ -109,6 +122,7 @@ impl StatementJournal {
     pub fn new(session: SessionId) -> StatementJournal {
         StatementJournal {
             session,
+            waiting_snapshot: WaitingSnapshot::Statement,
             entries: Vec::new(),
             cursor: 0,
             suspended: None,
@@ -124,6 +138,7 @@ impl StatementJournal {
     pub(crate) fn reset(&mut self, session: SessionId) {
         let StatementJournal {
             session: owner,
+            waiting_snapshot,
             entries,
             cursor,
             suspended,
@@ -134,6 +149,7 @@ impl StatementJournal {
         } = self;
         entries.clear();
         *owner = session;
+        *waiting_snapshot = WaitingSnapshot::Statement;
         *cursor = 0;
         *scans = 0;
         *scan = 0;

@@ -30,6 +30,7 @@ use crate::exec::CacheKey;
 use crate::session::notify::ListenAction;
 use crate::session::state::{BlockState, PreparedText, Savepoint, TransactionModes};
 use crate::session::statement::{Attempt, Interrupt, Parsed, to_interrupt};
+use crate::storage::journal::WaitingSnapshot;
 use crate::{LockMode, LockScope, Postgres, Tag, WaitPolicy, errors};
 
 /// Returns a transaction-level setting as `SHOW` prints it.
@@ -354,6 +355,9 @@ impl Postgres {
         } else {
             TableLockMode::ShareUpdateExclusive
         };
+        if vacuum && !full {
+            attempt.journal.waiting_snapshot = WaitingSnapshot::Ignored;
+        }
         self.open_transaction(session, attempt);
         match tables {
             [] => self.lock_all_tables(session, lock_mode(mode), attempt)?,
@@ -826,6 +830,7 @@ impl Postgres {
             Some((at, errors::cannot_lock_relation(&name.name, kinds)))
         });
         let accepted = rejected.as_ref().map_or(tables, |(at, _)| &tables[..*at]);
+        attempt.journal.waiting_snapshot = WaitingSnapshot::Catalog;
         self.lock_tables(session, accepted, only, mode, policy, attempt)?;
         // The child before which the statement has paused may have been dropped meanwhile.
         attempt.journal.clear_wait();
@@ -894,7 +899,7 @@ impl Postgres {
         }
         if matches!(target, "ALL" | "PLANS") {
             Rc::make_mut(&mut state.cache)
-                .retain(|key, _| !matches!(key, CacheKey::Plan(_) | CacheKey::TimeZone(_)));
+                .retain(|key, _| matches!(key, CacheKey::PartitionConstraint(_)));
         }
         if matches!(target, "ALL" | "SEQUENCES") {
             state.generated = state.generated.discarded();

@@ -194,8 +194,13 @@ impl<'a> Migration<'a> {
                 || own.has_strong_lock
                 || (own.changes_contended_table && is_about_tables)
         });
+        let builds_index = |session: SessionId| {
+            let mut own = waits.iter().filter(|wait| wait.waiter == session);
+            own.any(|wait| wait.obstacle.is_some_and(|lock| lock.kind == "virtualxid"))
+        };
         let migration = migrations.min_by_key(|own| {
             Reverse((
+                builds_index(own.session),
                 own.changes_contended_table,
                 own.changes_schema,
                 own.has_strong_lock,
@@ -204,11 +209,8 @@ impl<'a> Migration<'a> {
         let session = migration.session;
         let own = waits.iter().find(|wait| wait.waiter == session);
         let caused = waits.iter().find(|wait| wait.blocker == session);
-        let awaited = own.and_then(|wait| wait.obstacle);
         let role = match (own, caused) {
-            _ if awaited.is_some_and(|lock| lock.kind == "virtualxid") => {
-                Role::WaitsForTransactions
-            }
+            _ if builds_index(session) => Role::WaitsForTransactions,
             _ if is_deadlock(&waits) => Role::Deadlocked,
             (Some(_), Some(_)) => Role::HeadsQueue,
             (Some(_), None) => Role::Waits,
@@ -239,7 +241,15 @@ impl<'a> Migration<'a> {
     /// Adds a deadlock to the plan. Returns whether that has changed.
     fn add_deadlock(&mut self, trace: &Trace, session: SessionId) -> bool {
         let is_new = self.plan.add_deadlock(trace, session);
-        self.first = first_locking(&self.statements, &self.plan, self.dialect);
+        // The migration's own `lock_timeout` should cover the locks, unless it is set too late for them.
+        let is_covered = |sent: &&Sent<'_>| {
+            self.trace.states.get(sent.event).is_some_and(|before| {
+                before.with_lock_timeout.contains(&self.session)
+                    && !self.plan.is_touched_by(self.session, before)
+            })
+        };
+        let start = self.statements.iter().position(is_covered).unwrap_or(0);
+        self.first = first_locking(&self.statements[start..], &self.plan, self.dialect);
         is_new
     }
 
