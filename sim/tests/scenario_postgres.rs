@@ -167,3 +167,32 @@ sql = 'SELECT n FROM job WHERE n <> 3'
         assert_eq!(replayed.violation, Some((found.property, found.detail)));
     }
 }
+
+#[test]
+fn a_function_that_runs_again_after_a_field_changes_type_is_unsupported() {
+    let explore_with = |change: &str| {
+        explore(&format!(
+            "
+[[process]]
+name = 'request'
+step = [
+    {{ sql = '''CREATE FUNCTION peek() RETURNS int LANGUAGE plpgsql AS $$
+        DECLARE r record; BEGIN SELECT * INTO r FROM job; RETURN r.n; END $$''' }},
+    {{ sql = 'SELECT peek()' }},
+    {{ sql = 'SELECT peek()' }},
+]
+
+[[process]]
+name = 'migration'
+step = [{{ sql = 'ALTER TABLE job {change}' }}]
+
+[[at_end]]
+name = 'the job is unchanged'
+sql = 'SELECT n FROM job WHERE n <> 0'
+"
+        ))
+    };
+    let retyped = explore_with("ALTER n TYPE bigint").verdict;
+    assert!(matches!(retyped, Verdict::Unsupported(_)), "{retyped}");
+    assert_eq!(explore_with("ADD note text").verdict, Verdict::Holds);
+}

@@ -41,7 +41,8 @@ impl Backtrack for Postgres {
             .as_ref()
             .map_or(0, |u| u.deadline_version());
         let contended = self.store.contention.version();
-        self.store.fingerprint_detail() + 4 * (observed + deadlines + contended)
+        let retyped = u64::from(self.store.field_types.has_changed);
+        self.store.fingerprint_detail() + 4 * (observed + deadlines + contended + retyped)
     }
 
     fn fingerprint_rules(&self) -> u64 {

@@ -1,5 +1,6 @@
 //! Properties of a statement that are computed once, at plan time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_engine::clock;
@@ -20,6 +21,8 @@ pub(crate) struct PlanInfo {
     pub(crate) ctes: Vec<Arc<Cte>>,
     /// The number of readers of each CTE. A reader that may run repeatedly counts more than once.
     pub(super) readers: Vec<u32>,
+    /// The positions of the parameters that the statement reads.
+    pub(super) params: BTreeSet<usize>,
     /// Whether the statement reads system columns.
     pub(super) reads_system_columns: bool,
     /// Whether the statement builds an array from the rows of a subquery.
@@ -165,6 +168,9 @@ impl Visitor for Analyzer {
     fn expr(&mut self, expr: &Expr) {
         self.info.has_array_subquery |= matches!(expr, Expr::ArraySubquery(_));
         match expr {
+            Expr::Param(at) => {
+                self.info.params.insert(*at);
+            }
             Expr::System { .. } => self.info.reads_system_columns = true,
             Expr::Const(value) => self.info.has_timestamp_constants |= value.has_finite_timestamp(),
             Expr::Host { function, .. } => self.info.reads_clock |= function.reads_clock(),

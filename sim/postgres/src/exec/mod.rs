@@ -23,6 +23,7 @@
 //! | `function` | stateful functions such as `now()`, `nextval()` and advisory locks |
 //! | `view` | system views such as `pg_locks` and `pg_stat_activity` |
 //! | `routine` | user-defined functions |
+//! | `field_types` | detection of cached PL/pgSQL statements whose record fields have changed type |
 //! | `access_path` | access path selection and index scans for a single table |
 //! | `planner` | the effect of planner settings and of the chosen plan on the order of rows |
 //! | `alternative`, `predict` | detection of the other plans that would change the outcome |
@@ -38,6 +39,7 @@ mod constraint;
 mod cte;
 mod ddl;
 mod exclude;
+mod field_types;
 mod foreign_key;
 mod function;
 mod group;
@@ -76,6 +78,7 @@ use rowlock_model::{Notice, Row, Value};
 
 use self::bound::OuterScope;
 use self::cte::CteState;
+pub(crate) use self::field_types::{FieldUse, SeenFieldTypes};
 pub(crate) use self::foreign_key::RowEvent;
 pub(crate) use self::info::{PlanInfo, locking_command_name, may_return_time};
 pub(super) use self::routine::FrameEnd;

@@ -45,6 +45,8 @@ pub(crate) enum CacheKey {
     Plan(Arc<str>),
     /// The time zone in which the literals of a statement were read.
     TimeZone(Arc<str>),
+    /// The type of a record field that a PL/pgSQL statement reads. See `field_types`.
+    FieldType(u128),
     /// The partition constraint of a table.
     PartitionConstraint(RelId),
 }
@@ -69,7 +71,7 @@ pub(crate) fn analysis_locks(plan: &Plan) -> &[TableLock] {
 impl Planned {
     /// Returns the hash of the definitions that the statement depends on in `schema`, which it was
     /// planned for.
-    fn definitions(&self, schema: &Schema) -> u128 {
+    pub(super) fn definitions(&self, schema: &Schema) -> u128 {
         *self.definitions.get_or_init(|| {
             let tables = analysis_locks(&self.plan).iter().map(|lock| &*lock.table);
             with_room(self.plan.is_deep, || hash_definitions(tables, schema))
@@ -122,7 +124,12 @@ impl Store {
         is_same
     }
 
-    fn set_cached(&mut self, session: SessionId, key: CacheKey, definitions: Option<u128>) {
+    pub(super) fn set_cached(
+        &mut self,
+        session: SessionId,
+        key: CacheKey,
+        definitions: Option<u128>,
+    ) {
         if self.session(session).cache.get(&key).copied() != definitions {
             let cache = Rc::make_mut(&mut self.session_mut(session).cache);
             match definitions {

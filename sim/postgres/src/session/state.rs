@@ -218,7 +218,7 @@ pub struct SessionState {
     /// The modes set by `SET CONSTRAINTS`, by constraint name. The empty name means `ALL`.
     pub(crate) deferrals: Rc<BTreeMap<Arc<str>, bool>>,
     pub(crate) prepared: Rc<BTreeMap<Arc<str>, PreparedText>>,
-    /// What the session has cached, as far as it affects table locks, each with a hash of the
+    /// What the session has cached, as far as it affects locks or results, each with a hash of the
     /// definitions that it depends on.
     pub(crate) cache: Rc<BTreeMap<CacheKey, u128>>,
     pub(crate) cursors: Rc<BTreeMap<Arc<str>, Cursor>>,

@@ -30,7 +30,7 @@ use super::prepared::PreparedPlans;
 use super::report::localize_rows;
 use super::state::{BlockState, DeferredCheck, Transaction, TransactionModes, WaitReason};
 use crate::exec::{
-    Exec, PlanInfo, Preparation, StatementContext, locking_command_name, may_return_time,
+    Exec, FieldUse, PlanInfo, Preparation, StatementContext, locking_command_name, may_return_time,
 };
 use crate::session::version::TransactionTimer;
 use crate::storage::catalog::Schema;
@@ -74,6 +74,8 @@ pub(crate) struct Planned {
     pub(crate) definitions: OnceCell<u128>,
     /// For a statement of a function, the key under which a session caches it.
     pub(crate) cache_key: Option<String>,
+    /// The record fields that such a statement reads.
+    pub(crate) field_uses: Vec<FieldUse>,
     flow: FlowCache,
 }
 
@@ -194,6 +196,7 @@ impl Planned {
             description: OnceCell::new(),
             definitions: OnceCell::new(),
             cache_key: None,
+            field_uses: Vec::new(),
             flow: FlowCache::default(),
             plan,
         }

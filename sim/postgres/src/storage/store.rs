@@ -28,6 +28,7 @@ use rustc_hash::FxHashMap;
 use super::catalog::{Schema, temporary_schema};
 use super::object::{Key, Object, name};
 use crate::difference::STOPPED_CLOCK;
+use crate::exec::SeenFieldTypes;
 use crate::optimizer::choices::PlanChoices;
 use crate::session::settings::Settings;
 use crate::session::state::PendingRequest;
@@ -92,6 +93,7 @@ pub struct Store {
     pub(crate) observations: Observations,
     pub(crate) differences: Differences,
     pub(crate) contention: TableContention,
+    pub(crate) field_types: SeenFieldTypes,
     /// The number of OIDs that the setup has assigned.
     pub(crate) setup_oids: u32,
     /// Whether any session had a timeout configured at the end of a statement.
@@ -200,6 +202,7 @@ impl Store {
             observations: Observations::default(),
             differences: Differences::default(),
             contention: TableContention::default(),
+            field_types: SeenFieldTypes::default(),
             setup_oids: 0,
             has_timers: false,
             is_clock_unbounded: false,

@@ -35,6 +35,7 @@ impl Exec<'_> {
         self.triggering.push(firing.table.id);
         let row = self.with_search_path(&routine, |exec| {
             let mut frame = Frame::new(&routine, Vec::new());
+            frame.trigger = Some((firing.table.id, Arc::clone(&firing.trigger.name)));
             frame.state.slots.extend(trigger_variables(firing));
             frame
                 .state

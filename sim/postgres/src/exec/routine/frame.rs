@@ -13,6 +13,7 @@ use rowlock_sql_postgres::plan::types::convert::{Conversion, convert};
 use rowlock_sql_postgres::plan::types::{DeclaredType, Type, output};
 use rowlock_sql_postgres::plan::variables::{Variable, VariableKind, Variables};
 
+use crate::RelId;
 use crate::exec::{Exec, Stop};
 
 /// A composite value together with its column descriptions.
@@ -115,8 +116,10 @@ pub(super) struct Frame<'r> {
     pub(super) state: State,
     /// The errors caught by enclosing exception handlers, innermost last.
     pub(super) caught: Vec<DbError>,
+    /// The table and the name of the trigger that has called the function, if any.
+    pub(super) trigger: Option<(RelId, Arc<str>)>,
     /// The number of arguments.
-    arg_count: usize,
+    pub(super) arg_count: usize,
 }
 
 impl<'r> Frame<'r> {
@@ -157,6 +160,7 @@ impl<'r> Frame<'r> {
             routine,
             state,
             caught: Vec::new(),
+            trigger: None,
             arg_count: count,
         }
     }

@@ -51,6 +51,7 @@ use rowlock_sql_postgres::plan::{PlanError, PlanKind, argument_variables};
 
 use self::frame::{Datum, Frame, Record};
 use super::bound::OuterScope;
+use super::field_types::field_uses;
 use super::select::RowSink;
 use super::{Exec, Flow, Preparation, Stop};
 use crate::session::statement::{
@@ -490,6 +491,7 @@ impl Exec<'_> {
         let mut planned =
             plan_function_statement(&key.text, &self.schema, &key.types, &key.variables, values)?;
         planned.cache_key = key.owner.map(|id| format!("{} {}", id.0, key.text));
+        planned.field_uses = field_uses(&planned, &key.variables, &self.schema);
         let planned = Rc::new(planned);
         self.store
             .cache_function_plan(key.clone(), Rc::clone(&planned));

@@ -683,10 +683,11 @@ impl Exec<'_> {
         interrupt::reserve(text.len() + 4 * record_bytes + 256 * values.len())?;
         // The statements of `DO` are not cached beyond the block.
         let owner = Some(frame.routine.id).filter(|id| id.0 != 0);
-        Ok((
-            self.plan_body_statement(text, (&variables, &types, &values), owner)?,
-            values,
-        ))
+        let planned = self.plan_body_statement(&text.sql, (&variables, &types, &values), owner)?;
+        // The server compiles a function separately for each trigger and list of argument types.
+        let copy = (text.position, &frame.trigger, &types[..frame.arg_count]);
+        self.check_field_types(&planned, &copy)?;
+        Ok((planned, values))
     }
 
     fn run_fragment(

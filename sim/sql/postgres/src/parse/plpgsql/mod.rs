@@ -3,6 +3,7 @@
 //! Embedded expressions and SQL statements are kept as text. They are analyzed when they first run,
 //! with the variables that are in scope then.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use sqlparser::ast::DataType;
@@ -15,7 +16,21 @@ pub use check::ResultKind;
 pub use parse::parse;
 
 /// An embedded SQL statement. An expression is stored as `SELECT expression`.
-pub type Fragment = Arc<str>;
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fragment {
+    /// The text of the statement.
+    pub sql: Arc<str>,
+    /// An offset in the body at or after its end, which tells apart statements with equal text.
+    pub position: usize,
+}
+
+impl Deref for Fragment {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.sql
+    }
+}
 
 /// `[<<label>>] [DECLARE ..] BEGIN .. [EXCEPTION ..] END`.
 #[derive(Clone, Debug, PartialEq)]

@@ -44,7 +44,7 @@ fn parse_body(text: &str) -> Result<Block, DbError> {
 struct BodyParser<'t> {
     tokens: Tokens<'t>,
     /// The declared cursors with their queries.
-    cursors: Vec<(Arc<str>, Fragment)>,
+    cursors: Vec<(Arc<str>, Arc<str>)>,
 }
 
 /// The keywords and tokens that end a SQL fragment when they appear outside parentheses.
@@ -61,6 +61,14 @@ const STATEMENT_END: Terminators<'static> = Terminators {
 impl BodyParser<'_> {
     fn unsupported<T>(&self, feature: &str) -> Result<T, DbError> {
         Err(DbError::unsupported(feature, Some(self.tokens.position())))
+    }
+
+    /// Returns the fragment for a statement or an expression that has just been parsed.
+    fn fragment(&self, sql: &str) -> Fragment {
+        Fragment {
+            sql: sql.into(),
+            position: self.tokens.position(),
+        }
     }
 
     /// Parses an optional `<<label>>`.
@@ -299,7 +307,7 @@ impl BodyParser<'_> {
                 self.tokens.advance();
                 let text = self.text_until(&STATEMENT_END)?;
                 self.tokens.expect(&Token::SemiColon)?;
-                Ok(Stmt::Perform(format!("SELECT {text}").into()))
+                Ok(Stmt::Perform(self.fragment(&format!("SELECT {text}"))))
             }
             "EXECUTE" => {
                 self.tokens.advance();
@@ -490,6 +498,7 @@ impl BodyParser<'_> {
         let cursors = self.cursors.iter().rev();
         let mut cursors = cursors.filter(|(name, _)| name.eq_ignore_ascii_case(text.trim()));
         if let Some((_, query)) = cursors.next().cloned() {
+            let query = self.fragment(&query);
             return self.cursor_loop(targets, query, label);
         }
         let Some((from, rest)) = split_range(&text) else {
@@ -498,7 +507,7 @@ impl BodyParser<'_> {
             }
             return Ok(Stmt::ForRows {
                 targets,
-                rows: RowSource::Query(text),
+                rows: RowSource::Query(self.fragment(&text)),
                 body: self.loop_body(label.as_deref())?,
                 label,
             });
@@ -513,7 +522,7 @@ impl BodyParser<'_> {
             Some((to, by)) => (to, Some(by)),
             None => (rest, None),
         };
-        let select = |text: &str| -> Fragment { format!("SELECT {}", text.trim()).into() };
+        let select = |text: &str| self.fragment(&format!("SELECT {}", text.trim()));
         Ok(Stmt::ForRange {
             variable: Arc::clone(variable),
             reverse,
@@ -575,12 +584,12 @@ impl BodyParser<'_> {
                 tokens: &[Token::SemiColon],
             })?;
             self.tokens.expect_word("THEN")?;
-            let condition: Fragment = match &operand {
+            let condition = match &operand {
                 Some(operand) => {
                     interrupt::reserve(operand.len())?;
-                    format!("SELECT ({operand}) IN ({text})").into()
+                    self.fragment(&format!("SELECT ({operand}) IN ({text})"))
                 }
-                None => format!("SELECT {text}").into(),
+                None => self.fragment(&format!("SELECT {text}")),
             };
             branches.push((condition, self.statements(&["WHEN", "ELSE", "END"])?));
         }
@@ -635,7 +644,8 @@ impl BodyParser<'_> {
                     _ => return Err(self.tokens.syntax_error()),
                 }
             } else {
-                RowSource::Query(self.text_until(&STATEMENT_END)?)
+                let query = self.text_until(&STATEMENT_END)?;
+                RowSource::Query(self.fragment(&query))
             };
             self.tokens.expect(&Token::SemiColon)?;
             return Ok(Stmt::ReturnQuery(rows));
@@ -847,7 +857,7 @@ impl BodyParser<'_> {
         }
         let end = self.tokens.last_end();
         self.tokens.expect(&Token::SemiColon)?;
-        let text: Fragment = match cut {
+        let text: Arc<str> = match cut {
             None => self.tokens.slice(start, end).into(),
             Some((from, to)) => format!(
                 "{}{}",
@@ -856,12 +866,12 @@ impl BodyParser<'_> {
             )
             .into(),
         };
-        Ok(Stmt::Sql(text, into))
+        Ok(Stmt::Sql(self.fragment(&text), into))
     }
 
     fn expression(&mut self, until: &Terminators<'_>) -> Result<Fragment, DbError> {
         let text = self.text_until(until)?;
-        Ok(format!("SELECT {text}").into())
+        Ok(self.fragment(&format!("SELECT {text}")))
     }
 
     /// Returns the text up to a terminator outside parentheses, which is not consumed. Fails with

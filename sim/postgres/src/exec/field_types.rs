@@ -1,0 +1,124 @@
+//! Rejects a PL/pgSQL statement that a session has cached with another type for a record field.
+//!
+//! The server analyzes a statement when a session first runs it, with the types that fields such as
+//! `NEW.n` have then. If the type of such a field changes, the statement fails with 42804 until its
+//! plan is invalidated (manual, "Plan Caching"). Not every cause of invalidation is modeled, so the
+//! statement is unsupported.
+//!
+//! Recording these types in each session distinguishes otherwise equal states. A search therefore
+//! does so only once it has seen one field with two types, and then starts again.
+
+use std::collections::hash_map::Entry;
+use std::hash::Hash;
+
+use rowlock_engine::discovery;
+use rowlock_engine::world::Digest;
+use rowlock_model::DbError;
+use rowlock_sql_postgres::plan::variables::{VariableKind, Variables};
+use rustc_hash::FxHashMap;
+
+use super::{CacheKey, Exec, Stop};
+use crate::session::statement::Planned;
+use crate::storage::catalog::Schema;
+
+/// A field of a record variable that a statement reads.
+#[derive(Debug)]
+pub(crate) struct FieldUse {
+    /// The variable and the field, as in `new.n`.
+    name: String,
+    /// A hash of the name, the statement and the definitions of the statement's tables. A change of
+    /// those tables invalidates the plan.
+    key: u128,
+    /// A hash of the field's type.
+    ty: u128,
+}
+
+/// The types that record fields have had in any session. They are not part of the state, so undo
+/// does not affect them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SeenFieldTypes {
+    first: FxHashMap<u128, u128>,
+    /// Whether a field has had a second type.
+    pub(crate) has_changed: bool,
+}
+
+impl SeenFieldTypes {
+    fn record(&mut self, key: u128, ty: u128) {
+        match self.first.entry(key) {
+            Entry::Occupied(first) if *first.get() == ty => return,
+            Entry::Occupied(_) => self.has_changed = true,
+            Entry::Vacant(first) => {
+                first.insert(ty);
+            }
+        }
+        discovery::record();
+    }
+}
+
+fn hash(value: &impl Hash) -> u128 {
+    let mut digest = Digest::new(0);
+    value.hash(&mut digest);
+    digest.finish128()
+}
+
+/// Returns the record fields that a statement reads, if sessions cache it.
+pub(super) fn field_uses(
+    planned: &Planned,
+    variables: &Variables,
+    schema: &Schema,
+) -> Vec<FieldUse> {
+    let mut uses = Vec::new();
+    let Some(statement) = &planned.cache_key else {
+        return uses;
+    };
+    for variable in &variables.list {
+        let VariableKind::Row { fields, .. } = &variable.kind else {
+            continue;
+        };
+        for (field, param, ty) in fields {
+            if planned.info.params.contains(param) {
+                let name = format!("{}.{field}", variable.name);
+                uses.push(FieldUse {
+                    key: hash(&(&name, statement, planned.definitions(schema))),
+                    ty: hash(ty),
+                    name,
+                });
+            }
+        }
+    }
+    uses
+}
+
+impl Exec<'_> {
+    /// Records the types of the record fields that a statement reads, and fails if the session has
+    /// run it with other types. `copy` tells apart the cached copies of one statement text.
+    pub(super) fn check_field_types(
+        &mut self,
+        planned: &Planned,
+        copy: &impl Hash,
+    ) -> Result<(), Stop> {
+        // A setup may have been recorded from several sessions.
+        if self.schema.is_loading {
+            return Ok(());
+        }
+        for field in &planned.field_uses {
+            let key = hash(&(field.key, copy));
+            if self.store.tracks_only_observed && !self.store.field_types.has_changed {
+                self.store.field_types.record(key, field.ty);
+                continue;
+            }
+            let key = CacheKey::FieldType(key);
+            let cached = self.store.session(self.session).cache.get(&key);
+            if cached.is_some_and(|ty| *ty != field.ty) {
+                let feature = format!(
+                    "running a PL/pgSQL function or trigger again on one connection after the type \
+                     of `{}` has changed, which can fail with 42804 until the client reconnects",
+                    field.name
+                );
+                return Err(DbError::unsupported(feature, None).into());
+            }
+            self.store.set_cached(self.session, key, Some(field.ty));
+        }
+        Ok(())
+    }
+}
