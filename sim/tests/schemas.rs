@@ -148,3 +148,41 @@ fn what_a_client_defines_is_checked_or_unsupported() {
          CREATE SEQUENCE s; SELECT nextval('s'); DROP SEQUENCE s; SELECT lastval() => 55000",
     );
 }
+
+#[test]
+fn a_change_that_an_unmodeled_view_may_depend_on_is_unsupported() {
+    let setup = "CREATE TABLE a (id int PRIMARY KEY, old int, z int);
+        CREATE TABLE b (id int, z int);
+        CREATE TABLE c (id int, z int);
+        CREATE VIEW inner_view AS SELECT z FROM c;
+        CREATE VIEW v WITH (security_barrier) AS SELECT a.z FROM public.a, inner_view GROUP BY a.id;
+        ALTER TABLE a DROP old";
+    check(
+        &load(setup).unwrap_or_else(|error| panic!("{error}")),
+        "ALTER TABLE a DROP z => unsupported: dependencies of view v
+         ALTER TABLE a ALTER z TYPE bigint => unsupported: dependencies of view v
+         ALTER TABLE a DROP CONSTRAINT a_pkey => unsupported: dependencies of view v
+         DROP TABLE a => unsupported: dependencies of view v
+         DROP VIEW inner_view => unsupported: dependencies of view v
+         DROP TABLE c CASCADE => unsupported: dependencies of view v
+         ALTER TABLE c DROP z CASCADE => unsupported: dependencies of view v
+         ALTER TABLE a RENAME TO d; DROP TABLE d => unsupported: dependencies of view v
+         CREATE VIEW w AS TABLE b; DROP TABLE b => unsupported: dependencies of view w
+         CREATE OR REPLACE VIEW v AS SELECT z FROM b; DROP TABLE b => unsupported: dependencies of view v
+         ALTER TABLE a ADD n int; ALTER TABLE b DROP z; DROP TABLE b =>
+         DROP VIEW v; ALTER TABLE a DROP z; DROP TABLE a =>
+         CREATE SCHEMA s; CREATE TABLE s.t (n int); CREATE VIEW s.w AS TABLE s.t; DROP SCHEMA s CASCADE =>",
+    );
+}
+
+#[test]
+fn dropping_a_primary_key_that_a_view_relies_on_is_unsupported() {
+    let setup = "CREATE TABLE a (id int PRIMARY KEY, z int);
+        CREATE TABLE b (id int PRIMARY KEY, z int);
+        CREATE VIEW v AS SELECT a.z, b.id, max(b.z) FROM a, b GROUP BY a.id, b.id";
+    check(
+        &load(setup).unwrap_or_else(|error| panic!("{error}")),
+        "ALTER TABLE a DROP CONSTRAINT a_pkey => unsupported: GROUP BY of a view
+         ALTER TABLE b DROP CONSTRAINT b_pkey =>",
+    );
+}

@@ -449,17 +449,32 @@ impl Schema {
     }
 
     /// Returns the views and materialized views that name a relation, in the order of their creation.
-    /// With a `column`, only those that use it count.
+    /// With a `column`, only those that use it count. Views that are not modeled are left out.
     pub(crate) fn dependent_views(
         &self,
         relation: RelId,
         column: Option<usize>,
     ) -> Vec<Arc<Table>> {
         let depends = |table: &&Arc<Table>| {
-            let view = table.definition();
+            let view = table.definition().filter(|_| !table.is_unmodeled());
             view.is_some_and(|view| view.depends_on(relation, column))
         };
         self.tables.values().filter(depends).cloned().collect()
+    }
+
+    /// Returns a view that is not modeled and may name one of `relations`, but is not among them.
+    pub(crate) fn unmodeled_dependent(&self, relations: &[RelId]) -> Option<&Arc<Unmodeled>> {
+        let may_name = |view: &Table, relation: RelId| {
+            let mut objects = view.unmodeled.iter();
+            // A view keeps the definition that it had before an unmodeled change.
+            let former = view.definition();
+            objects.any(|object| object.sources.contains(&relation))
+                || former.is_some_and(|former| former.depends_on(relation, None))
+        };
+        let others = self.tables.values();
+        let others = others.filter(|table| !relations.contains(&table.id));
+        let mut views = others.filter(|view| relations.iter().any(|id| may_name(view, *id)));
+        views.find_map(|view| view.unmodeled_relation())
     }
 
     /// Returns `views` and all views that depend on them, in the order in which `DROP .. CASCADE`

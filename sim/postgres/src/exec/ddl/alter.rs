@@ -70,6 +70,9 @@ impl Exec<'_> {
         for action in actions {
             let table = Table::clone(&self.table(id));
             check_new_constraint(&table, action)?;
+            if let AlterTable::SetType { column, .. } = action {
+                self.check_unused_by_views(&table, *column, actions)?;
+            }
             self.alter(table, action)?;
         }
         if actions.iter().any(requires_rewrite) {
@@ -162,7 +165,6 @@ impl Exec<'_> {
                 is_constrained,
                 default,
             } => {
-                self.check_unused_by_views(&table, *column)?;
                 self.set_type(&mut table, *column, value, *rewrites, *is_constrained)?;
                 self.retype_keys(&mut table, *column, declared.ty)?;
                 self.retype_identity(&table, *column, declared.ty);
@@ -477,6 +479,9 @@ impl Exec<'_> {
             .iter()
             .find(|i| i.constraint && i.name == *name)
         {
+            if index.primary {
+                self.check_key_unused_by_views(table.id, cascade)?;
+            }
             let id = index.id;
             let dependents = self.referencing_keys(table.id, |key| key.parent_index == id, &[]);
             if !cascade && let Some((child, key)) = dependents.first() {

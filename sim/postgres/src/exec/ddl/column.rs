@@ -12,7 +12,7 @@ use rowlock_sql_postgres::plan::walk;
 
 use super::table::describe;
 use crate::exec::{Exec, Stop};
-use crate::storage::catalog::Edit;
+use crate::storage::catalog::{Edit, Schema};
 
 impl Exec<'_> {
     /// Executes `DROP COLUMN`. The indexes and constraints of the table that use the column go with
@@ -53,9 +53,12 @@ impl Exec<'_> {
             .map(|at| format!("column {} of table {}", table.columns[*at].name, table.name));
         let triggers = table.triggers.iter().filter(|trigger| watches(trigger));
         let mut views = self.schema.dependent_views(id, Some(column));
+        let mut changed = vec![id];
         if cascade {
             views = self.schema.with_dependent_views(views);
+            changed.extend(views.iter().map(|view| view.id));
         }
+        self.check_unmodeled_views(&changed, cascade)?;
         let dependents: Vec<String> = dependents
             .chain(triggers.map(|trigger| of_table("trigger", &trigger.name)))
             .chain(
@@ -113,8 +116,10 @@ impl Exec<'_> {
         &self,
         table: &Table,
         column: usize,
+        actions: &[AlterTable],
     ) -> Result<(), DbError> {
-        let views = self.schema.dependent_views(table.id, Some(column));
+        self.check_unmodeled_views(&[table.id], false)?;
+        let views = views_left_by_drops(&self.schema, table, column, actions);
         let Some(view) = views.first() else {
             return Ok(());
         };
@@ -158,6 +163,26 @@ impl Exec<'_> {
             .find(|s| s.owner == Some((table.id, column)))
             .cloned()
     }
+}
+
+/// Returns the views that use a column and do not depend on one that `actions` drop. The server drops
+/// columns before it changes any type.
+pub(super) fn views_left_by_drops(
+    schema: &Schema,
+    table: &Table,
+    column: usize,
+    actions: &[AlterTable],
+) -> Vec<Arc<Table>> {
+    let mut dropped = Vec::new();
+    for action in actions {
+        if let AlterTable::DropColumn { column, .. } = action {
+            dropped.extend(schema.dependent_views(table.id, Some(*column)));
+        }
+    }
+    let dropped = schema.with_dependent_views(dropped);
+    let mut views = schema.dependent_views(table.id, Some(column));
+    views.retain(|view| dropped.iter().all(|other| other.id != view.id));
+    views
 }
 
 /// Returns whether an expression over one or two rows of a table reads a column of either.

@@ -15,6 +15,7 @@ use rowlock_sql_postgres::plan::partition::Bound as PartitionBound;
 use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
 use super::alter::requires_rewrite;
+use super::column::views_left_by_drops;
 use super::object::is_initial_owner;
 use crate::LockMode::{
     AccessExclusive, AccessShare, Exclusive, RowExclusive, RowShare, Share, ShareRowExclusive,
@@ -440,8 +441,7 @@ impl Locks<'_> {
                 }
                 | AlterTable::AddIdentity { .. } => self.lock(table.id, AccessShare),
                 AlterTable::SetType { column, .. } => {
-                    let views = self.schema.dependent_views(table.id, Some(*column));
-                    if !views.is_empty() {
+                    if !views_left_by_drops(self.schema, table, *column, actions).is_empty() {
                         self.has_failed = true;
                         return;
                     }

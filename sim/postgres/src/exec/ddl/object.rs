@@ -64,6 +64,40 @@ impl Exec<'_> {
         Ok(())
     }
 
+    /// Rejects dropping `relations`, or dropping or retyping a part of them, if a view that is not
+    /// modeled may depend on that. A setup is assumed to succeed on the server, so there only `CASCADE`
+    /// has an unknown effect.
+    pub(super) fn check_unmodeled_views(
+        &self,
+        relations: &[RelId],
+        cascade: bool,
+    ) -> Result<(), DbError> {
+        match self.schema.unmodeled_dependent(relations) {
+            Some(view) if cascade || !self.schema.is_loading() => {
+                let feature = format!("the dependencies of {view}");
+                Err(DbError::unsupported(feature, None))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Rejects dropping the primary key of a table if the `GROUP BY` of a view may rely on it.
+    pub(super) fn check_key_unused_by_views(
+        &self,
+        table: RelId,
+        cascade: bool,
+    ) -> Result<(), DbError> {
+        self.check_unmodeled_views(&[table], cascade)?;
+        let views = self.schema.dependent_views(table, None);
+        let definitions = views.iter().filter_map(|view| view.definition());
+        let mut names = definitions.flat_map(|definition| &definition.names);
+        if names.any(|named| named.id == table && named.uses_primary_key) {
+            let feature = "dropping a primary key that the GROUP BY of a view relies on";
+            return Err(DbError::unsupported(feature, None));
+        }
+        Ok(())
+    }
+
     /// Executes `ALTER INDEX .. RENAME TO`, which also renames the index's constraint.
     pub(super) fn rename_index(
         &mut self,

@@ -182,6 +182,7 @@ impl Exec<'_> {
         }
         let tables = &tables;
         let ids: Vec<RelId> = tables.iter().map(|t| t.id).collect();
+        self.check_unmodeled_views(&ids, cascade)?;
         for table in tables {
             let mut views = schema.dependent_views(table.id, None).into_iter();
             if let Some(view) = views.find(|view| !ids.contains(&view.id)) {

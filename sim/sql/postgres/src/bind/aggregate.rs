@@ -437,6 +437,7 @@ impl Binder<'_> {
         keys: &mut Vec<Expr>,
     ) -> Result<(), DbError> {
         let mut ungrouped = None;
+        let mut grouped_by_key = Vec::new();
         let level = self.levels.last();
         walk::expr(expr, 0, &mut |e, depth| {
             let at_key = keys.iter().position(|key| *e == shift_levels(key, depth));
@@ -455,14 +456,12 @@ impl Binder<'_> {
                 } if *l == depth => {
                     let entry = *entry;
                     let column = *column;
-                    let dependent = level.is_some_and(|l| {
-                        is_functionally_dependent(
-                            l.range.get(entry as usize).map(|e| &e.kind),
-                            entry,
-                            keys,
-                        )
-                    });
-                    if dependent {
+                    let range_entry = level.and_then(|l| l.range.get(entry as usize));
+                    let kind = range_entry.map(|e| &e.kind);
+                    if is_functionally_dependent(kind, entry, keys) {
+                        if let Some(RangeKind::Table(table)) = kind {
+                            grouped_by_key.push(table.id);
+                        }
                         keys.push(Expr::Column {
                             level: 0,
                             entry,
@@ -481,6 +480,9 @@ impl Binder<'_> {
                 _ => true,
             }
         });
+        for named in self.defined_names.iter_mut().flatten() {
+            named.uses_primary_key |= grouped_by_key.contains(&named.id);
+        }
         let Some((entry, column, depth)) = ungrouped else {
             return Ok(());
         };

@@ -118,7 +118,12 @@ impl Binder<'_> {
                     .iter()
                     .any(|o| matches!(o.kind, ObjectKind::Trigger | ObjectKind::Rule));
             return match outline.verb {
-                Verb::Create if outline.replaces => Some(no_change()),
+                // The view stays unmodeled, but may now read other relations.
+                Verb::Create if outline.replaces => {
+                    let reason = &table.unmodeled_relation()?.reason;
+                    let object = self.describe(outline, Some(&*table), reason)?;
+                    Some(alter(table, AlterTable::AddUnmodeled(Arc::new(object))))
+                }
                 Verb::Fill if self.catalog.is_loading() && !has_actions => Some(no_change()),
                 _ => None,
             };
@@ -248,6 +253,9 @@ impl Binder<'_> {
         let is_column = |word: &&Arc<str>| table.is_some_and(|t| t.column(word).is_some());
         object.columns = outline.words.iter().filter(is_column).cloned().collect();
         object.leading = outline.leading.iter().find(is_column).cloned();
+        let names = outline.query_names.iter();
+        let sources = names.filter_map(|name| self.find_relation(name));
+        object.sources = sources.map(|source| source.id).collect();
         for reference in &outline.references {
             match self.find_relation(reference) {
                 Some(parent) => object.references.push(parent.id),

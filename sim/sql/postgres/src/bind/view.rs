@@ -109,6 +109,7 @@ impl Binder<'_> {
                 id: table.id,
                 columns: table.columns.iter().map(|c| Arc::clone(&c.name)).collect(),
                 used_columns: Vec::new(),
+                uses_primary_key: false,
             });
         }
         Some(relation)

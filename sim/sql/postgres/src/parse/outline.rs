@@ -51,6 +51,8 @@ pub struct Outline {
     pub leading: Option<Arc<str>>,
     /// The tables named after `REFERENCES`.
     pub references: Vec<RelationName>,
+    /// All names in the query of a view, which include the relations that it reads.
+    pub query_names: Vec<RelationName>,
     /// Whether the server may well reject the definition, so that only a setup can record it.
     pub is_doubtful: bool,
     /// The command tag.
@@ -127,6 +129,7 @@ pub fn outline(text: &str) -> Option<Outline> {
         words: Vec::new(),
         leading: None,
         references: Vec::new(),
+        query_names: Vec::new(),
         is_doubtful: false,
         tag: "",
     };
@@ -165,6 +168,31 @@ fn has_list(tokens: &Tokens<'_>) -> bool {
         depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
         depth == 0 && *token == Token::Comma
     })
+}
+
+/// Consumes the rest of the statement, and returns each of its words as the name of a relation, in the
+/// schema that a preceding word and period would name.
+fn all_names(tokens: &mut Tokens<'_>) -> Option<Vec<RelationName>> {
+    let mut names = Vec::new();
+    let mut qualifier = None;
+    while let Some(token) = tokens.peek() {
+        let schema = qualifier.take();
+        if !matches!(token, Token::Word(_)) {
+            tokens.advance();
+            continue;
+        }
+        let position = tokens.position();
+        let name: Arc<str> = tokens.name().ok()?.into();
+        if tokens.eat(&Token::Period) {
+            qualifier = Some(Arc::clone(&name));
+        }
+        names.push(RelationName {
+            schema,
+            name,
+            position,
+        });
+    }
+    Some(names)
 }
 
 /// Returns whether a function is written in C. The server must then have its library.
@@ -351,6 +379,10 @@ impl Outline {
 
     /// Collects the words and the referenced tables of the rest of the statement.
     fn definition(&mut self, tokens: &mut Tokens<'_>) -> Option<()> {
+        if self.verb == Verb::Create && self.noun.ends_with("view") {
+            self.query_names = all_names(tokens)?;
+            return Some(());
+        }
         let can_have_index = matches!(self.kind, ObjectKind::Index | ObjectKind::Constraint);
         let is_on_table = can_have_index || self.kind == ObjectKind::Relation;
         // The server evaluates a check constraint for every new row version, and the columns of an

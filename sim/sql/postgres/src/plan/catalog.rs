@@ -387,6 +387,8 @@ pub struct ViewReference {
     pub columns: Vec<Arc<str>>,
     /// The positions of the columns that the query uses, if the relation is a table.
     pub used_columns: Vec<usize>,
+    /// Whether the query groups by the primary key, and uses another column because of that.
+    pub uses_primary_key: bool,
 }
 
 impl View {
@@ -562,8 +564,13 @@ impl Table {
 
     /// Returns whether the relation as a whole is not modeled.
     pub fn is_unmodeled(&self) -> bool {
+        self.unmodeled_relation().is_some()
+    }
+
+    /// Returns the entry that records the relation as a whole as not modeled, if there is one.
+    pub fn unmodeled_relation(&self) -> Option<&Arc<Unmodeled>> {
         let mut objects = self.unmodeled.iter();
-        objects.any(|object| object.kind == ObjectKind::Relation)
+        objects.find(|object| object.kind == ObjectKind::Relation)
     }
 
     /// Returns the query of a view or materialized view.

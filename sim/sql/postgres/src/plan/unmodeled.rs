@@ -108,6 +108,8 @@ pub struct Unmodeled {
     pub leading: Option<Arc<str>>,
     /// The tables that its foreign keys reference.
     pub references: Vec<RelationId>,
+    /// A superset of the relations that its query names, if it is a view.
+    pub sources: Vec<RelationId>,
 }
 
 impl Unmodeled {
@@ -123,6 +125,7 @@ impl Unmodeled {
             columns: Vec::new(),
             leading: None,
             references: Vec::new(),
+            sources: Vec::new(),
         }
     }
 }
