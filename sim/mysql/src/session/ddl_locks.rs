@@ -106,12 +106,29 @@ impl MySql {
                 let related = targets.iter().flat_map(|name| self.related_tables(name));
                 self.lock_by_name(session, related.collect(), MdlMode::Exclusive)
             }
-            Ddl::Rename(pairs) => pairs.iter().try_for_each(|(table, _)| {
-                let related = self.related_tables(&table.name);
-                self.lock_by_name(session, related, MdlMode::Exclusive)
-            }),
+            Ddl::Rename(pairs) => {
+                let end = self.first_failing_rename(pairs).unwrap_or(pairs.len());
+                pairs[..end].iter().try_for_each(|(table, _)| {
+                    let related = self.related_tables(&table.name);
+                    self.lock_by_name(session, related, MdlMode::Exclusive)
+                })
+            }
             _ => self.lock_by_name(session, new_parents(ddl), MdlMode::Exclusive),
         }
+    }
+
+    /// Returns the position of the first rename whose new name is in use. The statement fails there,
+    /// before it takes further locks.
+    fn first_failing_rename(&self, pairs: &[(Arc<Table>, Arc<str>)]) -> Option<usize> {
+        let mut names = self.store.schema().relation_names();
+        for (at, (table, name)) in pairs.iter().enumerate() {
+            if names.contains(name) {
+                return Some(at);
+            }
+            names.retain(|other| *other != table.name);
+            names.push(Arc::clone(name));
+        }
+        None
     }
 
     /// Takes `ALTER TABLE` through its phases, up to the one in which it replaces the definition.
@@ -255,7 +272,8 @@ impl MySql {
         ddl: &Ddl,
         targets: &[Arc<str>],
     ) -> Result<(), Interrupt> {
-        if self.store.flavor.is_mariadb() || !affects_views(ddl) {
+        let fails = matches!(ddl, Ddl::Rename(pairs) if self.first_failing_rename(pairs).is_some());
+        if self.store.flavor.is_mariadb() || !affects_views(ddl) || fails {
             return Ok(());
         }
         let mut views = Vec::new();

@@ -480,8 +480,16 @@ impl MySql {
                 return Err(errors::tables_are_locked());
             }
             Ddl::Rename(_) if is_mariadb => return Err(errors::tables_are_locked()),
-            // Every second name is a rename target.
-            Ddl::Rename(_) => requests_in_mode(tables.step_by(2), MdlMode::Exclusive),
+            // A table must be locked under the name that it has before the statement.
+            Ddl::Rename(pairs) => {
+                let schema = self.store.schema();
+                let layouts = pairs
+                    .iter()
+                    .filter_map(|(table, _)| schema.layout(table.id));
+                let layouts = layouts.filter(|layout| !layout.table.temporary);
+                let names = layouts.map(|layout| Arc::clone(&layout.table.name));
+                requests_in_mode(names, MdlMode::Exclusive)
+            }
             Ddl::CreateTable { .. } if !is_mariadb => requests_in_mode(tables, MdlMode::Shared),
             Ddl::CreateProgram { .. } | Ddl::DropProgram { .. } => Vec::new(),
             _ => requests_in_mode(tables, MdlMode::Exclusive),

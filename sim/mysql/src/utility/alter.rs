@@ -112,6 +112,37 @@ impl MySql {
         actions: &[Alter],
         warnings: &mut Vec<(u16, String)>,
     ) -> Result<(), DbError> {
+        self.redefine_table(session, table, actions, warnings)?;
+        let new_name = actions.iter().rev().find_map(|action| match action {
+            Alter::Rename(name) => Some(name),
+            _ => None,
+        });
+        match new_name {
+            Some(name) if !table.temporary => self.redirect_foreign_keys(&table.name, name),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes the foreign keys that reference a renamed table follow it.
+    fn redirect_foreign_keys(&mut self, from: &str, to: &Arc<str>) -> Result<(), DbError> {
+        for (child, at) in self.store.schema().child_tables(from) {
+            // Another key of the child may have been changed already.
+            let layout = self.store.layout(child.table.id);
+            let mut table = Table::clone(&layout.table);
+            table.foreign_keys[at].parent = Arc::clone(to);
+            self.put_table(&Arc::new(table), Some(&*layout), Vec::new())?;
+        }
+        Ok(())
+    }
+
+    /// Gives a table the definition and the rows that `actions` lead to.
+    fn redefine_table(
+        &mut self,
+        session: SessionId,
+        table: &Arc<Table>,
+        actions: &[Alter],
+        warnings: &mut Vec<(u16, String)>,
+    ) -> Result<(), DbError> {
         let mut old = self.store.layout(table.id);
         let mut new = Table::clone(table);
         let mut rows = self.committed_rows(&old);

@@ -338,8 +338,11 @@ impl MySql {
                     )),
                 };
             }
+            // An earlier rename may have changed its constraints.
+            let current = self.store.schema().layout(table.id);
+            let current = Arc::clone(current.map_or(table, |layout| &layout.table));
             let action = Alter::Rename(Arc::clone(name));
-            self.alter(session, table, &[action], &mut Vec::new())?;
+            self.alter(session, &current, &[action], &mut Vec::new())?;
         }
         Ok(())
     }

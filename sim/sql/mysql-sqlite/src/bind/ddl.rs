@@ -117,7 +117,7 @@ impl Binder<'_> {
             Statement::Rename(pairs) => {
                 let mut bound = Vec::new();
                 for (from, to) in pairs {
-                    bound.push((self.table(from)?, self.stored_name(to)));
+                    bound.push((self.table_after(&bound, from)?, self.stored_name(to)));
                 }
                 (Ddl::Rename(bound), "RENAME TABLE")
             }
@@ -262,6 +262,27 @@ impl Binder<'_> {
             table,
             actions: bound,
         })
+    }
+
+    /// Resolves a name in `RENAME TABLE` to the table that has it after the `earlier` renames.
+    fn table_after(
+        &mut self,
+        earlier: &[(Arc<Table>, Arc<str>)],
+        name: &ast::TableName,
+    ) -> Result<Arc<Table>, DbError> {
+        let stored = self.stored_name(name);
+        let mut renames = earlier.iter();
+        match renames.rfind(|(table, to)| table.name == stored || *to == stored) {
+            None => self.table(name),
+            Some((table, _)) if table.temporary => {
+                errors::unsupported("reusing the name of a temporary table", name.name.at)
+            }
+            Some((table, to)) if *to == stored => Ok(Arc::new(Table {
+                name: stored,
+                ..Table::clone(table)
+            })),
+            Some(_) => Err(self.no_such_table(name)),
+        }
     }
 
     /// Binds SQLite's `ALTER TABLE`, which takes a single action.

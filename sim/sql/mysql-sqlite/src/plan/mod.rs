@@ -269,7 +269,7 @@ pub enum Ddl {
     },
     /// `TRUNCATE TABLE`.
     Truncate(Arc<Table>),
-    /// `RENAME TABLE a TO b, ..` (MySQL).
+    /// `RENAME TABLE a TO b, ..` (MySQL). Each table has the name that the earlier renames leave it.
     Rename(Vec<(Arc<Table>, Arc<str>)>),
     /// `CREATE VIEW`.
     CreateView {
