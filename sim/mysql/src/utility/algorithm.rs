@@ -165,6 +165,8 @@ impl MySql {
             {
                 table.columns[*at].not_null.is_some() != new.not_null.is_some()
             }
+            // MariaDB does not copy the table for the check of a new column, so it validates no row.
+            Alter::AddCheck(check) if check.is_on_column && !is_mysql => false,
             Alter::ChangeColumn(..) | Alter::AddCheck(_) => return Algorithm::Copy,
             Alter::AddIndex(index) => index.primary,
             Alter::DropIndex(at) => table.indexes[*at].primary,

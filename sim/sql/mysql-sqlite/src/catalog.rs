@@ -241,6 +241,8 @@ pub struct Check {
     pub text: Arc<str>,
     /// The byte offset in the statement.
     pub at: usize,
+    /// Whether it is written in the definition of a column.
+    pub is_on_column: bool,
 }
 
 /// The action taken when a row violates a constraint (SQLite, "The ON CONFLICT Clause"; MySQL's

@@ -487,6 +487,9 @@ impl Binder<'_> {
                         });
                     }
                     self.constraint(table, &Constraint::Check(name, node.clone()))?;
+                    if let Some(check) = table.checks.last_mut() {
+                        check.is_on_column = true;
+                    }
                 }
                 // MySQL before version 9 parses but ignores a column-level REFERENCES.
                 ColumnOption::References(_) if self.dialect == Dialect::MySql => {
@@ -533,6 +536,7 @@ impl Binder<'_> {
                     expr,
                     text: self.text[node.at..node.end].into(),
                     at: node.at,
+                    is_on_column: false,
                 });
                 Ok(())
             }
