@@ -12,6 +12,7 @@ use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::parse::ast::{Control, Ident};
 
 use crate::Sqlite;
+use crate::image::Image;
 use crate::session::{INERT_COUNT, Lock, LockRequest, Synchronous};
 use crate::statement::Interrupt;
 use crate::wal::CheckpointMode;
@@ -370,6 +371,33 @@ impl Sqlite {
         };
         let script = self.script(&format!("SELECT * FROM pragma_{word}({argument})"));
         script.first()?.clone().ok()
+    }
+
+    /// Returns whether a schema introspection `PRAGMA` reads the file. Those about foreign keys answer
+    /// from the cached schema if it has no such key, unlike their table-valued functions.
+    pub(super) fn pragma_reads_file(&self, session: SessionId, control: &Control) -> bool {
+        use TableFunction::{ForeignKeyCheck, ForeignKeyList};
+        let Control::Pragma { name, value, .. } = control else {
+            return true;
+        };
+        let function = TableFunction::from_pragma(&name.name.to_ascii_lowercase());
+        if !matches!(function, Some(ForeignKeyCheck | ForeignKeyList)) {
+            return true;
+        }
+        let state = self.session(session);
+        let has_keys = |image: &Image| {
+            let schema = image.clone().with_temp_tables(&state.temporary).schema;
+            let is_child = |name: &str| {
+                let table = schema.table(name);
+                table.is_some_and(|table| !table.temporary && !table.foreign_keys.is_empty())
+            };
+            match value {
+                Some(name) => is_child(name),
+                None => schema.entries.iter().any(|entry| is_child(&entry.name)),
+            }
+        };
+        has_keys(state.image(&self.file().image))
+            || state.stale_schema.as_deref().is_some_and(has_keys)
     }
 
     /// Writes the `user_version` or `application_id` field of the file header.

@@ -59,14 +59,26 @@ impl Sqlite {
         args: &[Value],
     ) -> Result<QueryResult, Interrupt> {
         limits::work(16).map_err(Interrupt::error)?;
-        if let Statement::Control(control) = &parsed.tree {
-            if let Some(query) = self.pragma_query(control) {
-                let mut result = self.run_statement(session, &query, &[])?;
-                result.tag = "PRAGMA".into();
-                return Ok(result);
-            }
+        let Statement::Control(control) = &parsed.tree else {
+            return self.run_planned(session, parsed, args, true);
+        };
+        let Some(query) = self.pragma_query(control) else {
             return self.run_control(session, control, parsed);
-        }
+        };
+        let may_read_file = self.pragma_reads_file(session, control);
+        let mut result = self.run_planned(session, &query, &[], may_read_file)?;
+        result.tag = "PRAGMA".into();
+        Ok(result)
+    }
+
+    /// Runs a statement that has a plan. A query takes no lock unless it `may_read_file`.
+    fn run_planned(
+        &mut self,
+        session: SessionId,
+        parsed: &Rc<Parsed>,
+        args: &[Value],
+        may_read_file: bool,
+    ) -> Result<QueryResult, Interrupt> {
         self.record_schema_read(session);
         let plan = self.plan(session, parsed).map_err(|error| {
             // SQLite checks whether its schema is stale before it reports an unknown name.
@@ -74,6 +86,7 @@ impl Sqlite {
             Interrupt::error(error)
         })?;
         let (writes, reads) = self.required_access(session, &plan);
+        let reads = reads && may_read_file;
         let starts_as_write = writes || self.writes_by_stale_schema(session, parsed, &plan);
         if starts_as_write && self.session(session).settings.query_only {
             let error = errors::sqlite(8, "attempt to write a readonly database");
