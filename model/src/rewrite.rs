@@ -81,7 +81,11 @@ impl TransactionState {
                 ["BEGIN", ..] | ["START", "TRANSACTION", ..] => self.is_explicit = true,
                 ["ROLLBACK", "TO", ..] | ["ROLLBACK", _, "TO", ..] => {}
                 ["COMMIT" | "ROLLBACK" | "END" | "ABORT", ..] => {
-                    self.is_explicit = false;
+                    // `AND CHAIN` begins the next transaction. PostgreSQL rejects it outside one.
+                    let chains = words.windows(2).any(|pair| pair == ["AND", "CHAIN"]);
+                    let can_chain =
+                        self.is_explicit || self.is_added || dialect != Dialect::Postgres;
+                    self.is_explicit = chains && can_chain;
                     self.is_added = false;
                     self.encloses = false;
                 }
@@ -224,6 +228,22 @@ mod tests {
             let next = state.plan("BEGIN", Rewrite::default(), Dialect::Postgres);
             assert_eq!((next.end, next.sql), (Some(after), None));
             assert_eq!(state.end_added(), None);
+        }
+    }
+
+    #[test]
+    fn a_chained_transaction_is_open() {
+        for (sql, dialect, is_open) in [
+            ("BEGIN; COMMIT AND CHAIN", Dialect::Postgres, true),
+            ("BEGIN; rollback work and chain", Dialect::Postgres, true),
+            ("BEGIN; COMMIT AND NO CHAIN", Dialect::Postgres, false),
+            ("BEGIN; END AND CHAIN; END", Dialect::Postgres, false),
+            ("COMMIT AND CHAIN", Dialect::Postgres, false),
+            ("COMMIT AND CHAIN", Dialect::MySql, true),
+        ] {
+            let mut state = TransactionState::default();
+            state.advance(sql, dialect);
+            assert_eq!(state.is_open(), is_open, "{sql}");
         }
     }
 

@@ -87,7 +87,7 @@ impl<'a> History<'a> {
                 (state, at)
             });
             let transaction = state.is_open().then_some(*start);
-            Statement::batch(&request.sql, dialect).for_each(|part| advance(state, &part));
+            state.advance(&request.sql, dialect);
             let statement = Statement::parse(&request.sql, dialect);
             let is_end = statement.as_ref().is_some_and(ends_transaction);
             if transaction.is_none() || is_end {
@@ -209,17 +209,6 @@ impl<'a> History<'a> {
             verb: sent.statement.verb(),
             sql: sent.site.sql.to_string(),
         }
-    }
-}
-
-/// Follows one statement. With `AND CHAIN`, the end of a transaction begins the next one.
-fn advance(state: &mut TransactionState, statement: &Statement<'_>) {
-    let dialect = statement.dialect();
-    state.advance(statement.text(0..statement.tokens().len()), dialect);
-    if let Some(Commit { chains: true } | Rollback { chains: true }) =
-        statement.transaction_control()
-    {
-        state.advance("BEGIN", dialect);
     }
 }
 
