@@ -544,6 +544,20 @@ fn a_migration_is_told_to_set_a_lock_timeout_only_if_it_has_none() {
 }
 
 #[test]
+fn the_locks_follow_a_lock_timeout_that_is_set_before_their_tables_are_used() {
+    for (early, late, place) in [("c", "a", "second"), ("a", "c", "first")] {
+        let steps = format!(
+            "{{ sql = 'BEGIN' }}, {{ name = 'first', sql = 'TRUNCATE {early}' }},
+            {{ sql = 'SET LOCAL lock_timeout = 5000' }}, {{ name = 'second', sql = 'TRUNCATE {late}' }},
+            {{ sql = 'TRUNCATE b' }}, {{ sql = 'COMMIT' }}"
+        );
+        let found = migration_advice("postgres", &steps, &[&["TABLE b", "TABLE a"]]);
+        assert!(found.starts_with("fix: lock the tables first"), "{found}");
+        assert!(found.contains(&format!("before step `{place}`")), "{found}");
+    }
+}
+
+#[test]
 fn a_chained_transaction_is_locked_at_its_start() {
     let steps = "{ sql = 'BEGIN' }, { sql = 'TRUNCATE c' }, { sql = 'COMMIT AND CHAIN' },
         { name = 'first', sql = 'TRUNCATE a' }, { sql = 'TRUNCATE b' }, { sql = 'COMMIT' }";

@@ -103,6 +103,14 @@ impl LockPlan {
         *self != known
     }
 
+    /// Returns whether a session holds or has requested a lock on one of its tables.
+    pub(super) fn is_touched_by(&self, session: SessionId, state: &ServerState) -> bool {
+        let locks = state.locks.iter();
+        let own = locks.filter(|lock| lock.session == Some(session));
+        let mut roots = own.filter_map(table_of).map(|table| self.root(table));
+        roots.any(|root| self.locks.iter().any(|(table, _)| *table == root))
+    }
+
     /// Returns the locks in any order.
     pub(super) fn locks(&self) -> &[(String, TableLockMode)] {
         &self.locks
