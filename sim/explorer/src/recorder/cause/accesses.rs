@@ -395,9 +395,22 @@ impl<'a> Accesses<'a> {
         Some(Change {
             step,
             kind,
-            table: self.tables.name(table)?.to_owned(),
+            table: self.name_in_step(step, table)?,
             key: self.tables.key(table, row),
         })
+    }
+
+    /// Returns the name of a table that `step` writes. That is its last name, unless the statement uses
+    /// one that a later step changes.
+    fn name_in_step(&self, step: usize, table: u32) -> Option<String> {
+        let last = self.tables.name(table)?;
+        let is_renamed = |old: &String| {
+            let mut later = (step + 1..self.events.len()).flat_map(|at| self.parsed(at));
+            !is_named(last, old) && later.any(|statement| renames(&statement, old, last))
+        };
+        let writes = self.parsed(step).flat_map(|statement| statement.writes());
+        let earlier = writes.map(|write| write.table.name).find(is_renamed);
+        Some(earlier.unwrap_or_else(|| last.to_owned()))
     }
 
     /// Returns the steps in which the transaction that is open in `step` has written until then.
@@ -411,6 +424,23 @@ impl<'a> Accesses<'a> {
         let own = own.iter().filter(|(writer, _)| Some(*writer) == latest);
         own.map(|(_, at)| *at).collect()
     }
+}
+
+/// Returns whether a statement gives the table with the folded name `old` the name `new`, with
+/// `RENAME TABLE old TO new` or `ALTER TABLE old RENAME TO new`.
+fn renames(statement: &sql_text::Statement<'_>, old: &str, new: &str) -> bool {
+    let link: &[&str] = if statement.is(0, &["rename"]) {
+        &["to"]
+    } else {
+        &["rename", "to"]
+    };
+    statement.tokens().iter().enumerate().any(|(at, token)| {
+        statement.is_phrase(at + 1, link)
+            && token.name().is_some_and(|name| fold(name) == old)
+            && statement
+                .table_at(at + 1 + link.len())
+                .is_some_and(|name| name.matches(new))
+    })
 }
 
 /// Lists the writes. Those that were rolled back are left out.
