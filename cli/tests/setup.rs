@@ -253,6 +253,56 @@ fn a_migration_that_fails_on_the_row_of_a_request_is_a_race() {
         &output,
         "deploy code that no longer writes such rows to `u`",
     );
+    assert_contains(&output, "also rejects any update of a row");
+}
+
+/// Checks a migration beside a request with one statement, and returns the output on one line.
+#[track_caller]
+fn check_request(migration: &str, request: &str, guarantee: &str, code: i32) -> String {
+    let text = format!(
+        "title = 't'\ndatabases = ['postgres']\nguarantees = ['{guarantee}']\n\
+         setup = 'CREATE TABLE u (id int PRIMARY KEY, n int); INSERT INTO u VALUES (1, NULL)'\n\
+         process = [{{ name = 'm', sql_file = 'm.sql' }}, \
+         {{ name = 'r', step = [{{ sql = '{request}' }}] }}]"
+    );
+    let directory = project(&[("m.toml", &text), ("m.sql", migration)]);
+    let output = rowlock(&directory, &["check", "m.toml"], code);
+    Vec::from_iter(output.split_whitespace()).join(" ")
+}
+
+#[test]
+fn sql_that_is_invalid_only_in_the_middle_of_a_migration_is_a_race() {
+    const REPLACE: &str = "ALTER TABLE u DROP n;\nALTER TABLE u ADD n int;";
+    const READ: &str = "SELECT n FROM u";
+    let text = check_request(REPLACE, READ, "no race", 6);
+    assert_contains(&text, "r: error 42703");
+    let text = check_request(REPLACE, READ, "no deadlock", 2);
+    assert_contains(&text, "this happened after m had changed the schema");
+    for (migration, request) in [
+        (REPLACE, "SELECT typo FROM u"),
+        ("ALTER TABLE u DROP n;", READ),
+    ] {
+        let text = check_request(migration, request, "no race", 2);
+        assert_contains(&text, "42703 in step `step1`");
+    }
+}
+
+#[test]
+fn a_request_that_a_constraint_rejects_only_in_the_middle_of_a_migration_is_a_race() {
+    let migration = "ALTER TABLE u ADD CONSTRAINT c CHECK (n IS NOT NULL) NOT VALID;\n\
+                     UPDATE u SET n = 0 WHERE n IS NULL;\nALTER TABLE u VALIDATE CONSTRAINT c;";
+    let text = check_request(migration, "UPDATE u SET id = 2", "no race", 1);
+    assert_contains(&text, "r: error 23514");
+    // This one also fails after the migration.
+    check_request(migration, "INSERT INTO u (id) VALUES (2)", "no race", 0);
+}
+
+#[test]
+fn a_write_is_explained_with_the_name_that_its_table_had_then() {
+    let migration = "CREATE TABLE v (id int PRIMARY KEY, n int);\nINSERT INTO v SELECT * FROM u;\n\
+                     BEGIN;\nDROP TABLE u;\nALTER TABLE v RENAME TO u;\nCOMMIT;";
+    let text = check_request(migration, "INSERT INTO u VALUES (2, 0)", "no race", 1);
+    assert_contains(&text, "inserted the `v` row");
 }
 
 #[test]

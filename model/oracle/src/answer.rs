@@ -29,6 +29,8 @@ pub struct Answer {
     pub(crate) is_mute: bool,
     /// Whether it is that of a script which changes the schema, and which an error has stopped.
     pub(crate) is_stopped_migration: bool,
+    /// The code of the constraint error that has stopped a script, if that has only turned it away.
+    pub(crate) violation: Option<Arc<str>>,
     /// The path to which a response redirects.
     pub(crate) location: Option<Content>,
     /// The body of a response, or the standard output of a process.
@@ -111,6 +113,11 @@ pub fn is_call(title: &str) -> bool {
     title.split(' ').next() == Some("call")
 }
 
+/// Returns the [summary](Answer::text) for a script that has not handled the error with this code.
+pub(crate) fn error_text(code: &str) -> Arc<str> {
+    format!("error {code}").into()
+}
+
 impl Answer {
     /// Returns the answer of a process that has succeeded.
     pub fn success() -> Answer {
@@ -149,10 +156,17 @@ impl Answer {
         let mut answer = Answer::of_script();
         answer.is_stopped_migration = is_migration;
         if is_failure {
-            answer.text = format!("error {}", error.code).into();
-            answer.kind = AnswerKind::Unhandled;
+            answer.fail_with(&error.code);
+        } else if matches!(error.class, Constraint | Unique) {
+            answer.violation = Some(Arc::clone(&error.code));
         }
         answer
+    }
+
+    /// Makes it the answer of a script that has not handled the error with this code.
+    pub(crate) fn fail_with(&mut self, code: &str) {
+        self.text = error_text(code);
+        self.kind = AnswerKind::Unhandled;
     }
 
     /// Returns the answer of a program that has ended with an exit status, or without one for the
@@ -179,6 +193,7 @@ impl Answer {
             is_excused: false,
             is_mute: false,
             is_stopped_migration: false,
+            violation: None,
             location: None,
             content: Content::default(),
             exceptions: match kind {
@@ -218,6 +233,7 @@ impl Answer {
             is_excused: false,
             is_mute: false,
             is_stopped_migration: false,
+            violation: None,
             location: response.location.as_deref().map(|l| Content(l.into())),
             content: Content(Arc::clone(&response.content)),
             exceptions: BTreeSet::new(),

@@ -50,6 +50,29 @@ enum Pending {
     Savepoint(String),
 }
 
+/// A constraint that has rejected a statement.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Violation {
+    NotNull,
+    /// A check of PostgreSQL, which can be added before the rows satisfy it, with its folded name.
+    Check(String),
+    Unique,
+    Other,
+}
+
+impl Violation {
+    fn of(error: &DbError) -> Option<Violation> {
+        Some(match (error.class, &*error.code, &error.constraint) {
+            (ErrorClass::Unique, ..) => Violation::Unique,
+            // The codes of PostgreSQL, of MySQL for a null and for a missing default, and of SQLite.
+            (ErrorClass::Constraint, "23502" | "1048" | "1364" | "1299", _) => Violation::NotNull,
+            (ErrorClass::Constraint, "23514", Some(name)) => Violation::Check(fold(name)),
+            (ErrorClass::Constraint, ..) => Violation::Other,
+            _ => return None,
+        })
+    }
+}
+
 /// The conflicts that a process has met, and the writes that it has committed.
 ///
 /// It does not depend on the order of independent statements, so it can be part of a state.
@@ -62,6 +85,10 @@ pub struct Conduct {
     has_deadlocked: bool,
     /// Whether a schema change has failed with a conflict other than a lock timeout.
     has_rejected_schema_change: bool,
+    has_changed_schema: bool,
+    /// The folded names that follow `CONSTRAINT` in its schema changes.
+    named_constraints: BTreeSet<String>,
+    violations: BTreeSet<Violation>,
     /// The tables of the statements that have failed with a conflict or a deadlock.
     refused_tables: BTreeSet<Arc<str>>,
     /// The columns that a write which matched no row has compared with `=`, each with its table.
@@ -128,6 +155,9 @@ impl Conduct {
         if let Some(control) = statement.transaction_control() {
             return self.control(connection, control, reply);
         }
+        if statement.has_schema_change() {
+            self.record_schema_change(statement);
+        }
         let is_matched = has_rows(reply) || exchange.has_matched;
         let writes = statement.writes();
         if (statement.skips_locked() && !is_matched) || has_failed_to_lock(statement, reply) {
@@ -148,6 +178,18 @@ impl Conduct {
             let pending = self.open.entry(connection).or_default();
             pending.push(Pending::Write(write.table, writes));
         }
+    }
+
+    fn record_schema_change(&mut self, statement: &Statement<'_>) {
+        // Many programs make sure of their tables whenever they start.
+        if statement.is(0, &["create"]) && statement.has_phrase(&["if", "not", "exists"]) {
+            return;
+        }
+        self.has_changed_schema = true;
+        let tokens = statement.tokens();
+        let names = (1..tokens.len()).filter(|at| statement.is(at - 1, &["constraint"]));
+        self.named_constraints
+            .extend(names.filter_map(|at| tokens[at].name().map(fold)));
     }
 
     fn control(&mut self, connection: usize, control: TransactionControl, reply: &QueryResult) {
@@ -186,6 +228,7 @@ impl Conduct {
             }
             _ => return,
         }
+        self.violations.extend(Violation::of(error));
         let table = statement.and_then(Statement::table);
         self.refused_tables.extend(table.map(|t| t.name.into()));
     }
@@ -231,6 +274,20 @@ impl Conduct {
     /// rows violate the constraint that it adds.
     pub(crate) fn has_rejected_schema_change(&self) -> bool {
         self.has_rejected_schema_change
+    }
+
+    /// Returns whether a schema change other than `CREATE ... IF NOT EXISTS` has succeeded.
+    pub(crate) fn has_changed_schema(&self) -> bool {
+        self.has_changed_schema
+    }
+
+    /// Returns whether such a change names a constraint, whose `name` must be folded.
+    pub(crate) fn has_named_constraint(&self, name: &str) -> bool {
+        self.named_constraints.contains(name)
+    }
+
+    pub(crate) fn violations(&self) -> impl Iterator<Item = &Violation> {
+        self.violations.iter()
     }
 
     /// Returns how often the process was *turned away*: by a conflict error other than a deadlock, by a

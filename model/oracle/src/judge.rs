@@ -54,6 +54,8 @@ pub fn judge(
     accesses: &[Access],
     dialect: Dialect,
 ) -> Option<Judgment> {
+    let run = oracle.with_rejections_unhandled(run);
+    let run: &Run = &run;
     let widened = oracle.with_masks_of(run);
     let oracle = widened.as_ref().unwrap_or(oracle);
     let judgment = apply_rules(oracle, run, accesses, dialect)?;

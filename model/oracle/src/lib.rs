@@ -20,6 +20,7 @@ mod judge;
 mod lines;
 mod masks;
 mod matching;
+mod migration;
 mod oracle;
 mod outcome;
 mod overwrites;

@@ -102,6 +102,10 @@ impl Comparison<'_> {
         if self.has_undone_schema_change(actor) {
             return None;
         }
+        let oracle = self.oracle;
+        if oracle.is_rejected_by_migration(&self.run.processes, actor.process) {
+            return actor.answer.asks_for_retry().then_some(Excuse::GaveWay);
+        }
         if !actor.is_request() {
             let mut output = self.run.lines_from(Source::Output(at));
             let says_so =

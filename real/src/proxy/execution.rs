@@ -77,8 +77,8 @@ pub(crate) enum Observation {
     Deadlock(Arc<str>),
     /// A finished process holds a resource. Describes both.
     Leak(String),
-    /// The server rejected the SQL of a step that does not expect it, as described.
-    InvalidSql(String),
+    /// The server rejected the SQL of a step that does not expect it, with this error and as described.
+    InvalidSql(usize, DbError, String),
 }
 
 /// What a run is for.

@@ -744,10 +744,13 @@ impl Execution<'_> {
             self.activity.steps.record(process, step, error.as_ref());
         }
         let member = &mut self.members[process];
-        let invalid = error.as_ref().and_then(|error| member.invalid_sql(error));
+        if let Some(error) = &error
+            && let Some(message) = member.invalid_sql(error)
+        {
+            let invalid = Observation::InvalidSql(process, error.clone(), message);
+            self.observations.push(invalid);
+        }
         member.unhandled_error = error.filter(|error| member.step_stopped_by(error).is_some());
-        self.observations
-            .extend(invalid.map(Observation::InvalidSql));
         self.complete_step(process, &result)?;
         self.advance_script(process)
     }

@@ -145,8 +145,16 @@ impl<'a> Checks<'a> {
                 }
                 Observation::Leak(detail) => self.report(Guarantee::NoLeak.into(), detail),
                 // In a confirmation, it is a difference from the simulator.
-                Observation::InvalidSql(_) if self.only.is_some() => {}
-                Observation::InvalidSql(message) => return Err(Halt::invalid(message)),
+                Observation::InvalidSql(..) if self.only.is_some() => {}
+                Observation::InvalidSql(process, error, message) => {
+                    let member = &run.members[process];
+                    // The judge accepts any answer after a fault.
+                    if member.is_excused
+                        || !self.baseline.blames_schema_change(&member.group, &error)
+                    {
+                        return Err(Halt::invalid(message));
+                    }
+                }
             }
         }
         Ok(self.breach.take())

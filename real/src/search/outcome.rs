@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::finding::{Finding, FindingKind};
-use rowlock_model::{Dialect, ErrorClass};
+use rowlock_model::{DbError, Dialect, ErrorClass};
 use rowlock_oracle::{
     Answer, AnswerKind, Conduct, Judgment, KnownTurn, Oracle, Participant, Run, SerialFailure,
     SerialOutcomes, SerialRun, Table, TurnPosition, judge, setup_error,
@@ -829,6 +829,12 @@ impl Baseline {
     /// See [`Oracle::blind_spots`].
     pub(super) fn blind_spots(&self) -> Vec<String> {
         self.oracle.iter().flat_map(Oracle::blind_spots).collect()
+    }
+
+    /// See [`Oracle::blames_schema_change`].
+    pub(super) fn blames_schema_change(&self, group: &str, error: &DbError) -> bool {
+        let oracle = self.oracle.as_ref();
+        oracle.is_some_and(|oracle| oracle.blames_schema_change(group, error))
     }
 
     /// Returns whether a statement is invalid in a way that none was in the serial runs.

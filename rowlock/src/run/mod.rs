@@ -51,9 +51,10 @@ use std::rc::Rc;
 
 use rowlock_model::note::Note;
 use rowlock_model::plan::PlanMode;
-use rowlock_model::schedule::{Granularity, ProcessId};
+use rowlock_model::schedule::Granularity;
+use rowlock_model::sql_text::Statement;
 use rowlock_model::verdict::{Exploration, Limits, SqlOwner, Unsupported, Verdict};
-use rowlock_model::{DbError, Guarantee};
+use rowlock_model::{DbError, Dialect, Guarantee};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Process, Step, StepAction, Test};
 
@@ -269,7 +270,7 @@ fn check_on(
         .reductions(options.reductions);
     let result = run(explorer, options, on_progress);
     if let Some(invalid) = invalid.take() {
-        let diagnostic = invalid.diagnostic(scenario, result.as_ref().ok());
+        let diagnostic = invalid.diagnostic(scenario, case.database, result.as_ref().ok());
         return Rejected::Statement.with(CaseOutcome::Invalid(diagnostic));
     }
     let mut exploration = match result {
@@ -444,7 +445,16 @@ struct InvalidStep {
 }
 
 impl InvalidSqlMonitor {
-    fn detect(&self, process: ProcessId, step: &str, response: &Response) -> Option<InvalidStep> {
+    fn detect(&self, progress: &Observation<'_>) -> Option<InvalidStep> {
+        let ObservationKind::Statement {
+            step: Some(step),
+            response: Some(response),
+            ..
+        } = progress.kind
+        else {
+            return None;
+        };
+        let process = progress.process?;
         let error = match response {
             Response::Exec(result) => result.as_ref().err(),
             Response::Batch(Ok(batch)) => batch.error.as_ref(),
@@ -455,7 +465,8 @@ impl InvalidSqlMonitor {
         let expected = step.continue_on_error
             || step.retry.contains(&error.class)
             || step.retry_statement.contains(&error.class);
-        (error.is_parser_failure() || (!expected && error.is_invalid_sql())).then(|| InvalidStep {
+        let is_mistake = error.is_invalid_sql() && !expected && !progress.is_schema_race;
+        (error.is_parser_failure() || is_mistake).then(|| InvalidStep {
             step: step.clone(),
             error: error.clone(),
         })
@@ -477,18 +488,7 @@ impl Monitor for InvalidSqlMonitor {
         progress: &Observation<'_>,
         _: &mut CommittedState<'_>,
     ) -> MonitorResult {
-        let ObservationKind::Statement {
-            step: Some(step),
-            response: Some(response),
-            ..
-        } = progress.kind
-        else {
-            return MonitorResult::Ok;
-        };
-        match progress
-            .process
-            .and_then(|p| self.detect(p, step, response))
-        {
+        match self.detect(progress) {
             None => MonitorResult::Ok,
             Some(invalid) => {
                 let detail = invalid.error.to_string();
@@ -499,18 +499,7 @@ impl Monitor for InvalidSqlMonitor {
     }
 
     fn ignores(&self, progress: &Observation<'_>) -> bool {
-        let ObservationKind::Statement {
-            step: Some(step),
-            response: Some(response),
-            ..
-        } = progress.kind
-        else {
-            return true;
-        };
-        let invalid = progress
-            .process
-            .and_then(|p| self.detect(p, step, response));
-        invalid.is_none()
+        self.detect(progress).is_none()
     }
 
     fn is_symmetric(&self) -> bool {
@@ -529,7 +518,12 @@ impl InvalidStep {
         own.find_map(|event| Some(&*event.statement.as_ref()?.sql))
     }
 
-    fn diagnostic(&self, scenario: &Scenario, exploration: Option<&Exploration>) -> Diagnostic {
+    fn diagnostic(
+        &self,
+        scenario: &Scenario,
+        dialect: Dialect,
+        exploration: Option<&Exploration>,
+    ) -> Diagnostic {
         let sent = exploration.and_then(|exploration| self.sent_sql(exploration));
         let at = self.error.position.unwrap_or(0);
         let span = match &self.step.action {
@@ -557,8 +551,30 @@ impl InvalidStep {
             title: self.error.full_message().into_owned(),
             span: Some(span),
             label,
-            help: self.cast_hint(),
+            help: self
+                .cast_hint()
+                .or_else(|| self.migration_hint(exploration?, dialect)),
         }
+    }
+
+    /// Returns a hint if another process has changed the schema in the run that led to the error.
+    fn migration_hint(&self, exploration: &Exploration, dialect: Dialect) -> Option<String> {
+        let Verdict::Violated(violation) = &exploration.verdict else {
+            return None;
+        };
+        let (failed, earlier) = violation.schedule.events.split_last()?;
+        let change = earlier.iter().find(|event| {
+            let sent = event.statement.iter();
+            let mut statements = sent.flat_map(|sent| Statement::batch(&sent.sql, dialect));
+            event.actor != failed.actor && statements.any(|own| own.has_schema_change())
+        })?;
+        (!self.error.is_parser_failure()).then(|| {
+            format!(
+                "this happened after {} had changed the schema. With `no race` in `guarantees`, such \
+                 an error is reported as a race, unless it also occurs without concurrency",
+                change.actor
+            )
+        })
     }
 
     /// Returns a hint to add a cast if the error may come from a binding of type `text`.

@@ -80,6 +80,7 @@ fn emit<M: Monitor>(
         process: Some(ProcessId(process)),
         name: "worker",
         follows_timeout: false,
+        is_schema_race: false,
         kind: ObservationKind::Emitted {
             name,
             values: &values,
@@ -97,6 +98,7 @@ fn crash<M: Monitor>(monitor: &M, state: &mut M::State, process: u8) {
         process: Some(ProcessId(process)),
         name: "worker",
         follows_timeout: false,
+        is_schema_race: false,
         kind: ObservationKind::Other,
     };
     assert_eq!(observe(monitor, state, &observation), MonitorResult::Ok);

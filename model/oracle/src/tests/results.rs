@@ -20,7 +20,7 @@ fn record(conduct: &mut Conduct, text: &str, is_in_transaction: &mut bool) {
         reply.rows = [[Value::Bool(false)].into()].into();
     }
     let is_error = result.starts_with(|c: char| c.is_ascii_digit());
-    let error = is_error.then(|| DbError::postgres(result, "refused"));
+    let error = is_error.then(|| DbError::postgres(result, "refused").with_constraint("c"));
     *is_in_transaction =
         sql == "BEGIN" || (*is_in_transaction && !["COMMIT", "ROLLBACK"].contains(&sql));
     let exchange = Exchange {
@@ -236,6 +236,43 @@ fn a_migration_gives_way_only_to_a_lock_timeout() {
         let migration = format!("DELETE FROM t ?none; {ending}");
         let found = result_of_migration(success, "t(id,a): 1,x | 2,x", &migration);
         assert_eq!(found.split(' ').next(), Some(expected), "{ending}");
+    }
+}
+
+/// Returns whether a request is rejected by a process that sends `migration`, if it gets the error
+/// `code` while a third process sends `third`. In a serial run, it does as in `serial`.
+fn is_rejected(serial: &str, migration: &str, code: &str, third: &str) -> bool {
+    const ROWS: &str = "t(id,a): 1,x";
+    let serial = format!("{serial} => script");
+    let program = Program::new(ROWS, [(ROWS, serial.as_str()); 2]);
+    let request = format!("UPDATE t ?{code}");
+    let texts = [request.as_str(), migration, third].map(|text| format!("{text} => script"));
+    let run = program.run(ROWS, &texts.each_ref().map(String::as_str));
+    program.oracle().is_rejected_by_migration(&run.processes, 0)
+}
+
+#[test]
+fn a_migration_is_blamed_for_a_violation_that_no_serial_run_or_rival_explains() {
+    const WRITE: &str = "UPDATE t";
+    const ADD_CHECK: &str = "ALTER TABLE t ADD CONSTRAINT c CHECK (a > 0) NOT VALID";
+    const ADD_COLUMN: &str = "ALTER TABLE t ADD b int";
+    const STARTUP: &str = "CREATE TABLE IF NOT EXISTS t (id int)";
+    for (serial, migration, code, third, expected) in [
+        (WRITE, ADD_CHECK, "23514", "", true),
+        (WRITE, ADD_CHECK, "23514", WRITE, true),
+        (WRITE, ADD_COLUMN, "23514", WRITE, false),
+        (WRITE, ADD_COLUMN, "23502", WRITE, true),
+        (WRITE, ADD_COLUMN, "23505", "", true),
+        (WRITE, ADD_CHECK, "23505", WRITE, false),
+        (WRITE, ADD_CHECK, "23503", WRITE, false),
+        (WRITE, ADD_CHECK, "55P03", "", false),
+        (WRITE, STARTUP, "23505", "", false),
+        (WRITE, WRITE, "23502", "", false),
+        ("UPDATE t ?23502", ADD_CHECK, "23514", "", false),
+        ("UPDATE t ?23505", ADD_CHECK, "23514", "", true),
+    ] {
+        let found = is_rejected(serial, migration, code, third);
+        assert_eq!(found, expected, "{serial}; {migration}; {code}; {third}");
     }
 }
 

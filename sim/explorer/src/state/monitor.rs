@@ -24,6 +24,9 @@ pub struct Observation<'a> {
     /// Whether the clock has advanced to a server timeout that a script has set, outside the clock
     /// budget. A process is not blamed for giving up then.
     pub follows_timeout: bool,
+    /// Whether a statement has failed as invalid, but a race with a schema change can have caused that.
+    /// If this stops a script, `no race` reports it when the run ends.
+    pub is_schema_race: bool,
     /// The kind of event and its data.
     pub kind: ObservationKind<'a>,
 }

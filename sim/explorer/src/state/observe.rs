@@ -38,6 +38,7 @@ impl GlobalState {
             process,
             name: &name,
             follows_timeout: self.has_timed_out(),
+            is_schema_race: self.is_schema_race(effects),
             kind: ObservationKind::Other,
         };
         let kind = match effects.session {
@@ -75,6 +76,21 @@ impl GlobalState {
         Ok(())
     }
 
+    /// See [`Observation::is_schema_race`].
+    fn is_schema_race(&self, effects: &StepEffects) -> bool {
+        let error = effects.response.as_ref().and_then(|own| own.error());
+        let (Some(race), Some(process), Some(error)) = (&self.race, effects.process, error) else {
+            return false;
+        };
+        let process = usize::from(process);
+        let group = &race.specs[self.config.actors[process].trie].name;
+        let oracle = race.baseline.oracle.as_ref();
+        error.is_invalid_sql()
+            && oracle.is_some_and(|oracle| oracle.blames_schema_change(group, error))
+            // The judge accepts any answer after a fault.
+            && !self.tally(process).is_interrupted
+    }
+
     /// Returns whether no monitor observes a choice that only the server takes part in.
     pub(crate) fn monitors_ignore(&self, choice: Choice) -> bool {
         let process = self.process_of(choice);
@@ -83,6 +99,7 @@ impl GlobalState {
             process: process.map(|process| ProcessId(process as u8)),
             name: process.map_or("", |process| &self.config.actors[process].name),
             follows_timeout: self.has_timed_out(),
+            is_schema_race: false,
             kind: ObservationKind::Other,
         };
         self.monitors.iter().all(|m| m.ignores(&observation))
