@@ -207,13 +207,13 @@ fn completing_a_job_disables_its_lease_expiry() {
 #[test]
 fn session_resumes_before_or_after_a_sibling_sessions_request() {
     // The locked row shows that the first session is blocked. Without it, the session might simply
-    // have sent its statement later.
+    // have sent its statement later. A timeout would be another way to the same outcome.
     let both = |mut worker: Worker| async move {
         let host = worker.host.clone();
         let mut first = worker.session();
         let mut second = worker.session();
         let waits = host.spawn(async move {
-            let text = "INSERT INTO log SELECT GET_LOCK('x', 100) FROM t";
+            let text = "INSERT INTO log SELECT GET_LOCK('x', -1) FROM t";
             first.execute(text, &[]).await.map(|_| ())
         });
         if !second
@@ -229,7 +229,7 @@ fn session_resumes_before_or_after_a_sibling_sessions_request() {
     };
     let holds = |mut worker: Worker| async move {
         let mut session = worker.session();
-        session.execute("SELECT GET_LOCK('x', 100)", &[]).await?;
+        session.execute("SELECT GET_LOCK('x', -1)", &[]).await?;
         let free = "SELECT id FROM t FOR UPDATE SKIP LOCKED";
         if session.execute(free, &[]).await?.rows.is_empty() {
             session.execute("SELECT RELEASE_LOCK('x')", &[]).await?;
