@@ -135,7 +135,7 @@ fn every_race_is_found() -> Result<(), Failed> {
     };
     let output = crate::rowlock_command()
         .args(["scan", "--on", "postgres", "--setup", "schema.sql"])
-        .args(["--fixes", "never", "--jobs", "1"])
+        .args(["--fixes", "never", "--jobs", "1", "--verbose"])
         .args(["--server", &role("fixed-application")])
         .args(["--", "sh", "-c", &role("isolated-tests")])
         .env(
@@ -148,9 +148,14 @@ fn every_race_is_found() -> Result<(), Failed> {
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
     assert_eq!(output.status.code(), Some(1), "{text}");
-    for path in ["/transaction", "/schema", "/database", "/server"] {
-        let finding = format!("(lost update), in POST {path} ");
-        assert!(words.contains(&finding), "{path}: {text}");
+    // All routes run the same statements, so they share one finding.
+    let first = "(lost update), in POST /transaction ";
+    assert!(words.contains(first), "{text}");
+    let (_, rest) = words.split_once(" also in: ").expect(&text);
+    let (others, _) = rest.split_once(" test: ").expect(&text);
+    for route in ["POST /schema", "POST /database", "POST /server"] {
+        let is_listed = others.split("; ").any(|race| race == route);
+        assert!(is_listed, "{route}: {text}");
     }
     // A dump would have waited for the lock until the test timed out.
     assert!(words.contains("has altered or locked `account`"), "{text}");
