@@ -118,6 +118,11 @@ fn search_with_seeds(
         };
         if !is_repeated {
             exploration.counts.program_runs = seeds.runs();
+            if exploration.verdict == Verdict::Holds && seeds.is_sweep_unfinished() {
+                exploration.verdict = Verdict::stopped(
+                    "stopped before the programs had been tried with other random seeds",
+                );
+            }
             if exploration.verdict == Verdict::Holds
                 && options.may_cross_check
                 && cross_check_obstacle(case, &exploration.scope).is_none()

@@ -57,6 +57,7 @@ pub struct Seeds {
     check_seed: u64,
     may_repeat: bool,
     has_swept: bool,
+    is_sweep_unfinished: bool,
     /// The programs of the latest search, by their positions.
     programs: BTreeMap<usize, Rc<SharedRecording>>,
 }
@@ -135,6 +136,12 @@ impl Seeds {
             .any(|program| program.recording.borrow().cutoff.is_some())
     }
 
+    /// Returns whether a time limit or an interrupt has kept [`widen`](Self::widen) from finding out
+    /// whether a program makes a small choice.
+    pub fn is_sweep_unfinished(&self) -> bool {
+        self.is_sweep_unfinished
+    }
+
     /// Adds a program to the next search.
     pub(super) fn register(&mut self, position: usize, count: usize, new: &Rc<SharedRecording>) {
         let mut recording = new.recording.borrow_mut();
@@ -182,6 +189,8 @@ impl Seeds {
             if let Some(sweep) = recording.find_choice(limits) {
                 recordings.push(recording);
                 sweeps.push(sweep);
+            } else if limits.must_stop() && recording.depends_on_seed() {
+                self.is_sweep_unfinished = true;
             }
         }
         let counts: Vec<usize> = recordings.iter().map(|r| r.seeds.count).collect();

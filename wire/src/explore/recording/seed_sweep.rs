@@ -202,6 +202,11 @@ impl Recording {
         }
     }
 
+    /// Returns whether the program has depended on its seed.
+    pub(in crate::explore) fn depends_on_seed(&self) -> bool {
+        self.has_sharing(|sharing| sharing != Sharing::All)
+    }
+
     /// Looks for a history in which the seed determines a small choice. A program that has not
     /// depended on its seed is not run.
     pub(in crate::explore) fn find_choice(&mut self, limits: &ProgramLimits) -> Option<SeedSweep> {
