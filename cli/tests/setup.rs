@@ -323,7 +323,7 @@ fn a_script_that_a_statement_timeout_stops_does_not_pass_silently() {
              [[process]]\nname = 'r'\nconnect = 'SET statement_timeout = 200'\n\
              step = [{{ batch = 'BEGIN; LOCK {first}' }}, {{ batch = 'LOCK {second}; COMMIT' }}]"
         );
-        rowlock(&project(&[("m.toml", &text)]), &["check", "m.toml"], code)
+        rowlock(project(&[("m.toml", &text)]), &["check", "m.toml"], code)
     };
     assert_contains(&check(["b", "a"], 6), "error 57014");
     // Without a cycle, only a slow process can cause the timeout.
@@ -341,7 +341,7 @@ fn a_connect_script_that_switches_the_journal_mode_is_vacuous() {
              connect = 'PRAGMA busy_timeout = 5000; PRAGMA journal_mode = WAL'\n\
              step = [{{ sql = 'INSERT INTO a VALUES (1)' }}]"
         );
-        rowlock(&project(&[("m.toml", &text)]), &["check", "m.toml"], code)
+        rowlock(project(&[("m.toml", &text)]), &["check", "m.toml"], code)
     };
     let reason = "the connect script of `w` changes the journal mode";
     assert_contains(&check("", 3), reason);
