@@ -14,11 +14,31 @@ pub fn is_live_required() -> bool {
     std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|value| value != "0")
 }
 
-/// Returns whether tests should use their full input sizes, which need optimized engines. `./test`
-/// builds those with debug assertions, and therefore sets `ROWLOCK_FULL_TESTS`.
+/// Returns whether the long tests run, and whether tests with many inputs use all of them instead
+/// of a sample. That is so in an optimized build, and if `ROWLOCK_FULL_TESTS` is set, as it is by
+/// `./test --all`.
 pub fn is_full_run() -> bool {
     let is_requested = std::env::var_os("ROWLOCK_FULL_TESTS").is_some_and(|value| value != "0");
     is_requested || !cfg!(debug_assertions)
+}
+
+/// Marks a test as long, so that it is ignored except in a [full run](is_full_run). This is the
+/// counterpart of `#[ignore = "long"]` in the standard harness.
+pub fn long(trial: Trial) -> Trial {
+    if is_full_run() {
+        return trial;
+    }
+    trial.with_kind("long").with_ignored_flag(true)
+}
+
+/// Marks a test as [`long`] if `is_long` is true.
+pub fn long_if(is_long: bool, trial: Trial) -> Trial {
+    if is_long { long(trial) } else { trial }
+}
+
+/// Marks a test that takes minutes. Only `.ci/deep` runs it, by passing `--ignored`.
+pub fn deep(trial: Trial) -> Trial {
+    trial.with_kind("run by .ci/deep").with_ignored_flag(true)
 }
 
 /// Marks a test as ignored, with the reason, if `program` is not installed. With
@@ -27,7 +47,8 @@ pub fn needs_program(trial: Trial, program: impl Display, is_installed: bool) ->
     if is_installed {
         return trial;
     }
+    let is_ignored = trial.has_ignored_flag() || !is_live_required();
     trial
         .with_kind(format!("{program} is not installed: see ./provision"))
-        .with_ignored_flag(!is_live_required())
+        .with_ignored_flag(is_ignored)
 }
