@@ -23,6 +23,7 @@ fn a_program_gets_a_lock_in_a_new_transaction() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_remedy_follows_the_fix_for_a_program() {
     // With FOR UPDATE, which is tried first, the two programs can deadlock.
     let process = |own: u8| {
@@ -49,6 +50,7 @@ fn no_remedy_follows_the_fix_for_a_program() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_search_ends_at_its_limit_on_the_runs_of_programs() {
     // The first statements give the programs hundreds of histories, of which the finding needs few.
     let draws = "UPDATE counter SET n = n + 1 RETURNING n; ".repeat(5);
@@ -69,6 +71,7 @@ fn the_search_ends_at_its_limit_on_the_runs_of_programs() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_report_says_that_the_time_limit_has_ended_the_search() {
     // The setup runs again for the fixes, and the time is enough only for the first.
     let setup = "if [ -e loaded ]; then sleep 60; fi; touch loaded";

@@ -26,6 +26,7 @@ fn check(path: &Path, options: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_corpus_runs_under_all_built_in_checks() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
     let cases = check(&corpus, "--guarantee all --max-states 40");
@@ -34,6 +35,7 @@ fn the_corpus_runs_under_all_built_in_checks() {
 
 /// A statement is traced when it runs, but not when the explorer looks for its preemption points.
 #[test]
+#[ignore = "long"]
 fn a_traced_statement_may_read_the_clock_and_the_session() {
     let mysql = [
         "due < NOW()",

@@ -203,6 +203,7 @@ fn deeply_nested_sql_is_an_error() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_case_stays_within_the_memory_limit() {
     let sql = "SELECT repeat('x', 1000) || n FROM generate_series(1, 1000000) AS n";
     let variants = numbered(4, |n| format!("[[variant]]\nname = 'v{n}'\n"));
@@ -218,6 +219,7 @@ fn each_case_stays_within_the_memory_limit() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_command_stops_an_endless_statement() {
     let inputs = Inputs::with(
         "step.toml",
@@ -265,6 +267,7 @@ fn a_violation_is_reported_although_another_schedule_never_ends() {
 }
 
 #[test]
+#[ignore = "long"]
 fn hostile_scenario_files_are_rejected_with_a_position() {
     let when =
         |condition: String| scenario_with("", "", &format!("when = '{condition}'"), "SELECT 1");

@@ -169,6 +169,7 @@ fn required_arguments(command: &str) -> &'static [&'static str] {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_command_repeats_a_password_from_an_argument_or_a_variable() {
     let workspace = Workspace::with_race("x");
     workspace.input("schema.sql", "CREATE TABLE t (n int)");

@@ -279,6 +279,7 @@ fn a_served_command_keeps_the_driver_of_the_users_url() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_row_that_is_claimed_twice_is_for_review_only_if_a_serial_run_refuses() {
     let directory = directory();
     let check = |ending: &str, guard: &str, options: &[&str]| {

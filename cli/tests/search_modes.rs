@@ -57,6 +57,7 @@ sql = '''SELECT 1 FROM job WHERE runs <> 8'''
 ";
 
 #[test]
+#[ignore = "long"]
 fn parallel_cases_give_identical_output() {
     let scenarios = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios/bugs");
     let scenarios = scenarios.to_str().expect("text");
@@ -108,6 +109,7 @@ fn parallel_seeds_match_individual_runs() {
 /// Regression cases: each one had a wrong verdict in some search mode, or is a close variant of
 /// such a case.
 #[test]
+#[ignore = "long"]
 fn every_search_mode_gives_the_expected_verdict() {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/search_modes");
     let check = ["check", files.to_str().expect("text")];

@@ -18,6 +18,7 @@ fn unfenced_worker(has_expired: &str, seconds: u32) -> String {
 const ACKNOWLEDGED_ONCE: [&str; 2] = ["--at-most-once", "acknowledged"];
 
 #[test]
+#[ignore = "long"]
 fn a_program_that_acts_on_the_time_that_it_has_taken_is_paused() {
     let check = |reads: &str| {
         let worker = format!("{reads}SELECT 1 WHERE :monotonic > 30; exit-unless-row; report late");
@@ -29,6 +30,7 @@ fn a_program_that_acts_on_the_time_that_it_has_taken_is_paused() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pause_ends_between_the_limits_that_a_program_sets_on_its_own_time() {
     for worker in [
         // The first reaction to both limits is the same.
@@ -45,6 +47,7 @@ fn a_pause_ends_between_the_limits_that_a_program_sets_on_its_own_time() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pause_changes_the_age_of_a_row_that_a_program_reads() {
     let worker = shell_command(
         "UPDATE counter SET due = now(); SELECT extract(epoch FROM now() - due) FROM counter; \
@@ -54,6 +57,7 @@ fn a_pause_changes_the_age_of_a_row_that_a_program_reads() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_program_that_waits_for_a_paused_one_is_not_taken_to_poll_forever() {
     let worker = shell_command("SELECT 1 WHERE pg_try_advisory_lock(1); poll 1; SELECT 2");
     let options = ["--never=SELECT WHERE false", "--delays=1"];
@@ -69,6 +73,7 @@ fn a_job_that_repeats_a_statement_is_followed_to_its_end() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pause_outlasts_a_lease_and_the_report_says_how_to_exclude_it() {
     let worker = unfenced_worker("due < now() - interval '30 s'", 5);
     let check = |option| {
@@ -85,6 +90,7 @@ fn a_pause_outlasts_a_lease_and_the_report_says_how_to_exclude_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pause_before_an_event_is_tried_before_later_ones() {
     let chores = String::from_iter((0..20).map(|n| format!("SELECT {n} FROM counter; ")));
     let worker = shell_command(&format!(
@@ -98,6 +104,7 @@ fn a_pause_before_an_event_is_tried_before_later_ones() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pause_ends_at_the_deadline_of_a_lease() {
     let worker = unfenced_worker("due < now() - interval '5 min'", 5);
     let found = run(directory().path(), &ACKNOWLEDGED_ONCE, &worker);
@@ -127,6 +134,7 @@ fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {
     let reads = String::from_iter((0..40).map(|n| format!("SELECT {n}; ")));
     let check = |last: &str| {
@@ -150,6 +158,7 @@ fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pause_is_explored_wherever_the_server_inspects_a_time() {
     let check = |setup: &str, statement: &str| {
         let directory = directory();
@@ -184,6 +193,7 @@ fn a_pause_is_explored_wherever_the_server_inspects_a_time() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_long_job_outlasts_its_lease_without_a_pause() {
     for has_expired in [
         "due < now() - interval '140 s'",
@@ -201,6 +211,7 @@ fn a_long_job_outlasts_its_lease_without_a_pause() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_paused_program_resumes_although_the_others_only_repeat_themselves() {
     let process = |name: &str, statements: &str| {
         let command = shell_command(statements);
@@ -223,6 +234,7 @@ fn a_paused_program_resumes_although_the_others_only_repeat_themselves() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pause_ends_after_each_duration_that_a_program_sends_in_whole_seconds() {
     let worker = shell_command(
         "UPDATE counter SET n = :seconds+0 WHERE n = 0 OR n BETWEEN :seconds+-600 AND :seconds+-4 \
@@ -233,6 +245,7 @@ fn a_pause_ends_after_each_duration_that_a_program_sends_in_whole_seconds() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_timeout_in_the_client_fires_although_the_statement_takes_effect() {
     let check = |statements: &str| {
         let options = ["--count=1", "--never=SELECT n FROM counter WHERE n > 1"];
@@ -250,6 +263,7 @@ fn a_timeout_in_the_client_fires_although_the_statement_takes_effect() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pause_makes_another_instance_reach_the_timeout_that_it_has_set() {
     for timeout in ["5 s", "200 ms"] {
         let worker = shell_command(&format!(
@@ -262,6 +276,7 @@ fn a_pause_makes_another_instance_reach_the_timeout_that_it_has_set() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stopped_search_says_what_multiplies() {
     let worker = unfenced_worker("due < now() - interval '30 s'", 5);
     let options = [
@@ -278,6 +293,7 @@ fn a_stopped_search_says_what_multiplies() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_program_may_connect_anew_for_every_statement() {
     let round = "SELECT 1; reconnect; ".repeat(5) + "sleep 1; ";
     let worker = shell_command(&(round.repeat(42) + "SELECT 2"));
@@ -347,6 +363,7 @@ fn both_clocks_of_a_program_follow_the_servers() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_program_that_wakes_late_sees_the_servers_time() {
     let worker = shell_command(
         "UPDATE counter SET due = now() + interval '30 s' WHERE due IS NULL OR due < now(); \
@@ -448,6 +465,7 @@ fn instances_have_different_random_numbers_and_the_servers_time() {
 }
 
 #[test]
+#[ignore = "long"]
 fn instances_make_the_same_small_choice_with_different_tokens() {
     // The token sets the instances apart before they choose.
     let worker = shell_command(
@@ -478,6 +496,7 @@ fn a_token_that_comes_back_is_not_a_choice() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_verdict_says_when_timers_were_not_explored() {
     let output = crate::rowlock_command()
         .args(["run", "--count", "1", "--", "sh", "-c"])

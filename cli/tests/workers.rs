@@ -23,6 +23,7 @@ fn check(options: &[&str], worker: &str) -> (i32, String) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_job_that_is_deleted_before_its_work_is_lost_in_a_crash() {
     let worker = shell_command(
         "DELETE FROM counter WHERE n = (SELECT n FROM counter LIMIT 1 FOR UPDATE SKIP LOCKED) \
@@ -39,6 +40,7 @@ fn a_job_that_is_deleted_before_its_work_is_lost_in_a_crash() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_lost_job_is_shown_until_it_is_given_up() {
     let worker = shell_command(
         "UPDATE counter SET due = now() WHERE due IS NULL RETURNING n; poll 3000; \
@@ -54,6 +56,7 @@ fn a_lost_job_is_shown_until_it_is_given_up() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_finding_shows_the_history_of_its_job_and_of_no_other() {
     // Job 3 is reported but never deleted, so it is handled again when its lease has expired.
     let worker = leasing_worker("10 minutes").replace("n = :last", "n = :last AND n <> 3");
@@ -100,6 +103,7 @@ fn a_handler_that_never_runs_does_not_pass() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pattern_that_matches_no_event_does_not_pass_beside_another() {
     let options = ["--at-most-once=job * done", "--episodes=2", "--delays=0"];
     let checked = check(&options, &leasing_worker("1 minute"));
@@ -124,6 +128,7 @@ fn a_poll_before_the_arrival_of_a_job_is_no_stale_read() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_program_that_keeps_polling_is_run_in_episodes() {
     let options = ["--at-most-once=job * handled", "--threads=1"];
     let found = run(directory().path(), &options, &leasing_worker("1 minute"));
@@ -131,6 +136,7 @@ fn a_program_that_keeps_polling_is_run_in_episodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_finding_does_not_depend_on_the_number_of_threads() {
     let report = |threads| {
         let options = [&JOBS[..3], &["--at-most-once=job * handled", threads]].concat();
@@ -142,6 +148,7 @@ fn a_finding_does_not_depend_on_the_number_of_threads() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_job_that_is_never_acknowledged_runs_again_without_a_fault() {
     let worker = leasing_worker("24 hours").replace("DELETE FROM counter WHERE n = :last; ", "");
     let found = check(&["--at-most-once=job * handled", "--episodes=4"], &worker);
@@ -149,6 +156,7 @@ fn a_job_that_is_never_acknowledged_runs_again_without_a_fault() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pass_says_which_deadlines_were_not_reached() {
     let worker = leasing_worker("1 minute");
     let checked = check(&["--episodes=4", "--count=1"], &worker);
@@ -167,6 +175,7 @@ fn an_event_at_the_start_of_a_worker_is_not_work() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_worker_starts_again_while_another_is_active() {
     let worker = leasing_worker("1 minute").replace("poll 30", "exit-unless-row");
     let checked = check(&["--crashes=1", "--episodes=8"], &worker);
@@ -174,6 +183,7 @@ fn a_worker_starts_again_while_another_is_active() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_worker_that_is_nondeterministic_is_run_in_episodes() {
     // This file has the real ID of the process, which differs each time.
     let varying = "sleep 1; SELECT 1 AS t$(cut -d' ' -f1 /proc/self/stat); UPDATE";

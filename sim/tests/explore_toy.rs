@@ -210,7 +210,7 @@ fn counts_match_the_model_for_every_crash_bound() {
 }
 
 #[test]
-#[ignore = "takes a minute in debug builds"]
+#[ignore = "run by .ci/deep"]
 fn counts_match_the_model_for_five_workers() {
     assert_eq!(Model::counts(5, 4, 1), (228_126, 1_090_630));
     assert_eq!(Model::counts(5, 4, 2), (395_976, 2_195_980));

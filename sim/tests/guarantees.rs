@@ -526,7 +526,7 @@ fn explore_cell<D: Engine + Clone>(
 }
 
 #[test]
-#[ignore = "462 cells take a while"]
+#[ignore = "run by .ci/deep"]
 fn every_cell_of_the_matrix_shows_its_anomaly_or_none() {
     let (count, different) = compare(|_| true);
     assert_eq!(count, 462);

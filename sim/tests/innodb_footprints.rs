@@ -93,6 +93,7 @@ fn run(fixtures: &BTreeMap<String, Vec<String>>, row: &Row) -> Result<(), String
 }
 
 #[test]
+#[ignore = "long"]
 fn statement_locks_match_the_servers() {
     let filter = std::env::var("ROW").unwrap_or_default();
     let (fixtures, rows) = parse(include_str!("innodb/footprints.txt"));
@@ -114,6 +115,7 @@ fn statement_locks_match_the_servers() {
 
 /// Checks random statements (`innodb/observe.py`). Each known difference is listed with a reason.
 #[test]
+#[ignore = "long"]
 fn random_statement_locks_match_the_servers() {
     let (fixtures, rows) = parse(include_str!("innodb/random.txt"));
     let failed = find_differences(&fixtures, &rows);
@@ -127,6 +129,7 @@ fn random_statement_locks_match_the_servers() {
 
 /// Checks every combination of predicate kind and statement kind (`innodb/grid.py`).
 #[test]
+#[ignore = "long"]
 fn locks_of_every_predicate_kind_match_the_servers() {
     let (fixtures, rows) = parse(include_str!("innodb/grid.txt"));
     let failed = find_differences(&fixtures, &rows);
@@ -140,6 +143,7 @@ fn locks_of_every_predicate_kind_match_the_servers() {
 
 /// Checks statements that the optimizer treats specially (`innodb/planned.txt`).
 #[test]
+#[ignore = "long"]
 fn optimized_statement_locks_match_the_servers() {
     let (fixtures, rows) = parse(include_str!("innodb/planned.txt"));
     let failed = find_differences(&fixtures, &rows);

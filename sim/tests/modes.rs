@@ -362,6 +362,7 @@ fn server(case: &Case) -> BoxedEngine {
 /// Each of these cases had a wrong verdict in some search mode, or is a close variant of such a
 /// case.
 #[test]
+#[ignore = "long"]
 fn dpor_agrees_on_the_regression_scenarios() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cli/tests/search_modes");
     let mut compared = 0;

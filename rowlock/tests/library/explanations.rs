@@ -770,7 +770,7 @@ fn can_depend_on(table: &str, scenario: &Scenario, case: &Case, violation: &Viol
 }
 
 #[test]
-#[ignore = "explores every violated case of the corpus"]
+#[ignore = "run by .ci/deep"]
 fn no_explanation_in_the_corpus_mentions_an_unrelated_table() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten();

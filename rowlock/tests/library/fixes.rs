@@ -663,7 +663,7 @@ fn scenario_files(directory: &Path, files: &mut Vec<PathBuf>) {
 
 /// Prints the shares of the violated cases and files that get a fix, and that get only a remedy.
 #[test]
-#[ignore = "searches every violated case of the corpus several times"]
+#[ignore = "run by .ci/deep"]
 fn every_fix_in_the_corpus_holds() {
     let mut files = Vec::new();
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");

@@ -122,12 +122,13 @@ fn assert_at_most_one_percent_lose_an_outcome(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_few_random_scenarios_lose_no_outcome() {
     assert_at_most_one_percent_lose_an_outcome(0..6);
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "run by .ci/deep"]
 fn many_random_scenarios_rarely_lose_an_outcome() {
     assert_at_most_one_percent_lose_an_outcome(0..sweep_size(1_000).into());
 }

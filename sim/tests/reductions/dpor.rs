@@ -64,6 +64,7 @@ fn lost_outcome_in(
 }
 
 #[test]
+#[ignore = "long"]
 fn violation_disables_a_timer() {
     let statements = &[
         "BEGIN",
@@ -100,6 +101,7 @@ fn violation_disables_a_timer() {
 }
 
 #[test]
+#[ignore = "long"]
 fn last_process_to_finish_disables_clock_advances() {
     let explorer = || {
         Explorer::new(MySql::new(Flavor::MYSQL))
@@ -197,6 +199,7 @@ pub(crate) fn lease(mutant: Mutant) -> Explorer {
 }
 
 #[test]
+#[ignore = "long"]
 fn completing_a_job_disables_its_lease_expiry() {
     // The session that holds the lease is gone and has no step left that could be in a race.
     let explorer = || lease(Mutant::DoneWithoutOwner).monitor(DoneInTime);
@@ -205,6 +208,7 @@ fn completing_a_job_disables_its_lease_expiry() {
 }
 
 #[test]
+#[ignore = "long"]
 fn session_resumes_before_or_after_a_sibling_sessions_request() {
     // The locked row shows that the first session is blocked. Without it, the session might simply
     // have sent its statement later. A timeout would be another way to the same outcome.
@@ -303,6 +307,7 @@ fn check_faults<D: Engine + Clone>(database: impl Fn() -> D) {
 }
 
 #[test]
+#[ignore = "long"]
 fn faults_of_two_kinds_on_each_server() {
     check_faults(|| MySql::new(Flavor::MYSQL));
     check_faults(|| MySql::new(Flavor::MARIADB_11_8));

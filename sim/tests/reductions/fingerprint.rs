@@ -29,23 +29,27 @@ where
 }
 
 #[test]
+#[ignore = "long"]
 fn toy_fingerprints_are_sound() {
     check_states(quick(1_000), rng(), &programs::toy());
 }
 
 #[test]
+#[ignore = "long"]
 fn sql_fingerprints_are_sound() {
     check_states(quick(1_000), rng(), &programs::sql_with_scans());
 }
 
 /// These programs use relative timestamps unless they observe the absolute time.
 #[test]
+#[ignore = "long"]
 fn lease_fingerprints_are_sound() {
     check_states(quick(1_000), rng(), &programs::lease::programs());
 }
 
 /// Confirms that the lease programs can detect an unsound time abstraction.
 #[test]
+#[ignore = "long"]
 fn ignoring_observed_time_merges_states_falsely() {
     let mut runner = TestRunner::new_with_rng(Config::default(), rng());
     let programs = programs::lease::absolute_time_programs();
@@ -58,29 +62,31 @@ fn ignoring_observed_time_merges_states_falsely() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_lease_fingerprints_are_sound() {
     check_states(20_000, long_test_rng(), &programs::lease::programs());
 }
 
 #[test]
+#[ignore = "long"]
 fn sqlite_fingerprints_are_sound() {
     check_states(quick(1_000), sqlite_rng(), &programs::sqlite::programs());
 }
 
 #[test]
+#[ignore = "long"]
 fn innodb_fingerprints_are_sound() {
     check_states(quick(1_000), innodb_rng(), &programs::innodb::programs());
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_sql_fingerprints_are_sound() {
     check_states(20_000, long_test_rng(), &programs::sql_with_scans());
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_innodb_fingerprints_are_sound() {
     check_states(20_000, long_test_rng(), &programs::innodb::programs());
 }
@@ -113,6 +119,7 @@ fn check_serializable(sessions: &[&'static [&'static str]]) {
 /// therefore record whether a stored transaction ID is the next to be assigned, even before it is
 /// assigned.
 #[test]
+#[ignore = "long"]
 fn overlapping_and_later_transactions_are_distinguished() {
     const CLAIMS: &[&str] = &[
         "BEGIN",
@@ -125,6 +132,7 @@ fn overlapping_and_later_transactions_are_distinguished() {
 
 /// The storage location of the versions created by a commit must not affect the fingerprint.
 #[test]
+#[ignore = "long"]
 fn committed_versions_count_regardless_of_location() {
     const DELETES: &[&str] = &[
         "BEGIN",
@@ -139,6 +147,7 @@ fn committed_versions_count_regardless_of_location() {
 /// An error that named the pivot by its transaction ID would expose the order in which IDs were
 /// assigned.
 #[test]
+#[ignore = "long"]
 fn no_response_exposes_an_abstracted_transaction_id() {
     const SKEWS: &[&str] = &[
         "BEGIN",

@@ -178,7 +178,7 @@ fn acyclic_random_runs_are_serializable() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_acyclic_random_runs_are_serializable() {
     check(20_000, long_test_rng(), &programs(), cross_check);
 }

@@ -28,21 +28,25 @@ where
 }
 
 #[test]
+#[ignore = "long"]
 fn independent_toy_steps_commute() {
     check_commuting(100, rng(), &programs::toy());
 }
 
 #[test]
+#[ignore = "long"]
 fn independent_sqlite_steps_commute() {
     check_commuting(100, sqlite_rng(), &programs::sqlite::programs());
 }
 
 #[test]
+#[ignore = "long"]
 fn independent_innodb_steps_commute() {
     check_commuting(300, innodb_rng(), &programs::innodb::programs());
 }
 
 #[test]
+#[ignore = "long"]
 fn independent_sql_steps_do_not_disable_each_other() {
     check(quick(300), rng(), &programs::sql_with_scans(), |program| {
         let found = program.explorer().undeclared_exclusion(STATES_MAX);
@@ -55,6 +59,7 @@ fn independent_sql_steps_do_not_disable_each_other() {
 
 /// The end of a session enables the expiry of its lease, unless its job was completed first.
 #[test]
+#[ignore = "long"]
 fn step_that_disables_a_choice_enabled_by_another_is_found() {
     let found = |mutant| {
         let explorer = dpor::lease(mutant).undeclared_exclusion(STATES_MAX);
@@ -66,7 +71,7 @@ fn step_that_disables_a_choice_enabled_by_another_is_found() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn independent_steps_of_many_innodb_programs_commute() {
     check_commuting(5_000, long_test_rng(), &programs::innodb::programs());
 }

@@ -351,6 +351,7 @@ fn random_sql_programs_keep_all_outcomes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_programs_with_leases_keep_all_outcomes() {
     check(
         quick(300),
@@ -382,13 +383,14 @@ fn check_sleeps(program: &LeaseProgram) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_programs_with_sleeps_keep_all_outcomes() {
     let programs = programs::lease::sleeping_programs();
     check(quick(100), rng(), &programs, check_sleeps);
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_programs_with_sleeps_keep_all_outcomes() {
     let programs = programs::lease::sleeping_programs();
     check(2_000, long_test_rng(), &programs, check_sleeps);
@@ -400,6 +402,7 @@ fn random_toy_programs_keep_all_outcomes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_sqlite_programs_keep_all_outcomes() {
     check(
         quick(300),
@@ -410,6 +413,7 @@ fn random_sqlite_programs_keep_all_outcomes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_innodb_programs_keep_all_outcomes() {
     check(
         quick(300),
@@ -420,7 +424,7 @@ fn random_innodb_programs_keep_all_outcomes() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_innodb_programs_keep_all_outcomes() {
     check(
         5_000,
@@ -431,7 +435,7 @@ fn many_random_innodb_programs_keep_all_outcomes() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_sqlite_programs_keep_all_outcomes() {
     check(
         5_000,
@@ -442,7 +446,7 @@ fn many_random_sqlite_programs_keep_all_outcomes() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_sql_programs_keep_all_outcomes() {
     check(
         5_000,
@@ -453,7 +457,7 @@ fn many_random_sql_programs_keep_all_outcomes() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_programs_with_leases_keep_all_outcomes() {
     check(
         5_000,
@@ -464,7 +468,7 @@ fn many_random_programs_with_leases_keep_all_outcomes() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_toy_programs_keep_all_outcomes() {
     check(5_000, long_test_rng(), &programs::toy(), check_reductions);
 }

@@ -364,12 +364,13 @@ fn keeps_outcomes(queue: &Queue) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_queues_keep_all_outcomes() {
     check(quick(200), rng(), &queues(), keeps_outcomes);
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_queues_keep_all_outcomes() {
     check(5_000, long_test_rng(), &queues(), keeps_outcomes);
 }

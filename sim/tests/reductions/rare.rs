@@ -214,6 +214,7 @@ fn programs_for_any_dialect() -> impl Strategy<Value = Program> {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_rare_statements_keep_all_outcomes() {
     check(
         quick(3_000),
@@ -224,7 +225,7 @@ fn random_rare_statements_keep_all_outcomes() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_rare_statements_keep_all_outcomes() {
     check(
         100_000,

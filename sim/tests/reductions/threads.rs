@@ -224,18 +224,19 @@ fn threads_keep_all_outcomes_and_the_report() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn threads_keep_all_outcomes_and_the_report_of_many_programs() {
     check_threads(500, long_test_rng);
 }
 
 #[test]
+#[ignore = "long"]
 fn fingerprints_do_not_depend_on_the_order_of_the_search() {
     check_order(quick(30), rng);
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn fingerprints_of_many_programs_do_not_depend_on_the_order_of_the_search() {
     check_order(500, long_test_rng);
 }

@@ -97,6 +97,7 @@ fn check_all<S: Subject>(cases: u32, rng: TestRng, programs: &impl Strategy<Valu
 }
 
 #[test]
+#[ignore = "long"]
 fn random_sql_programs_that_pause_keep_all_outcomes() {
     check_all(
         quick(100),
@@ -106,7 +107,7 @@ fn random_sql_programs_that_pause_keep_all_outcomes() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_sql_programs_that_pause_keep_all_outcomes() {
     check_all(
         2_000,
@@ -116,6 +117,7 @@ fn many_random_sql_programs_that_pause_keep_all_outcomes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_innodb_programs_that_pause_keep_all_outcomes() {
     check_all(
         quick(100),
@@ -125,7 +127,7 @@ fn random_innodb_programs_that_pause_keep_all_outcomes() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_innodb_programs_that_pause_keep_all_outcomes() {
     check_all(
         2_000,
@@ -135,12 +137,13 @@ fn many_random_innodb_programs_that_pause_keep_all_outcomes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_programs_with_faults_and_poolers_keep_all_outcomes() {
     check_all(quick(50), rng(), &faulty_programs());
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn many_random_programs_with_faults_and_poolers_keep_all_outcomes() {
     check_all(1_000, long_test_rng(), &faulty_programs());
 }

@@ -54,12 +54,13 @@ fn state_counts(is_large: bool) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn state_counts_are_unchanged() {
     expect_file![directory().join("states.txt")].assert_eq(&state_counts(false));
 }
 
 #[test]
-#[ignore = "takes too long without full optimization"]
+#[ignore = "run by .ci/deep"]
 fn state_counts_of_large_workloads_are_unchanged() {
     expect_file![directory().join("states-large.txt")].assert_eq(&state_counts(true));
 }

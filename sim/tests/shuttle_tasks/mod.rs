@@ -221,6 +221,7 @@ fn rules(cache: CacheRule, mutex: MutexOrder) -> TowerOptions {
 }
 
 #[test]
+#[ignore = "long"]
 fn cache_that_keeps_rolled_back_data_loses_the_ack() {
     assert_fails("acknowledged, and not stored", || {
         tower(rules(CacheRule::Keep, MutexOrder::Never), 3, 10);
@@ -228,6 +229,7 @@ fn cache_that_keeps_rolled_back_data_loses_the_ack() {
 }
 
 #[test]
+#[ignore = "long"]
 fn cache_that_exposes_uncommitted_data_reports_unstored_acks() {
     assert_fails("told of what is not stored", || {
         tower(rules(CacheRule::EvictEachAttempt, MutexOrder::Never), 3, 1);
@@ -235,6 +237,7 @@ fn cache_that_exposes_uncommitted_data_reports_unstored_acks() {
 }
 
 #[test]
+#[ignore = "long"]
 fn cache_published_after_commit_matches_the_database() {
     assert_passes(EXECUTIONS, || {
         tower(
@@ -275,7 +278,7 @@ fn mutex_before_the_connection_does_not_deadlock() {
 }
 
 #[test]
-#[ignore = "takes minutes in release"]
+#[ignore = "run by .ci/deep"]
 fn passing_tests_pass_in_many_executions() {
     let executions = crate::sweep_size(DEEP_EXECUTIONS as u32) as usize;
     assert_passes(executions, || {
