@@ -2,19 +2,17 @@ import assert from "node:assert/strict";
 import { existsSync, rmSync } from "node:fs";
 import { createRequire } from "node:module";
 import { dirname } from "node:path";
-import { test } from "node:test";
 import { RowlockError, assertHolds, assertNoViolation, assertViolated, check } from "../index.js";
+import { long, test } from "./support.cjs";
 
 const cwd = new URL("../../examples/", import.meta.url);
 const hasVirtualTime = process.platform === "linux" && process.arch === "x64";
-const isQuick = process.env.ROWLOCK_FULL_TESTS === "0";
 const claim = {
   cwd,
   command: ["node", "drivers/claim.js"],
   setup: "drivers/schema.sql",
   never: "SELECT id FROM job WHERE runs > 1",
   delays: 0,
-  maxTime: 80,
 };
 const locked = { ...claim, command: "node drivers/claim.js --lock" };
 
@@ -45,7 +43,7 @@ test("an inconclusive verdict fails both assertions", async () => {
   await assert.rejects(assertViolated(limited), { message: /^expected a violation, found incomplete/ });
 });
 
-test("a worker that never exits passes, but does not hold", { skip: !hasVirtualTime || isQuick }, async () => {
+test("a worker that never exits passes, but does not hold", hasVirtualTime ? long : { skip: "needs virtual time" }, async () => {
   const worker = {
     cwd,
     command: ["node", "polling/worker.js", "--fence"],
@@ -71,7 +69,6 @@ test("requests race on a server", async () => {
     requests: { method: "POST", path: "/accounts/1/deposits", body: { amount: 5 } },
     headers: { Accept: "application/json" },
     guarantees: ["no race"],
-    maxTime: 80,
   };
   const result = await assertViolated(options, "no race");
   assert.match(result.report, /lost update/i);
@@ -87,7 +84,7 @@ test("the command accepts every option, and an invalid setup is an error", async
     ...{ neverReports: "a", atMostOnce: "b", atLeastOnce: "c", guarantees: ["no race", "no leak"] },
     ...{ requests: [{ method: "GET", path: "/" }], singleServer: true, crashes: 1, drops: 1, maxDelay: 2 },
     ...{ isolation: "repeatable read", on: "sim:postgres", confirm: true, html: undefined },
-    ...{ failOn: "review", updateBaseline: false, seed: 2 },
+    ...{ failOn: "review", updateBaseline: false, seed: 2, maxTime: 86_400 },
   };
   await assert.rejects(check(options), (error) => error instanceof RowlockError && /NOT SQL/.test(error.message));
 });

@@ -4,11 +4,11 @@ import { once } from "node:events";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { test } from "node:test";
 import { fileURLToPath } from "node:url";
+import { test, timeout } from "./support.cjs";
 
 const launcher = fileURLToPath(new URL("../cli.js", import.meta.url));
-const options = (executable) => ({ env: { ...process.env, ROWLOCK_BIN: executable }, encoding: "utf8" });
+const options = (executable) => ({ env: { ...process.env, ROWLOCK_BIN: executable }, encoding: "utf8", timeout });
 const run = (executable, ...args) => spawnSync(process.execPath, [launcher, ...args], options(executable));
 
 test("the launcher ends as the executable does", () => {
@@ -27,14 +27,16 @@ test("reports advise npx unless the installation is global", (context) => {
   }
   const advice = (PATH) => {
     const env = { PATH, ROWLOCK_BIN: "/bin/sh" };
-    return spawnSync(process.execPath, [launcher, "-c", "echo $ROWLOCK_COMMAND"], { env, encoding: "utf8" }).stdout;
+    const args = [launcher, "-c", "echo $ROWLOCK_COMMAND"];
+    return spawnSync(process.execPath, args, { env, encoding: "utf8", timeout }).stdout;
   };
   assert.deepEqual([global, `${local}:${global}`, root].map(advice), ["rowlock\n", "npx rowlock\n", "npx rowlock\n"]);
 });
 
 for (const signal of ["INT", "TERM", "HUP"]) {
   test(`the launcher passes on SIG${signal}`, async () => {
-    const script = `trap 'kill $!; exit 7' ${signal}; sleep 20 & echo; wait`;
+    // `cat` runs until Node.js closes its input, which happens when the launcher has exited.
+    const script = `trap 'exit 7' ${signal}; exec 3<&0; cat <&3 & echo; wait`;
     const child = spawn(process.execPath, [launcher, "-c", script], options("sh"));
     await once(child.stdout, "data");
     child.kill(`SIG${signal}`);

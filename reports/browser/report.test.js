@@ -4,7 +4,8 @@
 const assert = require("node:assert/strict");
 const { readFileSync, statSync, writeFileSync } = require("node:fs");
 const path = require("node:path");
-const { after, afterEach, before, test } = require("node:test");
+const { after, afterEach, before } = require("node:test");
+const { test } = require("../../npm/tests/support.cjs");
 const { directory, launch, report, rowlock } = require("./support");
 
 let browser, page;
@@ -13,7 +14,8 @@ const problems = [];
 before(async () => {
   browser = await launch();
   page = await browser.newPage();
-  page.setDefaultTimeout(120_000);
+  // The time limit of the test is the only one.
+  page.setDefaultTimeout(0);
   page.on("console", (message) => problems.push(`console: ${message.text()}`));
   page.on("pageerror", (error) => problems.push(`exception: ${error.message}`));
   page.on("request", (request) => {
@@ -308,7 +310,7 @@ test("the filter of the overview", async () => {
   };
   assert.deepEqual(await filter("", "PASS"), [[files[0]], ["PASS"], ["1 of 4 cases"]]);
   // The words are in the title of the file and in the database of the case.
-  assert.deepEqual(await filter("MySQL insert", ""), [[files[2]], ["XFAIL"], ["1 of 4 cases"]]);
+  assert.deepEqual(await filter("MySQL insert", ""), [[files[2]], ["KNOWN"], ["1 of 4 cases"]]);
   assert.deepEqual(await filter("mysql", "PASS"), [[], [], ["0 of 4 cases"]]);
   await assertFitsPhone();
   assert.equal((await filter("", ""))[1].length, 4);

@@ -7,6 +7,7 @@ const { tmpdir } = require("node:os");
 const path = require("node:path");
 const { pathToFileURL } = require("node:url");
 const { chromium } = require("playwright-core");
+const { timeout } = require("../../npm/tests/support.cjs");
 
 const directory = mkdtempSync(path.join(tmpdir(), "rowlock-browser-"));
 process.on("exit", () => rmSync(directory, { recursive: true }));
@@ -14,7 +15,7 @@ let reports = 0;
 
 /** Runs the command and returns its output. Exit status 1 is a violation, not an error. */
 function rowlock(...args) {
-  const { status, stdout, stderr, error } = spawnSync(process.env.ROWLOCK, args, { encoding: "utf8" });
+  const { status, stdout, stderr, error } = spawnSync(process.env.ROWLOCK, args, { encoding: "utf8", timeout });
   if (status !== 0 && status !== 1) throw error ?? new Error(`rowlock ${args.join(" ")}\n${stdout}${stderr}`);
   return stdout;
 }
@@ -26,6 +27,6 @@ function report(command, ...args) {
   return { file, url: pathToFileURL(file).href, output };
 }
 
-const launch = () => chromium.launch({ executablePath: process.env.CHROMIUM, args: ["--disable-gpu"] });
+const launch = () => chromium.launch({ executablePath: process.env.CHROMIUM, args: ["--disable-gpu"], timeout });
 
 module.exports = { directory, launch, report, rowlock };
