@@ -1,4 +1,4 @@
-"""Fixtures that several test modules use."""
+"""Long tests, time limits, the environment of the tests, and the fixtures that they share."""
 
 import os
 import platform
@@ -7,6 +7,7 @@ import signal
 import subprocess
 
 import pytest
+from prerequisites import require
 
 from rowlock import find_binary
 
@@ -17,12 +18,39 @@ if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
     os.environ["ROWLOCK_UNCONFINED"] = "1"
 
 
+def pytest_collection_modifyitems(config, items):
+    runs_long_tests = os.environ.get("ROWLOCK_FULL_TESTS", "0") != "0"
+    timeout_seconds = float(os.environ.get("ROWLOCK_TEST_TIMEOUT", "600"))
+    for item in items:
+        if item.get_closest_marker("long") and not runs_long_tests:
+            item.add_marker(pytest.mark.skip(reason="long"))
+        # A scan of a suite below this directory loads this file too, but no plugins.
+        if config.pluginmanager.hasplugin("timeout"):
+            item.add_marker(pytest.mark.timeout(timeout_seconds))
+
+
+def pytest_collection_finish():
+    """Prepares the environment of the programs that the tests start.
+
+    If that were done on import, the workers of pytest-xdist would inherit it and load no plugins.
+    """
+    # A run of pytest inside a test must not depend on the options and plugins of this one.
+    for name in list(os.environ):
+        if name.startswith("PYTEST_"):
+            del os.environ[name]
+    os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    # Otherwise Rowlock gives the programs of each check an empty directory for bytecode, and they
+    # compile all their packages again. With it, they use the bytecode that pip has written.
+    os.environ["PYTHONDONTWRITEBYTECODE"] = "1"
+    # Node.js starts much faster without further certificates.
+    os.environ.pop("NODE_EXTRA_CA_CERTS", None)
+
+
 @pytest.fixture(scope="session")
 def real_server():
     servers = subprocess.check_output([find_binary(), "servers"], text=True)
     is_installed = re.search(r"^postgres +PostgreSQL \d", servers, re.MULTILINE)
-    if not is_installed and os.environ.get("ROWLOCK_REQUIRE_LIVE", "0") == "0":
-        pytest.skip("PostgreSQL is not installed")
+    require(is_installed, "PostgreSQL is not installed")
 
 
 @pytest.fixture

@@ -22,6 +22,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from waiting import wait_until_empty
 
 from rowlock import _confinement, find_binary
 
@@ -72,7 +73,7 @@ class World:
         root.chmod(0o755)
         self.project = shutil.copytree(SOURCE, root / "project")
         self.stubs, self.temporary, self.report = root / "stubs", root / "tmp", root / "report"
-        self._has_overlay = has_overlay
+        self._stack, self._has_overlay = stack, has_overlay
         for directory in [self.stubs, self.temporary, self.project / "uploads"]:
             directory.mkdir()
         for name in ["audit", "jobs"]:
@@ -100,15 +101,16 @@ class World:
     def start(self, command, routes=ROUTES):
         variables = {
             **os.environ,
-            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
-            "PYTHONDONTWRITEBYTECODE": "1",
             "ROUTES": " ".join(routes),
             "STUBS": str(self.stubs),
             "STUB_PID": str(self._peer.pid),
             "TMPDIR": str(self.temporary),
         }
         prepare = None if self._has_overlay else forbid_user_namespaces
-        return subprocess.Popen(command, cwd=self.project, env=variables, preexec_fn=prepare)
+        process = subprocess.Popen(command, cwd=self.project, env=variables, preexec_fn=prepare)
+        self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+        return process
 
     def tests(self, *options):
         command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
@@ -119,7 +121,8 @@ class World:
         return self.tests(*(f"--rowlock-{option}" for option in options))
 
     def server_scan(self):
-        tables = [f'CREATE TABLE "{route[1:]}" (id text PRIMARY KEY);' for route in ROUTES]
+        routes = [*ROUTES, "/stall"]
+        tables = [f'CREATE TABLE "{route[1:]}" (id text PRIMARY KEY);' for route in routes]
         schema = self.report.with_name("schema.sql")
         schema.write_text("\n".join(tables))
         command = [find_binary(), "scan", "--on=postgres", f"--setup={schema}"]
@@ -159,14 +162,11 @@ class World:
         return counts
 
     def processes(self):
-        found = psutil.process_iter(["cwd"])
+        found = psutil.process_iter(["cwd", "name"])
         return [each for each in found if each.info["cwd"] == str(self.project)]
 
     def wait_until_clean(self):
-        deadline = time.monotonic() + 30
-        while (self.processes() or os.listdir(self.temporary)) and time.monotonic() < deadline:
-            time.sleep(0.05)
-        assert (self.processes(), os.listdir(self.temporary)) == ([], [])
+        wait_until_empty(lambda: self.processes() + os.listdir(self.temporary))
 
 
 @pytest.fixture
@@ -199,6 +199,9 @@ def assert_skips_name_their_causes(world, has_overlay, always_raced):
     assert set(ROUTES) - set(causes) <= raced
 
 
+@pytest.mark.parametrize(
+    "has_overlay", ["overlay", pytest.param("landlock", marks=pytest.mark.long)], indirect=True
+)
 def test_a_scan_of_tests_leaves_what_the_tests_alone_leave(world, has_overlay):
     world.start(world.pytest_scan()).wait()
     assert (world.files(), world.calls()) == without_scan(*ROUTES)
@@ -206,6 +209,7 @@ def test_a_scan_of_tests_leaves_what_the_tests_alone_leave(world, has_overlay):
     world.wait_until_clean()
 
 
+@pytest.mark.long
 def test_a_scan_of_a_server_leaves_only_what_the_traffic_writes(world, has_overlay):
     before = world.files()
     world.start(world.server_scan()).wait()
@@ -216,14 +220,16 @@ def test_a_scan_of_a_server_leaves_only_what_the_traffic_writes(world, has_overl
     world.wait_until_clean()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["pytest", "server"])
 def test_a_killed_scan_leaves_nothing(world, kind):
     before = world.files()
-    routes = ["/files", "/harmless"]
+    routes = ["/files", "/harmless", "/stall"]
     scan = world.start(world.pytest_scan() if kind == "pytest" else world.server_scan(), routes)
-    while not ((world.project / "results").exists() and has_race(world)):
+    # An ordinary run of a race can begin and end between two looks, so one of them stalls.
+    while not (have_tests_ended(world) and has_stalled_run(world)):
         assert scan.poll() is None
-        time.sleep(0.01)
+        time.sleep(0.05)
     for process in world.processes():
         with contextlib.suppress(psutil.Error):
             if process.pid == scan.pid or Path(process.exe()).samefile(find_binary()):
@@ -238,15 +244,17 @@ def test_a_killed_scan_leaves_nothing(world, kind):
         assert set(world.calls().values()) == {0}
 
 
-def has_race(world):
-    """Returns whether two servers for requests are running."""
-    servers = 0
-    for process in world.processes():
-        with contextlib.suppress(psutil.Error):
-            servers += any(each.status == "LISTEN" for each in process.net_connections())
-    return servers >= 2
+def have_tests_ended(world):
+    """Returns whether the tests have written their last file, and not merely created it."""
+    results = world.project / "results"
+    return results.exists() and results.stat().st_size > 0
 
 
+def has_stalled_run(world):
+    return any(process.info["name"] == "stalled" for process in world.processes())
+
+
+@pytest.mark.long
 def test_a_request_that_finds_its_own_file_is_not_taken_to_be_raced(real_server):
     with contextlib.ExitStack() as stack:
         world = World(stack)

@@ -12,6 +12,9 @@ import pytest
 from rowlock import RowlockError, find_binary
 from rowlock.dask import _connect, check
 
+# The group keeps the tests in one process, so that only one cluster starts.
+pytestmark = [pytest.mark.long, pytest.mark.xdist_group("dask")]
+
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs/examples"
 
 COUNTER = """

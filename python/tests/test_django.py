@@ -46,6 +46,7 @@ def drain():
         pass
 
 
+@pytest.mark.long
 def test_three_workers_drain_three_jobs(rowlock):
     connection.ensure_connection()
     inherited = connection.connection

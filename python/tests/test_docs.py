@@ -7,6 +7,7 @@ The test is in this package because many of the examples start Python programs.
 import ast
 import difflib
 import functools
+import importlib.metadata
 import json
 import os
 import re
@@ -20,17 +21,17 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
+from prerequisites import import_tomllib, require
 
 from rowlock import Explorer, find_binary
 
-tomllib = pytest.importorskip("tomllib")
+tomllib = import_tomllib()
 
 ROOT = Path(__file__).resolve().parents[2]
 PATTERNS = ["README.md", "CONTRIBUTING.md", "docs/**/*.md", "*/README.md", "examples/*/README.md"]
 DOCUMENTS = sorted(str(file.relative_to(ROOT)) for p in PATTERNS for file in ROOT.glob(p))
 OVERWRITE = os.environ.get("TRYCMD") == "overwrite"
 RUN_SLOW = os.environ.get("ROWLOCK_SLOW_DOCS", "0") != "0"
-LIVE_REQUIRED = os.environ.get("ROWLOCK_REQUIRE_LIVE", "0") != "0"
 
 FENCE = re.compile(r"^( *)```(\S*).*\n((?:.*\n)*?)\1```$", re.MULTILINE)
 INSTALLATION = re.compile(r"\./test|\./provision|(\S*pip|npm|cargo) install|python3 -m venv")
@@ -61,10 +62,6 @@ class Block:
         """Returns the value of ``<!-- name: value -->`` in the introduction."""
         found = re.search(rf"<!-- {name}: (.+?) -->", self.introduction)
         return found and found[1]
-
-    @property
-    def is_run(self):
-        return not self.directive("not run") and (RUN_SLOW or not self.directive("slow"))
 
 
 def blocks(markdown):
@@ -126,11 +123,21 @@ class Sandbox:
         (directory / "rowlock").symlink_to(find_binary())
         path = [str(directory), str(Path(sys.executable).parent), os.environ["PATH"]]
         self.environment = os.environ | {"PATH": os.pathsep.join(path), "NO_COLOR": "1"}
-        # After `cd examples`, commands run in the repository itself.
-        self.environment["PYTEST_ADDOPTS"] = "-p no:cacheprovider"
-        # Without cached bytecode, every run of a program would compile psycopg again.
-        for name in ["COLUMNS", "DATABASE_URL", "GITHUB_ACTIONS", "PYTHONDONTWRITEBYTECODE"]:
+        # The reader's pytest loads the installed plugins, but has neither pytest-xdist nor
+        # pytest-timeout. It keeps no cache, since `cd examples` leads into the repository itself.
+        self.environment["PYTEST_ADDOPTS"] = "-p no:xdist -p no:timeout -p no:cacheprovider"
+        if not importlib.metadata.entry_points(group="pytest11", name="rowlock"):
+            self.environment["PYTEST_PLUGINS"] = "rowlock.pytest_plugin"
+        for name in ["COLUMNS", "DATABASE_URL", "GITHUB_ACTIONS", "PYTEST_DISABLE_PLUGIN_AUTOLOAD"]:
             self.environment.pop(name, None)
+        # What the README shows is what a newcomer tries first, so all of it is always tested.
+        self.runs_slow_blocks = RUN_SLOW or document == "README.md"
+
+    def runs(self, block):
+        """Returns whether the commands of a block are run, rather than only checked."""
+        if block.directive("not run"):
+            return False
+        return self.runs_slow_blocks or not block.directive("slow")
 
     def execute(self, command):
         """Returns the exit code and the output of a shell command."""
@@ -143,7 +150,6 @@ class Sandbox:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=600,
         )
         output = result.stdout.replace(f"{self.directory}/", "")
         return result.returncode, output.replace(tempfile.gettempdir(), "/tmp")
@@ -151,8 +157,7 @@ class Sandbox:
     def run(self, command, shown=""):
         """Returns the output of a command that succeeds, finds a race, or fails as shown."""
         status, output = self.execute(command)
-        if status == 4 and not LIVE_REQUIRED:
-            pytest.skip(f"a server is unavailable: {output}")
+        require(status != 4, f"`{command}` has found no server: {output}")
         expected = {
             0: True,
             1: "violated" in output or "--update-baseline" in output or ">" in command,
@@ -210,7 +215,7 @@ def check_shell(block, sandbox):
         elif directory := re.fullmatch(r"cd (examples/\S+)", command):
             sandbox.directory = ROOT / directory[1]
             assert sandbox.directory.is_dir(), f"{directory[1]} does not exist"
-        elif not block.is_run or re.match(r"(\w+=\S+[\s\\]+)*cargo ", command):
+        elif not sandbox.runs(block) or re.match(r"(\w+=\S+[\s\\]+)*cargo ", command):
             sandbox.check_arguments(command)
         else:
             actual = sandbox.run(command, shown)
@@ -226,7 +231,7 @@ def check_shell(block, sandbox):
 
 def check_excerpt(block, command, sandbox):
     """Checks that a block is part of a command's output, and returns it up to date."""
-    if not block.is_run:
+    if not sandbox.runs(block):
         sandbox.check_arguments(command)
         return block.text
     actual = sandbox.run(command, block.text)
@@ -298,7 +303,10 @@ def check_block(block, sandbox):
 
 
 @pytest.mark.parametrize("document", [d for d in DOCUMENTS if "```" in (ROOT / d).read_text()])
-def test_examples(document, tmp_path):
+def test_examples(document, tmp_path, request):
+    if document == "README.md":
+        # Its scan ends with a confirmation, which it would silently omit without a server.
+        request.getfixturevalue("real_server")
     file = ROOT / document
     markdown = file.read_text()
     sandbox = Sandbox(tmp_path, document)

@@ -108,6 +108,7 @@ def test_a_url_parameter_with_a_default_gets_the_url(rowlock):
     two(rowlock, lambda dsn="host=/absent": increment(dsn)).assert_holds()
 
 
+@pytest.mark.long
 def test_coroutine_functions_are_awaited(rowlock):
     async def worker(url):
         async with await psycopg.AsyncConnection.connect(url) as connection:
@@ -132,6 +133,7 @@ def test_an_exception_is_a_violation_with_its_traceback(rowlock):
     assert "_child.py" not in report
 
 
+@pytest.mark.long
 def test_a_process_may_be_allowed_to_fail(rowlock):
     def worker(url):
         sys.exit(3 if is_second(url) else 0)
@@ -230,7 +232,7 @@ def test_a_child_cannot_use_the_sockets_of_the_parent(rowlock):
         assert theirs.recv(100) == b"parent"
 
 
-def test_a_hanging_program_is_incomplete_and_killed(rowlock, tmp_path, monkeypatch):
+def test_a_hanging_program_is_incomplete_and_killed(tmp_path, monkeypatch):
     def worker():
         (tmp_path / str(os.getpid())).touch()
         threading.Event().wait()
@@ -238,11 +240,13 @@ def test_a_hanging_program_is_incomplete_and_killed(rowlock, tmp_path, monkeypat
     # Under virtual time, the process ID would be virtual too.
     monkeypatch.setenv("ROWLOCK_SUPERVISOR", "off")
     monkeypatch.setenv("ROWLOCK_UNCONFINED", "1")
-    two(rowlock, worker)
-    result = rowlock.options("--program-timeout=500ms").check()
-    assert result.verdict == "incomplete"
-    pids = [int(file.name) for file in tmp_path.iterdir()]
-    assert pids
+    # On a busy machine, the timeout can expire before the function has started.
+    timeout_ms, pids = 500, []
+    while not pids:
+        result = two(Explorer(), worker).options(f"--program-timeout={timeout_ms}ms").check()
+        assert result.verdict == "incomplete" and "program timeout" in result.report
+        pids = [int(file.name) for file in tmp_path.iterdir()]
+        timeout_ms *= 2
     for pid in pids:
         with pytest.raises(ProcessLookupError):
             os.kill(pid, 0)

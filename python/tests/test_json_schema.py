@@ -6,10 +6,11 @@ from pathlib import Path
 
 import jsonschema
 import pytest
+from prerequisites import import_tomllib
 
 from rowlock import find_binary
 
-tomllib = pytest.importorskip("tomllib", reason="needs Python 3.11")
+tomllib = import_tomllib()
 
 CORPUS = Path(__file__).parents[2] / "scenarios"
 MINIMAL = 'title = "t"\ndatabases = ["postgres"]\n'

@@ -9,9 +9,12 @@ import pytest
 
 from rowlock import report
 
-pytestmark = pytest.mark.skipif(
-    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
-)
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(
+        (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
+    ),
+]
 
 SCHEMA = "CREATE TABLE job (id int PRIMARY KEY)"
 TAKE = "DELETE FROM job WHERE id = (SELECT id FROM job LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id"

@@ -7,7 +7,6 @@ import asyncio
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +14,7 @@ from pathlib import Path
 import asyncpg
 import psycopg
 import pytest
+from prerequisites import node_modules
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import create_async_engine
 
@@ -22,7 +22,6 @@ from rowlock import _explorer, find_binary
 
 SCHEMA = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)"
 NEVER = "SELECT n FROM counter WHERE n > 0"
-NODE_MODULES = Path(__file__).parents[2] / "examples" / "node_modules"
 
 
 def blocking(url):
@@ -118,15 +117,18 @@ connection.execute("UPDATE counter SET n = 2")  # 2
 """
 
 
-@pytest.mark.parametrize("departs", [False, True])
+@pytest.mark.parametrize("departs", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_command_with_its_own_sitecustomize(tmp_path, departs):
     program = tmp_path / "program.py"
     program.write_text(PYTHON)
     (tmp_path / "sitecustomize.py").write_text(f"import sys; sys.departs = {departs}")
-    found = run(tmp_path, sys.executable, program.name, PYTHONPATH=str(tmp_path))
+    # Unlike the other tests, this one lets Python save bytecode, as it does for most users.
+    variables = {"PYTHONPATH": str(tmp_path), "PYTHONDONTWRITEBYTECODE": ""}
+    found = run(tmp_path, sys.executable, program.name, **variables)
     assert found == (dict.fromkeys("12") if departs else expected_lines(program, "12"))
 
 
+@pytest.mark.long
 def test_a_value_that_the_stack_logger_changes(tmp_path):
     # So it is with the random bytes of OpenSSL, which depend on addresses.
     value = """["logged" if "ROWLOCK_STACK_LOGGER" in os.environ else "normal"]"""
@@ -136,7 +138,10 @@ def test_a_value_that_the_stack_logger_changes(tmp_path):
     assert run(tmp_path, sys.executable, program.name) == expected_lines(program, "12")
 
 
-@pytest.mark.parametrize(("module", "is_installed"), [("helper", True), ("peewee", False)])
+@pytest.mark.parametrize(
+    ("module", "is_installed"),
+    [("helper", True), pytest.param("peewee", False, marks=pytest.mark.long)],
+)
 def test_a_library_is_recognized_in_any_directory(tmp_path, module, is_installed):
     (tmp_path / f"{module}.py").write_text(PYTHON.replace("sys.departs", "False"))
     if is_installed:
@@ -146,6 +151,7 @@ def test_a_library_is_recognized_in_any_directory(tmp_path, module, is_installed
     assert set(run(tmp_path, sys.executable, "program.py").values()) == {("program.py", 1)}
 
 
+@pytest.mark.long
 def test_a_package_tells_apart_the_statements_of_one_line(tmp_path):
     packages = tmp_path / "site-packages"
     packages.mkdir()
@@ -163,6 +169,7 @@ def test_a_package_tells_apart_the_statements_of_one_line(tmp_path):
     assert " helper.py:6 " in finished.stdout
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("package", ["sqlalchemy", "other"])
 def test_the_orm_is_the_package_that_calls_the_driver(tmp_path, package):
     (tmp_path / package).mkdir()
@@ -196,6 +203,7 @@ def marks(source):
     return {line.split("# ")[1]: at for at, line in lines if "# " in line}
 
 
+@pytest.mark.long
 def test_a_write_of_sqlalchemy_is_located_at_the_change_instead_of_a_later_flush(tmp_path):
     (tmp_path / "program.py").write_text(FLUSHING)
     steps = map(json.loads, output_of(tmp_path, sys.executable, "program.py").splitlines())
@@ -221,6 +229,7 @@ def add():
 """
 
 
+@pytest.mark.long
 def test_neither_an_earlier_lookup_elsewhere_nor_the_call_of_a_decorator_is_blamed(tmp_path):
     assert blamed_lines(tmp_path, GUARDED) == marks(GUARDED)
 
@@ -242,6 +251,7 @@ is_new, insert = is_new_counter, insert_counter
 """
 
 
+@pytest.mark.long
 def test_a_lookup_that_generic_code_repeats_is_blamed_where_it_is_spelled_out(tmp_path):
     assert blamed_lines(tmp_path, REVALIDATED) == marks(REVALIDATED)
 
@@ -333,14 +343,14 @@ module.exports = (pool, sql) => ({
 """
 
 
-@pytest.mark.skipif(not (shutil.which("node") and NODE_MODULES.exists()), reason="needs npm ci")
+@pytest.mark.long
 def test_node_with_its_own_options(tmp_path):
     program = tmp_path / "program.cjs"
     program.write_text(NODE)
     (tmp_path / "own.cjs").write_text("globalThis.size = 1")
     (tmp_path / "node_modules").mkdir()
     (tmp_path / "node_modules" / "lazy.js").write_text(LAZY)
-    variables = {"NODE_OPTIONS": "--require ./own.cjs", "NODE_PATH": str(NODE_MODULES)}
+    variables = {"NODE_OPTIONS": "--require ./own.cjs", "NODE_PATH": str(node_modules())}
     assert run(tmp_path, "node", program.name, **variables) == expected_lines(program, "123")
     (tmp_path / "node_modules" / "knex").mkdir()
     (tmp_path / "node_modules" / "knex" / "index.js").write_text(LAZY)
@@ -359,12 +369,11 @@ module.exports = (pool, sql) => {
 """
 
 
-@pytest.mark.skipif(not (shutil.which("node") and NODE_MODULES.exists()), reason="needs npm ci")
 def test_a_batch_of_prisma_has_a_line_only_if_its_queries_share_it(tmp_path):
     program = tmp_path / "program.cjs"
     source = NODE.replace("size", "1").replace("pool.query(", "require('lazy')(pool, ")
     program.write_text(source.replace("'lazy'", "'@prisma/client'"))
     (tmp_path / "node_modules" / "@prisma").mkdir(parents=True)
     (tmp_path / "node_modules" / "@prisma" / "client.js").write_text(BATCHING)
-    found = run(tmp_path, "node", program.name, NODE_PATH=str(NODE_MODULES))
+    found = run(tmp_path, "node", program.name, NODE_PATH=str(node_modules()))
     assert found == {"1": None, "2": None, **expected_lines(program, "3")}

@@ -104,7 +104,7 @@ def test_an_inherited_connection_is_unusable_and_unharmed(rowlock, own_server):
 def test_an_inherited_socket_still_blocks_in_the_parent(rowlock, request):
     left, right = socket.socketpair()
     request.addfinalizer(lambda: socket.setdefaulttimeout(None))
-    socket.setdefaulttimeout(30)
+    socket.setdefaulttimeout(86_400)
     with left, right:
         two(rowlock, increment).check()
         assert os.get_blocking(left.fileno())

@@ -86,9 +86,19 @@ def fenced_lease(url):
         db.execute("UPDATE job SET state = 'done' WHERE id = 1 AND token = %s", claim)
 
 
-@pytest.mark.parametrize("crashes", [0, 1])
 @pytest.mark.parametrize(
-    "program", [drain, try_lock, version_guard, retry, unique_token, fenced_lease]
+    ("program", "crashes"),
+    [
+        (version_guard, 0),
+        (version_guard, 1),
+        (drain, 0),
+        pytest.param(drain, 1, marks=pytest.mark.long),
+        *(
+            pytest.param(program, crashes, marks=pytest.mark.long)
+            for program in [try_lock, retry, unique_token, fenced_lease]
+            for crashes in [0, 1]
+        ),
+    ],
 )
 def test_a_correct_program_holds(rowlock, program, crashes):
     explorer = rowlock.setup(SCHEMA).process(program, count=2).crashes(crashes)
@@ -105,6 +115,7 @@ def withdraw(url):
     db.execute("UPDATE account SET balance = %s", [balance - 10])
 
 
+@pytest.mark.long
 def test_a_lost_update_in_autocommit_is_found_unless_its_column_is_ignored(rowlock):
     result = rowlock.setup(SCHEMA).process(withdraw, count=2).assert_violated("no race")
     assert "account.balance is 90 instead of 80" in " ".join(str(result).split())
@@ -113,6 +124,7 @@ def test_a_lost_update_in_autocommit_is_found_unless_its_column_is_ignored(rowlo
         rowlock.ignore("acount").check()
 
 
+@pytest.mark.long
 def test_a_reference_to_the_row_of_another_process_is_found(rowlock):
     def program(url):
         db = connect(url)
@@ -191,6 +203,7 @@ class TakenError(Exception):
     pass
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("translates", [False, True])
 def test_an_error_is_an_answer_only_if_a_serial_run_raises_it_too(rowlock, translates):
     def program(url):
@@ -222,17 +235,20 @@ def test_a_lost_extension_by_one_second_is_found(rowlock):
     assert "account.seen is 1 s instead of 2 s" in " ".join(str(result).split())
 
 
+@pytest.mark.long
 def test_the_time_limit_covers_the_searches_with_other_seeds(rowlock):
     def program(url):
         sql = "UPDATE account SET balance = balance + %s"
         connect(url).execute(sql, [secrets.randbelow(100)])
 
+    # Each search runs the setup, so two of them exceed the limit however fast the machine is.
     rowlock.setup(SCHEMA).setup_command(["sleep", "3"]).process(program, count=2)
     report = " ".join(str(rowlock.max_time(5).check()).split())
     assert "incomplete" in report
     assert "time limit of 5s" in report or "time limit of" not in report
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("real_server")
 def test_a_server_says_that_it_cannot_tell_close_times_apart(rowlock):
     def program(url):

@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 import pytest
 from one_verdict.sqlalchemy_app import serve
+from prerequisites import examples_python, node_modules
 
 from rowlock import Explorer, Request, find_binary
 
 SOURCE = Path(__file__).with_name("one_verdict")
-REPOSITORY = Path(__file__).parents[2]
 
 DATABASES = ["sim:postgres", "postgres"]
 EXIT_CODES = {"holds": 0, "violated": 1, "review": 6}
@@ -144,27 +144,15 @@ def payments_url():
 def server_command(application):
     """Returns the command that serves an application, and the variables that it needs."""
     if application == "express":
-        modules = REPOSITORY / "examples" / "node_modules"
-        require_examples(modules)
-        # Node.js starts much faster without certificates and `fetch`.
-        variables = {"NODE_PATH": str(modules), "NODE_EXTRA_CA_CERTS": ""}
+        variables = {"NODE_PATH": str(node_modules())}
+        # Node.js starts much faster without `fetch`.
         return ["node", "--no-experimental-fetch", "express_app.cjs"], variables
     if application == "fastapi":
-        environment = REPOSITORY / "target" / "examples"
-        require_examples(environment)
-        python = str(environment / "bin" / "python")
-        variables = {"PYTHONPYCACHEPREFIX": str(environment / "bytecode")}
-        # These packages come without bytecode, and a program that Rowlock starts cannot save any.
-        execute([python, "-c", "import fastapi_app"], variables | {"PYTHONDONTWRITEBYTECODE": ""})
-        return [python, "fastapi_app.py"], variables
+        return [str(examples_python()), "fastapi_app.py"], {}
     return [sys.executable, f"{application}_app.py"], {}
 
 
-def require_examples(path):
-    if not path.exists():
-        pytest.skip("needs the packages that examples/install provides")
-
-
+@pytest.mark.long
 @table(HANDLERS)
 def test_the_commands_agree(application, requests, verdict, kind, payments_url):
     requests = requests.split(", ")
@@ -188,7 +176,7 @@ def test_the_commands_agree(application, requests, verdict, kind, payments_url):
         # A scan records on a server, even if it races on the simulator.
         way = f"scan on {database}"
         command = [str(find_binary()), "scan", *options, "--real-server=auto", "--fail-on=error"]
-        command += [f"--server={shlex.join(server)}", "--max-time=10min"]
+        command += [f"--server={shlex.join(server)}"]
         process = execute([*command, "--", sys.executable, "traffic.py", *requests], variables)
         results[way] = read_scan(parse_lines(process.stdout), requests, races)
         exit_codes[way] = process.returncode
@@ -206,11 +194,13 @@ def plugin_reports(real_server, tmp_path_factory):
         command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
         command += ["suite.py", "--rowlock-scan", f"--rowlock-on={database}", "--rowlock-jobs=1"]
         command += ["--rowlock-format=json", f"--rowlock-output={report}"]
-        execute(command, {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"})
+        execute(command, {})
         reports[database] = parse_lines(report.read_text())
     return reports
 
 
+# The group keeps these tests in one process, so that they share the scans of `plugin_reports`.
+@pytest.mark.xdist_group("plugin_reports")
 @table(SAMPLE)
 def test_the_fixture_and_the_plugin_agree(application, requests, verdict, kind, plugin_reports):
     """These fork the application, which is much cheaper than starting it for every run."""

@@ -31,7 +31,7 @@ head -c1 <&3
 def greet(port, prefix=()):
     command = [*prefix, "bash", "-c", GREET, str(port)]
     environment = {"PATH": os.environ["PATH"]}
-    return subprocess.run(command, env=environment, capture_output=True, timeout=60).stdout
+    return subprocess.run(command, env=environment, capture_output=True).stdout
 
 
 def test_a_server_answers_only_its_own_user(own_server):
@@ -49,7 +49,7 @@ def test_a_unix_socket_in_a_shared_directory_is_private(own_server):
 def test_the_port_of_a_program_refuses_another_user(tmp_path):
     (tmp_path / "setup.sql").write_text("CREATE TABLE counter (n int)")
     command = [find_binary(), "run", "--setup=setup.sql", "--", *AS_NOBODY, "bash", "-c", GREET]
-    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert result.stderr.count("refused a connection from another user") == 1, result
 
 

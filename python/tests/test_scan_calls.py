@@ -211,6 +211,7 @@ def test_a_list_of_answers_does_not_run_out_in_a_race():
 PYTEST = ["-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider", "--rowlock-scan"]
 
 
+@pytest.mark.long
 def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
     result, routes, summary = scan("scan_calls", *PYTEST, "django_suite.py")
     assert "6 passed" in result.stdout
@@ -223,6 +224,7 @@ def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
     assert summary["skipped"] == 1
 
 
+@pytest.mark.long
 def test_races_of_calls_with_sqlalchemy(scan, postgres):  # noqa: F811
     arguments = [*PYTEST, "sqlalchemy_suite.py"]
     result, routes, summary = scan("scan_calls", *arguments, TEST_DATABASE_URL=str(postgres))

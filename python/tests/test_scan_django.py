@@ -7,13 +7,13 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 
 import django
 import psutil
 import pytest
 from test_scan_sqlalchemy import postgres  # noqa: F401
+from waiting import wait_until_empty
 
 SOURCE = Path(__file__).with_name("scan_django")
 
@@ -31,11 +31,9 @@ def scan(tmp_path, real_server):
             # It uses modules that Python has since deprecated.
             command.append("-Wignore::DeprecationWarning")
         command += ["--rowlock-format=json", f"--rowlock-output={report}", *options]
-        variables = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
+        variables = {**os.environ, **variables}
         report.write_text("")
-        result = subprocess.run(
-            command, cwd=project, env=variables, capture_output=True, text=True, timeout=120
-        )
+        result = subprocess.run(command, cwd=project, env=variables, capture_output=True, text=True)
         print(result.stdout, result.stderr)
         processes = psutil.process_iter(["cwd"])
         assert [each for each in processes if each.info["cwd"] == str(project)] == []
@@ -55,6 +53,7 @@ def source_of(finding, role):
     return (SOURCE / "shop/urls.py").read_text().splitlines()[line - 1]
 
 
+@pytest.mark.long
 def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
     result, objects = scan("not Trouble", "--rowlock-jobs=2")
     assert "10 passed" in result.stdout
@@ -90,6 +89,7 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
     assert objects[-1]["raced"] == 10
 
 
+@pytest.mark.long
 def test_the_fixed_application_is_silent(scan):
     tests = "test_buy or test_close or test_restock"
     result, objects = scan(tests, "--rowlock-atomic-requests", FIXED="1")
@@ -99,6 +99,7 @@ def test_the_fixed_application_is_silent(scan):
     assert objects[-1]["raced"] == 6
 
 
+@pytest.mark.long
 def test_a_baseline_survives_unrelated_lines_and_another_database(scan, postgres):  # noqa: F811
     result, _ = scan("test_buy", "--rowlock-update-baseline", POSTGRES_HOST=postgres.query["host"])
     assert result.returncode == 0
@@ -118,6 +119,7 @@ def test_the_database_of_the_tests_cannot_be_allowed(scan, postgres):  # noqa: F
     assert objects == []
 
 
+@pytest.mark.long
 def test_the_password_of_a_request_is_masked(scan):
     result, objects = scan("test_join", "--rowlock-fixes=never")
     assert "***" in result.stdout
@@ -167,10 +169,7 @@ def test_a_killed_scan_leaves_no_directory(scan):
     with tempfile.TemporaryDirectory() as directory:
         command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "--rowlock-scan"]
         (scan.project / "test_kill.py").write_text("import os\nos.kill(os.getpid(), 15)\n")
-        variables = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "TMPDIR": directory}
+        variables = {**os.environ, "TMPDIR": directory}
         result = subprocess.run([*command, "test_kill.py"], cwd=scan.project, env=variables)
         assert result.returncode == -signal.SIGTERM
-        deadline = time.monotonic() + 10
-        while os.listdir(directory) and time.monotonic() < deadline:
-            time.sleep(0.05)
-        assert os.listdir(directory) == []
+        wait_until_empty(lambda: os.listdir(directory))

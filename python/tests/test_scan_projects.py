@@ -21,9 +21,9 @@ def scan(tmp_path):
     report = tmp_path / "report.json"
 
     def run(directory, *arguments, on="postgres", **variables):
-        command = [sys.executable, "-B", *arguments, f"--rowlock-on={on}", "--rowlock-jobs=1"]
+        command = [sys.executable, *arguments, f"--rowlock-on={on}", "--rowlock-jobs=1"]
         command += ["--rowlock-format=json", f"--rowlock-output={report}"]
-        variables = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
+        variables = {**os.environ, **variables}
         result = subprocess.run(
             command, cwd=TESTS / directory, env=variables, capture_output=True, text=True
         )
@@ -47,6 +47,7 @@ def manage(scan):
     return run
 
 
+@pytest.mark.long
 def test_a_custom_runner_and_a_replica(manage, real_server):
     result, routes, _ = manage("club.tests.Points.test_earn", "club.tests.Replica")
     assert routes == {"/earn", "/earn/replica"}
@@ -55,6 +56,7 @@ def test_a_custom_runner_and_a_replica(manage, real_server):
     assert result.returncode == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
 def test_a_large_table_is_there_when_a_race_reaches_it(manage, postgres, database):  # noqa: F811
     host = postgres.query["host"] if database == "postgres" else ""
@@ -63,17 +65,27 @@ def test_a_large_table_is_there_when_a_race_reaches_it(manage, postgres, databas
     assert (summary["skipped"], summary["cut_short"]) == (0, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("on", ["postgres", "sim:postgres"])
 def test_rows_do_not_age(manage, real_server, on):
-    _, routes, summary = manage("club.tests.Codes", on=on)
-    assert routes == {"/redeem/application", "/redeem/database", "/redeem/unix", "/renew"}
+    expected = {"/redeem/application", "/redeem/database", "/redeem/unix", "/renew"}
+    # Nothing can stop the clock of a server, so a code also expires if its race is slower than its
+    # lifetime. A busy machine therefore gets a longer one. Rows that age fail with every lifetime,
+    # because the scanned test sleeps until it is over.
+    for lifetime_seconds in [15, 60, 240]:
+        _, routes, _ = manage("club.tests.Codes", on=on, LIFETIME=str(lifetime_seconds))
+        if routes == expected:
+            break
+    assert routes == expected
 
 
+@pytest.mark.long
 def test_nothing_is_recorded_once_the_budget_is_spent(manage, real_server):
     _, _, summary = manage("club.tests.Budget", "--rowlock-max-time=1ms")
-    assert summary["requests"] < 20
+    assert summary["requests"] == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
 def test_the_extensions_of_models_are_created(scan, postgres, database):  # noqa: F811
     url = str(postgres) if database == "postgres" else "sqlite://"

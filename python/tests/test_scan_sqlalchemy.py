@@ -12,8 +12,10 @@ import tempfile
 import time
 from pathlib import Path
 
+import jinja2
 import pytest
 import sqlalchemy as sa
+from prerequisites import require
 from scan_sqlalchemy.counters import Counter
 from sqlalchemy import create_engine
 from sqlalchemy.exc import OperationalError
@@ -33,8 +35,7 @@ USER = "nobody" if os.geteuid() == 0 else None
 def programs(server):
     servers = subprocess.check_output([find_binary(), "servers"], text=True)
     found = re.findall(rf"^{server} +\w+ [\d.]+ +(/.*)", servers, re.MULTILINE)
-    if not found and os.environ.get("ROWLOCK_REQUIRE_LIVE", "0") == "0":
-        pytest.skip(f"{server} is not installed")
+    require(found, f"{server} is not installed")
     return Path(found[0])
 
 
@@ -86,7 +87,7 @@ def run_scan(directory, suite, *options, on="postgres", **variables):
     command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
     command += [suite, "--rowlock-scan", f"--rowlock-on={on}", *options]
     command += ["--rowlock-format=json", f"--rowlock-output={report}"]
-    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"} | variables
+    environment = os.environ | variables
     result = subprocess.run(command, cwd=SOURCE, env=environment, capture_output=True, text=True)
     print(result.stdout, result.stderr)
     *objects, summary = map(json.loads, report.read_text().splitlines())
@@ -121,6 +122,7 @@ def assert_finds_the_lost_update(tmp_path):
     return scan
 
 
+@pytest.mark.long
 def test_flask_with_tests_on_sqlite(assert_finds_the_lost_update, real_server):
     assert_finds_the_lost_update("flask_suite.py", "sqlite://")
 
@@ -135,6 +137,7 @@ def test_a_table_that_only_sqlite_accepts_stops_only_its_requests(tmp_path, real
     assert "foreign key from `account` to `tag`" in str(summary["notes"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("locks", [False, True])
 def test_limits_are_raced_although_no_test_comes_near(tmp_path, real_server, locks):
     _, objects, _ = run_scan(tmp_path, "limits_suite.py", LOCKS=str(int(locks)))
@@ -146,6 +149,7 @@ def test_limits_are_raced_although_no_test_comes_near(tmp_path, real_server, loc
     assert [each["routes"][0] for each in at_limits] == list(expected)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("locks", [False, True])
 def test_a_rival_shows_what_a_copy_cannot(tmp_path, real_server, locks):
     result, objects, _ = run_scan(tmp_path, "rivals_suite.py", LOCKS=str(int(locks)))
@@ -161,6 +165,7 @@ def test_a_rival_shows_what_a_copy_cannot(tmp_path, real_server, locks):
     assert "Zq9" not in result.stdout + result.stderr
 
 
+@pytest.mark.long
 def test_a_fix_claims_only_what_is_true(tmp_path, real_server):
     options = ["--noconftest", "--rowlock-fixes=auto", "--rowlock-jobs=1"]
     _, objects, summary = run_scan(
@@ -188,7 +193,6 @@ def test_no_secret_is_reported(tmp_path, real_server):
     command += ["--rowlock-format=json", f"--rowlock-output={tmp_path / 'report.json'}"]
     command += [f"--rowlock-html={tmp_path / 'report.html'}"]
     variables = {"STRIPE_SECRET_KEY": "Zq9-variable", "HOOK_TOKEN": "Zq9-route", "IS_SECRET": "1"}
-    variables |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     result = subprocess.run(
         command, cwd=SOURCE, env=os.environ | variables, capture_output=True, text=True
     )
@@ -200,14 +204,17 @@ def test_no_secret_is_reported(tmp_path, real_server):
     assert "order-77-visible" in texts[".html"]
 
 
+@pytest.mark.long
 def test_an_asynchronous_session_with_uncommitted_rows(assert_finds_the_lost_update, postgres):
     assert_finds_the_lost_update("async_suite.py", postgres.set("postgresql+asyncpg"))
 
 
+@pytest.mark.long
 def test_an_outer_transaction_with_unflushed_rows(assert_finds_the_lost_update, postgres):
     assert_finds_the_lost_update("transaction_suite.py", postgres)
 
 
+@pytest.mark.long
 def test_mysql(assert_finds_the_lost_update, mysql):
     assert_finds_the_lost_update("transaction_suite.py", mysql, on="mysql")
 
@@ -242,7 +249,6 @@ def test_a_string_gets_a_length_on_mysql_only_in_a_key():
 
 
 def test_a_run_compiles_only_the_templates_that_its_test_has_not(monkeypatch):
-    jinja2 = pytest.importorskip("jinja2")
     monkeypatch.setattr(jinja2.Environment, "compile", jinja2.Environment.compile)
     monkeypatch.setattr(jinja, "preloaders", [])
     monkeypatch.setattr(jinja, "_compiled", {})

@@ -29,6 +29,7 @@ def storing(draw):
     return worker
 
 
+@pytest.mark.long
 def test_tokens_differ_and_need_one_seed(rowlock):
     def tokens():
         drawn = [secrets.token_urlsafe(), random.SystemRandom().random(), os.urandom(8).hex()]
@@ -50,6 +51,7 @@ def test_a_sleep_moves_the_clocks_without_waiting(rowlock):
     rowlock.assert_violated("an hour")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("real_server")
 def test_different_functions_pick_the_same_value_also_on_a_real_server(rowlock):
     worker = storing(lambda: [str(random.randrange(12))])
@@ -57,6 +59,7 @@ def test_different_functions_pick_the_same_value_also_on_a_real_server(rowlock):
     assert rowlock.confirm().assert_violated(TWICE[0]).confirmation == "confirmed"
 
 
+@pytest.mark.long
 def test_a_branch_is_found_even_if_the_first_two_seeds_avoid_it(rowlock):
     def worker(url):
         with psycopg.connect(url, autocommit=True) as connection:

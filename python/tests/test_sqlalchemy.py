@@ -71,6 +71,7 @@ def real_files(monkeypatch):
     monkeypatch.setenv("ROWLOCK_UNCONFINED", "1")
 
 
+@pytest.mark.long
 def test_a_creator_and_another_database_are_replaced(rowlock, tmp_path, real_files):
     custom = create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect("host=/absent"))
     sqlite = create_engine(f"sqlite:///{tmp_path}/own.db").execution_options(logging_token="a")

@@ -56,6 +56,7 @@ def test_a_single_server_on_a_real_database(rowlock, real_server):
     assert "2 requests on a single server" in result.report
 
 
+@pytest.mark.long
 def test_replicas_on_a_real_database(rowlock, real_server):
     shop(rowlock, BUY_WITH_MUTEX).on("postgres").assert_violated("one sale")
 

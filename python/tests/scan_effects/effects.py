@@ -9,12 +9,16 @@ import socket
 import sqlite3
 import subprocess
 import tempfile
+import threading
 from contextlib import closing
 from pathlib import Path
 
 STUBS = Path(os.environ["STUBS"])
 
+PR_SET_NAME = 15
+
 inherited = {}
+is_fork = False
 
 
 def open_files():
@@ -30,6 +34,8 @@ def open_files():
 
 def note_fork():
     """Only a scan forks the tests in Python."""
+    global is_fork
+    is_fork = True
     Path("forked").touch()
 
 
@@ -94,6 +100,17 @@ def use_own_means():
             own.connect(f"{directory}/own")
 
 
+def stall():
+    """In a race, never returns, and shows that in the name of its process.
+
+    A race runs in a fork of the tests, or in a server after the traffic has written `results`.
+    """
+    if is_fork or os.path.exists("results"):
+        with tempfile.TemporaryDirectory():
+            ctypes.CDLL(None).prctl(PR_SET_NAME, b"stalled")
+            threading.Event().wait()
+
+
 BY_ROUTE = {
     "/upload": upload,
     "/files": change_files,
@@ -104,4 +121,5 @@ BY_ROUTE = {
     "/pipe": write_to_pipe,
     "/signal": reload_peer,
     "/harmless": use_own_means,
+    "/stall": stall,
 }

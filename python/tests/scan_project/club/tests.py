@@ -33,7 +33,7 @@ class Replica(TransactionTestCase):
 
 class Codes(TestCase):
     def test_codes(self):
-        lifetime = int(os.environ.get("LIFETIME", "20"))
+        lifetime = int(os.environ["LIFETIME"])
         expires = timezone.now() + timedelta(seconds=lifetime)
         Code.objects.create(expires=expires, expires_unix=int(expires.timestamp()) | 1)
         for route in ("redeem/application", "redeem/database", "redeem/unix", "renew"):
@@ -45,8 +45,7 @@ class Codes(TestCase):
 class Budget(TestCase):
     def earn(self):
         Member.objects.create()
-        self.client.post("/earn")
-        time.sleep(0.1)
+        self.client.post("/earn/receipt")
 
 
 for number in range(20):

@@ -1,3 +1,4 @@
+import tempfile
 import time
 import warnings
 from datetime import timedelta
@@ -17,6 +18,13 @@ def earn(request, alias="default"):
     points = Member.objects.using(alias).get(notice=timedelta(days=30)).points
     Member.objects.update(points=points + 1)
     return HttpResponse()
+
+
+def earn_with_receipt(request):
+    """Because it writes a file, the next test starts only after its race."""
+    with tempfile.TemporaryFile() as receipt:
+        receipt.write(b"1 point")
+    return earn(request)
 
 
 def retry(request):
@@ -60,6 +68,7 @@ def renew(request):
 
 urlpatterns = [
     path("earn", earn),
+    path("earn/receipt", earn_with_receipt),
     path("earn/replica", earn, {"alias": "replica"}),
     path("retry", retry),
     path("visit", visit),
