@@ -2,6 +2,8 @@
 
 use std::fmt::Debug;
 
+use crate::sql_text::Statement;
+use crate::sql_text::TransactionControl::{Commit, Rollback};
 use crate::{DbError, Dialect, ErrorClass, Value, sql_text};
 
 /// Decides how statements are changed.
@@ -76,13 +78,18 @@ impl TransactionState {
             return;
         }
         for range in sql_text::statements(sql, dialect) {
-            let words = upper_words(&sql[range], dialect);
+            let text = &sql[range];
+            let words = upper_words(text, dialect);
             match Vec::from_iter(words.iter().map(String::as_str))[..] {
                 ["BEGIN", ..] | ["START", "TRANSACTION", ..] => self.is_explicit = true,
                 ["ROLLBACK", "TO", ..] | ["ROLLBACK", _, "TO", ..] => {}
                 ["COMMIT" | "ROLLBACK" | "END" | "ABORT", ..] => {
                     // `AND CHAIN` begins the next transaction. PostgreSQL rejects it outside one.
-                    let chains = words.windows(2).any(|pair| pair == ["AND", "CHAIN"]);
+                    let statement = Statement::parse(text, dialect);
+                    let chains = matches!(
+                        statement.and_then(|statement| statement.transaction_control()),
+                        Some(Commit { chains: true } | Rollback { chains: true })
+                    );
                     let can_chain =
                         self.is_explicit || self.is_added || dialect != Dialect::Postgres;
                     self.is_explicit = chains && can_chain;
