@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rowlock_model::inconclusive::{RejectedStep, is_rejection};
 use rowlock_model::sql_text::Verb;
 use rowlock_model::{DbError, Dialect, ErrorClass};
-use rowlock_scenarios::scenario::{Process, Step, StepAction};
+use rowlock_scenarios::scenario::{Process, Step};
 
 use super::Errors;
 use super::connection::Running;
@@ -81,10 +81,9 @@ impl StepResults {
                     is_from_file: step.origin.is_some(),
                     error,
                 };
-                let unreached = steps[at..].iter().filter(|later| {
-                    matches!(later.action, StepAction::Sql(_) | StepAction::Batch(_))
-                        && results(later).is_empty()
-                });
+                let unreached = steps[at..]
+                    .iter()
+                    .filter(|later| later.sql().is_some() && results(later).is_empty());
                 rejected.dead_end(unreached.map(|later| later.when_text.as_deref()))
             })
         })
