@@ -374,4 +374,13 @@ impl<'a> Statement<'a> {
             _ => None,
         }
     }
+
+    /// Returns whether it commits or rolls back the whole transaction, even if `AND CHAIN` then starts
+    /// the next one. Only the commands of [`transaction_control`](Self::transaction_control) count.
+    pub fn ends_transaction(&self) -> bool {
+        matches!(
+            self.transaction_control(),
+            Some(TransactionControl::Commit { .. } | TransactionControl::Rollback { .. })
+        )
+    }
 }

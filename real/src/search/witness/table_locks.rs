@@ -5,7 +5,7 @@
 
 use rowlock_model::inspection::{LockEntry, ServerState};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::sql_text::{Statement, TransactionControl, Verb};
+use rowlock_model::sql_text::{Statement, Verb};
 use rowlock_model::table_lock::TableLockMode;
 use rowlock_model::{Dialect, Value};
 
@@ -57,9 +57,7 @@ fn is_strong(lock: &LockEntry) -> bool {
 
 /// Returns whether a statement can be repeated inside a transaction that is then rolled back.
 fn is_repeatable(statement: &Statement<'_>) -> bool {
-    use TransactionControl::{Commit, Rollback};
-    let control = statement.transaction_control();
-    !matches!(control, Some(Commit { .. } | Rollback { .. }))
+    !statement.ends_transaction()
         && !statement.is_phrase(0, &["prepare", "transaction"])
         && statement.verb() != Verb::Copy
 }

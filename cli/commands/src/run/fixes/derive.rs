@@ -14,7 +14,7 @@ use rowlock_reports::fixes::Change;
 use rowlock_scenarios::Case;
 
 use super::edit::{Action, Candidate, Edit};
-use super::history::{History, Sent, ends_transaction};
+use super::history::{History, Sent};
 use super::index::{Evidence, unique_index};
 use super::keys::{Keys, column_of};
 use super::lookup::{Lookup, mentions};
@@ -229,7 +229,7 @@ impl<'a> Deriver<'a> {
             .take_while(|sent| sent.event > check.event);
         let encloses = between.any(|sent| {
             let is_repetition = begins && check.site.matches(sent.site.step(), &sent.statement);
-            sent.session == check.session && (is_repetition || ends_transaction(&sent.statement))
+            sent.session == check.session && (is_repetition || sent.statement.ends_transaction())
         });
         // The connections of a single server serve one request after another.
         let has_clear_end =

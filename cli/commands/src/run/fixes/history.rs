@@ -8,7 +8,6 @@ use rowlock_model::call_stack::{StackFrame, calls};
 use rowlock_model::rewrite::TransactionState;
 use rowlock_model::schedule::{Choice, Event, StatementKind, final_outcome};
 use rowlock_model::sql_text::Statement;
-use rowlock_model::sql_text::TransactionControl::{Commit, Rollback};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Value};
 use rowlock_reports::fixes::Sender;
@@ -89,7 +88,7 @@ impl<'a> History<'a> {
             let transaction = state.is_open().then_some(*start);
             state.advance(&request.sql, dialect);
             let statement = Statement::parse(&request.sql, dialect);
-            let is_end = statement.as_ref().is_some_and(ends_transaction);
+            let is_end = statement.as_ref().is_some_and(Statement::ends_transaction);
             if transaction.is_none() || is_end {
                 *start = at;
             }
@@ -210,12 +209,4 @@ impl<'a> History<'a> {
             sql: sent.site.sql.to_string(),
         }
     }
-}
-
-/// Returns whether it is a `COMMIT` or a `ROLLBACK`.
-pub(super) fn ends_transaction(statement: &Statement<'_>) -> bool {
-    matches!(
-        statement.transaction_control(),
-        Some(Commit { .. } | Rollback { .. })
-    )
 }
