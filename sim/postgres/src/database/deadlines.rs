@@ -248,10 +248,10 @@ mod tests {
 
     const NEVER: i64 = i64::MAX;
 
-    /// Returns the possible victims of one cycle. Each wait has its start, its `deadlock_timeout`
-    /// and its timeout.
-    fn victims(waits: &[(i64, i64, i64)]) -> Vec<usize> {
-        let waiter = |&(since, check_after, give_up_after): &(i64, i64, i64)| Waiter {
+    /// Returns a member of the only cycle, given the start of its wait, its `deadlock_timeout` and
+    /// its timeout.
+    fn waiter(since: i64, check_after: i64, give_up_after: i64) -> Waiter {
+        Waiter {
             session: SessionId(0),
             since,
             check_after,
@@ -260,8 +260,16 @@ mod tests {
             statement_limit: None,
             has_head_start: false,
             cycle: Some(SessionId(0)),
-        };
-        let waiters: Vec<Waiter> = waits.iter().map(waiter).collect();
+        }
+    }
+
+    /// Returns the possible victims of one cycle. Each wait has its start, its `deadlock_timeout`
+    /// and its timeout.
+    fn victims(waits: &[(i64, i64, i64)]) -> Vec<usize> {
+        let waiters: Vec<Waiter> = waits
+            .iter()
+            .map(|&(since, check_after, give_up_after)| waiter(since, check_after, give_up_after))
+            .collect();
         let all = 0..waits.len();
         all.filter(|at| can_check_first(&waiters, *at)).collect()
     }
@@ -289,14 +297,8 @@ mod tests {
     fn a_statement_that_only_locks_tables_gives_up_before_a_later_request_checks() {
         let is_victim = |has_head_start, timeout_ms: i64| {
             let request = Waiter {
-                session: SessionId(0),
-                since: 0,
-                check_after: 1_000_000,
-                give_up_after: NEVER,
-                lock_waits: None,
-                statement_limit: None,
                 has_head_start,
-                cycle: Some(SessionId(0)),
+                ..waiter(0, 1_000_000, NEVER)
             };
             let migration = Waiter {
                 give_up_after: timeout_ms * 1_000,
@@ -315,14 +317,8 @@ mod tests {
     fn a_statement_timeout_precedes_the_check_of_a_wait_that_began_during_the_statement() {
         let is_victim = |has_head_start, limit| {
             let request = Waiter {
-                session: SessionId(0),
-                since: 0,
-                check_after: 1_000,
-                give_up_after: NEVER,
-                lock_waits: None,
-                statement_limit: None,
                 has_head_start,
-                cycle: Some(SessionId(0)),
+                ..waiter(0, 1_000, NEVER)
             };
             let migration = Waiter {
                 give_up_after: limit,
