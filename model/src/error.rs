@@ -258,6 +258,29 @@ impl DbError {
         }
     }
 
+    /// Returns whether the server has rejected the values of a row, with a constraint violation or a
+    /// data exception (SQLSTATE classes 23 and 22).
+    pub fn is_about_rows(&self) -> bool {
+        matches!(self.class, ErrorClass::Unique | ErrorClass::Constraint)
+            || self.sqlstate().starts_with("22")
+            // MariaDB reports a null in a column that becomes `NOT NULL` as truncated data.
+            || &*self.code == "1265"
+    }
+
+    /// Returns whether a statement has failed because it gives no value to a `NOT NULL` column.
+    pub fn is_not_null_violation(&self) -> bool {
+        // The codes of PostgreSQL, of MySQL for a null and for a missing default, and of SQLite.
+        self.class == ErrorClass::Constraint
+            && matches!(&*self.code, "23502" | "1048" | "1364" | "1299")
+    }
+
+    /// Returns the name of the `CHECK` constraint that has rejected a row on PostgreSQL. The result is
+    /// `None` for any other error, and on the other servers.
+    pub fn violated_postgres_check(&self) -> Option<&str> {
+        let is_check = self.class == ErrorClass::Constraint && &*self.code == "23514";
+        self.constraint.as_deref().filter(|_| is_check)
+    }
+
     /// Marks a syntax error from a simulator's parser, whose grammar is smaller than the server's.
     #[must_use]
     pub fn into_parser_failure(self) -> DbError {

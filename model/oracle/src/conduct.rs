@@ -62,14 +62,15 @@ pub(crate) enum Violation {
 
 impl Violation {
     fn of(error: &DbError) -> Option<Violation> {
-        Some(match (error.class, &*error.code, &error.constraint) {
-            (ErrorClass::Unique, ..) => Violation::Unique,
-            // The codes of PostgreSQL, of MySQL for a null and for a missing default, and of SQLite.
-            (ErrorClass::Constraint, "23502" | "1048" | "1364" | "1299", _) => Violation::NotNull,
-            (ErrorClass::Constraint, "23514", Some(name)) => Violation::Check(fold(name)),
-            (ErrorClass::Constraint, ..) => Violation::Other,
-            _ => return None,
-        })
+        if let Some(name) = error.violated_postgres_check() {
+            return Some(Violation::Check(fold(name)));
+        }
+        match error.class {
+            ErrorClass::Unique => Some(Violation::Unique),
+            ErrorClass::Constraint if error.is_not_null_violation() => Some(Violation::NotNull),
+            ErrorClass::Constraint => Some(Violation::Other),
+            _ => None,
+        }
     }
 }
 

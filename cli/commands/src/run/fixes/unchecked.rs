@@ -2,7 +2,7 @@
 
 use rowlock_model::blame::BlameKind;
 use rowlock_model::cause::{ChangeKind, Fact, Pattern};
-use rowlock_model::{DbError, Dialect, ErrorClass, Outcome};
+use rowlock_model::{Dialect, ErrorClass, Outcome};
 use rowlock_oracle::{Table, compared_columns};
 use rowlock_reports::fixes::{MigrationNeed, Need, Unchecked};
 
@@ -75,7 +75,7 @@ fn rejected_schema_change(history: &History<'_>, dialect: Dialect) -> Option<Unc
         let Outcome::Failed(error) = act.outcome? else {
             return None;
         };
-        if !act.statement.has_schema_change() || !is_about_rows(error) {
+        if !act.statement.has_schema_change() || !error.is_about_rows() {
             return None;
         }
         let others = history
@@ -98,14 +98,6 @@ fn rejected_schema_change(history: &History<'_>, dialect: Dialect) -> Option<Unc
             act: history.sender(act),
         })
     })
-}
-
-/// Returns whether an error is a constraint violation or a data exception (SQLSTATE classes 23 and 22).
-/// MariaDB reports a null in a column that becomes `NOT NULL` as truncated data (1265).
-fn is_about_rows(error: &DbError) -> bool {
-    matches!(error.class, ErrorClass::Unique | ErrorClass::Constraint)
-        || error.sqlstate().starts_with("22")
-        || &*error.code == "1265"
 }
 
 /// Returns the advice for a transaction whose read lock SQLite has refused to upgrade.
