@@ -78,12 +78,13 @@ fn affects_views(ddl: &Ddl) -> bool {
 
 impl MySql {
     /// Acquires the locks that let a DDL statement change `targets`. An `ALTER TABLE` already holds
-    /// its upgradable lock.
+    /// its upgradable lock. `failing_rename` is the result of [`Self::first_failing_rename`].
     pub(super) fn lock_for_change(
         &mut self,
         session: SessionId,
         ddl: &Ddl,
         targets: &[Arc<str>],
+        failing_rename: Option<usize>,
         journal: &mut StatementJournal,
     ) -> Result<(), Interrupt> {
         if let Some(table) = altered_table(ddl).filter(|table| !table.temporary) {
@@ -107,7 +108,7 @@ impl MySql {
                 self.lock_by_name(session, related.collect(), MdlMode::Exclusive)
             }
             Ddl::Rename(pairs) => {
-                let end = self.first_failing_rename(pairs).unwrap_or(pairs.len());
+                let end = failing_rename.unwrap_or(pairs.len());
                 pairs[..end].iter().try_for_each(|(table, _)| {
                     let related = self.related_tables(&table.name);
                     self.lock_by_name(session, related, MdlMode::Exclusive)
@@ -117,9 +118,12 @@ impl MySql {
         }
     }
 
-    /// Returns the position of the first rename whose new name is in use. The statement fails there,
-    /// before it takes further locks.
-    fn first_failing_rename(&self, pairs: &[(Arc<Table>, Arc<str>)]) -> Option<usize> {
+    /// Returns the position of the first rename of a `RENAME TABLE` whose new name is in use. The
+    /// statement fails there, before it takes further locks.
+    pub(super) fn first_failing_rename(&self, ddl: &Ddl) -> Option<usize> {
+        let Ddl::Rename(pairs) = ddl else {
+            return None;
+        };
         let mut names = self.store.schema().relation_names();
         for (at, (table, name)) in pairs.iter().enumerate() {
             if names.contains(name) {
@@ -272,8 +276,7 @@ impl MySql {
         ddl: &Ddl,
         targets: &[Arc<str>],
     ) -> Result<(), Interrupt> {
-        let fails = matches!(ddl, Ddl::Rename(pairs) if self.first_failing_rename(pairs).is_some());
-        if self.store.flavor.is_mariadb() || !affects_views(ddl) || fails {
+        if self.store.flavor.is_mariadb() || !affects_views(ddl) {
             return Ok(());
         }
         let mut views = Vec::new();

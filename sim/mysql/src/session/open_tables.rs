@@ -239,8 +239,9 @@ impl MySql {
         if let Ddl::AlterTable { .. } = ddl {
             self.lock_by_name(session, new_names(ddl), MdlMode::Exclusive)?;
         }
+        let failing_rename = self.first_failing_rename(ddl);
         if !is_noop_or_error {
-            self.lock_for_change(session, ddl, &tables, journal)?;
+            self.lock_for_change(session, ddl, &tables, failing_rename, journal)?;
         }
         if let Some(policy) = query_policy {
             for (name, mode) in &planned.locks {
@@ -251,7 +252,7 @@ impl MySql {
                 self.lock_preemptibly(session, request, LockStage::Initial)?;
             }
         }
-        if !is_noop_or_error {
+        if !is_noop_or_error && failing_rename.is_none() {
             self.lock_dependent_views(session, ddl, &tables)?;
         }
         journal.mark_tables_open();
