@@ -17,6 +17,16 @@ pub enum UrlError {
          control its sessions; connect through a Unix socket or an SSH tunnel, with TLS disabled"
     )]
     Tls,
+    /// The URL has a parameter that Rowlock does not know. The text lists the usual ones, and does
+    /// not name the unknown one, which may be a part of a password.
+    #[error("the connection URL has a parameter that Rowlock does not support; expected {0}")]
+    UnknownParameter(&'static str),
+    /// The parameter with this name has no valid value, whether in the URL or in the environment.
+    #[error("invalid or missing `{0}` in the connection URL or in its environment variable")]
+    InvalidValue(&'static str),
+    /// The environment variable with this name would change the meaning of the URL in libpq.
+    #[error("Rowlock does not support the environment variable {0}; unset it")]
+    UnsupportedVariable(&'static str),
 }
 
 /// Converts an I/O error into a lost connection.

@@ -14,6 +14,7 @@
 
 mod busy;
 mod client;
+mod connection_url;
 mod directory;
 mod error;
 mod harness;

@@ -239,15 +239,3 @@ impl Session for LiveSession {
             .unwrap_or_else(|_| Err(session_closed_error()))
     }
 }
-
-/// Decodes a part of a URL.
-pub(crate) fn percent_decode(text: &str) -> Option<Vec<u8>> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (code, rest) = part.split_at_checked(2)?;
-        bytes.extend(hex::decode(code).ok()?);
-        bytes.extend(rest.bytes());
-    }
-    Some(bytes)
-}

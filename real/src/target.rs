@@ -120,8 +120,8 @@ impl FromStr for Target {
                 Box::new(MySqlTarget::from_url(text)?),
                 Dialect::MySql,
             )),
-            Some(("mariadb", rest)) => Ok(Target::MySqlUrl(
-                Box::new(MySqlTarget::from_url(&format!("mysql://{rest}"))?),
+            Some(("mariadb", _)) => Ok(Target::MySqlUrl(
+                Box::new(MySqlTarget::from_url(text)?),
                 Dialect::MariaDb,
             )),
             Some((scheme, _)) => Err(TargetError::Scheme(scheme.to_owned())),
@@ -193,6 +193,8 @@ mod tests {
             "postgres://u:s3cret@[broken/db",
             "postgres://u:s3cret@host:port/db",
             "postgres://u:s3cret@host/db?sslmode=require",
+            "postgres://u:1?s3cret=@host/db",
+            "mysql://host/db?charset=s3cret!",
             "oracle://u:s3cret@host/db",
             "u:s3cret@host/db",
         ] {

@@ -4,11 +4,8 @@
 //! code, so that both send the same arguments and return the same values. The simulator's
 //! wire protocol shares [`numeric`] and [`mod@array`]. This is not a stable API.
 
-#[cfg(feature = "sqlx")]
-pub mod arguments;
 pub mod array;
 pub mod command;
 pub mod iso;
 pub mod numeric;
-#[cfg(feature = "postgres")]
 pub mod postgres;

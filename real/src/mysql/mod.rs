@@ -10,7 +10,6 @@ pub(crate) mod reply;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::str::FromStr;
 use std::sync::Arc;
 
 use rowlock_codec::command::command_tag;
@@ -19,19 +18,15 @@ use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, TransactionStatus, Value,
 };
 use rowlock_mysql_packets::Login;
-use sqlx::ConnectOptions;
-use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use crate::client::mysql::{self, COM_QUERY, COM_STMT_CLOSE, COM_STMT_PREPARE, command};
 use crate::client::{AsyncBackend, Backend, Endpoint, PREPARED_MAX};
+use crate::connection_url::mysql::MySqlUrl;
 use crate::error::UrlError;
 use crate::sandbox::{self, Sandbox};
-use crate::session::{DriverConnection, debug_target, percent_decode};
+use crate::session::{DriverConnection, debug_target};
 use decode::Format;
 use reply::{Form, Reply};
-
-/// The time zone of a session, unless its URL names one.
-const TIME_ZONE: &str = "+00:00";
 
 /// The address and credentials of a MySQL or MariaDB server.
 #[derive(Clone)]
@@ -55,50 +50,32 @@ impl std::fmt::Debug for MySqlTarget {
 }
 
 impl MySqlTarget {
-    /// Parses a URL of the form `mysql://user:password@host:port/database`.
+    /// Parses a URL of the form `mysql://user:password@host:port/database`. The scheme may also be
+    /// `mariadb`.
     ///
     /// # Errors
-    /// Fails if the URL is malformed or requires TLS, which is not supported. The error never
-    /// includes the URL.
+    /// Fails if the URL is malformed, has an unknown parameter, or requires TLS, which is not
+    /// supported. The error never includes the URL.
     pub fn from_url(url: &str) -> Result<MySqlTarget, UrlError> {
-        let options = MySqlConnectOptions::from_str(url).map_err(|_| UrlError::Malformed)?;
-        let needs_tls = matches!(
-            options.get_ssl_mode(),
-            MySqlSslMode::Required | MySqlSslMode::VerifyCa | MySqlSslMode::VerifyIdentity
-        );
-        if needs_tls {
-            return Err(UrlError::Tls);
-        }
-        Ok(MySqlTarget::from_options(&options, &time_zone(url)))
+        MySqlUrl::parse(url).map(MySqlTarget::new)
     }
 
     /// Creates a target for a server that listens on a Unix socket.
     pub fn on_socket(socket: impl AsRef<Path>, user: &str) -> MySqlTarget {
-        let options = MySqlConnectOptions::new().socket(socket).username(user);
-        MySqlTarget::from_options(&options, TIME_ZONE)
+        let endpoint = Endpoint::Socket(socket.as_ref().to_owned());
+        MySqlTarget::new(MySqlUrl::new(endpoint, user))
     }
 
-    fn from_options(options: &MySqlConnectOptions, time_zone: &str) -> MySqlTarget {
-        let endpoint = match options.get_socket() {
-            Some(socket) => Endpoint::Socket(socket.clone()),
-            None => Endpoint::Tcp(options.get_host().to_owned(), options.get_port()),
-        };
-        // sqlx reveals the password only in a URL, and panics if the user or host is unusual.
-        let url = options
-            .clone()
-            .username("user")
-            .host("localhost")
-            .to_url_lossy();
-        let charset = options.get_charset();
-        let mut settings = format!("SET time_zone = '{time_zone}', NAMES {charset}");
-        if let Some(collation) = options.get_collation() {
+    fn new(url: MySqlUrl) -> MySqlTarget {
+        let mut settings = format!("SET time_zone = '{}', NAMES {}", url.time_zone, url.charset);
+        if let Some(collation) = url.collation {
             settings += &format!(" COLLATE {collation}");
         }
         MySqlTarget {
-            endpoint,
-            user: options.get_username().to_owned(),
-            password: url.password().and_then(percent_decode),
-            database: options.get_database().map(str::to_owned),
+            endpoint: url.endpoint,
+            user: url.user,
+            password: url.password.map(String::into_bytes),
+            database: url.database,
             settings,
             isolation: None,
             found_rows: false,
@@ -178,15 +155,6 @@ impl MySqlTarget {
             sandbox: self.sandbox,
         })
     }
-}
-
-/// Returns the time zone that a URL names, which sqlx parses but does not reveal.
-fn time_zone(url: &str) -> String {
-    let query = url.split_once('?').map_or("", |(_, query)| query);
-    let mut parameters = query.split('&').filter_map(|pair| pair.split_once('='));
-    let named = parameters.rfind(|(name, _)| ["timezone", "time-zone"].contains(name));
-    let zone = named.and_then(|(_, zone)| String::from_utf8(percent_decode(zone)?).ok());
-    zone.unwrap_or_else(|| TIME_ZONE.to_owned())
 }
 
 /// The connection of a session.

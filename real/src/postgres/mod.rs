@@ -5,8 +5,7 @@ pub(crate) mod message;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::Path;
-use std::str::FromStr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(crate) use rowlock_codec::postgres::{decode, encode, types};
@@ -15,16 +14,19 @@ use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, TransactionStatus, Value,
     sql_text,
 };
-use sqlx::ConnectOptions;
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use crate::client::{AsyncBackend, Backend, Endpoint, PREPARED_MAX};
+use crate::connection_url::environment::ProcessEnvironment;
+use crate::connection_url::postgres::PostgresUrl;
 use crate::error::UrlError;
 use crate::sandbox::{self, Sandbox};
-use crate::session::{DriverConnection, debug_target, percent_decode};
+use crate::session::{DriverConnection, debug_target};
 use decode::Format;
 use message::{Message, TextMessage};
 use types::{TypeNames, UserType};
+
+/// The port of a server, unless its URL names one. It is also part of the name of a socket.
+pub(crate) const DEFAULT_PORT: u16 = 5432;
 
 /// The settings that the decoding of results relies on.
 const SESSION_PARAMETERS: [(&str, &str); 4] = [
@@ -60,45 +62,26 @@ impl std::fmt::Debug for PostgresTarget {
 }
 
 impl PostgresTarget {
-    /// Parses a URL of the form `postgres://user:password@host:port/database`.
+    /// Parses a URL of the form `postgres://user:password@host:port/database`. As in libpq, the
+    /// parts that it omits come from variables such as `PGHOST`, and from `~/.pgpass`.
     ///
     /// # Errors
-    /// Fails if the URL is malformed or requires TLS, which is not supported. The error never
-    /// includes the URL.
+    /// Fails if the URL is malformed, has an unknown parameter, or requires TLS, which is not
+    /// supported. The error never includes the URL.
     pub fn from_url(url: &str) -> Result<PostgresTarget, UrlError> {
-        let options = PgConnectOptions::from_str(url).map_err(|_| UrlError::Malformed)?;
-        let needs_tls = matches!(
-            options.get_ssl_mode(),
-            PgSslMode::Require | PgSslMode::VerifyCa | PgSslMode::VerifyFull
-        );
-        if needs_tls {
-            return Err(UrlError::Tls);
-        }
-        let host = options.get_host();
-        let port = options.get_port();
-        let endpoint = match options.get_socket() {
-            Some(directory) => socket_in(directory, port),
-            None if host.starts_with('/') => socket_in(Path::new(host), port),
-            None => Endpoint::Tcp(host.to_owned(), port),
-        };
-        // sqlx reveals the password only in a URL, and panics if the user or host is unusual.
-        let url = options
-            .clone()
-            .username("user")
-            .host("localhost")
-            .to_url_lossy();
-        let user = options.get_username();
+        let url = PostgresUrl::parse(url, &ProcessEnvironment)?;
         Ok(PostgresTarget {
-            password: url.password().and_then(percent_decode),
-            application_name: options.get_application_name().map(str::to_owned),
-            options: options.get_options().unwrap_or("").to_owned(),
-            ..PostgresTarget::new(endpoint, user, options.get_database().unwrap_or(user))
+            password: url.password.map(String::into_bytes),
+            application_name: url.application_name,
+            options: url.options,
+            ..PostgresTarget::new(url.endpoint, &url.user, &url.database)
         })
     }
 
     /// Creates a target for a server that listens on a Unix socket in `directory`.
     pub fn on_socket(directory: &Path, user: &str, database: &str) -> PostgresTarget {
-        PostgresTarget::new(socket_in(directory, 5432), user, database)
+        let endpoint = Endpoint::Socket(socket_in(directory, DEFAULT_PORT));
+        PostgresTarget::new(endpoint, user, database)
     }
 
     fn new(endpoint: Endpoint, user: &str, database: &str) -> PostgresTarget {
@@ -157,14 +140,7 @@ impl PostgresTarget {
     #[must_use]
     pub fn with_setting(&self, name: &str, value: &str) -> PostgresTarget {
         let mut target = self.clone();
-        target.options += " -c ";
-        // The server splits the options at white space.
-        for c in format!("{name}={value}").chars() {
-            if c == '\\' || c.is_whitespace() {
-                target.options.push('\\');
-            }
-            target.options.push(c);
-        }
+        append_setting(&mut target.options, name, value);
         target
     }
 
@@ -221,8 +197,21 @@ impl PostgresTarget {
     }
 }
 
-fn socket_in(directory: &Path, port: u16) -> Endpoint {
-    Endpoint::Socket(directory.join(format!(".s.PGSQL.{port}")))
+/// Returns the path of the socket that a server with `port` creates in `directory`.
+pub(crate) fn socket_in(directory: &Path, port: u16) -> PathBuf {
+    directory.join(format!(".s.PGSQL.{port}"))
+}
+
+/// Appends `-c name=value` to the command-line options of a backend.
+pub(crate) fn append_setting(options: &mut String, name: &str, value: &str) {
+    options.push_str(" -c ");
+    // The server splits the options at white space.
+    for c in format!("{name}={value}").chars() {
+        if c == '\\' || c.is_whitespace() {
+            options.push('\\');
+        }
+        options.push(c);
+    }
 }
 
 /// The statements that stay prepared after their execution.

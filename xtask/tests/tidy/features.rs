@@ -1,17 +1,18 @@
-//! Checks what a user of the `rowlock` library compiles with each Cargo feature.
+//! Checks what the command compiles, and what a user of the `rowlock` library compiles with each
+//! Cargo feature.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
 use crate::root;
 
-/// Returns the name of each crate that `feature` alone compiles, and `CRATE/FEATURE` for each of
-/// their features.
-fn compiled_with(feature: &str) -> BTreeSet<String> {
+/// Returns the name of each crate that Cargo compiles for the arguments in `selection`, and
+/// `CRATE/FEATURE` for each of their features.
+fn compiled_with(selection: &[&str]) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
-        .args(["tree", "--locked", "--offline", "--package", "rowlock"])
-        .args(["--no-default-features", "--features", feature])
-        .args(["--edges", "normal", "--prefix", "none"])
+        .args(["tree", "--locked", "--offline"])
+        .args(selection)
+        .args(["--edges", "normal,build", "--prefix", "none"])
         .args(["--format", "{p}|{f}|"])
         .env("CARGO_RESOLVER_FEATURE_UNIFICATION", "selected")
         .current_dir(root())
@@ -54,7 +55,12 @@ fn a_feature_compiles_only_what_it_provides() {
         ("sqlx", ""),
     ];
     for feature in ["postgres", "mysql", "sqlite", "actors", "claims", "html"] {
-        let compiled = compiled_with(feature);
+        let compiled = compiled_with(&[
+            "--package=rowlock",
+            "--no-default-features",
+            "--features",
+            feature,
+        ]);
         for (item, features) in expected {
             assert_eq!(
                 compiled.contains(item),
@@ -63,4 +69,19 @@ fn a_feature_compiles_only_what_it_provides() {
             );
         }
     }
+}
+
+/// Building the command is the first thing that a newcomer waits for.
+#[test]
+fn the_command_compiles_no_large_crate_that_it_does_not_use() {
+    let compiled = compiled_with(&["--package=rowlock-cli"]);
+    assert!(compiled.contains("rowlock-real"));
+    assert!(
+        !compiled.contains("sqlx-core"),
+        "only the adapters of the claim library may use sqlx"
+    );
+    assert!(
+        !compiled.contains("icu_normalizer"),
+        "run `cargo update idna_adapter --precise 1.0.0`; see the entry for `url` in Cargo.toml"
+    );
 }

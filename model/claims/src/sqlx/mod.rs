@@ -35,6 +35,8 @@
 //! * On PostgreSQL, a statement with arguments is sent with a comment that lists their types,
 //!   because sqlx caches prepared statements by their text alone.
 
+#[cfg(any(feature = "mysql", feature = "sqlite"))]
+mod arguments;
 mod driver;
 #[cfg(feature = "mysql")]
 mod mysql;

@@ -24,7 +24,7 @@ impl Driver for MySql {
         let mut arguments = MySqlArguments::default();
         for value in args.unwrap_or_default() {
             let unsupported = "MySQL does not support interval or array arguments";
-            rowlock_codec::arguments::add(&mut arguments, value, "1210", unsupported)?;
+            super::arguments::add(&mut arguments, value, "1210", unsupported)?;
         }
         let sql = AssertSqlSafe(sql.to_owned());
         Ok(connection.fetch_many((sql, args.map(|_| arguments))))

@@ -1,13 +1,15 @@
 //! The PostgreSQL driver.
 
 use rowlock_codec::postgres::decode::{self, Format};
-use rowlock_codec::postgres::encode::{self, Argument};
+use rowlock_codec::postgres::encode;
 use rowlock_codec::postgres::types::TypeNames;
 use rowlock_model::{DbError, Dialect, ErrorClass, Value};
+use sqlx::encode::{Encode, IsNull};
 use sqlx::error::{BoxDynError, DatabaseError};
+use sqlx::postgres::types::Oid;
 use sqlx::postgres::{
-    PgArguments, PgConnection, PgDatabaseError, PgQueryResult, PgRow, PgTypeKind, PgValueFormat,
-    PgValueRef, Postgres,
+    PgArgumentBuffer, PgArguments, PgConnection, PgDatabaseError, PgQueryResult, PgRow, PgTypeInfo,
+    PgTypeKind, PgValueFormat, PgValueRef, Postgres,
 };
 use sqlx::{Arguments, AssertSqlSafe, Executor, Row, TypeInfo, ValueRef};
 
@@ -63,5 +65,29 @@ impl Driver for Postgres {
         converted.detail = fields.and_then(PgDatabaseError::detail).map(Into::into);
         converted.constraint = error.constraint().map(Into::into);
         converted
+    }
+}
+
+/// Wraps a value for use as an sqlx argument.
+struct Argument<'a>(&'a Value);
+
+impl sqlx::Type<Postgres> for Argument<'_> {
+    fn type_info() -> PgTypeInfo {
+        PgTypeInfo::with_oid(Oid(0))
+    }
+}
+
+impl Encode<'_, Postgres> for Argument<'_> {
+    fn produces(&self) -> Option<PgTypeInfo> {
+        Some(PgTypeInfo::with_oid(Oid(encode::oid(self.0))))
+    }
+
+    fn encode_by_ref(&self, buffer: &mut PgArgumentBuffer) -> Result<IsNull, BoxDynError> {
+        let mut bytes = Vec::new();
+        if !encode::write(self.0, &mut bytes)? {
+            return Ok(IsNull::Yes);
+        }
+        buffer.extend_from_slice(&bytes);
+        Ok(IsNull::No)
     }
 }

@@ -20,7 +20,7 @@ impl Driver for Sqlite {
         let mut arguments = SqliteArguments::default();
         for value in args.unwrap_or_default() {
             let unsupported = "SQLite has neither intervals nor arrays";
-            rowlock_codec::arguments::add(&mut arguments, value, "20", unsupported)?;
+            super::arguments::add(&mut arguments, value, "20", unsupported)?;
         }
         let sql = AssertSqlSafe(sql.to_owned());
         Ok(connection.fetch_many((sql, args.map(|_| arguments))))

@@ -5,18 +5,13 @@
 //! the argument (`$1::jsonb`); otherwise the server's error is returned.
 
 use rowlock_model::Value;
-use sqlx::encode::{Encode, IsNull};
-use sqlx::error::BoxDynError;
-use sqlx::postgres::types::Oid;
-use sqlx::postgres::{PgArgumentBuffer, PgTypeInfo, Postgres};
 
 use super::decode::{EPOCH_DAYS, EPOCH_MICROS};
 use super::types::array_type;
 use crate::{array, numeric};
 
-/// Wraps a value for use as an sqlx argument.
-#[derive(Debug)]
-pub struct Argument<'a>(pub &'a Value);
+/// The reason why a value has no binary form.
+pub type EncodeError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Returns the type OID of an argument, or 0 to let the server infer it.
 pub fn oid(value: &Value) -> u32 {
@@ -42,29 +37,8 @@ fn item_oid(items: &[Value]) -> u32 {
     items.iter().map(oid).find(|oid| *oid != 0).unwrap_or(25)
 }
 
-impl sqlx::Type<Postgres> for Argument<'_> {
-    fn type_info() -> PgTypeInfo {
-        PgTypeInfo::with_oid(Oid(0))
-    }
-}
-
-impl Encode<'_, Postgres> for Argument<'_> {
-    fn produces(&self) -> Option<PgTypeInfo> {
-        Some(PgTypeInfo::with_oid(Oid(oid(self.0))))
-    }
-
-    fn encode_by_ref(&self, buffer: &mut PgArgumentBuffer) -> Result<IsNull, BoxDynError> {
-        let mut bytes = Vec::new();
-        if !write(self.0, &mut bytes)? {
-            return Ok(IsNull::Yes);
-        }
-        buffer.extend_from_slice(&bytes);
-        Ok(IsNull::No)
-    }
-}
-
 /// Appends the binary form of a value. Returns `false` for null, which has none.
-pub fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, BoxDynError> {
+pub fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, EncodeError> {
     match value {
         Value::Null => return Ok(false),
         Value::Bool(b) => out.push(u8::from(*b)),
@@ -99,7 +73,7 @@ pub fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, BoxDynError> {
     Ok(true)
 }
 
-fn array(items: &[Value], out: &mut Vec<u8>) -> Result<(), BoxDynError> {
+fn array(items: &[Value], out: &mut Vec<u8>) -> Result<(), EncodeError> {
     let item = item_oid(items);
     if items.iter().any(|v| !v.is_null() && oid(v) != item) {
         return Err("all elements of an array argument must have the same type".into());

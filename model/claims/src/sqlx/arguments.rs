@@ -8,7 +8,7 @@ use sqlx::{Arguments, Encode, Type};
 ///
 /// # Errors
 /// Fails with the error code `code`. For an interval or an array, the message is `unsupported`.
-pub fn add<A: Arguments>(
+pub(super) fn add<A: Arguments>(
     arguments: &mut A,
     value: &Value,
     code: &str,
