@@ -100,13 +100,15 @@ fn every_format_states_the_scope_of_holds() {
             let arguments = format!("check {paths} --variant fixed --format {format}");
             let Finished { code, stdout, .. } = rowlock(&directory, &arguments);
             assert_eq!(code, 0, "{stdout}");
-            for part in ["PostgreSQL 18", "1 crash", "2 sleeps", "2 preemptions"] {
+            for part in ["PostgreSQL 18", "1 crash", "2 preemptions"] {
                 assert!(
                     stdout.contains(part),
                     "{arguments}: no `{part}` in:\n{stdout}"
                 );
             }
-            assert!(stdout.contains("2 worker") || stdout.contains("2 processes"));
+            assert!(stdout.contains("2 copies of worker") || stdout.contains("2 processes"));
+            // No process of these files sleeps.
+            assert!(!stdout.contains("2 sleeps"), "{arguments}:\n{stdout}");
         }
     }
 }
@@ -115,8 +117,8 @@ fn every_format_states_the_scope_of_holds() {
 fn a_broken_file_does_not_stop_the_others() {
     let directory = directory_with(&[("a.toml", "title = "), ("b.toml", RACE)]);
     for (arguments, result) in [
-        ("check . missing.toml", "XFAIL  ./b.toml"),
-        ("check . --jobs 2", "XFAIL  ./b.toml"),
+        ("check . missing.toml", "KNOWN  ./b.toml"),
+        ("check . --jobs 2", "KNOWN  ./b.toml"),
         ("check . --format json", r#""verdict":"holds""#),
         ("check . --format junit", r#"tests="3" "#),
         ("check . --format github", "::error file=a.toml,line=1,"),

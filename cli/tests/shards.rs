@@ -159,7 +159,7 @@ fn a_merge_prints_the_undivided_report_in_every_format() {
     let reports = [JSON, "--format junit", "--format github"];
     let (code, stdout, _) = workspace.assert_merges(". --on sim:postgres", 3, &reports);
     assert_eq!(code, 2);
-    for part in ["PASS", "XFAIL", "\nFAIL", "INCONCLUSIVE", "ERROR"] {
+    for part in ["PASS", "KNOWN", "\nFAIL", "INCONCLUSIVE", "ERROR"] {
         assert!(stdout.contains(part), "no {part} in:\n{stdout}");
     }
     // The short report folds the step with this value, which JSON cannot hold.

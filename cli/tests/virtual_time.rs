@@ -252,10 +252,10 @@ fn a_timeout_in_the_client_fires_although_the_statement_takes_effect() {
         run(directory().path(), &options, &shell_command(statements))
     };
     let retries = check("SELECT 1; retry-after 5 UPDATE counter SET n = n + 1");
-    assert_reports(&retries, 1, &["1 row: (2)"]);
+    assert_reports(&retries, 1, &["its query returned 1 row: (2)"]);
     // A pause in an earlier step would use up the time that it has for retries.
     let retries_later = check("SELECT 1; SELECT 2; retry-after 5 UPDATE counter SET n = n + 1");
-    assert_reports(&retries_later, 1, &["1 row: (2)"]);
+    assert_reports(&retries_later, 1, &["its query returned 1 row: (2)"]);
     let is_idempotent = check("SELECT 1; retry-after 5 UPDATE counter SET n = 1");
     assert_reports(&is_idempotent, 0, &[" holds "]);
     let gives_up = check("SELECT 1; within 0.5 UPDATE counter SET n = 1; SELECT 2");

@@ -1,5 +1,6 @@
 //! The scope of a verdict: the configuration and the assumptions under which it applies.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -9,8 +10,8 @@ use crate::verdict::Bounds;
 
 /// The bounds and assumptions of an exploration. A verdict says nothing about runs outside its scope.
 ///
-/// It is displayed on one line, such as `PostgreSQL 18; 2 worker, 1 reaper; no faults; 2 sleeps per
-/// process; 2 preemptions; 3 alternative plans`.
+/// It is displayed on one line, such as `PostgreSQL 18; 2 copies of worker, 1 copy of reaper; no faults;
+/// 2 sleeps per process; 2 preemptions; 3 alternative plans`. The line omits the [`unused`](Self::unused) bounds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
     /// The server and its version.
@@ -29,6 +30,11 @@ pub struct Scope {
     pub deployment: Option<String>,
     /// The bounds on faults, clock advances, sleeps, rounds and preemptions.
     pub bounds: Bounds,
+    /// The bounds that cannot have affected the result, because the search never met what they count.
+    /// For example, the bound on sleeps is unused if no process has asked to sleep. A search that cannot
+    /// tell leaves a bound out of this set, so that the bound is stated.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unused: BTreeSet<BoundKind>,
     /// The only processes that may crash, or none if all may.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub crash_only: Vec<String>,
@@ -71,6 +77,25 @@ pub struct Scope {
     /// The parameters of the live mode, if workers that never exit were run in episodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<LiveScope>,
+}
+
+/// A bound on something that only some cases do. The other bounds, such as the one on crashes, apply to
+/// every process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BoundKind {
+    /// [`Bounds::cancels`], which needs a process or a step that can be canceled.
+    Cancels,
+    /// [`Bounds::clock`], which needs a time to which the clock can advance.
+    Clock,
+    /// [`Bounds::sleeps`], which needs a process that sleeps.
+    Sleeps,
+    /// [`Bounds::rounds`], which needs a process that starts over.
+    Rounds,
+    /// [`Bounds::preemptions`], which needs a statement with a point at which it can pause.
+    Preemptions,
+    /// [`Scope::plans`], which needs a statement with more than one query plan.
+    Plans,
 }
 
 /// What executes the statements of a search.
@@ -127,6 +152,24 @@ pub(crate) fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> St
 }
 
 impl Scope {
+    /// Records whether the search has met what a bound counts.
+    pub fn set_used(&mut self, kind: BoundKind, is_used: bool) {
+        if is_used {
+            self.unused.remove(&kind);
+        } else {
+            self.unused.insert(kind);
+        }
+    }
+
+    /// Marks the bounds that `other` uses as used, for a verdict that rests on both searches.
+    pub fn add_used(&mut self, other: &Scope) {
+        self.unused.retain(|kind| other.unused.contains(kind));
+    }
+
+    fn uses(&self, kind: BoundKind) -> bool {
+        !self.unused.contains(&kind)
+    }
+
     fn faults(&self) -> String {
         let bounds = &self.bounds;
         let crashes = if self.detects_crashes_immediately {
@@ -134,11 +177,16 @@ impl Scope {
         } else {
             ("crash", "crashes")
         };
+        let cancels = if self.uses(BoundKind::Cancels) {
+            bounds.cancels
+        } else {
+            0
+        };
         let kinds = [
             (bounds.crashes, crashes),
             (bounds.kills, ("terminated session", "terminated sessions")),
             (bounds.drops, ("lost connection", "lost connections")),
-            (bounds.cancels, ("cancellation", "cancellations")),
+            (cancels, ("cancellation", "cancellations")),
         ];
         let mut allowed: Vec<String> = kinds
             .into_iter()
@@ -191,8 +239,8 @@ impl Scope {
         clauses
     }
 
-    /// Returns one clause for each limit of the search, such as `no faults`, and for each option
-    /// that is in effect. Brief clauses do not say that a bound applies to each process.
+    /// Returns one clause for each bound that can have affected the search, such as `no faults`, and for
+    /// each option that is in effect. Brief clauses do not say that a bound applies to each process.
     pub fn clauses(&self, is_brief: bool) -> Vec<String> {
         if self.live.is_some() {
             return self.live_clauses();
@@ -202,7 +250,10 @@ impl Scope {
         let mut clauses = Vec::from_iter(self.deployment.clone());
         clauses.push(self.faults());
         if bounds.clock > 0 {
-            clauses.push(counted(bounds.clock, "clock advance", "clock advances"));
+            if self.uses(BoundKind::Clock) {
+                clauses.push(counted(bounds.clock, "clock advance", "clock advances"));
+            }
+            // This may be the very reason that the clock has found no time to advance to.
             clauses.push("clock stops around deadlines".to_owned());
         }
         if self.has_timeouts {
@@ -222,12 +273,15 @@ impl Scope {
                 clauses.push("pauses only for deadlines and timeouts".to_owned());
             }
         }
-        clauses.push(match bounds.sleeps {
-            _ if self.has_virtual_time => "threads of programs not explored".to_owned(),
-            _ if self.has_programs => "timers and threads of programs not explored".to_owned(),
-            _ if self.backend.is_real() => "timers not explored".to_owned(),
-            0 => "no sleeps".to_owned(),
-            sleeps => counted(sleeps, "sleep", "sleeps") + each,
+        clauses.extend(match bounds.sleeps {
+            _ if self.has_virtual_time => Some("threads of programs not explored".to_owned()),
+            _ if self.has_programs => {
+                Some("timers and threads of programs not explored".to_owned())
+            }
+            _ if self.backend.is_real() => Some("timers not explored".to_owned()),
+            _ if !self.uses(BoundKind::Sleeps) => None,
+            0 => Some("no sleeps".to_owned()),
+            sleeps => Some(counted(sleeps, "sleep", "sleeps") + each),
         });
         if let Some(count) = self.seeds {
             clauses.push(counted(count, "seed", "seeds") + each);
@@ -235,17 +289,21 @@ impl Scope {
         if !self.ignored_services.is_empty() {
             clauses.push(format!("{} not explored", self.ignored_services.join(", ")));
         }
-        if bounds.rounds > 0 {
+        if bounds.rounds > 0 && self.uses(BoundKind::Rounds) {
             clauses.push(counted(bounds.rounds, "round", "rounds") + each);
         }
-        clauses.push(match bounds.preemptions {
-            0 => "atomic statements".to_owned(),
-            count => counted(count, "preemption", "preemptions"),
-        });
-        clauses.push(match self.plans {
-            None => "default plans only".to_owned(),
-            Some(count) => counted(count, "alternative plan", "alternative plans"),
-        });
+        if self.uses(BoundKind::Preemptions) {
+            clauses.push(match bounds.preemptions {
+                0 => "atomic statements".to_owned(),
+                count => counted(count, "preemption", "preemptions"),
+            });
+        }
+        if self.uses(BoundKind::Plans) {
+            clauses.push(match self.plans {
+                None => "default plans only".to_owned(),
+                Some(count) => counted(count, "alternative plan", "alternative plans"),
+            });
+        }
         if let Some(count) = self.switches {
             clauses.push(counted(count, "switch", "switches") + " between processes");
         }
@@ -278,8 +336,71 @@ impl fmt::Display for Scope {
             write!(f, " {pooler}")?;
         }
         for (at, (name, count)) in self.processes.iter().enumerate() {
-            write!(f, "{} {count} {name}", if at == 0 { ';' } else { ',' })?;
+            // A name such as `withdraw` or `POST /buy` has no plural.
+            let copies = counted(*count as u64, "copy", "copies");
+            write!(f, "{} {copies} of {name}", if at == 0 { ';' } else { ',' })?;
         }
         write!(f, "; {}", self.clauses(false).join("; "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a scope that states a bound of each kind.
+    fn bounded() -> Scope {
+        Scope {
+            server: "PostgreSQL 18".to_owned(),
+            processes: vec![("withdraw".to_owned(), 2), ("POST /buy".to_owned(), 1)],
+            bounds: Bounds {
+                cancels: 1,
+                clock: 1,
+                rounds: 3,
+                ..Bounds::default()
+            },
+            plans: Some(0),
+            ..Scope::default()
+        }
+    }
+
+    #[test]
+    fn every_bound_is_stated_unless_it_is_known_to_be_unused() {
+        assert_eq!(
+            bounded().to_string(),
+            "PostgreSQL 18; 2 copies of withdraw, 1 copy of POST /buy; 1 cancellation; \
+             1 clock advance; clock stops around deadlines; 2 sleeps per process; \
+             3 rounds per process; 2 preemptions; no alternative plans"
+        );
+    }
+
+    #[test]
+    fn an_unused_bound_removes_only_its_own_clause() {
+        for (kind, clause) in [
+            (BoundKind::Cancels, "1 cancellation"),
+            (BoundKind::Clock, "1 clock advance"),
+            (BoundKind::Sleeps, "2 sleeps per process"),
+            (BoundKind::Rounds, "3 rounds per process"),
+            (BoundKind::Preemptions, "2 preemptions"),
+            (BoundKind::Plans, "no alternative plans"),
+        ] {
+            let mut scope = bounded();
+            scope.set_used(kind, false);
+            let rest = scope.clauses(false);
+            let mut removed = bounded().clauses(false);
+            removed.retain(|clause| !rest.contains(clause));
+            assert_eq!(removed, [clause]);
+        }
+    }
+
+    #[test]
+    fn a_bound_that_one_of_two_searches_has_used_is_used() {
+        let without = |kinds: [BoundKind; 2]| Scope {
+            unused: kinds.into(),
+            ..bounded()
+        };
+        let mut scope = without([BoundKind::Sleeps, BoundKind::Clock]);
+        scope.add_used(&without([BoundKind::Sleeps, BoundKind::Rounds]));
+        assert_eq!(scope.unused, [BoundKind::Sleeps].into());
     }
 }

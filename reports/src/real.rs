@@ -159,7 +159,7 @@ impl ConfirmationReport {
     /// Returns whether the server agreed with the simulator, disagreed, or gave no answer.
     pub fn status(&self) -> Status {
         match self.confirmation {
-            _ if self.expected_gap().is_some() => Status::XFail,
+            _ if self.expected_gap().is_some() => Status::Known,
             Confirmation::Refuted(_) if self.is_for_review => Status::Inconclusive,
             Confirmation::Refuted(_) => Status::Fail,
             Confirmation::Unobservable(_)

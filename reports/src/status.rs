@@ -16,7 +16,7 @@ pub enum Status {
     #[default]
     Pass,
     /// The file expects a violation or an inconclusive verdict, and got it.
-    XFail,
+    Known,
     /// There is no result, for example because the search reached a limit.
     Inconclusive,
     /// A run differs from the serial ones, and only the author knows whether that matters.
@@ -32,7 +32,7 @@ impl Status {
     pub fn word(self) -> &'static str {
         match self {
             Status::Pass => "PASS",
-            Status::XFail => "XFAIL",
+            Status::Known => "KNOWN",
             Status::Inconclusive => "INCONCLUSIVE",
             Status::Review => "REVIEW",
             Status::Fail => "FAIL",
@@ -42,12 +42,12 @@ impl Status {
 
     /// Returns whether the status is compatible with exit code 0.
     pub fn is_success(self) -> bool {
-        self <= Status::XFail
+        self <= Status::Known
     }
 
     pub(crate) fn style(self, palette: &Palette) -> Style {
         match self {
-            Status::Pass | Status::XFail => palette.good,
+            Status::Pass | Status::Known => palette.good,
             Status::Inconclusive | Status::Review => palette.warn,
             Status::Fail | Status::Error => palette.bad,
         }

@@ -109,7 +109,7 @@
 //! ```text
 //! violated: a job runs once  (postgres)
 //!          no_job_runs_twice
-//!          1 row: (1)
+//!          its query returned 1 row: (1)
 //!
 //! Lost update: worker-1 overwrote a change that it had not seen
 //!

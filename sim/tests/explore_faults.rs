@@ -178,7 +178,7 @@ fn a_statement_whose_reply_is_lost_may_have_taken_effect() {
             "p/2 UPDATE job SET n = n + 1: 1 affected",
         ]
     );
-    assert_eq!(found.detail, "1 row: (2)");
+    assert_eq!(found.detail, "its query returned 1 row: (2)");
 }
 
 #[test]

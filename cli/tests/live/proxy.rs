@@ -277,7 +277,7 @@ fn lists_ignored_results(client: &Client) -> TestResult {
 
 fn finds_a_race_and_passes_its_fix(client: &Client) -> TestResult {
     let lines = client.run(&[&RUNS_ONCE, &REAL], &["-f", "racy.sql"], 1)?;
-    assert_eq!(lines[0]["detail"], "1 row: (1)");
+    assert_eq!(lines[0]["detail"], "its query returned 1 row: (1)");
     assert_eq!(lines[0]["output"]["racy-2"], "claimed 1\n");
     let lines = client.run(&[&RUNS_ONCE, &REAL], &["-f", "locking.sql"], 0)?;
     // Three statements each have C(6, 3) = 20 orders, and the two programs are interchangeable.

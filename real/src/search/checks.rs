@@ -274,7 +274,7 @@ impl<'a> Checks<'a> {
 fn describe_rows(rows: &[Row]) -> String {
     const MAX_ROWS_SHOWN: usize = 5;
     let plural = if rows.len() == 1 { "" } else { "s" };
-    let mut text = format!("{} row{plural}:", rows.len());
+    let mut text = format!("its query returned {} row{plural}:", rows.len());
     for row in rows.iter().take(MAX_ROWS_SHOWN) {
         let values: Vec<String> = row.iter().map(Value::to_string).collect();
         text += &format!(" ({})", values.join(", "));

@@ -122,7 +122,7 @@ impl CaseResult {
         match (self.expected.as_str(), self.as_expected) {
             ("holds", true) => Status::Pass,
             ("holds", false) => of_findings.max(Status::Inconclusive),
-            (_, true) => Status::XFail,
+            (_, true) => Status::Known,
             (_, false) if is_conclusive => Status::Fail,
             (_, false) => Status::Inconclusive,
         }

@@ -2,13 +2,13 @@
 //!
 //! A verdict without its scope is misleading, but a full scope takes a line of its own. A file's
 //! line therefore gives the number of processes and every bound that differs from its default, and
-//! [`footnotes`] gives the server versions and the defaults.
+//! [`footnotes`] gives the server versions and the defaults of the bounds that some case has used.
 
 use std::collections::BTreeSet;
 
 use anstyle::Style;
 use rowlock_model::Dialect;
-use rowlock_model::scope::Scope;
+use rowlock_model::scope::{BoundKind, Scope};
 use rowlock_model::verdict::{Bounds, Verdict};
 
 use super::detail::paragraph;
@@ -129,7 +129,7 @@ impl Group {
 fn counted(status: Status, count: u64) -> String {
     let word = match status {
         Status::Pass => "passed",
-        Status::XFail => "xfailed",
+        Status::Known => "failed as expected",
         Status::Inconclusive => "inconclusive",
         Status::Review => "for review",
         Status::Fail => "failed",
@@ -194,18 +194,29 @@ fn hidden_remarks(cases: &[CaseReport]) -> Vec<String> {
 pub fn footnotes(run: &RunReport, options: &RenderOptions) -> String {
     let cases = run.files.iter().flat_map(|file| &file.cases);
     let passed = cases.filter(|case| case.status() == Status::Pass);
-    let servers: BTreeSet<(Dialect, &str)> = passed
-        .filter_map(|case| Some((case.case.database, &*case.exploration()?.scope.server)))
+    let scopes: Vec<(Dialect, &Scope)> = passed
+        .filter_map(|case| Some((case.case.database, &case.exploration()?.scope)))
+        .collect();
+    let servers: BTreeSet<(Dialect, &str)> = scopes
+        .iter()
+        .map(|(dialect, scope)| (*dialect, &*scope.server))
         .collect();
     let mut out = String::new();
     let mut add =
         |text: &str, style: Style| out.push_str(&(paragraph(text, style, options) + "\n"));
     if !servers.is_empty() {
         let names: Vec<&str> = servers.iter().map(|(_, name)| *name).collect();
-        let mut bounds = default_scope().clauses(false);
-        // Leave out the clause on plans, in which the two defaults differ.
-        let common = Scope::default().clauses(false);
-        bounds.retain(|clause| common.contains(clause));
+        let mut defaults = default_scope();
+        defaults.unused.clone_from(&scopes[0].1.unused);
+        for (_, scope) in &scopes {
+            defaults.add_used(scope);
+        }
+        // The number of alternative plans has no default. SQLite's statements get their own clause.
+        defaults.set_used(BoundKind::Plans, false);
+        if scopes.iter().all(|(own, _)| *own == Dialect::Sqlite) {
+            defaults.set_used(BoundKind::Preemptions, false);
+        }
+        let mut bounds = defaults.clauses(false);
         if servers
             .iter()
             .any(|(dialect, _)| *dialect == Dialect::Sqlite)
@@ -256,7 +267,7 @@ pub fn summary(run: &RunReport, options: &RenderOptions) -> String {
     }
     for case in cases() {
         let confirmation = case.confirmation.iter();
-        for expected in confirmation.filter(|c| c.status() == Status::XFail) {
+        for expected in confirmation.filter(|c| c.status() == Status::Known) {
             let place = format!("{} {}", expected.case.file, expected.case.label());
             let text = format!("{place}: {}", expected.message());
             out.push_str(&paragraph(&text, options.palette.warn, options));

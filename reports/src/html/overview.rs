@@ -13,7 +13,7 @@ pub(super) fn badge(status: Status) -> (&'static str, &'static str) {
         Status::Fail => ("bad", "failed"),
         Status::Review => ("warn", "for review"),
         Status::Inconclusive => ("warn", "inconclusive"),
-        Status::XFail => ("warn", "failed as expected"),
+        Status::Known => ("warn", "failed as expected"),
         Status::Pass => ("good", "passed"),
     }
 }

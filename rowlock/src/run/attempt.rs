@@ -30,7 +30,7 @@ pub type Outlines = BTreeMap<String, BTreeSet<BTreeSet<Arc<str>>>>;
 /// Returns why a case that holds within `scope` cannot be cross-checked, whatever the options.
 pub fn cross_check_obstacle(case: &Case, scope: &crate::Scope) -> Option<&'static str> {
     if case.database == rowlock_model::Dialect::Sqlite {
-        Some("not available for SQLite")
+        Some("only violations are replayed on a real SQLite")
     } else if case.pooler > 0 {
         Some("not available with a pooler")
     } else if scope.live.is_some() {

@@ -52,11 +52,12 @@ use std::rc::Rc;
 use rowlock_model::note::Note;
 use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::Granularity;
+use rowlock_model::scope::BoundKind;
 use rowlock_model::sql_text::Statement;
 use rowlock_model::verdict::{Exploration, Limits, SqlOwner, Unsupported, Verdict};
 use rowlock_model::{DbError, Dialect, Guarantee};
 use rowlock_reports::Diagnostic;
-use rowlock_scenarios::scenario::{Process, Step, StepAction, Test};
+use rowlock_scenarios::scenario::{Body, Process, Step, StepAction, Test};
 
 use crate::Threads;
 
@@ -303,10 +304,21 @@ fn check_on(
     CaseOutcome::Done(exploration, notes).into()
 }
 
-/// Adds what the explorer does not see: the iterations of a script, and the groups of actors.
+/// Adds what the explorer does not see: the rounds and cancellations of scripts, and the groups of actors.
 fn complete_scope(exploration: &mut Exploration, case: &Case) {
     exploration.bounds.rounds = case.bounds.rounds;
     exploration.scope.bounds.rounds = case.bounds.rounds;
+    for process in &case.processes {
+        let Body::Steps(script) = &process.body else {
+            continue;
+        };
+        if script.can_start_over() {
+            exploration.scope.set_used(BoundKind::Rounds, true);
+        }
+        if script.cancels > 0 {
+            exploration.scope.set_used(BoundKind::Cancels, true);
+        }
+    }
     exploration.scope.crash_only = case.crash_only.iter().map(ToString::to_string).collect();
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
     exploration.scope.processes = groups

@@ -169,7 +169,7 @@ fn a_scenario_is_checked_and_confirmed() -> Result<()> {
         ..CheckOptions::default()
     };
     let report = check(&scenario, &scenario.cases[0], &options);
-    assert_eq!(report.status(), Status::XFail, "{report:?}");
+    assert_eq!(report.status(), Status::Known, "{report:?}");
     assert_eq!(report.confirmation.map(|c| c.verdict()), Some("confirmed"));
     Ok(())
 }

@@ -616,7 +616,7 @@ fn the_short_report_shows_the_relevant_steps_with_their_source_lines() {
     }
     let expected = "\
 FAIL   postgres/read committed  violated: p
-       1 row: (1)
+       its query returned 1 row: (1)
 
 Lost update: ann overwrote a change that it had not seen
   ann read `wallet` in step 3, before bob updated the `wallet` row with `id = 1` in step 7.

@@ -195,7 +195,44 @@ fn scope_names_the_processes_that_may_crash() {
     let bounds = "bounds = { crashes = 1, crash_only = ['a'] }";
     let found = check(&after_pick("", "", bounds)).expect("the scenario is valid");
     let scope = found.scope.to_string();
-    assert!(scope.contains("; 1 crash (only of a);"), "{scope}");
+    assert_eq!(scope, "PostgreSQL 18; 1 copy of a; 1 crash (only of a)");
+}
+
+#[test]
+fn scope_states_a_bound_only_if_the_search_meets_what_it_counts() {
+    let read = "{ sql = 'SELECT v FROM t' }";
+    let retried = "{ sql = 'SELECT v FROM t', retry = ['serialization'] }";
+    let canceled = "{ sql = 'SELECT v FROM t', cancel = true }";
+    let sleep = "{ sleep = '1s' }";
+    let write = "{ sql = 'UPDATE t SET v = 1' }";
+    let bounds = "bounds = { cancels = 1, clock = 1, rounds = 2 }";
+    for (clause, unaffected, affected) in [
+        ("2 sleeps per process", read, sleep),
+        ("1 clock advance", read, sleep),
+        ("2 rounds per process", read, retried),
+        ("1 cancellation", read, canceled),
+        ("2 preemptions", sleep, write),
+    ] {
+        for (step, is_stated) in [(unaffected, false), (affected, true)] {
+            let found = check(&after_pick("", step, bounds)).expect("the scenario is valid");
+            let scope = found.scope.to_string();
+            assert_eq!(scope.contains(clause), is_stated, "{step}: {scope}");
+        }
+    }
+}
+
+#[test]
+fn a_search_that_could_not_look_for_preemptions_states_that_bound() {
+    let step = "{ sql = 'UPDATE t SET v = 1' }";
+    let violated = "never = [{ name = 'written', sql = 'SELECT id FROM t WHERE v = 1' }]";
+    for (rest, clause) in [
+        ("bounds = { preemptions = 0 }", "atomic statements"),
+        (violated, "2 preemptions"),
+    ] {
+        let found = check(&after_pick("", step, rest)).expect("the scenario is valid");
+        let scope = found.scope.to_string();
+        assert!(scope.contains(clause), "{scope}");
+    }
 }
 
 #[test]

@@ -404,7 +404,7 @@ fn holds_is_displayed_with_its_scope_and_notes() {
     );
     let scope = exploration.scope.to_string();
     assert!(
-        scope.contains("; 1 adder, 1 careless; no faults; 2 sleeps per process; "),
+        scope.contains("; 1 copy of adder, 1 copy of careless; no faults; 2 preemptions"),
         "{scope}"
     );
 }

@@ -308,6 +308,11 @@ pub struct Program {
 }
 
 impl Program {
+    /// Returns whether the process can have more than one round, because it repeats or retries.
+    pub fn can_start_over(&self) -> bool {
+        self.repeat || self.steps.iter().any(|step| !step.retry.is_empty())
+    }
+
     /// Returns whether a loop runs over the rows of the step with this index.
     pub(crate) fn is_iterated(&self, step: usize) -> bool {
         let mut loops = self.steps.iter().filter_map(|step| step.for_each.as_ref());

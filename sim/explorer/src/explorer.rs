@@ -1,6 +1,7 @@
 //! The [`Explorer`] builder, which configures the processes, the bounds and the properties, and
 //! runs the search.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::future::Future;
 use std::hash::Hash;
@@ -680,6 +681,7 @@ impl Explorer {
                 preemptions: if preempts { self.bounds.preemptions } else { 0 },
                 ..self.bounds
             },
+            unused: BTreeSet::new(),
             crash_only: Vec::new(),
             plans: None,
             delayed_purge: false,
@@ -770,6 +772,7 @@ impl ActiveExploration {
             }
             _ => [self.race_notes(&verdict), self.notes(&verdict)].concat(),
         };
+        let unused = self.unused_bounds(&verdict);
         Exploration {
             notes,
             verdict,
@@ -781,6 +784,7 @@ impl ActiveExploration {
             },
             counts,
             scope: Scope {
+                unused,
                 has_timeouts: self.global.findings.has_timeouts,
                 seeds: self.programs().filter_map(ExternalProgram::seeds).max(),
                 ..self.scope.clone()

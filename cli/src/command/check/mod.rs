@@ -122,7 +122,7 @@ fn exit_status(run: &RunReport) -> Exit {
             problems.any(|problem| problem.kind == kind)
         };
         match file.status() {
-            Status::Pass | Status::XFail => Exit::Passed,
+            Status::Pass | Status::Known => Exit::Passed,
             Status::Inconclusive => Exit::Inconclusive,
             Status::Review => Exit::Review,
             Status::Fail => Exit::Failed,

@@ -5,6 +5,7 @@
 //! coverage is computed from the tries after the search. It costs nothing during the search, and is
 //! the same in every search mode.
 
+mod bounds;
 mod differences;
 mod notes;
 mod reductions;

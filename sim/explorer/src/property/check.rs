@@ -223,7 +223,7 @@ fn describe_value(value: &Value) -> String {
 fn describe_rows(rows: &[Row]) -> String {
     const MAX_ROWS_SHOWN: usize = 5;
     let mut text = format!(
-        "{} row{}:",
+        "its query returned {} row{}:",
         rows.len(),
         if rows.len() == 1 { "" } else { "s" }
     );

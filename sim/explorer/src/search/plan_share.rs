@@ -78,6 +78,9 @@ impl PlanShare {
             }
         }
         let mut combined = PlanShare::combine_last_searches(&shares);
+        for (result, _) in &shares {
+            combined.scope.add_used(&result.scope);
+        }
         combined.add_violations(passed);
         combined
     }

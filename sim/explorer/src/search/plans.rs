@@ -13,6 +13,7 @@ use std::ops::ControlFlow;
 use rowlock_engine::interrupt;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::plan::{PlanChoice, PlanMode, UnexploredPlan};
+use rowlock_model::scope::BoundKind;
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 
 use crate::error::ExploreError;
@@ -103,6 +104,11 @@ impl ActiveExploration {
                 }
                 flow
             });
+            // Another plan can lead a process to other code, such as a sleep before a retry.
+            match &found {
+                Ok(found) => exploration.scope.add_used(&found.scope),
+                Err(_) => exploration.scope.unused.clear(),
+            }
             let is_violated = |found: &Exploration| found.verdict.violation().is_some();
             if let Some(limit) = interrupt::description()
                 && !found.as_ref().is_ok_and(is_violated)
@@ -169,6 +175,8 @@ impl ActiveExploration {
         }
         exploration.scope.plans = Some(coverage.explored);
         exploration.scope.delayed_purge = coverage.delayed_purge;
+        let has_plans = coverage.explored > 0 || !coverage.unexplored.is_empty();
+        exploration.scope.set_used(BoundKind::Plans, has_plans);
         if let (PlanMode::All, Some(first)) = (mode, coverage.unexplored.first()) {
             let UnexploredPlan { plan, reason } = first.clone();
             exploration.verdict = stopped_with(reason, plan);

@@ -73,6 +73,10 @@ impl GlobalState {
                 out.push(advance);
             }
         }
+        if self.state.budget.clock > 0 {
+            let is_advance = |choice: &Choice| matches!(choice, Choice::Advance(_));
+            self.findings.has_clock_advance |= out[start..].iter().any(is_advance);
+        }
         if self.state.budget.preemptions > 0 {
             self.preemption_choices(out, start);
         }

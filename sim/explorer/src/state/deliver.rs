@@ -147,6 +147,7 @@ impl GlobalState {
             };
             let old = self.state.processes[process];
             if self.config.rounds > 0 {
+                self.findings.has_further_round = true;
                 if old.rounds + 1 >= self.config.rounds {
                     self.end_process(process, Phase::Done);
                     return self.check_finished(process);
@@ -319,6 +320,7 @@ impl GlobalState {
         }
         if timers.iter().any(|timer| timer.due > now) {
             self.learned.learn(Fact::Slept);
+            self.findings.has_sleep = true;
         }
         timers.sort_unstable_by_key(|timer| (timer.process, timer.request));
         self.set_timers(timers);

@@ -54,6 +54,15 @@ pub(crate) struct Findings {
     pub(crate) has_contention: bool,
     /// Whether a preemption has been enabled in some state.
     pub(crate) has_preemption: bool,
+    /// Whether a statement has had a preemption point while the budget allowed a preemption. Unlike
+    /// `has_preemption`, this does not depend on the reductions, and no pass resets it.
+    pub(crate) has_preemption_point: bool,
+    /// Whether a process has started a sleep that takes time.
+    pub(crate) has_sleep: bool,
+    /// Whether the clock budget has enabled an advance in some state.
+    pub(crate) has_clock_advance: bool,
+    /// Whether a process has asked for another round while `Bounds::rounds` limited them.
+    pub(crate) has_further_round: bool,
     /// Whether a clock experiment has found more deadlines than the clock stops at.
     pub(crate) has_skipped_deadlines: bool,
     /// Whether the bound on delays has disabled a choice.
@@ -80,6 +89,10 @@ impl Findings {
         let Findings {
             has_contention,
             has_preemption,
+            has_preemption_point,
+            has_sleep,
+            has_clock_advance,
+            has_further_round,
             has_skipped_deadlines,
             has_more_delays,
             has_harmless_deadlock,
@@ -92,6 +105,10 @@ impl Findings {
         [
             has_contention,
             has_preemption,
+            has_preemption_point,
+            has_sleep,
+            has_clock_advance,
+            has_further_round,
             has_skipped_deadlines,
             has_more_delays,
             has_harmless_deadlock,

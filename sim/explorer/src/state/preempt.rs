@@ -66,6 +66,7 @@ impl GlobalState {
             }
         }
         for candidate in &candidates {
+            self.findings.has_preemption_point |= !candidate.prefixes.is_empty();
             let process = self.process_of(candidate.run.into());
             let keeps_all = !self.config.prunes_preemptions
                 || others

@@ -1,0 +1,48 @@
+//! Finds the bounds that cannot have affected a search, so that its scope need not state them.
+//!
+//! A bound is unused if the search never met what the bound counts. The search would then have been
+//! the same with any higher value.
+
+use std::collections::BTreeSet;
+
+use rowlock_model::inconclusive::IncompleteReason;
+use rowlock_model::scope::BoundKind;
+use rowlock_model::verdict::Verdict;
+
+use crate::explorer::ActiveExploration;
+
+impl ActiveExploration {
+    /// Returns the bounds that the search that has just ended with `verdict` did not use.
+    pub(crate) fn unused_bounds(&self, verdict: &Verdict) -> BTreeSet<BoundKind> {
+        let has_finished = match verdict {
+            Verdict::Holds
+            | Verdict::Vacuous(_)
+            | Verdict::Incomplete(IncompleteReason::Sampled { .. }) => true,
+            Verdict::Violated(_) | Verdict::Review(_) | Verdict::Unsupported(_) => false,
+            // If a limit stops a parallel search, what the other threads have met is lost.
+            Verdict::Incomplete(_) => return BTreeSet::new(),
+        };
+        let global = &self.global;
+        let met = &global.findings;
+        // A search looks for advances and preemptions only while it has a budget for them, and a
+        // violation can end it before it has looked.
+        let has_sought = |budget: u32| has_finished && budget > 0;
+        let budget = global.state.budget;
+        let has_cancellable = self.specs.iter().any(|spec| spec.cancellable);
+        let kinds = [
+            (BoundKind::Cancels, has_cancellable),
+            (BoundKind::Sleeps, met.has_sleep),
+            (BoundKind::Rounds, met.has_further_round),
+            (
+                BoundKind::Clock,
+                met.has_clock_advance || !has_sought(budget.clock),
+            ),
+            (
+                BoundKind::Preemptions,
+                met.has_preemption_point || !has_sought(budget.preemptions),
+            ),
+        ];
+        let unused = kinds.into_iter().filter(|(_, is_used)| !is_used);
+        unused.map(|(kind, _)| kind).collect()
+    }
+}
