@@ -48,7 +48,7 @@ use rowlock_program::{Denial, Exit, Program, ServerState};
 
 pub use self::clock::StartTime;
 pub use self::outline::Outline;
-use self::recording::{Recording, Sharing, Step};
+use self::recording::{Recording, Step};
 pub use self::seeds::Seeds;
 use crate::{Greeting, protocol_of};
 
@@ -297,7 +297,7 @@ impl ExternalProgram for SharedRecording {
 
     fn seeds(&self) -> Option<u32> {
         let recording = self.recording.borrow();
-        let is_seeded = recording.has_sharing(|sharing| sharing != Sharing::All);
+        let is_seeded = recording.depends_on_seed();
         is_seeded.then(|| recording.seeds.most_options().unwrap_or(1) as u32)
     }
 

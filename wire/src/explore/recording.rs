@@ -147,6 +147,13 @@ pub(super) enum Sharing {
     Concrete(u64),
 }
 
+impl Sharing {
+    /// Returns whether the history applies only to the instance with one seed.
+    fn depends_on_seed(self) -> bool {
+        self != Sharing::All
+    }
+}
+
 /// An input, with the time and the number of the seed if the step depends on them.
 type Edge = (Input, Option<i64>, Option<u64>);
 

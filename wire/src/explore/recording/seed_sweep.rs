@@ -204,7 +204,7 @@ impl Recording {
 
     /// Returns whether the program has depended on its seed.
     pub(in crate::explore) fn depends_on_seed(&self) -> bool {
-        self.has_sharing(|sharing| sharing != Sharing::All)
+        self.has_sharing(Sharing::depends_on_seed)
     }
 
     /// Looks for a history in which the seed determines a small choice. A program that has not
@@ -212,7 +212,7 @@ impl Recording {
     pub(in crate::explore) fn find_choice(&mut self, limits: &ProgramLimits) -> Option<SeedSweep> {
         self.limits = limits.clone();
         self.suspended.clear();
-        let paths = self.representative_paths(|sharing| sharing != Sharing::All);
+        let paths = self.representative_paths();
         paths.into_iter().find_map(|path| {
             let mut sweep = self.begin_sweep(path);
             (0..SCOUTS).find(|_| {
@@ -223,9 +223,9 @@ impl Recording {
         })
     }
 
-    /// Returns a few histories with this kind of sharing that together have the most kinds of steps.
-    fn representative_paths(&self, is_wanted: fn(Sharing) -> bool) -> Vec<Vec<NodeId>> {
-        if !self.has_sharing(is_wanted) {
+    /// Returns a few histories that depend on the seed and together have the most kinds of steps.
+    fn representative_paths(&self) -> Vec<Vec<NodeId>> {
+        if !self.depends_on_seed() {
             return Vec::new();
         }
         let kind = |step: &Step| -> Vec<String> {
@@ -240,7 +240,7 @@ impl Recording {
             .collect();
         let is_last = |id: &NodeId| {
             let node = &self.nodes[*id];
-            is_wanted(node.sharing)
+            node.sharing.depends_on_seed()
                 && node.step.is_some()
                 && node.children.values().all(|child| kinds[*child].is_none())
         };
