@@ -118,6 +118,14 @@ pub(crate) fn error_text(code: &str) -> Arc<str> {
     format!("error {code}").into()
 }
 
+/// Returns whether a script is a *migration*: whether one of its `steps`, which are given as SQL,
+/// changes the schema. The text decides, because an error can stop a script before that step has run.
+pub fn is_migration_script<'a>(steps: impl IntoIterator<Item = &'a str>, dialect: Dialect) -> bool {
+    let steps = steps.into_iter();
+    let mut statements = steps.flat_map(|sql| Statement::batch(sql, dialect));
+    statements.any(|statement| statement.has_schema_change())
+}
+
 impl Answer {
     /// Returns the answer of a process that has succeeded.
     pub fn success() -> Answer {
@@ -133,21 +141,14 @@ impl Answer {
     }
 
     /// Returns the answer of a script that has stopped at an error which its step does not handle.
-    /// `steps` has the SQL of all its steps.
+    /// `is_migration` is the result of [`is_migration_script`] for that script.
     ///
     /// A conflict is no [failure](Self::is_failure), because it only turns the script away, and a fault
     /// has rules of its own. But a *migration*, which is a script that changes the schema, leaves a
     /// deployment undone when it stops. The only conflict that it may give way to is a lock timeout,
     /// which is how it asks to do so.
-    pub fn of_stopped_script<'a>(
-        error: &DbError,
-        steps: impl IntoIterator<Item = &'a str>,
-        dialect: Dialect,
-    ) -> Answer {
+    pub fn of_stopped_script(error: &DbError, is_migration: bool) -> Answer {
         use ErrorClass::{Cancelled, Constraint, Deadlock, Invalid, Other, Serialization, Unique};
-        let steps = steps.into_iter();
-        let mut statements = steps.flat_map(|sql| Statement::batch(sql, dialect));
-        let is_migration = statements.any(|statement| statement.has_schema_change());
         let is_failure = match error.class {
             Cancelled | Deadlock | Invalid | Other => true,
             Constraint | Serialization | Unique => is_migration,

@@ -9,7 +9,7 @@ use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::{DbError, Dialect, ErrorClass};
 use rowlock_oracle::{
     Answer, AnswerKind, Conduct, Judgment, KnownTurn, Oracle, Participant, Run, SerialFailure,
-    SerialOutcomes, SerialRun, Table, TurnPosition, judge, setup_error,
+    SerialOutcomes, SerialRun, Table, TurnPosition, is_migration_script, judge, setup_error,
 };
 use rowlock_scenarios::Case;
 
@@ -109,7 +109,8 @@ impl Execution<'_> {
             None => match &member.unhandled_error {
                 Some(error) => {
                     let steps = member.steps().iter().filter_map(|step| step.sql());
-                    Answer::of_stopped_script(error, steps.map(|sql| &**sql), self.dialect())
+                    let is_migration = is_migration_script(steps.map(|sql| &**sql), self.dialect());
+                    Answer::of_stopped_script(error, is_migration)
                 }
                 None => Answer::of_script(),
             },

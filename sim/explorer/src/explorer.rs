@@ -556,7 +556,8 @@ impl Explorer {
                 mode => mode,
             };
             if self.guarantees.contains(&Guarantee::NoRace) {
-                global.race = Some(OutcomeTracker::new(&self.specs, self.ignored));
+                let dialect = global.db.dialect();
+                global.race = Some(OutcomeTracker::new(&self.specs, self.ignored, dialect));
                 // A memoized step does not tell whether it has written.
                 global.config.memo_mode = MemoMode::Off;
             }

@@ -44,7 +44,8 @@ fn answer(text: &str) -> Answer {
         "script" => Answer::of_script(),
         "stopped" => {
             let error = DbError::postgres(next(), "refused");
-            Answer::of_stopped_script(&error, [next()], Dialect::Postgres)
+            let is_migration = crate::is_migration_script([next()], Dialect::Postgres);
+            Answer::of_stopped_script(&error, is_migration)
         }
         "excused" => Answer {
             is_excused: true,

@@ -234,7 +234,8 @@ impl ActiveExploration {
         if self.global.race.is_some() {
             return Ok(());
         }
-        self.global.race = Some(OutcomeTracker::new(&self.specs, Vec::new()));
+        let dialect = self.global.db.dialect();
+        self.global.race = Some(OutcomeTracker::new(&self.specs, Vec::new(), dialect));
         let found = SerialRuns::collect(&mut self.global, None);
         self.global.race = None;
         let error = found.ok().and_then(|found| found.setup_error(&self.specs));

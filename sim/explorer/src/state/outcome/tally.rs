@@ -120,14 +120,15 @@ impl GlobalState {
         let node = self.node(process);
         let (at, _) = node.find(request)?;
         let label = node.pending[at].label.as_ref()?;
-        let spec = &self.race.as_ref()?.specs[self.config.actors[process].trie];
+        let race = self.race.as_ref()?;
+        let trie = self.config.actors[process].trie;
+        let spec = &race.specs[trie];
         let step = spec.steps.iter().find(|step| step.name == *label)?;
         let is_handled = step.continues_on_error || step.retried_errors.contains(&error.class);
         if is_handled {
             return None;
         }
-        let steps = spec.steps.iter().filter_map(|step| step.sql.as_deref());
-        let answer = Answer::of_stopped_script(error, steps, self.db.dialect());
+        let answer = Answer::of_stopped_script(error, race.is_migration[trie]);
         // Without this, a script that was turned away would have a state of its own.
         (answer != Answer::of_script()).then_some(answer)
     }
