@@ -72,12 +72,13 @@ fn the_search_ends_at_its_limit_on_the_runs_of_programs() {
 
 #[test]
 #[ignore = "long"]
+#[cfg(debug_assertions)]
 fn the_report_says_that_the_time_limit_has_ended_the_search() {
-    // The setup runs again for the fixes, and the time is enough only for the first.
-    let setup = "if [ -e loaded ]; then sleep 60; fi; touch loaded";
-    let options = ["--fixes=auto", "--max-time=3s", "--setup-command", setup];
     let command = shell_command("SELECT n FROM counter; UPDATE counter SET n = :last + 1");
-    let checked = run(directory().path(), &options, &command);
+    // The shortest limit that suffices to find the race leaves no time for the runs of a fix.
+    let checked = crate::programs::runs_with_growing_time_limit(&["--fixes=auto"], &command)
+        .find(|(code, _)| *code != 3)
+        .unwrap();
     assert_reports(&checked, 1, &["the time limit ended the search for a fix"]);
 }
 

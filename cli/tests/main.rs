@@ -37,11 +37,14 @@ mod web;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod workers;
 
-/// Returns the `rowlock` command. It uses a real server only if its arguments ask for one.
+/// Returns the `rowlock` command. It uses a real server only if its arguments ask for one. Its
+/// time limits count work instead of real time, so they end a search at the same point on every
+/// machine. See `rowlock_engine::limits`.
 fn rowlock_command() -> std::process::Command {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rowlock"));
     command.env("ROWLOCK_REAL_SERVER", "never");
     command.env("ROWLOCK_FIXES", "never");
+    command.env("ROWLOCK_TEST_WORK_CLOCK", "1");
     if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
         command.env("ROWLOCK_UNCONFINED", "1");
     }

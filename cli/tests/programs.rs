@@ -215,6 +215,23 @@ pub(crate) fn run(directory: &Path, options: &[&str], command: &str) -> (i32, St
     rowlock(directory, &args.concat())
 }
 
+/// Repeats [`run`] with a time limit that lets it start one more program each time, and returns each
+/// exit code with the output on one line. Only a debug build has the clock that this relies on.
+#[cfg(debug_assertions)]
+pub(crate) fn runs_with_growing_time_limit(
+    options: &[&str],
+    command: &str,
+) -> impl Iterator<Item = (i32, String)> {
+    // This is `START_WORK` in `rowlock_wire::explore`.
+    const START_WORK_MS: u32 = 20;
+    (1..).map(move |starts| {
+        let limit = format!("--max-time={}ms", starts * START_WORK_MS);
+        let options = [options, &[&limit]].concat();
+        let (code, text) = run(directory().path(), &options, command);
+        (code, Vec::from_iter(text.split_whitespace()).join(" "))
+    })
+}
+
 #[track_caller]
 pub(crate) fn assert_reports((code, text): &(i32, String), expected_code: i32, expected: &[&str]) {
     assert_eq!(*code, expected_code, "{text}");
@@ -312,8 +329,12 @@ fn generated_values_do_not_change_the_report() {
     let first_page = page();
     assert!(first_page.contains("<caption>counter<"));
     assert_reports(&first, 1, &["start+00:01:00"]);
-    // The start of the clock is a whole number of seconds.
-    std::thread::sleep(Duration::from_secs(1));
+    // The start of the clock is a whole number of seconds, and must differ in the second check.
+    let current_second = || UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let first_second = current_second();
+    while current_second() == first_second {
+        std::thread::sleep(Duration::from_millis(10));
+    }
     assert_eq!(run(directory.path(), &options, &command), first);
     assert!(page() == first_page, "the HTML reports differ");
 }
@@ -385,8 +406,18 @@ fn a_hanging_program_is_incomplete_and_leaves_no_child() {
 
 #[test]
 fn the_time_limit_stops_a_setup_command() {
-    let options = ["--setup-command", "sleep 600 & wait", "--max-time", "1s"];
-    let stopped = run(directory().path(), &options, "true");
+    // The setup command does no work and never ends, so the real clock is certain to stop it.
+    let directory = directory();
+    let output = crate::rowlock_command()
+        .env_remove("ROWLOCK_TEST_WORK_CLOCK")
+        .args(["run", "--setup-command", "tail -f /dev/null & wait"])
+        .args(["--max-time", "300ms", "--", "true"])
+        .current_dir(&directory)
+        .output()
+        .unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    let stopped = (output.status.code().unwrap(), text);
     assert_reports(&stopped, 3, &["the setup command", "was stopped"]);
 }
 

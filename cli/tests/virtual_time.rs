@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::programs::{assert_reports, directory, processes_in, rowlock, run, shell_command};
 
@@ -484,6 +484,19 @@ fn instances_make_the_same_small_choice_with_different_tokens() {
 }
 
 #[test]
+#[cfg(debug_assertions)]
+fn a_check_does_not_hold_if_the_time_limit_ends_before_other_seeds_are_tried() {
+    let worker = shell_command("UPDATE counter SET n = :random");
+    let options = ["--count=1", "--never=SELECT 1 WHERE false"];
+    // Some limit suffices for the search with the first seed, but for no further run.
+    let reason = "stopped before the programs had been tried with other random seeds";
+    let checked = crate::programs::runs_with_growing_time_limit(&options, &worker)
+        .find(|(code, text)| *code != 3 || text.contains(reason))
+        .unwrap();
+    assert_reports(&checked, 3, &[reason]);
+}
+
+#[test]
 fn a_token_that_comes_back_is_not_a_choice() {
     let worker =
         shell_command("UPDATE counter SET n = :random RETURNING n; UPDATE counter SET n = :last");
@@ -516,24 +529,22 @@ fn the_verdict_says_when_timers_were_not_explored() {
 fn killing_rowlock_leaves_no_descendant() {
     let directory = directory();
     // The child leaves the process group and drops its environment, so only the tracer knows it.
-    let script = "setsid env -i sleep 600 & while :; do :; done";
+    let script = "setsid env -i sleep 86400 & while :; do :; done";
     let mut rowlock = crate::rowlock_command()
         .current_dir(directory.path())
         .args(["run", "--", "sh", "-c", script])
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    let eventually = |is_met: &dyn Fn() -> bool| {
-        let start = Instant::now();
-        while !is_met() && start.elapsed() < Duration::from_secs(30) {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        is_met()
-    };
     let has_child = || processes_in(directory.path()).contains(&"sleep".to_owned());
-    let has_started = eventually(&has_child);
+    while !has_child() {
+        assert_eq!(rowlock.try_wait().unwrap(), None);
+        std::thread::sleep(Duration::from_millis(10));
+    }
     rowlock.kill().unwrap();
     rowlock.wait().unwrap();
-    assert!(has_started);
-    assert!(eventually(&|| !has_child()));
+    // A child that survives makes the test hang.
+    while has_child() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
 }

@@ -247,10 +247,12 @@ fn requests_that_exercise_nothing_do_not_pass() {
 #[test]
 fn a_server_that_does_not_serve_is_explained() {
     let directory = directory();
-    let options = ["--request=GET /", "--program-timeout=1s"];
+    let options = ["--request=GET /"];
     let exits = run(directory.path(), &options, "echo no such module; exit 4");
     let reason = "the server exited before it listened (exit status 4)";
     assert_reports(&exits, 2, &[reason, "no such module"]);
+    // The timeout counts only the time for which a server is idle, so a slow start does not matter.
+    let options = ["--request=GET /", "--program-timeout=1s"];
     let deaf = run(directory.path(), &options, "exec tail -f /dev/null");
     assert_reports(&deaf, 3, &["did not listen on 127.0.0.1"]);
     let mute = send(&["hang"], &["--program-timeout=2s"]);

@@ -1,6 +1,6 @@
 //! Connects the external programs of a case to the simulated server.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, limits, panics};
@@ -70,7 +70,7 @@ fn search_with_seeds(
         options.threads = crate::Threads::new(1);
     }
     if let limit_ms @ 1.. = options.limits.time_ms {
-        options.programs.deadline = Some(Instant::now() + Duration::from_millis(limit_ms));
+        options.programs.deadline = Some(limits::now() + Duration::from_millis(limit_ms));
     }
     if case.live.is_requested() {
         return live::check(scenario, case, is_imported, &options, on_progress);

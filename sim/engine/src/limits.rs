@@ -2,9 +2,15 @@
 //!
 //! This is the only place where the simulation reads a real clock. What it reads can only make a
 //! result `incomplete`. `docs/reference/limits.md` describes how memory is measured.
+//!
+//! A test of a time limit must get the same result on a slow machine. If `ROWLOCK_TEST_WORK_CLOCK`
+//! is set, a debug build therefore measures time limits on a clock that only work advances: a
+//! millisecond for each check of the limits, and whatever is passed to [`count_work`].
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rowlock_model::verdict::Limits;
@@ -23,6 +29,42 @@ const PAGE_BYTES: u64 = 4096;
 
 /// The bounds of a [`grace_period`], in milliseconds.
 const GRACE_MS: (u64, u64) = (100, 2_000);
+
+/// The work between two polls of a watcher, which is about a thousand iterations of a loop.
+const POLL_WORK: Duration = Duration::from_millis(1);
+
+/// The clock of the tests, if they have asked for it. Release builds have no such switch.
+static WORK_CLOCK: LazyLock<Option<WorkClock>> = LazyLock::new(|| {
+    let is_requested =
+        cfg!(debug_assertions) && std::env::var_os("ROWLOCK_TEST_WORK_CLOCK").is_some();
+    is_requested.then(|| WorkClock {
+        start: real_now(),
+        work_ms: AtomicU64::new(0),
+    })
+});
+
+struct WorkClock {
+    start: Instant,
+    work_ms: AtomicU64,
+}
+
+/// Returns the time on the clock that limits a search on a simulator. Use it to set and to check
+/// each deadline of such a search.
+pub fn now() -> Instant {
+    match &*WORK_CLOCK {
+        Some(clock) => clock.start + Duration::from_millis(clock.work_ms.load(Ordering::Relaxed)),
+        None => real_now(),
+    }
+}
+
+/// Advances the clock of the tests by the usual duration of some work, such as the start of a
+/// program. This has no effect while [`now`] reads the real clock.
+pub fn count_work(duration: Duration) {
+    if let Some(clock) = &*WORK_CLOCK {
+        let work_ms = duration.as_millis() as u64;
+        clock.work_ms.fetch_add(work_ms, Ordering::Relaxed);
+    }
+}
 
 /// Interrupts this thread at the time or memory limit, until the guard is dropped. Both are measured
 /// from now.
@@ -50,7 +92,7 @@ pub fn used_bytes() -> u64 {
     clippy::disallowed_methods,
     reason = "a time limit can only make a result incomplete"
 )]
-fn now() -> Instant {
+fn real_now() -> Instant {
     Instant::now()
 }
 
@@ -76,17 +118,18 @@ impl LimitWatcher {
 
 impl Watcher for LimitWatcher {
     fn poll(&self, additional_bytes: usize) -> Option<String> {
-        let elapsed = now() - self.start;
-        if !self.time.is_zero() && elapsed > self.time {
+        count_work(POLL_WORK);
+        if !self.time.is_zero() && now() - self.start > self.time {
             return Some(format!("time limit of {:?}", self.time));
         }
+        let time = real_now();
         let mut meter = self.meter.borrow_mut();
-        let meter = meter.get_or_insert_with(|| MemoryMeter::new(Sample::take(), elapsed));
+        let meter = meter.get_or_insert_with(|| MemoryMeter::new(Sample::take(), time));
         let limit = self.memory_bytes.max(MEMORY_MIN);
         let additional = additional_bytes as u64;
         meter.reserved = meter.reserved.saturating_add(additional);
-        if elapsed >= meter.next_sample || meter.reserved > limit / 16 {
-            meter.update(Sample::take(), elapsed);
+        if time >= meter.next_sample || meter.reserved > limit / 16 {
+            meter.update(Sample::take(), time);
         }
         let is_full = meter.exceeds(limit, additional);
         is_full.then(|| format!("{} bytes of memory", self.memory_bytes))
@@ -145,11 +188,11 @@ struct MemoryMeter {
     growth: u64,
     /// The bytes reserved since the last measurement.
     reserved: u64,
-    next_sample: Duration,
+    next_sample: Instant,
 }
 
 impl MemoryMeter {
-    fn new(start: Sample, elapsed: Duration) -> MemoryMeter {
+    fn new(start: Sample, time: Instant) -> MemoryMeter {
         let (resident, used) = LAST_USAGE.get();
         let retained = used.saturating_sub(resident.saturating_sub(start.resident_bytes));
         LAST_USAGE.set((start.resident_bytes, retained));
@@ -158,18 +201,18 @@ impl MemoryMeter {
             retained,
             growth: 0,
             reserved: 0,
-            next_sample: elapsed + SAMPLE_INTERVAL,
+            next_sample: time + SAMPLE_INTERVAL,
         }
     }
 
-    fn update(&mut self, sample: Sample, elapsed: Duration) {
+    fn update(&mut self, sample: Sample, time: Instant) {
         if let Some(released) = self.start.resident_bytes.checked_sub(sample.resident_bytes) {
             self.retained = self.retained.saturating_sub(released);
             self.start = sample;
         }
         self.growth = sample.growth_since(&self.start);
         self.reserved = 0;
-        self.next_sample = elapsed + SAMPLE_INTERVAL;
+        self.next_sample = time + SAMPLE_INTERVAL;
         LAST_USAGE.set((sample.resident_bytes, self.retained + self.growth));
     }
 

@@ -36,6 +36,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rowlock_engine::limits;
 use rowlock_engine::protocol::{ClientRequest, Protocol};
 use rowlock_explorer::runtime::RequestOrigin;
 use rowlock_explorer::{Cutoff, ExternalProgram, ProcessSpec, TimeUse};
@@ -64,7 +65,7 @@ pub struct ProgramLimits {
     pub timeout: Duration,
     /// How often in a row a run may repeat the same requests with the same replies.
     pub repeats: u32,
-    /// The time from which no program runs anymore.
+    /// The time from which no program runs anymore, on the clock of [`limits::now`].
     pub deadline: Option<Instant>,
     /// Returns whether the user has asked to stop.
     pub is_interrupted: fn() -> bool,
@@ -92,7 +93,7 @@ impl ProgramLimits {
             return Err(Stop::Limit("interrupted"));
         }
         match self.deadline {
-            Some(deadline) if Instant::now() >= deadline => Err(Stop::Limit("time limit")),
+            Some(deadline) if limits::now() >= deadline => Err(Stop::Limit("time limit")),
             _ => Ok(()),
         }
     }

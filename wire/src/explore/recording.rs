@@ -20,7 +20,7 @@ use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_explorer::Cutoff;
@@ -425,7 +425,7 @@ impl Recording {
                 | Stop::StatefulService(..)
                 | Stop::Differs(..) => Duration::ZERO,
             };
-            let end = Instant::now() + grace;
+            let end = rowlock_engine::limits::now() + grace;
             self.limits.deadline = Some(self.limits.deadline.map_or(end, |old| old.min(end)));
         }
     }

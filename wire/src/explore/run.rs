@@ -13,6 +13,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use regex::{Captures, Regex};
+use rowlock_engine::limits::{count_work, now};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
@@ -41,6 +42,9 @@ const ANNOUNCEMENT_PATIENCE: Duration = Duration::from_millis(1);
 
 /// How much longer than its timeout a program may compute, for example to start on a busy machine.
 const BUSY_FACTOR: u32 = 6;
+
+/// The time that the start of a program takes on the clock of the tests. See [`count_work`].
+const START_WORK: Duration = Duration::from_millis(20);
 
 /// How long a program may wait for a file lock, which a process outside the check may hold briefly.
 const FILE_LOCK_PATIENCE: Duration = Duration::from_millis(500);
@@ -217,6 +221,7 @@ impl Run {
             has_virtual_time: true,
             wall_micros: Some(clock.shown()),
         });
+        count_work(START_WORK);
         let active_since = real_time_micros();
         Ok(Run {
             instance: program.start_supervised(environment, supervision.allow_network, files)?,
@@ -312,7 +317,7 @@ impl Run {
     }
 
     fn follow_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
-        let start = Instant::now();
+        let start = now();
         let mut slept = Duration::ZERO;
         let first_interval = if std::mem::take(&mut self.is_announced) {
             ANNOUNCEMENT_PATIENCE
@@ -322,7 +327,7 @@ impl Run {
         let mut interval = first_interval;
         loop {
             limits.check()?;
-            if slept > limits.timeout || start.elapsed() > limits.timeout * BUSY_FACTOR {
+            if slept > limits.timeout || now() - start > limits.timeout * BUSY_FACTOR {
                 return Err(self
                     .instance
                     .server_state()

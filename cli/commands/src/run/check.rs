@@ -2,9 +2,9 @@
 //! and confirms the counterexample, and runs the pinned schedules.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rowlock_engine::interrupt;
+use rowlock_engine::{interrupt, limits};
 use rowlock_reports::check::{CaseReport, Problem, ProblemKind};
 use rowlock_reports::policy::FailOn;
 use rowlock_reports::replay::ReplayReport;
@@ -132,7 +132,7 @@ impl<'a> Checker<'a> {
             self.add_confirmation(backend, elapsed, report);
         }
         report.replay_hint = self.replay_hint(selected, report);
-        let start = Instant::now();
+        let start = limits::now();
         let others = report.result().into_iter().flat_map(|result| {
             let others = result.exploration.iter().flat_map(|found| &found.others);
             others.chain(&result.accepted)
@@ -146,7 +146,7 @@ impl<'a> Checker<'a> {
         let result = self
             .add_all_pinned(selected, elapsed, report)
             .and_then(|()| {
-                let spent = elapsed + start.elapsed();
+                let spent = elapsed + (limits::now() - start);
                 self.add_advice(selected.case, report);
                 self.add_fixes(backend, selected, surroundings, options, spent, report)
             });

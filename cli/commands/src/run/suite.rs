@@ -11,6 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub(crate) use rowlock::internals::confirm::SelectedCase;
+use rowlock_engine::limits;
 
 use super::backend::{Backend, SearchOptions, Simulator, Subject};
 use super::check::Checker;
@@ -291,7 +292,7 @@ fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer
     if selected.case.processes.is_empty() || config.real.is_some() {
         return None;
     }
-    let start = Instant::now();
+    let start = limits::now();
     let subject = Subject {
         selected,
         config,
@@ -303,7 +304,7 @@ fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer
         let problem = Diagnostic::file(&*selected.named.file, failure.to_string());
         CaseOutcome::Internal(problem).into()
     });
-    Some((attempt, start.elapsed()))
+    Some((attempt, limits::now() - start))
 }
 
 /// The receiver of the results of a suite, and the file that is being checked.

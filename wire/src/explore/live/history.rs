@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rowlock_engine::protocol::ClientReply;
 use rowlock_engine::splitmix;
@@ -233,7 +233,7 @@ impl Histories {
         let mut limits = self.client.limits.clone();
         limits.deadline = limits
             .deadline
-            .map(|at| at.max(Instant::now() + STACKS_GRACE));
+            .map(|at| at.max(rowlock_engine::limits::now() + STACKS_GRACE));
         for history in &self.histories {
             if let Some(last) = history.steps.iter().rposition(|id| wanted.contains(id)) {
                 self.log_stacks(history, &history.steps[..=last], &limits, &mut logged);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use rowlock::internals::confirm::{TimeLimit, clock_advance};
 use rowlock::internals::run::{Programs, load_programs, resume, simulator, with_default_mode};
+use rowlock_engine::limits;
 use rowlock_explorer::{
     CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind, ProcessSpec,
 };
@@ -140,7 +141,7 @@ impl Backend for Simulator<'_> {
         self.has_departed = false;
         let mut serial = explore.clone();
         serial.programs.deadline = (explore.limits.time_ms > 0)
-            .then(|| Instant::now() + Duration::from_millis(explore.limits.time_ms));
+            .then(|| limits::now() + Duration::from_millis(explore.limits.time_ms));
         let mut trials = SimulatorTrials::new(self.subject, serial, u64::MAX);
         let departure = self.departure(&mut trials);
         self.search_runs = trials.seeds.runs();

@@ -18,7 +18,7 @@ mod unchecked;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rowlock_engine::{interrupt, limits};
 use rowlock_reports::check::CaseReport;
@@ -116,7 +116,7 @@ impl Checker<'_> {
         };
         let deadline = match each.time_ms {
             0 => None,
-            time_ms => Instant::now().checked_add(Duration::from_millis(time_ms)),
+            time_ms => limits::now().checked_add(Duration::from_millis(time_ms)),
         };
         let _ctrl_c = supervise::watch_ctrl_c();
         let _limits = limits::enforce(&each);
@@ -126,8 +126,7 @@ impl Checker<'_> {
             find(selected.case, finding, surroundings, &mut *trials)
         })?;
         fixes.unchecked = advice.and_then(|advice| advice.unchecked);
-        fixes.is_out_of_time =
-            fixes.is_cut_short && deadline.is_some_and(|at| Instant::now() >= at);
+        fixes.is_out_of_time = fixes.is_cut_short && deadline.is_some_and(|at| limits::now() >= at);
         report.fixes = Some(fixes);
         Ok(())
     }
