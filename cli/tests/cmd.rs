@@ -75,15 +75,15 @@ fn isolation_spec_counterexample_can_be_replayed() {
 
 /// Returns the exit code of a command whose standard output is a closed pipe.
 fn exit_code_with_closed_stdout(command: &str) -> Option<i32> {
-    let mut child = crate::rowlock_command()
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    crate::rowlock_command()
         .args([command, "."])
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cmd/check.in"))
-        .stdout(std::process::Stdio::piped())
-        .spawn()
-        .expect("the command runs");
-    // Close the pipe before the command can have written more than fits in a buffer.
-    drop(child.stdout.take());
-    child.wait().expect("the command exits").code()
+        .stdout(writer)
+        .status()
+        .expect("the command runs")
+        .code()
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tempfile::TempDir;
 
@@ -56,13 +56,11 @@ impl Inputs {
 
     /// Waits for the command, and asserts that it stays within twice its memory limit.
     fn finish(&self, mut child: Child) -> Finished {
-        let start = Instant::now();
         while child.try_wait().unwrap().is_none() {
             let peak_mib = status_number(&child, "VmHWM:").unwrap_or(0) >> 10;
-            // The time is generous, because other tests load the machine.
-            if peak_mib > 2 * MEMORY_MIB || start.elapsed() > Duration::from_secs(60) {
+            if peak_mib > 2 * MEMORY_MIB {
                 child.kill().unwrap();
-                panic!("used {peak_mib} MiB and {:?}", start.elapsed());
+                panic!("used {peak_mib} MiB");
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -482,14 +480,15 @@ fn endless_files_and_directories_are_not_followed() {
 #[test]
 fn ctrl_c_stops_a_statement() {
     let inputs = Inputs::with("a.toml", &scenario(LOOP));
-    let child = inputs.command("check a.toml").spawn().unwrap();
+    let mut child = inputs.command("check a.toml").spawn().unwrap();
+    let stat_path = format!("/proc/{}/stat", child.id());
     let user_ticks = || {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap();
+        let stat = fs::read_to_string(&stat_path).unwrap();
         stat.split(' ').nth(13).unwrap().parse::<u64>().unwrap()
     };
-    // Only the statement takes this much CPU time.
-    let start = Instant::now();
-    while user_ticks() < 30 && start.elapsed() < Duration::from_secs(60) {
+    // Only the statement takes this much CPU time, however long the process waits for a core.
+    while user_ticks() < 30 {
+        assert_eq!(child.try_wait().unwrap(), None);
         std::thread::sleep(Duration::from_millis(10));
     }
     press_ctrl_c(&child);

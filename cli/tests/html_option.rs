@@ -193,11 +193,11 @@ fn a_scenario_is_not_overwritten() {
 
 #[test]
 fn an_interrupted_check_writes_the_results_that_it_has() {
-    // The setup command of the second file presses Ctrl-C.
+    // The setup command of the second file presses Ctrl-C. With one job, the first file is done by then.
     let interrupts = "
 title = 'interrupts'
 databases = ['postgres']
-setup_command = ['sh', '-c', 'sleep 2; kill -INT $PPID; sleep 2']
+setup_command = ['sh', '-c', 'kill -INT $PPID; exec tail -f /dev/null']
 process = [{ name = 'idle', command = ['true'] }]
 ";
     let directory = workspace(&[
@@ -205,7 +205,7 @@ process = [{ name = 'idle', command = ['true'] }]
         ("b.toml", interrupts),
         ("c.toml", CLAIM),
     ]);
-    let page = page(&directory, "check . --allow-programs", 3);
+    let page = page(&directory, "check . --allow-programs --jobs 1", 3);
     assert_contains(&page, &["one row", "cases were not checked"]);
     assert!(!page.contains("a job runs once"));
 }

@@ -169,8 +169,10 @@ mod tests {
     #[test]
     fn a_database_that_wakes_up_slowly_is_recognized() {
         let (identity, ()) = identify_stub(|mut stream| {
-            thread::sleep(Duration::from_secs(5));
-            stream.read_exact(&mut [0; SSL_REQUEST.len()]).unwrap();
+            // The stream ends only when the wait for a prompt reply has timed out.
+            let mut received = Vec::new();
+            stream.read_to_end(&mut received).unwrap();
+            assert_eq!(received, SSL_REQUEST);
             stream.write_all(b"N").unwrap();
         });
         assert_eq!(identity, POSTGRES);

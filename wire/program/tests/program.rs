@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
-use std::sync::mpsc;
+use std::sync::{Arc, Barrier, mpsc};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
@@ -14,7 +14,9 @@ use rowlock_program::{Activity, ConnectionId, Exit, Instance, Program, ProgramEr
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const FIRST: ConnectionId = ConnectionId(0);
-const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The timeout of a poll that must wait for an activity, however slow the machine is.
+const NO_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 fn shell(script: &str) -> Program {
     Program::command(["sh", "-c", script].map(String::from).into(), None)
@@ -82,7 +84,7 @@ fn supervise(ending: &str) {
     fs::write(env::var("PID_FILE").unwrap(), pids.join(" ")).unwrap();
     if ending == "kill_all" {
         rowlock_program::kill_all();
-        let result = instance.poll(PATIENCE);
+        let result = instance.poll(NO_TIMEOUT);
         assert!(matches!(result, Err(ProgramError::Interrupted)));
     } else {
         let own = rustix::process::getpid();
@@ -112,7 +114,7 @@ fn program_roles() {
 
 fn connected(program: &Program) -> Instance {
     let mut instance = program.start().unwrap();
-    let activities = instance.poll(PATIENCE).unwrap();
+    let activities = instance.poll(NO_TIMEOUT).unwrap();
     let output = instance.output();
     assert_eq!(activities, [Activity::Connected(FIRST)], "{output}");
     instance
@@ -122,10 +124,8 @@ fn run_until(
     instance: &mut Instance,
     mut is_done: impl FnMut(&mut Instance, &[Activity]) -> bool,
 ) -> Vec<Activity> {
-    let start = Instant::now();
     let mut activities = Vec::new();
     while !is_done(instance, &activities) {
-        assert!(start.elapsed() < PATIENCE, "{}", instance.output());
         activities.extend(instance.poll(Duration::from_micros(50)).unwrap());
     }
     activities
@@ -219,7 +219,7 @@ fn exits_are_reported_with_the_output() {
     for (script, exit, output) in [
         ("echo a; echo b >&2; cat", Exit::Success, "a\nb\n"),
         ("(sleep 0.1; echo late) &", Exit::Success, "late\n"),
-        ("sleep 600 & exit 3", Exit::Status(3), ""),
+        ("sleep 86400 & exit 3", Exit::Status(3), ""),
         ("kill -9 $$", failure("killed by signal 9"), ""),
     ] {
         let mut instance = shell(script).start().unwrap();
@@ -257,14 +257,19 @@ fn a_panic_is_a_failure() {
 
 #[test]
 fn dropping_a_task_does_not_wait_for_a_blocked_thread() {
-    let instance = connected(&Program::task(|url| async move {
-        let _stream = TcpStream::connect(address(&url)).unwrap();
-        thread::sleep(PATIENCE);
-        Ok(())
+    let release = Arc::new(Barrier::new(2));
+    let task_release = Arc::clone(&release);
+    let instance = connected(&Program::task(move |url| {
+        let release = Arc::clone(&task_release);
+        async move {
+            let _stream = TcpStream::connect(address(&url)).unwrap();
+            release.wait();
+            Ok(())
+        }
     }));
-    let start = Instant::now();
+    // The thread is released only afterward, so a drop that waited for it would never return.
     drop(instance);
-    assert!(start.elapsed() < PATIENCE / 4);
+    release.wait();
 }
 
 #[test]
@@ -280,8 +285,7 @@ fn dropping_a_task_drops_its_future() {
     let instance = program.start().unwrap();
     receiver.recv().unwrap();
     drop((program, instance));
-    let result = receiver.recv_timeout(PATIENCE);
-    assert_eq!(result, Err(mpsc::RecvTimeoutError::Disconnected));
+    assert_eq!(receiver.recv(), Err(mpsc::RecvError));
 }
 
 #[test]
@@ -290,13 +294,13 @@ fn no_event_is_lost_and_their_size_is_bounded() {
     let script = "trap '' XFSZ; ulimit -f 0; echo first >$ROWLOCK_EVENT_FILE; \
                   echo second >$ROWLOCK_EVENT_FILE; seq 30000 >&$ROWLOCK_EVENT_FD";
     let mut instance = shell(script).start().unwrap();
-    let activities = instance.poll(PATIENCE).unwrap();
+    let activities = instance.poll(NO_TIMEOUT).unwrap();
     assert_eq!(activities, [Activity::Exited(Exit::Success)]);
     let events = instance.take_events();
     assert_eq!(events[..3], ["first", "second", "1"]);
     assert_eq!(events.len(), 30_002);
     let mut endless = shell("yes >&$ROWLOCK_EVENT_FD").start().unwrap();
-    let result = endless.poll(PATIENCE);
+    let result = endless.poll(NO_TIMEOUT);
     assert!(matches!(result, Err(ProgramError::TooManyEvents)));
 }
 
@@ -343,7 +347,7 @@ fn start_family() -> (Instance, Vec<String>) {
     } else {
         ""
     };
-    let member = "sh -c 'echo $$; exec sleep 600'";
+    let member = "sh -c 'echo $$; exec sleep 86400'";
     let script = format!("echo $$; {member} & ({member} &); ({escape} {member} &); wait");
     let mut instance = shell(&script).start().unwrap();
     run_until(&mut instance, |i, _| i.output().lines().count() == 4);
@@ -361,11 +365,10 @@ fn is_alive(pid: &str) -> bool {
     rustix::process::test_kill_process(pid).is_ok()
 }
 
-fn assert_all_die<'a>(pids: impl Iterator<Item = &'a str>) {
-    let start = Instant::now();
+/// Waits until these processes have ended. One that survives makes the test hang.
+fn await_deaths<'a>(pids: impl Iterator<Item = &'a str>) {
     for pid in pids {
         while is_alive(pid) {
-            assert!(start.elapsed() < PATIENCE, "process {pid} survived");
             thread::sleep(Duration::from_millis(5));
         }
     }
@@ -375,7 +378,7 @@ fn assert_all_die<'a>(pids: impl Iterator<Item = &'a str>) {
 fn dropping_an_instance_kills_all_descendants() {
     let (instance, pids) = start_family();
     drop(instance);
-    assert_all_die(pids.iter().map(String::as_str));
+    await_deaths(pids.iter().map(String::as_str));
 }
 
 #[test]
@@ -392,6 +395,6 @@ fn programs_die_with_their_supervisor() {
         assert_eq!(status.success(), ending == "kill_all");
         let pids = fs::read_to_string(file.path()).unwrap();
         assert_eq!(pids.split(' ').count(), 4);
-        assert_all_die(pids.split(' '));
+        await_deaths(pids.split(' '));
     }
 }

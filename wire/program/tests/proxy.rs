@@ -3,19 +3,15 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rowlock_program::{Exchange, HttpProxy};
 
-const PATIENCE: Duration = Duration::from_secs(60);
-
 fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
     loop {
         if let Some(result) = attempt() {
             return result;
         }
-        assert!(start.elapsed() < PATIENCE);
         thread::sleep(Duration::from_millis(1));
     }
 }
@@ -29,20 +25,20 @@ impl Peer {
 
     fn expect(&mut self, expected: impl AsRef<[u8]>) {
         let mut bytes = vec![0; expected.as_ref().len()];
-        self.0.set_read_timeout(Some(PATIENCE)).unwrap();
         self.0.read_exact(&mut bytes).unwrap();
         let text = String::from_utf8_lossy;
         assert_eq!(text(&bytes), text(expected.as_ref()));
     }
 
+    /// Asserts that nothing arrives for a moment. A slow machine cannot make this fail.
     fn expect_silence(&mut self) {
         let timeout = Duration::from_millis(20);
         self.0.set_read_timeout(Some(timeout)).unwrap();
         assert!(self.0.read(&mut [0]).is_err());
+        self.0.set_read_timeout(None).unwrap();
     }
 
     fn expect_end(&mut self) {
-        self.0.set_read_timeout(Some(PATIENCE)).unwrap();
         assert_eq!(self.0.read(&mut [0]).unwrap(), 0);
     }
 }

@@ -21,8 +21,6 @@ struct Client(TcpStream);
 impl Client {
     fn connect(server: &TestServer, capabilities: u32) -> Client {
         let mut client = Client(TcpStream::connect(("127.0.0.1", server.port)).unwrap());
-        let timeout = std::time::Duration::from_secs(60);
-        client.0.set_read_timeout(Some(timeout)).unwrap();
         assert!(client.receive().starts_with(b"\x0a9.7."));
         let flags = (capabilities | 0x2_8209).to_le_bytes();
         let login = [&flags[..], b"\0\0\0\x01\xff", &[0; 23], b"ann\0\0shop\0"];

@@ -103,6 +103,7 @@ fn timers_follow_the_real_clock() {
             .query("SELECT pg_sleep(30)")
             .ends_with("E(57014) Z(I)")
     );
+    // No timer may expire early. How late it is depends on the machine.
     assert!(start.elapsed() >= Duration::from_millis(150));
     holder.run("SET idle_in_transaction_session_timeout = 20");
     assert_eq!(holder.read_through(b'Z'), "E(FATAL,25P03) closed");
@@ -110,11 +111,14 @@ fn timers_follow_the_real_clock() {
 
 #[tokio::test]
 async fn the_clock_shows_the_current_time() {
+    // The server rounds its readings, and advances its clock a little for each statement.
+    let precision = Duration::from_secs(1);
+    let earliest = SystemTime::now() - precision;
     let server = TestServer::start();
     let client = server.driver().await;
     let now: SystemTime = client.query_one("SELECT now()", &[]).await.unwrap().get(0);
-    let difference = now.elapsed().unwrap_or_else(|early| early.duration());
-    assert!(difference < Duration::from_secs(60), "{difference:?}");
+    let expected = earliest..=SystemTime::now() + precision;
+    assert!(expected.contains(&now), "{now:?} is not in {expected:?}");
 }
 
 #[test]

@@ -72,9 +72,6 @@ impl TestServer {
     /// Opens a socket without sending the startup packet.
     pub(crate) fn socket(&self) -> Raw {
         let stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
-        stream
-            .set_read_timeout(Some(Duration::from_secs(60)))
-            .unwrap();
         stream.set_nodelay(true).unwrap();
         Raw {
             stream,
@@ -182,13 +179,9 @@ impl Raw {
     pub(crate) fn await_waiters(&mut self, count: usize) {
         let sql = "SELECT count(*) FROM pg_stat_activity \
                    WHERE wait_event_type = 'Lock' AND datname = current_database()";
-        for _ in 0..5_000 {
-            if self.query(sql).contains(&format!("D({count})")) {
-                return;
-            }
+        while !self.query(sql).contains(&format!("D({count})")) {
             thread::sleep(Duration::from_millis(2));
         }
-        panic!("{}", self.query(sql));
     }
 }
 
