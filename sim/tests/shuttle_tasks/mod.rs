@@ -63,9 +63,9 @@ fn config(failures: FailurePersistence) -> Config {
 }
 
 /// Returns the directory for failing schedules. shuttle uses the first run's directory for all runs
-/// in a process.
+/// in a process. Other processes may run some of these tests at the same time.
 fn schedule_dir() -> PathBuf {
-    Path::new(env!("CARGO_TARGET_TMPDIR")).join("shuttle")
+    Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("shuttle-{}", std::process::id()))
 }
 
 /// Serializes the tests, so that the schedule in the directory belongs to the current test.
@@ -91,7 +91,7 @@ fn explore(scheduling: Scheduling, executions: usize, test: fn()) -> Option<Fail
         reason = "the test driver is not part of the simulation"
     )]
     let thread = std::thread::spawn(run);
-    match thread.join() {
+    let failure = match thread.join() {
         Ok(ran) => {
             assert_eq!(ran, executions);
             None
@@ -105,7 +105,9 @@ fn explore(scheduling: Scheduling, executions: usize, test: fn()) -> Option<Fail
                 schedule: std::fs::read_to_string(file).expect("the schedule can be read"),
             })
         }
-    }
+    };
+    std::fs::remove_dir_all(schedule_dir()).expect("the schedule directory can be removed");
+    failure
 }
 
 /// Asserts that `test` passes under both schedulers.
