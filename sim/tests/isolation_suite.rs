@@ -2,47 +2,52 @@
 //! must either produce the expected output byte for byte or be rejected as unsupported. Wrong
 //! output is always a failure.
 //!
-//! The suite is fetched when the test runs (`isolation_suite/fetch.sh`) and cached in the target
-//! directory. If that fails, the tests are listed as ignored; with `ROWLOCK_REQUIRE_LIVE=1` they
-//! fail. The specs that must match are listed below, so that regressions are detected.
+//! `./test` fetches the suite into the target directory with `isolation_suite/fetch.sh`. Without it,
+//! the tests are listed as ignored; with `ROWLOCK_REQUIRE_LIVE=1` they fail. The specs that must
+//! match are listed in `equal.txt`, so that regressions are detected.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::Path;
+use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use rowlock_model::PostgresVersion;
 use rowlock_scenarios::Source;
 use rowlock_scenarios::spec::{self, Expected, PermutationStatus, Spec};
 use rowlock_sim::spec_harness::SimSpecHarness;
+use rowlock_testing::{is_live_required, long_if};
 
 const TIERS: &str = include_str!("isolation_suite/tiers.txt");
 
 /// The specs that must match completely. Any other spec may be rejected as unsupported.
 const EQUAL: &str = include_str!("isolation_suite/equal.txt");
 
-/// Specs that use a million rows and are too slow without optimization.
-const SLOW: &[&str] = &["multiple-row-versions"];
+/// The spec that uses a million rows.
+const LARGE_SPEC: &str = "multiple-row-versions";
+
+/// The directory into which `./test` fetches the suite.
+const SUITE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/isolation-suite");
+
+const MISSING: &str = "the suite is missing: ./test fetches it";
 
 fn main() -> ExitCode {
-    let arguments = Arguments::from_args();
-    let suite = if arguments.list {
-        Err("not needed".to_owned())
-    } else {
-        fetch_suite()
-    };
-    let required = std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|v| v != "0");
-    let is_full_run = rowlock_testing::is_full_run();
+    let suite = Path::new(SUITE);
+    let is_fetched = suite.join("specs").is_dir();
     let mut trials = Vec::new();
     for (name, permutations) in listed_permutations() {
-        let suite = suite.clone();
-        let ignored =
-            (suite.is_err() && !required) || (!is_full_run && SLOW.contains(&name.as_str()));
-        let title = format!("isolation::{name}");
-        let trial = Trial::test(title, move || run_spec(&suite?, &name, &permutations));
-        trials.push(trial.with_ignored_flag(ignored));
+        let is_long = name == LARGE_SPEC;
+        let mut trial = Trial::test(format!("isolation::{name}"), move || {
+            if !is_fetched {
+                return Err(MISSING.into());
+            }
+            run_spec(suite, &name, &permutations)
+        });
+        if !is_fetched && !is_live_required() {
+            trial = trial.with_kind(MISSING).with_ignored_flag(true);
+        }
+        trials.push(long_if(is_long, trial));
     }
-    libtest_mimic::run(&arguments, trials).exit_code()
+    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 
 /// Returns the listed permutations of each spec.
@@ -59,22 +64,6 @@ fn listed_permutations() -> BTreeMap<String, Vec<usize>> {
         }
     }
     listed
-}
-
-/// Returns the directory of the suite, fetching it if necessary.
-fn fetch_suite() -> Result<PathBuf, String> {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("isolation-suite");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/isolation_suite/fetch.sh");
-    let output = Command::new(&script).arg(&target).output();
-    let output = output.map_err(|error| format!("{}: {error}", script.display()))?;
-    if output.status.success() {
-        Ok(target)
-    } else {
-        Err(format!(
-            "PostgreSQL's isolation suite cannot be fetched: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        ))
-    }
 }
 
 fn run_spec(suite: &Path, name: &str, permutations: &[usize]) -> Result<(), Failed> {

@@ -4,37 +4,24 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::sync::{Arc, OnceLock};
 
 use libtest_mimic::{Failed, Trial};
 use rowlock::internals::real::server::{Installed, PostgresServer};
-use rowlock::{DatabaseName, Dialect, MariaDbVersion, PostgresVersion, ServerVersion};
-use rowlock_testing::is_full_run;
+use rowlock::run::{ScheduleFile, Source};
+use rowlock::{
+    DatabaseName, DefaultVersions, Dialect, MariaDbVersion, PostgresVersion, ServerVersion,
+};
+use rowlock_testing::{deep, is_full_run, long};
 use tempfile::TempDir;
+
+use crate::needs::{needs, needs_version};
 
 type TestResult = Result<(), Failed>;
 
-/// A named test.
-type Test = (&'static str, fn() -> TestResult);
-
-const TESTS: [Test; 4] = [
-    ("pauses_for_foreign_keys", pauses_for_foreign_keys),
-    (
-        "rejects_non_disposable_database",
-        rejects_non_disposable_database,
-    ),
-    ("starts_servers", starts_servers),
-    ("confirms_both_lock_orders", confirms_both_lock_orders),
-];
-
-/// The databases on which every counterexample is replayed, with their names in commands and file
-/// names.
-const DATABASES: [(Dialect, &str); 4] = [
-    (Dialect::Postgres, "postgres"),
-    (Dialect::MySql, "mysql"),
-    (Dialect::MariaDb, "mariadb"),
-    (Dialect::Sqlite, "sqlite"),
-];
+const POSTGRES_15: ServerVersion = ServerVersion::Postgres(PostgresVersion::V15);
+const POSTGRES_18: ServerVersion = ServerVersion::Postgres(PostgresVersion::V18);
+const MARIADB_10_11: ServerVersion = ServerVersion::MariaDb(MariaDbVersion::V10_11);
+const MARIADB_11_8: ServerVersion = ServerVersion::MariaDb(MariaDbVersion::V11_8);
 
 /// Except in a full run, the search of each case of the corpus stops after this many states.
 const SAMPLE_STATES: &str = "1000";
@@ -42,47 +29,56 @@ const SAMPLE_STATES: &str = "1000";
 /// Except in a full run, one in this many counterexamples is replayed.
 const SAMPLE_STRIDE: usize = 5;
 
-/// The default versions. All other tests use PostgreSQL 15 and MariaDB 10.11.
-const NEWEST: [ServerVersion; 2] = [
-    ServerVersion::Postgres(PostgresVersion::V18),
-    ServerVersion::MariaDb(MariaDbVersion::V11_8),
-];
-
 /// Returns all tests of the command.
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let is_ignored = |dialect| {
-        !crate::is_live_required() && !installed.iter().any(|server| server.dialect == dialect)
+    let on_version = |version: ServerVersion, name: &str, test: fn(ServerVersion) -> TestResult| {
+        let name = format!("commands::{}::{name}", DatabaseName::Version(version));
+        let trial = Trial::test(name, move || test(version));
+        needs_version(trial, version, installed)
     };
-    // The first replay test fills this directory, and it is removed after the last one.
-    let schedules = Arc::new(OnceLock::new());
-    let mut trials = Vec::new();
-    for (dialect, name) in DATABASES {
-        let schedules = Arc::clone(&schedules);
-        let replay = Trial::test(
-            format!("commands::{name}::replay_confirms_violations"),
-            move || replay_confirms_violations(name, schedules.get_or_init(write_schedules).path()),
-        );
-        let mirror = Trial::test(format!("commands::{name}::mirror_agrees"), move || {
-            mirror_agrees(name)
-        });
-        trials.extend([replay, mirror].map(|trial| trial.with_ignored_flag(is_ignored(dialect))));
-    }
-    for (name, test) in TESTS {
+    let replay = |version| {
+        on_version(
+            version,
+            "replay_confirms_violations",
+            replay_confirms_violations,
+        )
+    };
+    let mirror = |version| deep(on_version(version, "mirror_agrees", mirror_agrees));
+    let differences = |version| {
+        on_version(
+            version,
+            "confirms_version_differences",
+            confirms_version_differences,
+        )
+    };
+    let on_postgres = |name: &str, test: fn() -> TestResult| {
         let trial = Trial::test(format!("commands::postgres::{name}"), test);
-        trials.push(trial.with_ignored_flag(is_ignored(Dialect::Postgres)));
-    }
-    for version in NEWEST {
-        let name = DatabaseName::Version(version).to_string();
-        let is_installed = installed
-            .iter()
-            .any(|server| server.server_version() == Some(version));
-        let trial = Trial::test(
-            format!("commands::{name}::confirms_version_differences"),
-            move || confirms_version_differences(version),
-        );
-        trials.push(trial.with_ignored_flag(!is_installed && !crate::is_live_required()));
-    }
-    trials
+        needs(trial, Dialect::Postgres, installed)
+    };
+    vec![
+        replay(POSTGRES_18),
+        replay(POSTGRES_15),
+        replay(ServerVersion::MySql),
+        replay(MARIADB_10_11),
+        replay(ServerVersion::Sqlite),
+        // The replays check the cases of their own versions.
+        Trial::test("commands::mariadb:11.8::verdicts_are_as_expected", || {
+            check_corpus(MARIADB_11_8).map(drop)
+        }),
+        mirror(POSTGRES_15),
+        mirror(ServerVersion::MySql),
+        mirror(MARIADB_10_11),
+        mirror(ServerVersion::Sqlite),
+        long(differences(POSTGRES_18)),
+        long(differences(MARIADB_11_8)),
+        on_postgres("pauses_for_foreign_keys", pauses_for_foreign_keys),
+        on_postgres(
+            "rejects_non_disposable_database",
+            rejects_non_disposable_database,
+        ),
+        long(on_postgres("starts_servers", starts_servers)),
+        on_postgres("confirms_both_lock_orders", confirms_both_lock_orders),
+    ]
 }
 
 fn root() -> PathBuf {
@@ -93,11 +89,19 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
+/// Runs the command in the root of the repository.
 pub(crate) fn rowlock(arguments: &[impl AsRef<OsStr>]) -> Output {
+    rowlock_with(DefaultVersions::default(), arguments)
+}
+
+/// Like [`rowlock`], with other versions for the cases that name none.
+pub(crate) fn rowlock_with(defaults: DefaultVersions, arguments: &[impl AsRef<OsStr>]) -> Output {
+    let postgres = ServerVersion::Postgres(defaults.postgres);
+    let mariadb = ServerVersion::MariaDb(defaults.mariadb);
     crate::rowlock_command()
         .args(arguments)
-        .env("ROWLOCK_POSTGRES_VERSION", "15")
-        .env("ROWLOCK_MARIADB_VERSION", "10.11")
+        .env("ROWLOCK_POSTGRES_VERSION", postgres.number())
+        .env("ROWLOCK_MARIADB_VERSION", mariadb.number())
         .current_dir(root())
         .output()
         .expect("the command runs")
@@ -155,26 +159,26 @@ fn rejects_non_disposable_database() -> TestResult {
 }
 
 /// The violations that `check` finds in the corpus are reproduced on the server, step by step.
-fn replay_confirms_violations(database: &str, schedules: &Path) -> TestResult {
-    let suffix = format!("-{database}-");
+fn replay_confirms_violations(version: ServerVersion) -> TestResult {
+    let schedules = check_corpus(version)?;
+    let dialect = version.dialect();
     let mut paths = Vec::new();
-    for entry in std::fs::read_dir(schedules)? {
+    for entry in std::fs::read_dir(&schedules)? {
         let path = entry?.path().display().to_string();
         let file = path.rsplit('/').next().unwrap_or(&path);
+        let text = std::fs::read_to_string(&path)?;
+        let recorded = ScheduleFile::parse(Source::new(&*path, &*text))?.version;
         // InnoDB has no gate inside a locking read, which the other preempted schedules need.
-        let stops = std::fs::read_to_string(&path)?.contains("\ngranularity: row\n");
+        let stops = text.contains("\ngranularity: row\n");
         // Some plans cannot be forced, and there is no gate before a function call.
         let is_unforcible = |line: &str| {
             (line.starts_with("plan ") && !line.contains(", forced:"))
                 || line.contains("pauses before 'calling ")
         };
-        if names_newest_version(&path)?
-            || std::fs::read_to_string(&path)?.lines().any(is_unforcible)
-        {
+        if recorded.is_some_and(|other| other != version) || text.lines().any(is_unforcible) {
             continue;
         }
-        if file.contains(&suffix) && (!stops || database == "postgres" || file.contains("-innodb-"))
-        {
+        if !stops || dialect == Dialect::Postgres || file.contains("-innodb-") {
             paths.push(path);
         }
     }
@@ -183,30 +187,42 @@ fn replay_confirms_violations(database: &str, schedules: &Path) -> TestResult {
     }
     paths.sort();
     let stride = if is_full_run() { 1 } else { SAMPLE_STRIDE };
-    let mut replay = vec!["replay", "--on", database];
+    let mut replay = vec!["replay", "--on", dialect.name()];
     replay.extend(paths.iter().step_by(stride).map(String::as_str));
-    expect_exit(&rowlock(&replay), 0)
+    let defaults = DefaultVersions::default().with(version);
+    expect_exit(&rowlock_with(defaults, &replay), 0)
 }
 
-/// Returns a directory with the schedules of the violations that `check` finds.
-fn write_schedules() -> TempDir {
-    let directory = TempDir::new().expect("a temporary directory can be created");
+/// Checks the corpus's cases for one product, with `version` for those that name none. Returns a
+/// directory with the schedules of the violations.
+fn check_corpus(version: ServerVersion) -> Result<TempDir, Failed> {
+    let directory = TempDir::new()?;
     let target = directory.path().display().to_string();
-    let check = ["check", "scenarios", "--write-schedules", &target];
-    let checked = if is_full_run() {
-        expect_exit(&rowlock(&check), 0)
+    let simulator = format!("sim:{}", version.dialect().name());
+    let check = [
+        "check",
+        "scenarios",
+        "--on",
+        &simulator,
+        "--write-schedules",
+        &target,
+    ];
+    let defaults = DefaultVersions::default().with(version);
+    if is_full_run() {
+        expect_exit(&rowlock_with(defaults, &check), 0)?;
     } else {
-        check_small_cases(&check)
-    };
-    checked.unwrap_or_else(|error| panic!("{error:?}"));
-    directory
+        check_small_cases(defaults, &check)?;
+    }
+    Ok(directory)
 }
 
 /// Runs `check` with a limit on states. Every case must have its expected verdict, except for the
 /// few that reach the limit.
-fn check_small_cases(check: &[&str]) -> TestResult {
+fn check_small_cases(defaults: DefaultVersions, check: &[&str]) -> TestResult {
     let options = ["--max-states", SAMPLE_STATES, "--format", "json"];
-    let mut cases = json_results(&rowlock(&[check, &options].concat()), 3)?;
+    let output = rowlock_with(defaults, &[check, &options].concat());
+    let code = if output.status.success() { 0 } else { 3 };
+    let mut cases = json_results(&output, code)?;
     cases.retain(|line| line["type"] == "case");
     let unmet: Vec<_> = cases.iter().filter(|case| case["met"] != true).collect();
     for case in &unmet {
@@ -216,17 +232,11 @@ fn check_small_cases(check: &[&str]) -> TestResult {
     Ok(())
 }
 
-fn names_newest_version(schedule: &str) -> std::io::Result<bool> {
-    let text = std::fs::read_to_string(schedule)?;
-    let header = |version| format!("\ndatabase: {}\n", DatabaseName::Version(version));
-    Ok(NEWEST
-        .iter()
-        .any(|version| text.contains(&header(*version))))
-}
-
 /// The server has the pinned outcomes of its version, and is chosen for the schedules that record
 /// that version.
 fn confirms_version_differences(version: ServerVersion) -> TestResult {
+    // With these defaults, only the record in a schedule can select the newest server.
+    let rowlock = |arguments: &[&str]| rowlock_with(DefaultVersions::OLDEST, arguments);
     let files = "scenarios/regressions/versions";
     let name = DatabaseName::Version(version).to_string();
     expect_exit(&rowlock(&["replay", files, "--on", &name]), 0)?;
@@ -248,13 +258,13 @@ fn confirms_version_differences(version: ServerVersion) -> TestResult {
     )
 }
 
-fn mirror_agrees(database: &str) -> TestResult {
-    let database = match database {
-        "postgres" => "postgres:15",
-        "mariadb" => "mariadb:10.11",
-        other => other,
+fn mirror_agrees(version: ServerVersion) -> TestResult {
+    let database = match version {
+        ServerVersion::MySql | ServerVersion::Sqlite => DatabaseName::Product(version.dialect()),
+        _ => DatabaseName::Version(version),
     };
-    expect_exit(&rowlock(&["mirror", "scenarios", "--on", database]), 0)
+    let mirror = ["mirror", "scenarios", "--on", &database.to_string()];
+    expect_exit(&rowlock_with(DefaultVersions::OLDEST, &mirror), 0)
 }
 
 fn starts_servers() -> TestResult {

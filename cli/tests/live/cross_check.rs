@@ -6,35 +6,34 @@ use std::path::PathBuf;
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
 use rowlock::live::Installed;
+use rowlock_testing::{long, needs_program};
+
+use crate::needs::needs;
 
 type TestResult = Result<(), Failed>;
 
-/// A named test, and the server that it needs.
-type Test = (&'static str, Dialect, fn() -> TestResult);
-
-const TESTS: [Test; 4] = [
-    (
-        "accepts_choices_of_postgres",
-        Dialect::Postgres,
-        accepts_choices_of_postgres,
-    ),
-    (
-        "accepts_choices_of_mariadb",
-        Dialect::MariaDb,
-        accepts_choices_of_mariadb,
-    ),
-    ("runs_for_programs", Dialect::Postgres, runs_for_programs),
-    ("follows_programs", Dialect::Postgres, follows_programs),
-];
-
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let trial = |(name, dialect, test): Test| {
-        let is_installed = installed.iter().any(|server| server.dialect == dialect);
-        let is_missing = !is_installed || (name.ends_with("programs") && psql().is_err());
-        Trial::test(format!("cross_check::{name}"), test)
-            .with_ignored_flag(is_missing && !crate::is_live_required())
+    let trial = |name: &str, dialect, test: fn() -> TestResult| {
+        let trial = Trial::test(format!("cross_check::{name}"), test);
+        needs(trial, dialect, installed)
     };
-    TESTS.map(trial).into()
+    let has_psql = psql().is_ok();
+    let with_psql =
+        |name, test| needs_program(trial(name, Dialect::Postgres, test), "psql", has_psql);
+    vec![
+        long(trial(
+            "accepts_choices_of_postgres",
+            Dialect::Postgres,
+            accepts_choices_of_postgres,
+        )),
+        long(trial(
+            "accepts_choices_of_mariadb",
+            Dialect::MariaDb,
+            accepts_choices_of_mariadb,
+        )),
+        with_psql("runs_for_programs", runs_for_programs),
+        long(with_psql("follows_programs", follows_programs)),
+    ]
 }
 
 pub(crate) fn psql() -> Result<PathBuf, Failed> {

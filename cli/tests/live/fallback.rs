@@ -3,51 +3,43 @@
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
 use rowlock::live::Installed;
+use rowlock_testing::long;
 use serde_json::Value;
+
+use crate::needs::needs;
 
 type TestResult = Result<(), Failed>;
 
-/// A named test, and the server that it needs.
-type Test = (&'static str, Dialect, fn() -> TestResult);
-
-const TESTS: [Test; 12] = [
-    (
-        "judges_as_the_simulator",
-        Dialect::Postgres,
-        judges_as_the_simulator,
-    ),
-    ("continues_on_a_server", Dialect::Postgres, continues),
-    (
-        "names_what_it_cannot_see",
-        Dialect::Postgres,
-        names_what_it_cannot_see,
-    ),
-    ("awaits_a_slow_run", Dialect::Postgres, awaits_a_slow_run),
-    ("allows_for_chance", Dialect::Postgres, allows_for_chance),
-    ("obeys_the_option", Dialect::Postgres, obeys_the_option),
-    ("imports_a_setup", Dialect::Postgres, imports_a_setup),
-    ("keeps_what_matters", Dialect::Postgres, keeps_what_matters),
-    ("keeps_stale_rows", Dialect::Postgres, keeps_stale_rows),
-    (
-        "rejects_a_wrong_path",
-        Dialect::Postgres,
-        rejects_a_wrong_path,
-    ),
-    ("imports_from_mysql", Dialect::MySql, || {
-        imports_from("mysql")
-    }),
-    ("imports_from_mariadb", Dialect::MariaDb, || {
-        imports_from("mariadb")
-    }),
-];
-
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let trial = |(name, dialect, test): Test| {
-        let is_installed = installed.iter().any(|server| server.dialect == dialect);
-        Trial::test(format!("fallback::{name}"), test)
-            .with_ignored_flag(!is_installed && !crate::is_live_required())
+    let trial = |name: &str, dialect, test: fn() -> TestResult| {
+        let trial = Trial::test(format!("fallback::{name}"), test);
+        needs(trial, dialect, installed)
     };
-    TESTS.map(trial).into()
+    let on_postgres = |name, test| trial(name, Dialect::Postgres, test);
+    vec![
+        long(on_postgres(
+            "judges_as_the_simulator",
+            judges_as_the_simulator,
+        )),
+        on_postgres("continues_on_a_server", continues),
+        long(on_postgres(
+            "names_what_it_cannot_see",
+            names_what_it_cannot_see,
+        )),
+        long(on_postgres("awaits_a_slow_run", awaits_a_slow_run)),
+        long(on_postgres("allows_for_chance", allows_for_chance)),
+        on_postgres("obeys_the_option", obeys_the_option),
+        long(on_postgres("imports_a_setup", imports_a_setup)),
+        long(on_postgres("keeps_what_matters", keeps_what_matters)),
+        long(on_postgres("keeps_stale_rows", keeps_stale_rows)),
+        on_postgres("rejects_a_wrong_path", rejects_a_wrong_path),
+        long(trial("imports_from_mysql", Dialect::MySql, || {
+            imports_from("mysql")
+        })),
+        long(trial("imports_from_mariadb", Dialect::MariaDb, || {
+            imports_from("mariadb")
+        })),
+    ]
 }
 
 /// Returns a scenario in which two sessions run `read`, and insert a row if it returns none.

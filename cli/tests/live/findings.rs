@@ -3,26 +3,30 @@
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
 use rowlock::live::Installed;
+use rowlock_testing::long;
 use serde_json::Value;
 
 use crate::fallback::check;
+use crate::needs::needs;
 
 type Test = fn(&str) -> Result<(), Failed>;
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let tests: [(&str, Test); 3] = [("explains", explains), ("fixes", fixes), ("judges", judges)];
-    let mut trials = Vec::new();
-    for dialect in [Dialect::Postgres, Dialect::MySql] {
-        let is_installed = installed.iter().any(|server| server.dialect == dialect);
+    let trial = |name: &str, dialect: Dialect, test: Test| {
         let database = dialect.name();
-        trials.extend(tests.map(|(name, test)| {
-            Trial::test(format!("findings::{name}_on_{database}"), move || {
-                test(database)
-            })
-            .with_ignored_flag(!is_installed && !crate::is_live_required())
-        }));
-    }
-    trials
+        let trial = Trial::test(format!("findings::{name}_on_{database}"), move || {
+            test(database)
+        });
+        needs(trial, dialect, installed)
+    };
+    vec![
+        trial("explains", Dialect::Postgres, explains),
+        long(trial("fixes", Dialect::Postgres, fixes)),
+        trial("judges", Dialect::Postgres, judges),
+        long(trial("explains", Dialect::MySql, explains)),
+        long(trial("fixes", Dialect::MySql, fixes)),
+        trial("judges", Dialect::MySql, judges),
+    ]
 }
 
 /// Returns a scenario in which two processes send `statements`, with 1 and 2 in place of `OWN`, and the

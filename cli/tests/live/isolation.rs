@@ -8,19 +8,20 @@ use std::{env, fs, process};
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
 use rowlock::live::Installed;
+use rowlock_testing::long;
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, NoTls};
+
+use crate::needs::{needs, needs_supervisor};
 
 const SCHEMA: &str = "CREATE TABLE account (id serial PRIMARY KEY, balance int)";
 
 const SEED: &str = "INSERT INTO account (balance) VALUES (100)";
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let is_installed = installed.iter().any(|s| s.dialect == Dialect::Postgres);
-    let can_redirect = cfg!(all(target_os = "linux", target_arch = "x86_64"));
-    let is_ignored = !can_redirect || !(is_installed || crate::is_live_required());
     let trial = Trial::test("isolation::every_race_is_found", every_race_is_found);
-    vec![trial.with_ignored_flag(is_ignored)]
+    let trial = needs(trial, Dialect::Postgres, installed);
+    vec![long(needs_supervisor(trial))]
 }
 
 /// Runs the application or its tests and exits, if the first argument names one. The next two are the

@@ -8,20 +8,25 @@ use rowlock::internals::scenarios::replay::ReplaySource;
 use rowlock::internals::scenarios::replay::free::{Evidence, reproduce};
 use rowlock::live::LiveHarness;
 use rowlock::run::{Scenario, ScheduleFile, Source};
+use rowlock_testing::long;
 use tempfile::TempDir;
 
 use crate::commands::{expect_exit, rowlock};
+use crate::needs::needs;
 
 const DIRECTORY: &str = "scenarios/regressions/language";
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let is_installed = installed.iter().any(|s| s.dialect == Dialect::Postgres);
     let trials = [
         Trial::test("language::pinned", pinned_outcomes_are_those_of_the_server),
-        Trial::test("language::free", counterexample_is_reproduced_freely),
+        long(Trial::test(
+            "language::free",
+            counterexample_is_reproduced_freely,
+        )),
     ];
-    let is_ignored = !is_installed && !crate::is_live_required();
-    trials.map(|t| t.with_ignored_flag(is_ignored)).into()
+    trials
+        .map(|trial| needs(trial, Dialect::Postgres, installed))
+        .into()
 }
 
 fn pinned_outcomes_are_those_of_the_server() -> Result<(), Failed> {

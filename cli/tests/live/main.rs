@@ -17,6 +17,7 @@ mod isolation;
 mod language;
 mod mysql_proxy;
 mod mysqltest;
+mod needs;
 mod proxy;
 mod races;
 mod sandbox;
@@ -26,11 +27,6 @@ mod warm;
 
 use libtest_mimic::Arguments;
 use rowlock::internals::real::server;
-
-/// Returns whether a missing server or test tree is a failure.
-fn is_live_required() -> bool {
-    std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|value| value != "0")
-}
 
 /// Returns the `rowlock` command. It uses a real server only if its arguments ask for one.
 fn rowlock_command() -> std::process::Command {
@@ -65,6 +61,6 @@ fn main() {
     trials.extend(warm::trials(&installed));
     trials.extend(findings::trials(&installed));
     trials.extend(mysql_proxy::trials(&installed));
-    trials.extend(mysqltest::trials(&arguments));
+    trials.extend(mysqltest::trials());
     libtest_mimic::run(&arguments, trials).exit();
 }

@@ -6,15 +6,8 @@ use std::path::{Path, PathBuf};
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
 use rowlock::internals::real::server::Installed;
+use rowlock_testing::{long, needs_program};
 use serde_json::Value;
-
-type Test = (&'static str, fn(&Path) -> Result<(), Failed>);
-
-const TESTS: [Test; 3] = [
-    ("confirms_a_race", confirms_a_race),
-    ("passes_a_fix_that_blocks", passes_a_fix_that_blocks),
-    ("finds_a_leaked_lock", finds_a_leaked_lock),
-];
 
 const RUNS_ONCE: [&str; 2] = ["--never", "SELECT id FROM job WHERE runs > 1"];
 
@@ -25,13 +18,18 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let servers = installed.iter().filter(|s| s.dialect == Dialect::MariaDb);
     let mut clients = servers.filter_map(|s| Some(s.directory.as_ref()?.join("../bin/mariadb")));
     let client: Option<PathBuf> = clients.find(|client| client.is_file());
-    let is_ignored = client.is_none() && !crate::is_live_required();
-    let trial = |(name, test): Test| {
+    let trial = |name: &str, test: fn(&Path) -> Result<(), Failed>| {
         let client = client.clone();
+        let is_installed = client.is_some();
         let run = move || test(&client.ok_or("the mariadb client is not installed")?);
-        Trial::test(format!("mysql_proxy::{name}"), run).with_ignored_flag(is_ignored)
+        let trial = Trial::test(format!("mysql_proxy::{name}"), run);
+        needs_program(trial, "the mariadb client", is_installed)
     };
-    TESTS.map(trial).into()
+    vec![
+        trial("confirms_a_race", confirms_a_race),
+        long(trial("passes_a_fix_that_blocks", passes_a_fix_that_blocks)),
+        long(trial("finds_a_leaked_lock", finds_a_leaked_lock)),
+    ]
 }
 
 /// Checks two clients that run `sql`, and returns the JSON objects after the header.
@@ -48,8 +46,10 @@ fn run(client: &Path, options: &[&[&str]], sql: &str, code: i32) -> Result<Vec<V
 }
 
 fn confirms_a_race(client: &Path) -> Result<(), Failed> {
-    let options = ["--on", "sim:mariadb:10.11", "--confirm"];
-    let lines = run(client, &[&RUNS_ONCE, &options], CLAIM, 1)?;
+    // At REPEATABLE READ, MariaDB 11.8 ends the race with an error instead.
+    let claim = format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {CLAIM}");
+    let options = ["--on", "sim:mariadb", "--confirm"];
+    let lines = run(client, &[&RUNS_ONCE, &options], &claim, 1)?;
     assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
     Ok(())
 }

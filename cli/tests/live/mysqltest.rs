@@ -1,22 +1,21 @@
 //! Runs tests from the MySQL and MariaDB test suites on the simulator and compares the output with
 //! the upstream result files.
 //!
-//! The test trees are not part of this project. They are fetched when the tests run
-//! (`./provision mysql-tests mariadb-tests`). If that fails, the tests are listed as ignored, with
+//! The test trees are not part of this project. `./test --all` fetches them with
+//! `./provision mysql-tests mariadb-tests`. Without them, the tests are listed as ignored, with
 //! the reason; with `ROWLOCK_REQUIRE_LIVE=1` they fail instead. `mysqltest/simulated.txt` lists the
 //! files whose output matches, and the reason why each of the others differs. The reasons are
 //! checked too.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Failed, Trial};
 use rowlock::internals::model::DbError;
 use rowlock::internals::mysql::MySql;
 use rowlock::internals::mysql::flavor::Flavor;
 use rowlock::internals::real::server;
 use rowlock::internals::sim::harness::SimHarness;
-use rowlock_testing::mysqltest;
+use rowlock_testing::{long, mysqltest, needs_program};
 
 const FILES: &str = include_str!("mysqltest/simulated.txt");
 
@@ -42,44 +41,22 @@ fn files() -> Vec<File> {
     files
 }
 
-/// Returns one test per file, fetching the test trees that the selected tests need.
-pub(crate) fn trials(arguments: &Arguments) -> Vec<Trial> {
-    let required = crate::is_live_required();
-    let mut roots: Vec<(&str, Option<PathBuf>)> = Vec::new();
+/// Returns one test per file.
+pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = vec![Trial::test(
         "mysqltest::invalid_scripts",
         reject_invalid_scripts,
     )];
     for file in files() {
         let name = format!("mysqltest::{}/{}", file.tree, file.path);
-        let placeholder = Trial::test(name.clone(), || Ok(()));
-        if arguments.is_filtered_out(&placeholder) {
-            // The runner only counts this test, so its tree is not needed.
-            trials.push(placeholder);
-            continue;
-        }
-        if !roots.iter().any(|(candidate, _)| *candidate == file.tree) {
-            let root = if arguments.list {
-                None
-            } else {
-                fetch(file.tree)
-            };
-            roots.push((file.tree, root));
-        }
-        let root = roots.iter().find(|(candidate, _)| *candidate == file.tree);
-        let root = root.and_then(|(_, root)| root.clone());
-        let is_missing = root.is_none();
+        let suite = format!("{}-tests", file.tree);
+        let root = server::test_suite_root(&suite);
+        let is_installed = root.is_some();
         let trial = Trial::test(name, move || {
-            let root = root.ok_or("the test tree cannot be fetched: see ./provision")?;
+            let root = root.ok_or("the test tree is missing: see ./provision")?;
             check(&file, &root)
         });
-        trials.push(if is_missing && !required {
-            trial
-                .with_kind("the test tree cannot be fetched: see ./provision")
-                .with_ignored_flag(true)
-        } else {
-            trial
-        });
+        trials.push(long(needs_program(trial, suite, is_installed)));
     }
     trials
 }
@@ -102,19 +79,6 @@ fn reject_invalid_scripts() -> Result<(), Failed> {
         assert!(error.contains(message), "{error}");
     }
     Ok(())
-}
-
-/// Returns the root of a test tree, fetching the tree if necessary.
-fn fetch(tree: &str) -> Option<PathBuf> {
-    let name = format!("{tree}-tests");
-    if server::test_suite_root(&name).is_none() {
-        let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let status = Command::new(project.join("provision")).arg(&name).status();
-        if !status.is_ok_and(|status| status.success()) {
-            return None;
-        }
-    }
-    server::test_suite_root(&name)
 }
 
 fn check(file: &File, root: &Path) -> Result<(), Failed> {

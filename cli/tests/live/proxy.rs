@@ -5,53 +5,59 @@ use std::process::Command;
 
 use libtest_mimic::{Failed, Trial};
 use rowlock::internals::real::server::{Installed, PostgresServer};
+use rowlock_testing::{long, needs_program};
 use serde_json::Value;
 
 type TestResult = Result<(), Failed>;
 
-/// A named test.
-type Test = (&'static str, fn(&Client) -> TestResult);
-
 const RUNS_ONCE: [&str; 2] = ["--never", "SELECT id FROM job WHERE runs > 1"];
 const REAL: [&str; 2] = ["--on", "postgres"];
-
-const TESTS: [Test; 16] = [
-    ("confirms_a_race", confirms_a_race),
-    ("confirms_faults", confirms_faults),
-    ("confirms_a_preemption", confirms_a_preemption),
-    ("forces_a_cached_plan", forces_a_cached_plan),
-    ("confirms_on_a_warm_session", confirms_on_a_warm_session),
-    ("parses_in_the_serial_order", parses_in_the_serial_order),
-    ("refutes_a_false_finding", refutes_a_false_finding),
-    ("refutes_a_wrong_rule", refutes_a_wrong_rule),
-    ("runs_the_serial_orders", runs_the_serial_orders),
-    ("accepts_generated_values", accepts_generated_values),
-    ("compares_every_result", compares_every_result),
-    ("lists_ignored_results", lists_ignored_results),
-    (
-        "finds_a_race_and_passes_its_fix",
-        finds_a_race_and_passes_its_fix,
-    ),
-    ("mixes_programs_and_steps", mixes_programs_and_steps),
-    (
-        "never_passes_what_it_cannot_check",
-        never_passes_what_it_cannot_check,
-    ),
-    ("logs_in_with_a_password", logs_in_with_a_password),
-];
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let mut directories = installed
         .iter()
         .filter_map(|server| server.directory.clone());
     let directory = directories.find(|directory| directory.join("psql").is_file());
-    let is_ignored = directory.is_none() && !crate::is_live_required();
-    let trial = |(name, test): Test| {
+    let trial = |name: &str, test: fn(&Client) -> TestResult| {
         let directory = directory.clone();
+        let is_installed = directory.is_some();
         let run = move || test(&Client(directory.ok_or("psql is not installed")?));
-        Trial::test(format!("proxy::{name}"), run).with_ignored_flag(is_ignored)
+        needs_program(
+            Trial::test(format!("proxy::{name}"), run),
+            "psql",
+            is_installed,
+        )
     };
-    TESTS.map(trial).into()
+    vec![
+        trial("confirms_a_race", confirms_a_race),
+        long(trial("confirms_faults", confirms_faults)),
+        long(trial("confirms_a_preemption", confirms_a_preemption)),
+        long(trial("forces_a_cached_plan", forces_a_cached_plan)),
+        long(trial(
+            "confirms_on_a_warm_session",
+            confirms_on_a_warm_session,
+        )),
+        long(trial(
+            "parses_in_the_serial_order",
+            parses_in_the_serial_order,
+        )),
+        trial("refutes_a_false_finding", refutes_a_false_finding),
+        long(trial("refutes_a_wrong_rule", refutes_a_wrong_rule)),
+        long(trial("runs_the_serial_orders", runs_the_serial_orders)),
+        long(trial("accepts_generated_values", accepts_generated_values)),
+        long(trial("compares_every_result", compares_every_result)),
+        long(trial("lists_ignored_results", lists_ignored_results)),
+        trial(
+            "finds_a_race_and_passes_its_fix",
+            finds_a_race_and_passes_its_fix,
+        ),
+        long(trial("mixes_programs_and_steps", mixes_programs_and_steps)),
+        trial(
+            "never_passes_what_it_cannot_check",
+            never_passes_what_it_cannot_check,
+        ),
+        trial("logs_in_with_a_password", logs_in_with_a_password),
+    ]
 }
 
 /// The directory that holds `psql`.
@@ -307,7 +313,7 @@ fn mixes_programs_and_steps(client: &Client) -> TestResult {
 
 fn never_passes_what_it_cannot_check(client: &Client) -> TestResult {
     let brief = ["--program-timeout", "300ms", "--count", "1"];
-    for program in [["-c", "\\! sleep 60"], ["-f", "polling.sql"]] {
+    for program in [["-c", "\\! sleep 100000"], ["-f", "polling.sql"]] {
         let lines = client.run(&[&RUNS_ONCE, &REAL, &brief], &program, 3)?;
         assert_eq!(lines[0]["verdict"], "incomplete", "{lines:?}");
     }

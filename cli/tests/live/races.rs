@@ -10,7 +10,10 @@ use std::{env, fs, process};
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
 use rowlock::live::Installed;
+use rowlock_testing::long;
 use tokio_postgres::{NoTls, SimpleQueryMessage};
+
+use crate::needs::needs;
 
 /// In the order of their names, a row would precede the one that it refers to.
 const SETUP: &str = "
@@ -97,19 +100,20 @@ const HANDLERS: [(&str, &str); 15] = [
 ];
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let is_installed = installed.iter().any(|s| s.dialect == Dialect::Postgres);
     let trials = [
         Trial::test("races::on_a_server", on_a_server),
         Trial::test("races::on_the_simulator", on_the_simulator),
-        Trial::test("races::refusals", refusals),
-        Trial::test("races::cached_reads", cached_reads),
-        Trial::test("races::signed_times", signed_times),
-        Trial::test("races::signed_times_in_run", signed_times_in_run),
-        Trial::test("races::dependent_requests", dependent_requests),
+        long(Trial::test("races::refusals", refusals)),
+        long(Trial::test("races::cached_reads", cached_reads)),
+        long(Trial::test("races::signed_times", signed_times)),
+        long(Trial::test(
+            "races::signed_times_in_run",
+            signed_times_in_run,
+        )),
+        long(Trial::test("races::dependent_requests", dependent_requests)),
     ];
-    let is_ignored = !is_installed && !crate::is_live_required();
     trials
-        .map(|trial| trial.with_ignored_flag(is_ignored))
+        .map(|trial| needs(trial, Dialect::Postgres, installed))
         .into()
 }
 

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
@@ -11,18 +11,20 @@ use rowlock::internals::real::server::Installed;
 use tempfile::TempDir;
 
 use crate::commands::{expect_exit, rowlock};
+use crate::needs::needs;
 
 type TestResult = Result<(), Failed>;
 
 /// Returns all tests of this module.
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let has_postgres = installed.iter().any(|s| s.dialect == Dialect::Postgres);
-    let is_ignored = !has_postgres && !crate::is_live_required();
     let signals = Trial::test("sandbox::signals_leave_nothing", signals_leave_nothing);
-    vec![
-        Trial::test("sandbox::opt_out", opt_out).with_ignored_flag(is_ignored),
-        signals.with_ignored_flag(is_ignored || !cfg!(target_os = "linux")),
-    ]
+    let trials = [
+        Trial::test("sandbox::opt_out", opt_out),
+        signals.with_ignored_flag(!cfg!(target_os = "linux")),
+    ];
+    trials
+        .map(|trial| needs(trial, Dialect::Postgres, installed))
+        .into()
 }
 
 /// Writes a scenario whose pinned schedule runs `sql`, and returns its path.
@@ -81,10 +83,18 @@ fn leftovers(directory: &Path) -> Vec<String> {
     found
 }
 
+/// Waits until the [`leftovers`] meet a condition. Each change is printed, to explain a hang.
 fn wait_until(directory: &Path, condition: impl Fn(&[String]) -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(50);
-    while !condition(&leftovers(directory)) {
-        assert!(Instant::now() < deadline, "{:?}", leftovers(directory));
+    let mut printed = Vec::new();
+    loop {
+        let found = leftovers(directory);
+        if condition(&found) {
+            return;
+        }
+        if found != printed {
+            println!("waiting, with these leftovers: {found:?}");
+            printed = found;
+        }
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -11,6 +11,8 @@ use rowlock::Dialect;
 use rowlock::live::Installed;
 use tokio_postgres::NoTls;
 
+use crate::needs::needs;
+
 type TestResult = Result<(), Failed>;
 
 /// A named test.
@@ -27,10 +29,9 @@ const TESTS: [Test; 7] = [
 ];
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let is_installed = installed.iter().any(|s| s.dialect == Dialect::Postgres);
     let trial = |(name, test): Test| {
-        Trial::test(format!("traffic::{name}"), test)
-            .with_ignored_flag(!is_installed && !crate::is_live_required())
+        let trial = Trial::test(format!("traffic::{name}"), test);
+        needs(trial, Dialect::Postgres, installed)
     };
     TESTS.map(trial).into()
 }

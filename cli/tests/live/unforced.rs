@@ -1,7 +1,8 @@
 //! Tests the handling of schedules whose order a server cannot be made to follow.
 
+use std::process::Output;
+
 use libtest_mimic::{Failed, Trial};
-use rowlock::Dialect;
 use rowlock::internals::model::preemption::PauseAt;
 use rowlock::internals::model::schedule::Statement;
 use rowlock::internals::real::server::Installed;
@@ -10,27 +11,37 @@ use rowlock::internals::scenarios::replay::ReplaySource;
 use rowlock::internals::scenarios::replay::free::{Evidence, FreeHarness as _, reproduce};
 use rowlock::live::LiveHarness;
 use rowlock::run::{Scenario, ScheduleFile, Source};
+use rowlock::{DefaultVersions, Dialect, ServerVersion};
+use rowlock_testing::long;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::commands::{expect_exit, rowlock};
+use crate::commands::{expect_exit, rowlock_with};
+use crate::needs::{needs, needs_version};
+
+/// The versions on which the scenarios of these tests run.
+const VERSIONS: DefaultVersions = DefaultVersions::OLDEST;
+const POSTGRES: ServerVersion = ServerVersion::Postgres(VERSIONS.postgres);
+const MARIADB: ServerVersion = ServerVersion::MariaDb(VERSIONS.mariadb);
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let is_ignored =
-        |dialect| !installed.iter().any(|s| s.dialect == dialect) && !crate::is_live_required();
-    let on_mariadb = [
-        Trial::test("unforced::late_waiter", late_waiter_is_not_a_disagreement),
-        Trial::test("unforced::rounds", rounds_reproduce_only_possible_results),
-        Trial::test("unforced::replace", triggers_leave_replace_unchanged),
-    ];
-    let mut trials =
-        Vec::from(on_mariadb.map(|t| t.with_ignored_flag(is_ignored(Dialect::MariaDb))));
+    let late_waiter = Trial::test("unforced::late_waiter", late_waiter_is_not_a_disagreement);
+    let rounds = Trial::test("unforced::rounds", rounds_reproduce_only_possible_results);
+    let replace = Trial::test("unforced::replace", triggers_leave_replace_unchanged);
     let slow = Trial::test(
         "unforced::slow_statement",
         a_gate_outlasts_a_lock_timeout_or_says_so,
     );
-    trials.push(slow.with_ignored_flag(is_ignored(Dialect::Postgres)));
-    trials
+    vec![
+        long(needs_version(late_waiter, MARIADB, installed)),
+        long(needs_version(rounds, MARIADB, installed)),
+        needs(replace, Dialect::MariaDb, installed),
+        long(needs_version(slow, POSTGRES, installed)),
+    ]
+}
+
+fn rowlock(arguments: &[&str]) -> Output {
+    rowlock_with(VERSIONS, arguments)
 }
 
 fn a_gate_outlasts_a_lock_timeout_or_says_so() -> Result<(), Failed> {
@@ -101,7 +112,7 @@ fn rounds_reproduce_only_possible_results() -> Result<(), Failed> {
     let scenario = Scenario::parse(source)?;
     let case = scenario.cases.last();
     let schedule = counterexample("preempted")?;
-    let mut harness = LiveHarness::open(&"mariadb".parse()?)?;
+    let mut harness = LiveHarness::open(&MARIADB.into())?;
     let mut run = |text: &str, case, rounds| -> Result<_, Failed> {
         let file = ScheduleFile::parse(Source::new("preempted.schedule", text))?;
         let result = reproduce(&mut harness, ReplaySource::File(&file), case, rounds)?;

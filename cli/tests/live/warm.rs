@@ -9,7 +9,10 @@ use std::{env, fs, process, thread};
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
 use rowlock::live::Installed;
+use rowlock_testing::long;
 use tokio_postgres::{Client, NoTls, Statement};
+
+use crate::needs::{needs, needs_supervisor};
 
 const SCHEMA: &str = "CREATE TABLE account (id int PRIMARY KEY, balance bigint); \
                       INSERT INTO account VALUES (1, 100), (2, 0)";
@@ -20,9 +23,6 @@ const TIMER_PERIOD: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_millis(30);
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
-    let is_installed = installed.iter().any(|s| s.dialect == Dialect::Postgres);
-    let can_confine = cfg!(all(target_os = "linux", target_arch = "x86_64"));
-    let is_ignored = !can_confine || !(is_installed || crate::is_live_required());
     let trials = [
         Trial::test("warm::five_starts_suffice", five_starts_suffice),
         Trial::test("warm::a_cache_hides_no_race", a_cache_hides_no_race),
@@ -31,7 +31,8 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         Trial::test("warm::noise_is_no_symptom", noise_is_no_symptom),
         Trial::test("warm::a_slow_race_waits", a_slow_race_waits),
     ];
-    trials.map(|own| own.with_ignored_flag(is_ignored)).into()
+    let mark = |trial| long(needs_supervisor(needs(trial, Dialect::Postgres, installed)));
+    trials.map(mark).into()
 }
 
 /// Runs the application or its traffic and exits, if the first argument names one.

@@ -1,16 +1,16 @@
 //! Verifies every cell of the isolation anomaly matrix on the server from which it was recorded.
-//!
-//! MariaDB 11.8 is never required.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use libtest_mimic::{Failed, Trial};
+use rowlock_model::{Dialect, ServerVersion};
 use rowlock_real::server::{Flavor, Installed};
 use rowlock_real::{Journal, LiveHarness, Target};
 use rowlock_testing::anomaly::{self, Anomaly, Cell};
+use rowlock_testing::long;
 
-use crate::needs::needs;
+use crate::needs::{needs, needs_version};
 
 /// The idle harnesses, each with the name of its server.
 type HarnessPool = Arc<Mutex<Vec<(String, LiveHarness)>>>;
@@ -51,23 +51,20 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
             format!("anomalies::{engine} {version}, {level}"),
             move || observe(&harnesses, &target, &name, &anomalies, &cells),
         );
-        match skip_reason(&engine, &version, found) {
-            Some(reason) => trial.with_kind(reason).with_ignored_flag(true),
-            None => needs(trial, dialect, found),
+        match dialect {
+            Dialect::Sqlite => trial,
+            Dialect::MariaDb => {
+                let version = ServerVersion::from_release(dialect, &version);
+                long(needs_version(
+                    trial,
+                    version.expect("a simulated version"),
+                    found,
+                ))
+            }
+            _ => long(needs(trial, dialect, found)),
         }
     });
     trials.collect()
-}
-
-/// Returns the reason to skip a level whose server is optional and not installed.
-fn skip_reason(engine: &str, version: &str, found: &[Installed]) -> Option<String> {
-    let expected = format!("MariaDB {}", release(version));
-    let is_newer = engine == "MariaDB" && !expected.ends_with("10.11");
-    let is_there = found
-        .iter()
-        .any(|server| server.version.starts_with(&expected));
-    (is_newer && !is_there)
-        .then(|| format!("{expected} is not installed: ./provision mariadb-11.8"))
 }
 
 /// Returns the release series of a version: `10.11` for `10.11.19`.

@@ -11,8 +11,9 @@ use rowlock_real::{LiveHarness, Target};
 use rowlock_scenarios::replay::{Conclusion, Replay, ReplaySource, StepVerdict, replay};
 use rowlock_scenarios::scenario::{Case, Scenario};
 use rowlock_scenarios::source::Source;
+use rowlock_testing::long;
 
-use crate::needs::{needs, needs_pooler};
+use crate::needs::{needs, needs_pooler, needs_version};
 
 /// The number of attempts for a schedule on which the server may choose another permitted outcome.
 const ATTEMPTS: usize = 20;
@@ -35,7 +36,6 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         let scenario = Scenario::parse_with(source, DefaultVersions::OLDEST)
             .unwrap_or_else(|error| panic!("{error}"));
         for case in scenario.cases {
-            let database = case.database;
             let case = Arc::new(case);
             for index in 0..case.pinned.len() {
                 let title = title(&name, &case, index);
@@ -43,8 +43,13 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
                 let harnesses = Arc::clone(&harnesses);
                 let trial = Trial::test(title, move || confirm(&harnesses, &pinned, index));
                 let pooled = case.pooler > 0;
-                let trial = needs(trial, database, found);
-                trials.push(needs_pooler(trial, pooled));
+                let trial = match case.version {
+                    ServerVersion::MySql | ServerVersion::Sqlite => {
+                        needs(trial, case.database, found)
+                    }
+                    version => needs_version(trial, version, found),
+                };
+                trials.push(long(needs_pooler(trial, pooled)));
             }
         }
     }

@@ -20,7 +20,7 @@ fn main() {
     let mut trials = anomalies::trials(&found);
     trials.extend(corpus::trials(&found));
     trials.extend(live::trials(&found));
-    trials.extend(mysqltest::trials(&arguments, &found));
+    trials.extend(mysqltest::trials(&found));
     let conclusion = libtest_mimic::run(&arguments, trials);
     // The servers of the other modules are owned by their trials, and have stopped with them.
     live::stop_servers();

@@ -5,7 +5,7 @@
 //! | `simulated::SERVER/SCRIPT` | the simulator prints the script's expected output |
 //! | `live::SERVER/SCRIPT` | so does the real server, except for `pinned/SERVER.txt` |
 //! | `confirm::NAME` | the library confirms or refutes a counterexample on a real server |
-//! | `versions::postgres-N` | a newer PostgreSQL agrees with its simulator (ignored) |
+//! | `versions::postgres-N` | a newer PostgreSQL agrees with its simulator (run by `.ci/deep`) |
 //! | `omissions::SERVER` | `pinned/SERVER-omitted.txt` lists all that `live` leaves out |
 //!
 //! The tests for a server that is not installed are listed as ignored, with the reason. With
@@ -23,9 +23,9 @@ mod simulated;
 use std::sync::Arc;
 
 use libtest_mimic::{Arguments, Trial};
-use rowlock::{Dialect, PostgresVersion, ServerVersion};
+use rowlock::{DatabaseName, DefaultVersions, Dialect, PostgresVersion, ServerVersion};
 use rowlock_real::server::installed;
-use rowlock_testing::needs_program;
+use rowlock_testing::{deep, long_if, needs_version};
 
 use live::LiveSuite;
 use script::Script;
@@ -47,7 +47,11 @@ fn main() -> Result<()> {
     for dialect in DIALECTS {
         let scripts = Script::load_all(dialect)?;
         let suite = Arc::new(LiveSuite::new(dialect));
-        let is_installed = found.iter().any(|server| server.dialect == dialect);
+        let recorded = DefaultVersions::OLDEST.resolve(DatabaseName::Product(dialect));
+        let is_installed = found.iter().any(|server| match dialect {
+            Dialect::MySql | Dialect::Sqlite => server.dialect == dialect,
+            _ => server.server_version() == Some(recorded),
+        });
         for script in &scripts {
             let name = format!("{}/{}", dialect.name(), script.name);
             let simulated = script.clone();
@@ -57,7 +61,8 @@ fn main() -> Result<()> {
             let suite = Arc::clone(&suite);
             let script = script.clone();
             let live = test(format!("live::{name}"), move || suite.check(&script));
-            trials.push(needs_program(live, dialect, is_installed));
+            let live = needs_version(live, recorded, is_installed);
+            trials.push(long_if(dialect != Dialect::Sqlite, live));
         }
         trials.push(test(format!("omissions::{}", dialect.name()), move || {
             pins::check_scripts_exist(dialect, &scripts)?;
@@ -74,7 +79,7 @@ fn main() -> Result<()> {
             "versions::postgres-{}",
             ServerVersion::Postgres(version).number()
         );
-        trials.push(test(name, move || check_newer_postgres(version)).with_ignored_flag(true));
+        trials.push(deep(test(name, move || check_newer_postgres(version))));
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
     // Dropping a suite stops its servers.

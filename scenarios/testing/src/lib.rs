@@ -8,6 +8,7 @@ pub mod portable;
 use std::fmt::Display;
 
 use libtest_mimic::Trial;
+use rowlock_model::{DatabaseName, DefaultVersions, ServerVersion};
 
 /// Returns whether `ROWLOCK_REQUIRE_LIVE` is set, which turns a missing server into a failure.
 pub fn is_live_required() -> bool {
@@ -51,4 +52,14 @@ pub fn needs_program(trial: Trial, program: impl Display, is_installed: bool) ->
     trial
         .with_kind(format!("{program} is not installed: see ./provision"))
         .with_ignored_flag(is_ignored)
+}
+
+/// Marks a test that needs one particular version of a server, as [`needs_program`] does.
+///
+/// Plain `./test` fetches only the default version of each server. A test of another version, such
+/// as PostgreSQL 15, is therefore [`long`], even on a machine that has that version.
+pub fn needs_version(trial: Trial, version: ServerVersion, is_installed: bool) -> Trial {
+    let default = DefaultVersions::default().resolve(DatabaseName::Product(version.dialect()));
+    let trial = needs_program(trial, version, is_installed);
+    long_if(version != default, trial)
 }

@@ -15,6 +15,8 @@ case $suite in
 esac
 [ -d "$target/$scripts" ] && [ -d "$target/$others" ] && exit 0
 mkdir -p "$target"
+# The path must stay valid in the directory of the download.
+target=$(cd "$target" && pwd)
 if [ "$suite" = isolation ] && [ -n "${ROWLOCK_ISOLATION_SUITE:-}" ]; then
     cp -R "$ROWLOCK_ISOLATION_SUITE/specs" "$ROWLOCK_ISOLATION_SUITE/expected" "$target/"
     exit 0

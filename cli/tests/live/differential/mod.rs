@@ -37,7 +37,6 @@ mod shapes;
 mod statements;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::PostgresVersion;
 use rowlock::internals::model::Dialect;
 use rowlock::internals::mysql::{MySql, flavor};
 use rowlock::internals::postgres::Postgres;
@@ -45,7 +44,10 @@ use rowlock::internals::real::server::{Flavor, Installed};
 use rowlock::internals::real::{Journal, LiveHarness, Sandbox, Target};
 use rowlock::internals::sim::harness::SimHarness;
 use rowlock::internals::sqlite::Sqlite;
+use rowlock::{MariaDbVersion, PostgresVersion, ServerVersion};
+use rowlock_testing::{deep, long, long_if};
 
+use crate::needs::needs_version;
 use pair::{Pair, Side};
 use report::{Bounds, Report};
 
@@ -56,6 +58,7 @@ const DEFAULT_SEED: u64 = 1;
 #[derive(Clone, Copy, PartialEq)]
 enum Server {
     Postgres,
+    Postgres18,
     MySql,
     MariaDb,
     MariaDb11,
@@ -68,6 +71,7 @@ impl Server {
     fn name(self) -> &'static str {
         match self {
             Server::Postgres => "postgres",
+            Server::Postgres18 => "postgres_18",
             Server::MySql => "mysql",
             Server::MariaDb => "mariadb",
             Server::MariaDb11 => "mariadb_11_8",
@@ -77,41 +81,27 @@ impl Server {
     }
 
     fn dialect(self) -> Dialect {
-        match self {
-            Server::Postgres => Dialect::Postgres,
-            Server::MySql => Dialect::MySql,
-            Server::MariaDb | Server::MariaDb11 => Dialect::MariaDb,
-            Server::Sqlite | Server::SqliteWal => Dialect::Sqlite,
-        }
+        self.version().dialect()
     }
 
-    fn version(self) -> Option<&'static str> {
+    fn version(self) -> ServerVersion {
         match self {
-            Server::Postgres => Some("15"),
-            Server::MariaDb => Some("10.11"),
-            Server::MariaDb11 => Some("11.8"),
-            _ => None,
+            Server::Postgres => ServerVersion::Postgres(PostgresVersion::V15),
+            Server::Postgres18 => ServerVersion::Postgres(PostgresVersion::V18),
+            Server::MySql => ServerVersion::MySql,
+            Server::MariaDb => ServerVersion::MariaDb(MariaDbVersion::V10_11),
+            Server::MariaDb11 => ServerVersion::MariaDb(MariaDbVersion::V11_8),
+            Server::Sqlite | Server::SqliteWal => ServerVersion::Sqlite,
         }
-    }
-
-    /// Returns whether the tests for this server are ignored.
-    fn is_ignored(self, installed: &[Installed]) -> bool {
-        let is_installed = installed.iter().any(|server| {
-            server.dialect == self.dialect()
-                && self
-                    .version()
-                    .is_none_or(|v| server.version.contains(&format!(" {v}.")))
-        });
-        !is_installed && !crate::is_live_required()
     }
 
     /// Starts the real database.
     fn real(self) -> Result<LiveHarness, Failed> {
-        let version = self.version().map(str::to_owned);
         let target = match self {
-            Server::Postgres => Target::PostgresVersion("15".to_owned()),
-            Server::MySql => Target::MySql(Flavor::MySql, version),
-            Server::MariaDb | Server::MariaDb11 => Target::MySql(Flavor::MariaDb, version),
+            Server::Postgres | Server::Postgres18 | Server::MariaDb | Server::MariaDb11 => {
+                self.version().into()
+            }
+            Server::MySql => Target::MySql(Flavor::MySql, None),
             Server::Sqlite => Target::Sqlite(Journal::Rollback),
             Server::SqliteWal => Target::Sqlite(Journal::Wal),
         };
@@ -125,6 +115,9 @@ impl Server {
         match self {
             Server::Postgres => {
                 SimHarness::new(name, || Postgres::with_version(PostgresVersion::V15))
+            }
+            Server::Postgres18 => {
+                SimHarness::new(name, || Postgres::with_version(PostgresVersion::V18))
             }
             Server::MySql => SimHarness::new(name, mysql(flavor::Flavor::MYSQL)),
             Server::MariaDb => SimHarness::new(name, mysql(flavor::Flavor::MARIADB_10_11)),
@@ -143,13 +136,21 @@ impl Server {
     }
 }
 
+/// Whether a test is [`long`].
+#[derive(Clone, Copy, PartialEq)]
+enum Length {
+    Short,
+    Long,
+}
+
 /// A test with generated inputs.
 struct Generated {
     name: &'static str,
     /// Runs the test with a seed and a number of inputs.
     compare: fn(Server, u64, u64) -> Result<Report, Failed>,
-    /// Each server, with the number of inputs in the pinned run and the bounds for other runs.
-    servers: &'static [(Server, u64, Bounds)],
+    /// Each server, with the number of inputs in the pinned run, the length of that run, and the
+    /// bounds for other runs.
+    servers: &'static [(Server, u64, Length, Bounds)],
     /// The ratio between the number of inputs in the deep run and in the pinned run.
     deep_factor: u64,
 }
@@ -166,11 +167,11 @@ const GENERATED: [Generated; 6] = [
         name: "migrations",
         compare: migrations::compare,
         servers: &[
-            (Server::Postgres, 100, at_most(0.0, 10.0)),
-            (Server::MySql, 100, at_most(0.0, 10.0)),
-            (Server::MariaDb, 100, at_most(0.0, 10.0)),
-            (Server::MariaDb11, 100, at_most(0.0, 10.0)),
-            (Server::Sqlite, 100, at_most(0.0, 10.0)),
+            (Server::Postgres, 100, Length::Long, at_most(0.0, 10.0)),
+            (Server::MySql, 100, Length::Long, at_most(0.0, 10.0)),
+            (Server::MariaDb, 100, Length::Long, at_most(0.0, 10.0)),
+            (Server::MariaDb11, 100, Length::Long, at_most(0.0, 10.0)),
+            (Server::Sqlite, 100, Length::Long, at_most(0.0, 10.0)),
         ],
         // Enough to run every script.
         deep_factor: 1_000,
@@ -179,11 +180,12 @@ const GENERATED: [Generated; 6] = [
         name: "expressions",
         compare: expressions::compare,
         servers: &[
-            (Server::Postgres, 500, at_most(0.5, 8.0)),
-            (Server::MySql, 300, at_most(5.0, 3.0)),
-            (Server::MariaDb, 300, at_most(4.0, 2.5)),
-            (Server::MariaDb11, 300, at_most(4.0, 2.5)),
-            (Server::Sqlite, 500, at_most(2.0, 0.5)),
+            (Server::Postgres, 500, Length::Short, at_most(0.5, 8.0)),
+            (Server::Postgres18, 500, Length::Short, at_most(0.5, 8.0)),
+            (Server::MySql, 300, Length::Long, at_most(5.0, 3.0)),
+            (Server::MariaDb, 300, Length::Long, at_most(4.0, 2.5)),
+            (Server::MariaDb11, 300, Length::Long, at_most(4.0, 2.5)),
+            (Server::Sqlite, 500, Length::Short, at_most(2.0, 0.5)),
         ],
         deep_factor: 100,
     },
@@ -191,11 +193,11 @@ const GENERATED: [Generated; 6] = [
         name: "statements",
         compare: statements::compare,
         servers: &[
-            (Server::Postgres, 300, at_most(0.5, 0.5)),
-            (Server::MySql, 150, at_most(1.5, 0.5)),
-            (Server::MariaDb, 150, at_most(1.5, 0.5)),
-            (Server::MariaDb11, 150, at_most(1.5, 0.5)),
-            (Server::Sqlite, 201, at_most(3.0, 0.5)),
+            (Server::Postgres, 300, Length::Long, at_most(0.5, 0.5)),
+            (Server::MySql, 150, Length::Long, at_most(1.5, 0.5)),
+            (Server::MariaDb, 150, Length::Long, at_most(1.5, 0.5)),
+            (Server::MariaDb11, 150, Length::Long, at_most(1.5, 0.5)),
+            (Server::Sqlite, 201, Length::Long, at_most(3.0, 0.5)),
         ],
         deep_factor: 100,
     },
@@ -203,11 +205,11 @@ const GENERATED: [Generated; 6] = [
         name: "shapes",
         compare: shapes::compare,
         servers: &[
-            (Server::Postgres, 1_000, at_most(0.0, 2.0)),
-            (Server::MySql, 200, at_most(0.3, 0.5)),
-            (Server::MariaDb, 200, at_most(0.3, 0.5)),
-            (Server::MariaDb11, 200, at_most(0.3, 0.5)),
-            (Server::Sqlite, 300, at_most(0.0, 0.5)),
+            (Server::Postgres, 1_000, Length::Long, at_most(0.0, 2.0)),
+            (Server::MySql, 200, Length::Long, at_most(0.3, 0.5)),
+            (Server::MariaDb, 200, Length::Long, at_most(0.3, 0.5)),
+            (Server::MariaDb11, 200, Length::Long, at_most(0.3, 0.5)),
+            (Server::Sqlite, 300, Length::Long, at_most(0.0, 0.5)),
         ],
         deep_factor: 100,
     },
@@ -215,15 +217,18 @@ const GENERATED: [Generated; 6] = [
         name: "programs",
         compare: programs::compare,
         servers: &[
-            (Server::Sqlite, 60, at_most(1.0, 1.5)),
-            (Server::SqliteWal, 60, at_most(0.0, 1.5)),
+            (Server::Sqlite, 60, Length::Short, at_most(1.0, 1.5)),
+            (Server::SqliteWal, 60, Length::Long, at_most(0.0, 1.5)),
         ],
         deep_factor: 100,
     },
     Generated {
         name: "plans",
         compare: plans::compare,
-        servers: &[(Server::Postgres, 500, at_most(0.0, 0.0))],
+        servers: &[
+            (Server::Postgres, 500, Length::Short, at_most(0.0, 0.0)),
+            (Server::Postgres18, 500, Length::Short, at_most(0.0, 0.0)),
+        ],
         deep_factor: 48,
     },
 ];
@@ -248,7 +253,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let mut trials = free_running::trials(installed);
     trials.extend(regress::trial());
     for test in GENERATED {
-        for &(server, pinned_count, bounds) in test.servers {
+        for &(server, pinned_count, length, bounds) in test.servers {
             for (suffix, factor) in [("", 1), ("_deep", test.deep_factor)] {
                 let name = format!("{}::{}{suffix}", test.name, server.name());
                 let count = requested.unwrap_or(pinned_count * factor);
@@ -262,14 +267,23 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
                         report.check_bounds(&name, bounds)
                     }
                 });
-                trials.push(trial.with_ignored_flag(is_deep || server.is_ignored(installed)));
+                let trial = needs_version(trial, server.version(), installed);
+                trials.push(if is_deep {
+                    deep(trial)
+                } else {
+                    long_if(length == Length::Long, trial)
+                });
             }
         }
     }
     let locks = Trial::test("differential::locks::postgres", || {
         locks::compare(Server::Postgres)
     });
-    trials.push(locks.with_ignored_flag(Server::Postgres.is_ignored(installed)));
+    trials.push(long(needs_version(
+        locks,
+        Server::Postgres.version(),
+        installed,
+    )));
     for server in PROJECT_SERVERS {
         let name = format!("projects::{}", server.name());
         let trial = Trial::test(
@@ -281,7 +295,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
                 Err(_) => projects::compare(server, "")?.check_pins(&name),
             },
         );
-        trials.push(trial.with_ignored_flag(server.is_ignored(installed)));
+        trials.push(long(needs_version(trial, server.version(), installed)));
     }
     trials
 }

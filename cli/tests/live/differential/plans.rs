@@ -6,7 +6,7 @@ use rowlock::internals::engine::database::{Database, Progress, Request, Response
 use rowlock::internals::postgres::Postgres;
 use rowlock::internals::real::server::PostgresServer;
 use rowlock::internals::real::{LiveHost, LiveSession};
-use rowlock::{Host, PostgresVersion, Session, Value};
+use rowlock::{Host, ServerVersion, Session, Value};
 
 use super::Server;
 use super::report::{Difference, Report};
@@ -180,8 +180,12 @@ async fn explain(session: &mut LiveSession, sql: &str) -> Result<Vec<String>, Fa
 }
 
 /// Compares the plans of `count` statements.
-pub(super) fn compare(_: Server, seed: u64, count: u64) -> Result<Report, Failed> {
-    let server = PostgresServer::start_with(Some("15"), rowlock::live::Sandbox::Off)?;
+pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, Failed> {
+    let ServerVersion::Postgres(version) = server.version() else {
+        return Err("only the plans of PostgreSQL can be compared".into());
+    };
+    let number = server.version().number();
+    let server = PostgresServer::start_with(Some(number), rowlock::live::Sandbox::Off)?;
     let host = LiveHost::new("plans", server.target("postgres"));
     let runtime = tokio::runtime::Runtime::new()?;
     let mut live = runtime.block_on(host.connect())?;
@@ -193,7 +197,7 @@ pub(super) fn compare(_: Server, seed: u64, count: u64) -> Result<Report, Failed
     let mut report = Report::default();
     for number in 0..count.div_ceil(STATEMENTS_PER_TABLE) {
         let name = format!("job{number}");
-        let mut simulated = Postgres::with_version(PostgresVersion::V15);
+        let mut simulated = Postgres::with_version(version);
         let session = simulated.connect(None);
         let setup = table(&mut rng, &name);
         for sql in &setup {

@@ -2,6 +2,7 @@
 //! counts, error codes and the resulting table contents.
 
 use libtest_mimic::Failed;
+use rowlock::Dialect;
 
 use super::Server;
 use super::pair::{Outcome, Pair};
@@ -398,13 +399,13 @@ fn statement(program: &Program, rng: &mut Rng) -> String {
 
 /// Runs `count` random statements and the fixed ones on both sides.
 pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, Failed> {
-    let program = match server {
-        Server::Postgres => &POSTGRES,
-        Server::Sqlite => &SQLITE,
+    let program = match server.dialect() {
+        Dialect::Postgres => &POSTGRES,
+        Dialect::Sqlite => &SQLITE,
         _ => &MYSQL,
     };
     let mut pair = server.pair("")?;
-    if !matches!(server, Server::Postgres | Server::Sqlite) {
+    if matches!(server.dialect(), Dialect::MySql | Dialect::MariaDb) {
         // The result of a multi-table `UPDATE` can depend on the join order, so the statistics must
         // not change in the background.
         pair.real

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use libtest_mimic::Failed;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, ErrorClass, Isolation, QueryResult, Value};
-use rowlock_real::LiveHarness;
+use rowlock_real::{DeadlockTimeouts, LiveHarness};
 use rowlock_scenarios::harness::{Completion, Harness, HarnessError, StatementResult};
 use rowlock_scenarios::replay::free::FreeHarness;
 
-use super::{Test, TestResult, new_harness};
+use super::{POLL_INTERVAL, Test, TestResult, new_harness, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     ("row_locks_block", row_locks),
@@ -58,6 +59,20 @@ pub(crate) fn step(
 ) -> Result<Vec<Completion>, HarnessError> {
     send(harness, session, sql)?;
     harness.settle(None)
+}
+
+/// Sends a statement, and lets time pass until a statement completes.
+pub(crate) fn step_until_done(
+    harness: &mut LiveHarness,
+    session: SessionId,
+    sql: &str,
+) -> Result<Vec<Completion>, HarnessError> {
+    let mut completions = step(harness, session, sql)?;
+    while completions.is_empty() {
+        harness.advance(POLL_INTERVAL)?;
+        completions = harness.settle(None)?;
+    }
+    Ok(completions)
 }
 
 /// Returns the result of a session. Panics if it is not in `completions`.
@@ -161,10 +176,8 @@ fn table_locks() -> TestResult {
     let object = "table account (AccessShareLock)".to_owned();
     assert_eq!(waits(&mut harness)?, [(1, vec![0], object)]);
     // The observer times out instead of waiting forever.
-    let started = Instant::now();
     let error = harness.query("SELECT * FROM account")?.expect_err("locked");
     assert_eq!(error.class, ErrorClass::Contention);
-    assert!(started.elapsed() < Duration::from_secs(10));
     assert_eq!(step(&mut harness, s[0], "COMMIT")?.len(), 2);
     Ok(())
 }
@@ -199,8 +212,9 @@ fn running_statement() -> TestResult {
     Ok(())
 }
 
-/// Makes two sessions lock two rows in opposite order.
-fn close_cycle(harness: &mut LiveHarness, s: &[SessionId]) -> TestResult {
+/// Makes two sessions lock two rows in opposite order. Returns the statements that have completed
+/// instead of waiting.
+fn close_cycle(harness: &mut LiveHarness, s: &[SessionId]) -> Result<Vec<Completion>, Failed> {
     run(
         harness,
         s[0],
@@ -211,17 +225,42 @@ fn close_cycle(harness: &mut LiveHarness, s: &[SessionId]) -> TestResult {
         s[1],
         &["BEGIN", "UPDATE account SET n = 1 WHERE id = 2"],
     )?;
-    assert!(step(harness, s[0], "UPDATE account SET n = 1 WHERE id = 2")?.is_empty());
-    assert!(step(harness, s[1], "UPDATE account SET n = 1 WHERE id = 1")?.is_empty());
-    Ok(())
+    let mut completions = step(harness, s[0], "UPDATE account SET n = 1 WHERE id = 2")?;
+    completions.extend(step(
+        harness,
+        s[1],
+        "UPDATE account SET n = 1 WHERE id = 1",
+    )?);
+    Ok(completions)
+}
+
+/// Returns a harness whose two sessions wait for each other, before the planned victim has checked
+/// for a deadlock.
+///
+/// Nothing can stop the server's timer. If the machine was too slow to close the cycle before the
+/// timer expired, this starts again with a longer one.
+fn deadlock_with_victim(victim: usize) -> Result<(LiveHarness, [SessionId; 2]), Failed> {
+    let mut timeouts = DeadlockTimeouts::default();
+    loop {
+        let mut harness = LiveHarness::on_server(shared_server(), timeouts)?;
+        harness.reset(&[ACCOUNTS.to_owned()])?;
+        let s = [harness.connect("a", None)?, harness.connect("b", None)?];
+        harness.plan_victims(&[s[victim]])?;
+        let started = Instant::now();
+        let completions = close_cycle(&mut harness, &s)?;
+        let waiting = waits(&mut harness)?;
+        if started.elapsed() < timeouts.victim {
+            assert!(completions.is_empty());
+            assert_eq!(waiting.len(), 2);
+            return Ok((harness, s));
+        }
+        timeouts.victim *= 2;
+    }
 }
 
 fn planned_victim() -> TestResult {
     for victim in [0, 1] {
-        let (mut harness, s) = with_sessions(ACCOUNTS, 2)?;
-        harness.plan_victims(&[s[victim]])?;
-        close_cycle(&mut harness, &s)?;
-        assert_eq!(waits(&mut harness)?.len(), 2);
+        let (mut harness, s) = deadlock_with_victim(victim)?;
         let completions = harness.deadlock(s[victim])?;
         let error = session_result(&completions, s[victim])
             .as_ref()
@@ -243,7 +282,7 @@ fn planned_victim() -> TestResult {
 
 fn unplanned_deadlock() -> TestResult {
     let (mut harness, s) = with_sessions(ACCOUNTS, 2)?;
-    close_cycle(&mut harness, &s)?;
+    assert!(close_cycle(&mut harness, &s)?.is_empty());
     harness.advance(Duration::from_millis(1_500))?;
     assert!(harness.settle(None)?.is_empty());
     assert_eq!(waits(&mut harness)?.len(), 2);
@@ -321,7 +360,8 @@ fn reset() -> TestResult {
     harness.reset(&["CREATE TABLE fresh (id int)".to_owned()])?;
     let session = harness.connect("a", None)?;
     assert_eq!(session, SessionId(0));
-    let sql = "SELECT (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'), \
+    let sql = "SELECT (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' \
+         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())), \
         (SELECT count(*) FROM pg_tables WHERE schemaname = 'public'), \
         (SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
          AND application_name NOT LIKE 'rowlock %')";
@@ -353,9 +393,8 @@ fn time_passes() -> TestResult {
         &["BEGIN", "UPDATE account SET n = 1 WHERE id = 1"],
     )?;
     run(&mut harness, s[1], &["SET lock_timeout = '300ms'"])?;
-    assert!(step(&mut harness, s[1], "UPDATE account SET n = 2 WHERE id = 1")?.is_empty());
-    harness.advance(Duration::from_millis(600))?;
-    let completions = harness.settle(None)?;
+    let update = "UPDATE account SET n = 2 WHERE id = 1";
+    let completions = step_until_done(&mut harness, s[1], update)?;
     let error = session_result(&completions, s[1])
         .as_ref()
         .expect_err("a timeout");

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use rowlock_model::Session;
-use rowlock_real::LiveSession;
-use rowlock_real::server::Flavor;
+use rowlock_model::{Host, Session};
+use rowlock_real::server::{Flavor, PostgresServer};
+use rowlock_real::{LiveHost, LiveSession, Sandbox};
 
-use super::{Test, TestResult, block_on, mariadb, run, session};
+use super::{RECORDED_POSTGRES, Test, TestResult, block_on, mariadb, run};
 
 pub(crate) const TESTS: &[Test] = &[("builtins_are_listed", postgres)];
 
@@ -31,14 +31,12 @@ const TYPES: &str = "SELECT nspname || E'\\t' || typname
     FROM pg_type JOIN pg_namespace n ON n.oid = typnamespace
     WHERE nspname IN ('pg_catalog', 'information_schema')";
 
+/// The binder lists the additions of later versions separately, by name.
 fn postgres() -> TestResult {
+    let server = PostgresServer::start_with(Some(RECORDED_POSTGRES.number()), Sandbox::Off)?;
+    let host = LiveHost::new("test", server.target("postgres"));
     block_on(async {
-        let mut session = session().await;
-        // The binder lists the additions of later versions separately, by name.
-        let version = column(&mut session, "SHOW server_version_num").await;
-        if !version.iter().all(|number| number.starts_with("15")) {
-            return Ok(());
-        }
+        let mut session = host.connect().await?;
         for (kind, sql) in [
             ("functions", FUNCTIONS),
             ("operators", OPERATORS),

@@ -1,6 +1,8 @@
 //! Runs the same workloads with every claim strategy on every database, and checks the same
 //! invariants.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use rowlock_claims::claim::{
@@ -14,7 +16,8 @@ use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHost, LiveSession, SqliteTarget};
 use tempfile::TempDir;
 
-use super::{TestResult, block_on, mariadb, run, shared_server};
+use super::clock::ManualClock;
+use super::{BUSY_TIMEOUT, POLL_INTERVAL, TestResult, block_on, mariadb, run, shared_server};
 
 /// A named test that runs on a test database.
 type Test = (&'static str, fn(&TestDatabase) -> TestResult);
@@ -68,7 +71,7 @@ pub(crate) fn test_database(dialect: Dialect, test: &str) -> TestDatabase {
             let path = scratch.path().join("test.db");
             let target = SqliteTarget::file(&path)
                 .throwaway()
-                .with_busy_timeout(Duration::from_secs(5));
+                .with_busy_timeout(BUSY_TIMEOUT);
             directory = Some(scratch);
             Box::new(move |name| LiveHost::new(name, target.clone()))
         }
@@ -190,31 +193,31 @@ fn settled_once(db: &TestDatabase) -> TestResult {
         for strategy in db.strategies() {
             let table = db.table("once_job", ROWS, *strategy).await;
             let table = table.processed_at("done_at");
-            let mut workers = Vec::new();
+            let settled = Arc::new(AtomicU32::new(0));
+            let mut workers = tokio::task::JoinSet::new();
             for i in 0..WORKERS {
                 let worker = db.worker(*strategy, table.clone(), &format!("w{i}"))?;
-                workers.push(tokio::spawn(async move {
-                    let mut settled = 0;
-                    let mut empty = 0;
+                let settled = Arc::clone(&settled);
+                workers.spawn(async move {
                     // Other workers' keys or locks may make a claim come back empty temporarily.
-                    while empty < 40 {
+                    while i64::from(settled.load(Ordering::Relaxed)) < ROWS {
                         match worker.round(2, Settlement::Ack).await {
                             Ok(round) if round.claimed == 0 => {
-                                empty += 1;
-                                tokio::time::sleep(Duration::from_millis(5)).await;
+                                tokio::time::sleep(POLL_INTERVAL).await
                             }
-                            Ok(round) => settled += round.settled,
-                            Err(error) if error.recovery() == Recovery::TryAgain => empty += 1,
+                            Ok(round) => {
+                                settled.fetch_add(round.settled, Ordering::Relaxed);
+                            }
+                            Err(error) if error.recovery() == Recovery::TryAgain => {}
                             Err(error) => panic!("{error}"),
                         }
                     }
-                    settled
-                }));
+                });
             }
-            let mut settled = 0;
-            for worker in workers {
-                settled += worker.await?;
-            }
+            workers.join_all().await;
+            let last = db.worker(*strategy, table, "last")?;
+            let round = last.round(2, Settlement::Ack).await?;
+            assert_eq!(round.claimed, 0, "{strategy:?}: a settled row was claimed");
             let mut admin = db.admin().await;
             let left = "SELECT count(*) FROM once_job WHERE done_at IS NULL";
             assert_eq!(
@@ -223,7 +226,7 @@ fn settled_once(db: &TestDatabase) -> TestResult {
                 "{strategy:?}: unprocessed rows remain"
             );
             assert_eq!(
-                i64::from(settled),
+                i64::from(settled.load(Ordering::Relaxed)),
                 ROWS,
                 "{strategy:?}: each row is settled by exactly one worker"
             );
@@ -261,16 +264,18 @@ fn late_holder(db: &TestDatabase) -> TestResult {
                 token,
                 ..LeaseOptions::default()
             };
+            let clock = ManualClock::new();
             let open = |name| {
                 let table = table.clone().retry_after("due");
-                Lease::open(db.pool(name), db.dialect, table, options.clone())
+                let pool = Pool::new(clock.host((db.host)(name)), 3);
+                Lease::open(pool, db.dialect, table, options.clone())
             };
             let a = open("a")?;
             let b = open("b")?;
             let mut late = a.claim(1).await?.pop().expect("a row");
             assert_eq!(late.job().attempt(), Some(1));
             assert!(b.claim(1).await?.is_empty(), "the lease has not expired");
-            tokio::time::sleep(Duration::from_millis(2_050)).await;
+            clock.advance(Duration::from_secs(2));
             let mut taken = b.claim(1).await?.pop().expect("the lease has expired");
             assert_eq!(taken.job().attempt(), Some(2));
             assert_eq!(late.ack().await, Err(ClaimError::LeaseLost));
@@ -440,13 +445,10 @@ fn keys(db: &TestDatabase) -> TestResult {
         assert_eq!(second.len(), 1);
         b.close();
         // The server may take a moment to detect the closed connection.
-        for _ in 0..200 {
-            if !a.claim(2).await?.is_empty() {
-                drop(second);
-                return Ok(());
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+        while a.claim(2).await?.is_empty() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err("the key of a closed queue is still held".into())
+        drop(second);
+        Ok(())
     })
 }

@@ -12,6 +12,7 @@ use rowlock_claims::claim::{
 use rowlock_model::{Dialect, Host, Value};
 use rowlock_real::{LiveHost, LiveSession};
 
+use super::clock::ManualClock;
 use super::{Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
@@ -65,9 +66,9 @@ fn host(name: &str) -> LiveHost {
     LiveHost::new(name, shared_server().target("postgres"))
 }
 
-fn open(name: &str, table: &Table, options: LeaseOptions) -> Lease<LiveHost> {
+fn open<H: Host>(host: H, table: &Table, options: LeaseOptions) -> Lease<H> {
     let table = table.clone().locked_until("locked_until");
-    Lease::open(Pool::new(host(name), 2), Dialect::Postgres, table, options)
+    Lease::open(Pool::new(host, 2), Dialect::Postgres, table, options)
         .expect("the table description is valid")
 }
 
@@ -235,7 +236,7 @@ fn leases_and_kills() -> TestResult {
             let stop = Arc::clone(&stop);
             tokio::spawn(async move {
                 let name = format!("leaser-{i}");
-                let queue = open(&name, &table, one_second());
+                let queue = open(host(&name), &table, one_second());
                 let work = Work(host(&name));
                 while !stop.load(Ordering::Relaxed) {
                     if !totals.add(lease_round(&queue, 3, &work).await) {
@@ -272,11 +273,12 @@ fn expired_lease() -> TestResult {
                     token,
                     ..one_second()
                 };
-                let a = open("a", &table, options.clone());
-                let b = open("b", &table, options);
+                let clock = ManualClock::new();
+                let a = open(clock.host(host("a")), &table, options.clone());
+                let b = open(clock.host(host("b")), &table, options);
                 let mut late = a.claim(1).await?.pop().expect("a row");
                 assert!(b.claim(1).await?.is_empty(), "the lease has not expired");
-                tokio::time::sleep(Duration::from_millis(2_050)).await;
+                clock.advance(Duration::from_secs(2));
                 let mut taken = b.claim(1).await?.pop().expect("the lease has expired");
                 assert_eq!(taken.job().attempt(), Some(2));
                 assert_eq!(late.ack().await, first);
@@ -303,16 +305,12 @@ fn repeated_token() -> TestResult {
                 token,
                 ..LeaseOptions::default()
             };
-            let a = open("a", &table, options.clone());
-            let b = open("b", &table, options);
-            // Make both claims fall within the same second.
-            let clock = host("clock");
-            let rest = 1_000_000 - clock.now_micros() % 1_000_000;
-            clock
-                .sleep(Duration::from_micros(rest.unsigned_abs() + 50_000))
-                .await;
+            let clock = ManualClock::new();
+            let a = open(clock.host(host("a")), &table, options.clone());
+            let b = open(clock.host(host("b")), &table, options);
             let mut first = a.claim(1).await?.pop().expect("a row");
             run(&mut admin, "UPDATE repeated_job SET locked_until = NULL").await;
+            clock.advance(Duration::from_millis(500));
             let mut second = b.claim(1).await?.pop().expect("the row was released");
             assert_eq!(first.ack().await, late);
             // The current holder's ack fails exactly if the stale one succeeded.
@@ -334,7 +332,7 @@ fn dead_letters() -> TestResult {
         let locks = RowLock::open(pool, Dialect::Postgres, table.clone(), options)?;
         let batch = locks.claim(1).await?.expect("a row");
         batch.settle_all(Settlement::DeadLetter).await?;
-        let queue = open("leaser", &table, LeaseOptions::default());
+        let queue = open(host("leaser"), &table, LeaseOptions::default());
         let mut delivery = queue.claim(1).await?.pop().expect("a row");
         delivery.settle(Settlement::DeadLetter).await?;
         let sql = "SELECT count(*) FROM buried_job WHERE body LIKE 'job %'";
@@ -356,11 +354,19 @@ fn renewed_lease() -> TestResult {
                 token,
                 ..one_second()
             };
-            let a = open("a", &table, options.clone());
-            let b = open("b", &table, options);
+            let clock = ManualClock::new();
+            let a = open(clock.host(host("a")), &table, options.clone());
+            // The only task that sleeps is then the heartbeat of `a`.
+            let options = LeaseOptions {
+                without_heartbeat: true,
+                ..options
+            };
+            let b = open(clock.host(host("b")), &table, options);
             let mut delivery = a.claim(1).await?.pop().expect("a row");
+            clock.wait_for_sleeper().await;
             for _ in 0..30 {
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                clock.advance(Duration::from_millis(100));
+                clock.wait_for_sleeper().await;
                 assert!(
                     b.claim(1).await?.is_empty(),
                     "the row was taken from a live holder"

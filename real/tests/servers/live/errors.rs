@@ -1,10 +1,8 @@
 //! Tests how PostgreSQL's errors are converted to `DbError`.
 
-use std::time::Duration;
-
 use rowlock_model::{DbError, ErrorClass, Session, Value};
 
-use super::{Test, TestResult, block_on, run, session};
+use super::{Test, TestResult, block_on, run, session, wait_for_row};
 
 pub(crate) const TESTS: &[Test] = &[
     (
@@ -157,7 +155,7 @@ fn canceled() -> TestResult {
     block_on(async {
         let mut session = session().await;
         run(&mut session, "SET statement_timeout = '20ms'").await;
-        let error = expect_error(&mut session, "SELECT pg_sleep(60)").await;
+        let error = expect_error(&mut session, "SELECT pg_sleep(86400)").await;
         assert_eq!(
             (&*error.code, error.class),
             ("57014", ErrorClass::Cancelled)
@@ -175,16 +173,18 @@ fn killed() -> TestResult {
         let idle_pid = idle.backend();
         let busy_pid = busy.backend();
         let sleeping = tokio::spawn(async move {
-            let error = expect_error(&mut busy, "SELECT pg_sleep(60)").await;
+            let error = expect_error(&mut busy, "SELECT pg_sleep(86400)").await;
             (busy, error)
         });
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        let asleep = format!(
+            "SELECT 1 FROM pg_stat_activity WHERE pid = {busy_pid} AND wait_event = 'PgSleep'"
+        );
+        wait_for_row(&mut killer, &asleep).await;
         for pid in [idle_pid, busy_pid] {
-            run(
-                &mut killer,
-                &format!("SELECT pg_terminate_backend({pid}, 5000)"),
-            )
-            .await;
+            run(&mut killer, &format!("SELECT pg_terminate_backend({pid})")).await;
+            let gone =
+                format!("SELECT 1 FROM pg_stat_activity WHERE pid = {pid} HAVING count(*) = 0");
+            wait_for_row(&mut killer, &gone).await;
         }
         let (mut busy, while_busy) = sleeping.await?;
         let while_idle = expect_error(&mut idle, "SELECT 1").await;

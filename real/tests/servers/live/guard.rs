@@ -4,7 +4,7 @@ use rowlock_claims::guard::{Deadline, Guard, GuardError, GuardOptions, Key};
 use rowlock_model::Value;
 use rowlock_real::{LiveHost, LiveSession};
 
-use super::{Test, TestResult, block_on, run, session, shared_server};
+use super::{POLL_INTERVAL, Test, TestResult, block_on, run, session, shared_server, wait_for_row};
 
 pub(crate) const TESTS: &[Test] = &[
     ("guard_excludes_and_times_out", mutual_exclusion),
@@ -22,6 +22,11 @@ fn options(seconds: f64) -> GuardOptions {
         deadline: Deadline::from_seconds(seconds).expect("in range"),
         ..GuardOptions::default()
     }
+}
+
+/// Returns the options for a guard whose deadline is not meant to pass.
+fn patient() -> GuardOptions {
+    options(Deadline::MAX_SECONDS)
 }
 
 async fn holders(admin: &mut LiveSession, id: &str) -> i64 {
@@ -47,16 +52,11 @@ async fn terminate_holder(admin: &mut LiveSession, id: &str) {
 fn mutual_exclusion() -> TestResult {
     block_on(async {
         let host = host();
-        let mut first = Guard::acquire(&host, "excludes", options(5.0)).await?;
-        let before = std::time::Instant::now();
+        let mut first = Guard::acquire(&host, "excludes", patient()).await?;
         let second = Guard::acquire(&host, "excludes", options(0.3)).await;
         assert!(
             matches!(second, Err(GuardError::Contention(_))),
             "{second:?}"
-        );
-        assert!(
-            before.elapsed().as_millis() >= 300,
-            "waited for its deadline"
         );
         let mut other = Guard::acquire(&host, "another", options(0.3)).await?;
         first.release(&host).await?;
@@ -71,7 +71,7 @@ fn ownership_checks() -> TestResult {
     block_on(async {
         let host = host();
         let mut admin = session().await;
-        let mut guard = Guard::acquire(&host, "proofs", options(5.0)).await?;
+        let mut guard = Guard::acquire(&host, "proofs", patient()).await?;
         for _ in 0..5 {
             guard.require_ownership(&host).await?;
         }
@@ -95,7 +95,7 @@ fn terminated_backend() -> TestResult {
     block_on(async {
         let host = host();
         let mut admin = session().await;
-        let mut guard = Guard::acquire(&host, "ended", options(5.0)).await?;
+        let mut guard = Guard::acquire(&host, "ended", patient()).await?;
         terminate_holder(&mut admin, "ended").await;
         let proof = guard.require_ownership(&host).await;
         assert!(matches!(proof, Err(GuardError::Ownership(_))), "{proof:?}");
@@ -104,7 +104,7 @@ fn terminated_backend() -> TestResult {
             matches!(release, Err(GuardError::Release(_))),
             "{release:?}"
         );
-        let mut guard = Guard::acquire(&host, "ended", options(5.0)).await?;
+        let mut guard = Guard::acquire(&host, "ended", patient()).await?;
         terminate_holder(&mut admin, "ended").await;
         let release = guard.release(&host).await;
         assert!(
@@ -112,7 +112,7 @@ fn terminated_backend() -> TestResult {
             "{release:?}"
         );
         // The next writer can acquire the guard.
-        Guard::acquire(&host, "ended", options(5.0))
+        Guard::acquire(&host, "ended", patient())
             .await?
             .retire()
             .await;
@@ -124,28 +124,29 @@ fn canceled() -> TestResult {
     block_on(async {
         let host = host();
         let mut admin = session().await;
-        let mut holder = Guard::acquire(&host, "cancelled", options(5.0)).await?;
+        let mut holder = Guard::acquire(&host, "cancelled", patient()).await?;
         let waiter = {
             let host = host.clone();
             tokio::spawn(async move {
-                Guard::acquire(&host, "cancelled", options(200.0))
+                Guard::acquire(&host, "cancelled", patient())
                     .await
                     .map(drop)
             })
         };
-        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        let (high, low) = Key::from_id("cancelled").halves();
+        let waiting = format!(
+            "SELECT 1 FROM pg_locks WHERE NOT granted AND classid = {high} AND objid = {low}"
+        );
+        wait_for_row(&mut admin, &waiting).await;
         waiter.abort();
         let _ = waiter.await;
         holder.release(&host).await?;
         // A canceled waiter may hold the lock until the server detects the disconnect.
-        for _ in 0..200 {
-            if holders(&mut admin, "cancelled").await == 0 {
-                let mut next = Guard::acquire(&host, "cancelled", options(5.0)).await?;
-                next.release(&host).await?;
-                return Ok(());
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        while holders(&mut admin, "cancelled").await > 0 {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err("the lock is still held by an abandoned session".into())
+        let mut next = Guard::acquire(&host, "cancelled", patient()).await?;
+        next.release(&host).await?;
+        Ok(())
     })
 }

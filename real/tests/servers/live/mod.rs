@@ -4,6 +4,7 @@ mod blocking;
 mod builtins;
 mod claim_strategies;
 mod claims;
+mod clock;
 mod errors;
 mod guard;
 mod mariadb;
@@ -22,19 +23,31 @@ mod values;
 mod worker;
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_model::{Dialect, Host, QueryResult, Session, Value};
+use rowlock_model::{Dialect, Host, PostgresVersion, QueryResult, ServerVersion, Session, Value};
 use rowlock_real::server::{Flavor, Installed, PostgresServer};
 use rowlock_real::{DeadlockTimeouts, LiveHarness, LiveHost, LiveSession};
+use rowlock_testing::{deep, long, long_if};
 
-use crate::needs::{needs, needs_pooler};
+use crate::needs::{needs, needs_pooler, needs_version};
 
 /// The result of a test.
 type TestResult = Result<(), Failed>;
 
 /// A named test.
 type Test = (&'static str, fn() -> TestResult);
+
+/// The version from which the simulator's lists of built-in names and the expected output of its own
+/// specs were recorded.
+const RECORDED_POSTGRES: ServerVersion = ServerVersion::Postgres(PostgresVersion::V15);
+
+/// How often a test checks a condition that it waits for.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The busy timeout on SQLite. It is so long that a writer gets its turn on any machine.
+const BUSY_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Some tests start this binary as a child process, with a role in an environment variable. Runs
 /// that role, if there is one, and returns whether there was.
@@ -53,20 +66,23 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
     let on_postgres = [
         values::TESTS,
         errors::TESTS,
-        builtins::TESTS,
         session_traits::TESTS,
         blocking::TESTS,
         servers::TESTS,
         claims::TESTS,
-        specs::TESTS,
         guard::TESTS,
     ];
     let mut trials = sandbox::trials(found);
     trials.extend(reduction::trials(found));
     trials.extend(trials::trials(found));
+    trials.extend(specs::trials(found));
     for (name, test) in on_postgres.concat() {
         let trial = Trial::test(format!("live::postgres::{name}"), test);
         trials.push(needs(trial, Dialect::Postgres, found));
+    }
+    for (name, test) in builtins::TESTS {
+        let trial = Trial::test(format!("live::postgres::{name}"), test);
+        trials.push(needs_version(trial, RECORDED_POSTGRES, found));
     }
     for (name, test) in pooler::TESTS {
         let trial = Trial::test(format!("live::postgres::{name}"), test);
@@ -83,7 +99,7 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         };
         for (name, test) in [mariadb::TESTS, mysql_harness::TESTS].concat() {
             let trial = Trial::test(format!("live::{directory}::{name}"), move || test(flavor));
-            trials.push(needs(trial, dialect, found));
+            trials.push(on_server(trial, dialect, found));
         }
     }
     for (dialect, directory) in [
@@ -95,23 +111,20 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         for (name, test) in claim_strategies::TESTS {
             let run = move || test(&claim_strategies::test_database(dialect, name));
             let trial = Trial::test(format!("live::{directory}::{name}"), run);
-            trials.push(match dialect {
-                Dialect::Sqlite => trial,
-                _ => needs(trial, dialect, found),
-            });
+            trials.push(on_server(trial, dialect, found));
         }
         let tests = sqlx_backend::trials(dialect).into_iter();
-        trials.extend(tests.map(|trial| needs(trial, dialect, found)));
+        trials.extend(tests.map(|trial| on_server(trial, dialect, found)));
     }
     for soak in soak::all() {
         let dialect = soak.dialect;
         let name = format!("live::{}::{}", soak.dialect.name(), soak.name);
-        let deep = soak.deep;
-        let trial = Trial::test(name, move || soak.run());
+        let is_deep = soak.deep;
+        let trial = on_server(Trial::test(name, move || soak.run()), dialect, found);
         trials.push(match dialect {
-            _ if deep => trial.with_ignored_flag(true),
-            Dialect::Sqlite => trial,
-            _ => needs(trial, dialect, found),
+            _ if is_deep => deep(trial),
+            Dialect::MySql => long(trial),
+            _ => trial,
         });
     }
     let trial = Trial::test(
@@ -124,6 +137,12 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         soak::two_processes_on_one_file,
     ));
     trials
+}
+
+/// Marks one of several trials that run the same test on each kind of server. The one on MariaDB is
+/// long, because the one on MySQL covers nearly the same code.
+fn on_server(trial: Trial, dialect: Dialect, found: &[Installed]) -> Trial {
+    long_if(dialect == Dialect::MariaDb, needs(trial, dialect, found))
 }
 
 /// Stops the servers that these tests share.
@@ -166,6 +185,13 @@ async fn run(session: &mut LiveSession, sql: &str) -> QueryResult {
     match session.execute(sql, &[]).await {
         Ok(result) => result,
         Err(error) => panic!("{sql}: {error}"),
+    }
+}
+
+/// Waits until a query returns a row.
+async fn wait_for_row(session: &mut LiveSession, sql: &str) {
+    while run(session, sql).await.rows.is_empty() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

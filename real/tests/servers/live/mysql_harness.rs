@@ -2,7 +2,6 @@
 //! waits end.
 
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{ErrorClass, Isolation, Value};
@@ -11,7 +10,7 @@ use rowlock_real::{LiveHarness, Target};
 use rowlock_scenarios::harness::{Harness, HarnessError};
 
 use super::TestResult;
-use super::blocking::{run, send, session_result, step, waits};
+use super::blocking::{run, session_result, step, step_until_done, waits};
 
 /// A named test that runs on either server flavor.
 type Test = (&'static str, fn(Flavor) -> TestResult);
@@ -146,7 +145,7 @@ fn user_locks(flavor: Flavor) -> TestResult {
     with_harness(flavor, 3, |harness, s| {
         run(harness, s[0], &["SELECT GET_LOCK('it', 0)"])?;
         for session in [s[1], s[2]] {
-            assert!(step(harness, session, "SELECT GET_LOCK('it', 30)")?.is_empty());
+            assert!(step(harness, session, "SELECT GET_LOCK('it', 86400)")?.is_empty());
         }
         assert_eq!(edges(harness)?, [(1, vec![0]), (2, vec![0, 1])]);
         let done = step(harness, s[0], "SELECT RELEASE_LOCK('it')")?;
@@ -173,10 +172,10 @@ fn metadata_locks(flavor: Flavor) -> TestResult {
 
 fn running_statement(flavor: Flavor) -> TestResult {
     with_harness(flavor, 2, |harness, s| {
-        let begin = Instant::now();
-        send(harness, s[0], "SELECT SLEEP(1)")?;
-        assert_eq!(harness.settle(None)?.len(), 1);
-        assert!(begin.elapsed() >= Duration::from_millis(900));
+        let done = step(harness, s[0], "SELECT SLEEP(1)")?;
+        let slept = session_result(&done, s[0]).clone()?;
+        // An interrupted sleep would return 1.
+        assert_eq!(slept.scalar(), Some(&Value::Int(0)));
         Ok(())
     })
 }
@@ -213,7 +212,7 @@ fn terminated_sessions(flavor: Flavor) -> TestResult {
         )?;
         run(harness, s[0], &["SELECT GET_LOCK('it', 0)"])?;
         assert!(step(harness, s[1], "UPDATE account SET n = 2 WHERE id = 1")?.is_empty());
-        assert!(step(harness, s[2], "SELECT GET_LOCK('it', 30)")?.is_empty());
+        assert!(step(harness, s[2], "SELECT GET_LOCK('it', 86400)")?.is_empty());
         harness.terminate(s[0])?;
         assert_eq!(harness.settle(None)?.len(), 2);
         let result = harness.query("SELECT n FROM account WHERE id = 1")??;
@@ -264,9 +263,7 @@ fn lock_timeout(flavor: Flavor) -> TestResult {
             s[1],
             &["SET SESSION innodb_lock_wait_timeout = 1", "BEGIN"],
         )?;
-        assert!(step(harness, s[1], "UPDATE account SET n = 2 WHERE id = 1")?.is_empty());
-        harness.advance(Duration::from_millis(2_500))?;
-        let done = harness.settle(None)?;
+        let done = step_until_done(harness, s[1], "UPDATE account SET n = 2 WHERE id = 1")?;
         let error = session_result(&done, s[1]).as_ref().expect_err("timed out");
         assert_eq!(
             (&*error.code, error.class),

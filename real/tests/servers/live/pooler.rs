@@ -1,8 +1,6 @@
 //! Tests the claim library and the guard through a real PgBouncer in transaction mode, where
 //! session state stays with the server connection and passes to its next client.
 
-use std::time::Duration;
-
 use rowlock_claims::claim::{
     Advisory, AdvisoryOptions, Lease, LeaseOptions, Pool, RowLock, RowLockOptions, Settlement,
     Table,
@@ -139,7 +137,7 @@ fn other_strategies() -> TestResult {
 
 fn options() -> GuardOptions {
     GuardOptions {
-        deadline: Deadline::from_seconds(1.0).expect("in range"),
+        deadline: Deadline::from_seconds(Deadline::MAX_SECONDS).expect("in range"),
         ..GuardOptions::default()
     }
 }
@@ -166,9 +164,10 @@ fn shared_guard() -> TestResult {
 /// An ownership check or a release that runs on another server connection fails.
 fn guard_fails_closed() -> TestResult {
     block_on(async {
-        let pooler = pooler(2);
-        let host = host(&pooler, "guard");
         for checks_ownership in [true, false] {
+            // A new pooler has no connection that the previous client is still returning.
+            let pooler = pooler(2);
+            let host = host(&pooler, "guard");
             let mut guard = Guard::acquire(&host, "moved", options()).await?;
             // The pooler reuses the most recently idle connection, which is the one that holds the
             // lock.
@@ -194,7 +193,6 @@ fn guard_fails_closed() -> TestResult {
             // lock.
             run(&mut other, "SELECT pg_advisory_unlock_all()").await;
             run(&mut other, "ROLLBACK").await;
-            tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(())
     })

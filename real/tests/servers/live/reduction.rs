@@ -14,6 +14,7 @@ use rowlock_real::search::{SearchLimits, SearchOptions};
 use rowlock_real::server::{Flavor, Installed};
 use rowlock_real::{Sandbox, Target};
 use rowlock_scenarios::{Case, Scenario, Source};
+use rowlock_testing::{deep, long, long_if};
 
 use super::TestResult;
 use crate::needs::needs;
@@ -101,28 +102,34 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
             let count = number("ROWLOCK_INPUTS").unwrap_or(200);
             compare_random_pairs(dialect, first..first + count, 4)
         });
-        trials.extend([few, skips].map(|trial| needs(trial, dialect, found)));
-        trials.push(many.with_ignored_flag(true));
+        trials.extend([
+            long(needs(few, dialect, found)),
+            long_if(dialect != Dialect::Postgres, needs(skips, dialect, found)),
+            deep(many),
+        ]);
         if dialect != Dialect::Postgres {
             let resets = Trial::test(name("reduction_resets_other_databases"), move || {
                 resets_other_databases(dialect)
             });
-            trials.push(needs(resets, dialect, found));
+            trials.push(long(needs(resets, dialect, found)));
         }
     }
-    let on_postgres: [(&str, Test); 7] = [
-        ("ignores_the_names_of_columns", ignores_the_names_of_columns),
-        ("keeps_special_outcomes", keeps_special_outcomes),
-        ("orders_transaction_times", orders_transaction_times),
-        ("reports_its_bound", reports_its_bound),
-        ("tells_updated_rows_apart", tells_updated_rows_apart),
-        ("causes_no_errors", causes_no_errors),
-        ("restores_tables", restores_tables),
-    ];
-    for (name, test) in on_postgres {
+    let on_postgres = |name: &str, test: Test| {
         let trial = Trial::test(format!("live::postgres::reduction_{name}"), test);
-        trials.push(needs(trial, Dialect::Postgres, found));
-    }
+        needs(trial, Dialect::Postgres, found)
+    };
+    trials.extend([
+        on_postgres("ignores_the_names_of_columns", ignores_the_names_of_columns),
+        on_postgres("keeps_special_outcomes", keeps_special_outcomes),
+        on_postgres("orders_transaction_times", orders_transaction_times),
+        on_postgres("reports_its_bound", reports_its_bound),
+        long(on_postgres(
+            "tells_updated_rows_apart",
+            tells_updated_rows_apart,
+        )),
+        on_postgres("causes_no_errors", causes_no_errors),
+        on_postgres("restores_tables", restores_tables),
+    ]);
     trials
 }
 

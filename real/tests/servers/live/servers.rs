@@ -1,17 +1,16 @@
 //! Tests that throwaway servers are cleaned up and that other servers are left untouched.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use rowlock_model::{Dialect, Host, Session};
 use rowlock_real::server::{self, PostgresServer};
 use rowlock_real::{LiveHarness, LiveHost, PostgresTarget, Target};
 use rowlock_scenarios::harness::Harness;
 
-use super::{Test, TestResult, block_on, run, session, shared_server};
+use super::{POLL_INTERVAL, Test, TestResult, block_on, run, session, shared_server};
 
 pub(crate) const TESTS: &[Test] = &[
     ("a_server_is_never_root_s", never_root),
@@ -34,7 +33,8 @@ pub(crate) fn hold_server(end: &str) {
     println!("{}", server.directory().display());
     match end {
         "panic" => panic!("panicking as requested"),
-        _ => std::thread::sleep(Duration::from_secs(60)),
+        // The input ends only if the parent dies before it has killed this process.
+        _ => drop(std::io::stdin().read_to_end(&mut Vec::new())),
     }
 }
 
@@ -54,11 +54,9 @@ fn is_running(pid: &str) -> bool {
         .is_ok_and(|status| status.success())
 }
 
-fn assert_gone(directory: &Path, pid: &str) {
-    let deadline = Instant::now() + Duration::from_secs(20);
+fn wait_until_gone(directory: &Path, pid: &str) {
     while is_running(pid) || directory.exists() {
-        assert!(Instant::now() < deadline, "server {pid} is still there");
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -90,6 +88,7 @@ fn dropped() -> TestResult {
 fn spawn_server_process(end: &str) -> Result<(std::process::Child, PathBuf), std::io::Error> {
     let mut child = Command::new(std::env::current_exe()?)
         .env(HOLD_SERVER, end)
+        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()?;
@@ -100,11 +99,11 @@ fn spawn_server_process(end: &str) -> Result<(std::process::Child, PathBuf), std
 }
 
 fn killed() -> TestResult {
-    let (mut child, directory) = spawn_server_process("sleep")?;
+    let (mut child, directory) = spawn_server_process("wait")?;
     let pid = server_pid(&directory);
     child.kill()?;
     child.wait()?;
-    assert_gone(&directory, &pid);
+    wait_until_gone(&directory, &pid);
     Ok(())
 }
 
@@ -201,14 +200,13 @@ fn passwords() -> TestResult {
             let url = format!("postgres://visitor:{password}@{directory}:5432/postgres");
             PostgresTarget::from_url(&url).expect("a URL")
         };
-        let deadline = Instant::now() + Duration::from_secs(10);
         let error = loop {
             let target = connect("s3cret-wrong");
             assert!(!format!("{target:?}").contains("s3cret"));
             match LiveHost::new("visitor", target).connect().await {
                 Err(error) => break error,
                 // The server has not reloaded `pg_hba.conf` yet.
-                Ok(_) => assert!(Instant::now() < deadline),
+                Ok(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
         assert_eq!(&*error.code, "28P01");

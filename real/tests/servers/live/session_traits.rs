@@ -1,11 +1,12 @@
 //! Tests the behavior of `Session` and `Host` that generic code may rely on.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures_util::FutureExt;
 use rowlock_model::{DbError, Host, Session, Task, Value};
 use rowlock_real::LiveHost;
 
-use super::{Test, TestResult, block_on, run, session, shared_server};
+use super::{Test, TestResult, block_on, run, session, shared_server, wait_for_row};
 
 pub(crate) const TESTS: &[Test] = &[
     (
@@ -83,18 +84,26 @@ fn invalidated_statements() -> TestResult {
 
 fn dropped_future() -> TestResult {
     block_on(async {
+        let mut holder = session().await;
+        run(&mut holder, "SELECT pg_advisory_lock(1002)").await;
         let mut session = session().await;
         run(&mut session, "CREATE TEMP TABLE t (n int)").await;
-        let started = Instant::now();
         let statement = session.execute(
-            "WITH w AS MATERIALIZED (SELECT pg_sleep(0.3)) INSERT INTO t SELECT 1 FROM w",
+            "WITH w AS MATERIALIZED (SELECT pg_advisory_xact_lock(1002)) \
+             INSERT INTO t SELECT 1 FROM w",
             &[],
         );
-        let impatient = tokio::time::timeout(Duration::from_millis(30), statement).await;
-        assert!(impatient.is_err(), "the statement takes longer");
+        assert!(statement.now_or_never().is_none(), "the lock is held");
+        let waiting = "SELECT 1 FROM pg_locks WHERE NOT granted AND objid = 1002";
+        wait_for_row(&mut holder, waiting).await;
         // The session stays busy until the statement ends, and the statement takes effect.
-        let result = run(&mut session, "SELECT count(*) FROM t").await;
-        assert!(started.elapsed() >= Duration::from_millis(300));
+        let mut count = Box::pin(run(&mut session, "SELECT count(*) FROM t"));
+        assert!(
+            count.as_mut().now_or_never().is_none(),
+            "the session is busy"
+        );
+        run(&mut holder, "SELECT pg_advisory_unlock(1002)").await;
+        let result = count.await;
         assert_eq!(result.scalar(), Some(&Value::Int(1)));
         Ok(())
     })
@@ -181,11 +190,7 @@ fn dropped_sessions() -> TestResult {
         );
         assert_eq!(run(observer, &sql).await.scalar(), Some(&Value::Int(1)));
         drop(dropped);
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while run(observer, &sql).await.scalar() != Some(&Value::Int(0)) {
-            assert!(Instant::now() < deadline, "the backend is still there");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_for_row(observer, &format!("{sql} HAVING count(*) = 0")).await;
         Ok(())
     })
 }

@@ -3,9 +3,9 @@
 //!
 //! Each worker is a separate process ([`super::worker`]). Its last output line shows the phase in
 //! which it was killed, and a soak test continues until every phase has had enough kills. On
-//! databases with a server, the sessions of running workers are terminated too. The short tests run
-//! by default. The deep ones (`deep_soak_*`, ignored unless requested) run for a minute, with
-//! twenty kills per phase.
+//! databases with a server, the sessions of running workers are terminated too. The deep tests
+//! (`deep_soak_*`) run for at least a minute, with twenty kills per phase. A test waits until every
+//! row is completed, so a lost row makes it hang.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,7 +23,7 @@ use rowlock_real::{LiveHost, LiveSession};
 use tempfile::TempDir;
 
 use super::worker::{WORKER, WorkerConfig};
-use super::{TestResult, block_on, mariadb, run, shared_server};
+use super::{POLL_INTERVAL, TestResult, block_on, mariadb, run, shared_server};
 
 /// A named soak test.
 pub(crate) struct Soak {
@@ -92,11 +92,13 @@ impl Soak {
             Plan {
                 kills: 20,
                 min_duration: Duration::from_secs(60),
+                duplicates: 0,
             }
         } else {
             Plan {
                 kills: 3,
                 min_duration: Duration::ZERO,
+                duplicates: 0,
             }
         };
         let tally = fixture.soak(plan)?;
@@ -116,7 +118,8 @@ pub(crate) fn detects_injected_bug() -> TestResult {
     fixture.config.mutation = Some(Mutation::ClaimWithoutLock);
     let plan = Plan {
         kills: 0,
-        min_duration: Duration::from_millis(1_500),
+        min_duration: Duration::ZERO,
+        duplicates: 1,
     };
     match fixture.soak(plan) {
         Ok(tally) => Err(format!("the bug was not detected: {tally}").into()),
@@ -133,7 +136,9 @@ pub(crate) fn two_processes_on_one_file() -> TestResult {
         (ClaimStrategy::Advisory, true),
     ] {
         let mut fixture = Fixture::new(Dialect::Sqlite, strategy, "soak_two", false);
-        fixture.config.handler_duration = Duration::from_secs(60);
+        // Neither the handler nor the lease ends during the test.
+        fixture.config.handler_duration = Duration::from_hours(24);
+        fixture.config.lease = Duration::from_hours(24);
         fixture.config.tasks = 1;
         block_on(async {
             let mut admin = fixture.admin().await;
@@ -141,38 +146,39 @@ pub(crate) fn two_processes_on_one_file() -> TestResult {
             fixture.insert_jobs(&mut admin, 1, 1).await;
         });
         let mut workers = [fixture.start(0), fixture.start(1)];
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while !workers.iter().any(|worker| worker.phase == Phase::Handling) {
-            assert!(Instant::now() < deadline, "no worker claimed the row");
-            workers
-                .iter_mut()
-                .for_each(|worker| worker.poll_output(Duration::from_millis(5)));
-        }
-        // Wait well within the lease duration, while the other worker keeps trying to claim.
-        let until = Instant::now() + Duration::from_millis(if both { 20_000 } else { 600 });
         let handling = |workers: &[Worker]| {
-            workers
-                .iter()
-                .filter(|worker| worker.phase == Phase::Handling)
-                .count()
-                == 2
+            let phases = workers.iter().map(|worker| worker.phase);
+            phases.filter(|phase| *phase == Phase::Handling).count()
         };
-        while Instant::now() < until && !handling(&workers) {
-            workers
-                .iter_mut()
-                .for_each(|worker| worker.poll_output(Duration::from_millis(5)));
+        let claims = |workers: &[Worker]| workers.iter().map(|worker| worker.claims).sum::<u32>();
+        let poll = |workers: &mut [Worker]| {
+            for worker in workers {
+                worker.poll_output(POLL_INTERVAL);
+            }
+        };
+        let expected = if both { 2 } else { 1 };
+        while handling(&workers) < expected {
+            poll(&mut workers);
         }
-        assert_eq!(handling(&workers), both, "{strategy:?}");
+        // A worker that has not got the row keeps trying to claim it.
+        let enough = claims(&workers) + 20;
+        while handling(&workers) < 2 && claims(&workers) < enough {
+            poll(&mut workers);
+        }
+        assert_eq!(handling(&workers), expected, "{strategy:?}");
         workers.iter_mut().for_each(Worker::kill);
     }
     Ok(())
 }
 
-/// The minimum duration and the required number of kills per phase.
+/// What must have happened before a soak test stops adding rows.
 #[derive(Clone, Copy)]
 struct Plan {
+    /// The number of kills in each phase.
     kills: u32,
     min_duration: Duration,
+    /// The number of rows that are settled twice, which takes an injected bug.
+    duplicates: i64,
 }
 
 /// The current activity of a worker.
@@ -288,6 +294,7 @@ impl Fixture {
                 name: name.to_owned(),
                 tasks: if alone { 3 } else { 1 },
                 handler_duration: Duration::from_millis(4),
+                lease: Duration::from_secs(1),
                 mutation: None,
             },
             workers: if alone { 1 } else { 3 },
@@ -387,6 +394,15 @@ impl Fixture {
         query_int(admin, &sql).await
     }
 
+    /// Returns the number of rows that have been settled more than once.
+    async fn duplicates(&self, admin: &mut LiveSession) -> i64 {
+        let name = &self.config.table;
+        let sql = format!(
+            "SELECT count(*) FROM (SELECT id FROM {name}_finished GROUP BY id HAVING count(*) > 1) t"
+        );
+        query_int(admin, &sql).await
+    }
+
     fn start(&self, index: usize) -> Worker {
         let mut order = self.config.clone();
         order.name = format!("{}-{index}", order.name);
@@ -421,7 +437,7 @@ impl Fixture {
                     Err(panic) => std::panic::resume_unwind(panic),
                 }
             }
-            rows
+            Ok(rows)
         })?;
         let mut tally = tally.into_inner().unwrap_or_else(PoisonError::into_inner);
         tally.rows = rows;
@@ -438,37 +454,29 @@ impl Fixture {
         started: Instant,
         tally: &Mutex<SoakStats>,
         stop_killing: &AtomicBool,
-    ) -> Result<i64, String> {
+    ) -> i64 {
         let mut admin = self.admin().await;
         let mut rows = 0;
-        let deadline = started + plan.min_duration + Duration::from_secs(120);
         let done = |tally: &mut SoakStats| {
             let processes = tally.least_killed_phase(Victim::Process).1;
             let sessions = tally.least_killed_phase(Victim::Session).1;
             processes >= plan.kills && (sessions >= plan.kills || !self.has_sessions())
         };
-        while started.elapsed() < plan.min_duration || !done(&mut lock(tally)) {
+        while started.elapsed() < plan.min_duration
+            || !done(&mut lock(tally))
+            || self.duplicates(&mut admin).await < plan.duplicates
+        {
             if self.remaining_rows(&mut admin).await < 40 {
                 self.insert_jobs(&mut admin, rows + 1, rows + 60).await;
                 rows += 60;
             }
-            if Instant::now() > deadline {
-                stop_killing.store(true, Ordering::Relaxed);
-                return Err(format!("not enough kills: {:?}", lock(tally)));
-            }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         stop_killing.store(true, Ordering::Relaxed);
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            match self.remaining_rows(&mut admin).await {
-                0 => return Ok(rows),
-                left if Instant::now() > deadline => {
-                    return Err(format!("{left} of {rows} rows are lost"));
-                }
-                _ => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
+        while self.remaining_rows(&mut admin).await > 0 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
+        rows
     }
 
     /// Returns whether sessions can be terminated without killing the process.
@@ -505,13 +513,13 @@ impl Fixture {
                 continue;
             }
             let (victim, target_phase) = self.next_victim(&mut lock(tally));
-            let until = Instant::now() + Duration::from_millis(300);
             let is_in_position = |worker: &Worker| {
                 let has_session = victim == Victim::Process || !worker.sessions.is_empty();
                 worker.phase == target_phase && has_session
             };
-            while !is_in_position(&worker) && Instant::now() < until {
+            if !is_in_position(&worker) && !worker.has_exited() {
                 worker.poll_output(Duration::from_millis(20));
+                continue;
             }
             // Pick a random moment in the phase. A statement takes about this long, and a handler
             // slightly longer.
@@ -566,10 +574,7 @@ impl Fixture {
     async fn verify(&self, tally: &SoakStats) -> Result<(), String> {
         let mut admin = self.admin().await;
         let name = &self.config.table;
-        let twice = format!(
-            "SELECT count(*) FROM (SELECT id FROM {name}_finished GROUP BY id HAVING count(*) > 1) t"
-        );
-        match query_int(&mut admin, &twice).await {
+        match self.duplicates(&mut admin).await {
             0 => {}
             twice => return Err(format!("{twice} rows were settled twice")),
         }
@@ -620,6 +625,8 @@ struct Worker {
     stdin: Option<ChildStdin>,
     lines: Receiver<String>,
     phase: Phase,
+    /// The number of claims that it has begun.
+    claims: u32,
     /// The backend IDs of its sessions, newest last.
     sessions: Vec<i64>,
     settled: Vec<i64>,
@@ -652,6 +659,7 @@ impl Worker {
             stdin,
             lines,
             phase: Phase::Other,
+            claims: 0,
             sessions: Vec::new(),
             settled: Vec::new(),
         }
@@ -685,7 +693,10 @@ impl Worker {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         match (word, rest.parse::<i64>()) {
             ("connected", Ok(session)) => self.sessions.push(session),
-            ("claiming", _) => self.phase = Phase::Claiming,
+            ("claiming", _) => {
+                self.phase = Phase::Claiming;
+                self.claims += 1;
+            }
             ("handling", _) => self.phase = Phase::Handling,
             ("settling", _) => self.phase = Phase::Settling,
             ("settled", Ok(id)) => {
@@ -694,6 +705,10 @@ impl Worker {
             }
             _ => self.phase = Phase::Other,
         }
+    }
+
+    fn has_exited(&mut self) -> bool {
+        matches!(self.process.try_wait(), Ok(Some(_)))
     }
 
     /// Kills the process immediately with `SIGKILL`.

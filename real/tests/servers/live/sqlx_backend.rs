@@ -99,7 +99,7 @@ async fn run<DB: Driver>(
         _ => lock_strategies(&host).await?,
     }
     // This would hang if the library had kept a connection.
-    tokio::time::timeout(Duration::from_secs(60), pool.close()).await?;
+    pool.close().await;
     Ok(())
 }
 

@@ -12,6 +12,7 @@ use rowlock_real::search::{self, Orders, SearchLimits, SearchOptions, Survey};
 use rowlock_real::server::Installed;
 use rowlock_real::{Sandbox, Target};
 use rowlock_scenarios::{Scenario, Source};
+use rowlock_testing::long;
 
 use super::TestResult;
 use crate::needs::needs;
@@ -52,7 +53,7 @@ impl Rewriter for NoChange {
 pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
     let name = "live::postgres::a_late_trial_sees_a_lost_interval";
     let trial = Trial::test(name, a_late_trial_sees_a_lost_interval);
-    vec![needs(trial, Dialect::Postgres, found)]
+    vec![long(needs(trial, Dialect::Postgres, found))]
 }
 
 /// The oracle of the survey lets times differ by as much as has passed since its serial runs.

@@ -22,7 +22,7 @@ use rowlock_real::{
     Connector, LiveHost, LiveSession, LiveTask, MySqlTarget, PostgresTarget, SqliteTarget,
 };
 
-use super::block_on;
+use super::{BUSY_TIMEOUT, block_on};
 
 /// The environment variable that makes a child process run as a worker. It holds a serialized
 /// [`WorkerConfig`].
@@ -44,6 +44,8 @@ pub(crate) struct WorkerConfig {
     pub(crate) tasks: usize,
     /// The maximum duration of a handler. The minimum is half of it.
     pub(crate) handler_duration: Duration,
+    /// The length of a lease, in whole seconds.
+    pub(crate) lease: Duration,
     pub(crate) mutation: Option<Mutation>,
 }
 
@@ -82,6 +84,7 @@ impl WorkerConfig {
             ("name", self.name.clone()),
             ("tasks", self.tasks.to_string()),
             ("handler", self.handler_duration.as_micros().to_string()),
+            ("lease", self.lease.as_secs().to_string()),
             (
                 "mutation",
                 self.mutation
@@ -112,6 +115,7 @@ impl WorkerConfig {
             name: text("name")?,
             tasks: text("tasks")?.parse().ok()?,
             handler_duration: Duration::from_micros(text("handler")?.parse().ok()?),
+            lease: Duration::from_secs(text("lease")?.parse().ok()?),
             mutation: Mutation::NAMED
                 .into_iter()
                 .find(|(name, _)| arguments.get("mutation") == Some(name))
@@ -130,7 +134,7 @@ impl WorkerConfig {
                 .into(),
             Dialect::Sqlite => SqliteTarget::file(&self.path)
                 .throwaway()
-                .with_busy_timeout(Duration::from_secs(5))
+                .with_busy_timeout(BUSY_TIMEOUT)
                 .into(),
         }
     }
@@ -284,7 +288,7 @@ impl Queue {
             }
             ClaimStrategy::Lease => {
                 let options = LeaseOptions {
-                    lease: LeaseDuration::new(Duration::from_secs(1)),
+                    lease: LeaseDuration::new(config.lease),
                     mutation,
                     ..LeaseOptions::default()
                 };

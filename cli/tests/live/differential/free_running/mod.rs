@@ -23,9 +23,11 @@ use rowlock::internals::scenarios::replay::free::{
 };
 use rowlock::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock::{Isolation, Value, Verdict};
+use rowlock_testing::{deep, long};
 
 use super::rng::Rng;
 use super::{DEFAULT_SEED, Server, env_number};
+use crate::needs::needs_version;
 use generator::{Program, TABLES};
 
 /// The number of programs and of rounds per program, in the short and in the deep run.
@@ -112,7 +114,8 @@ pub(super) fn trials(installed: &[Installed]) -> Vec<Trial> {
         for (suffix, is_deep) in [("", false), ("_deep", true)] {
             let name = format!("differential::free_running::{}{suffix}", server.name());
             let trial = Trial::test(name, move || run(server, is_deep));
-            trials.push(trial.with_ignored_flag(is_deep || server.is_ignored(installed)));
+            let trial = needs_version(trial, server.version(), installed);
+            trials.push(if is_deep { deep(trial) } else { long(trial) });
         }
     }
     trials

@@ -22,6 +22,7 @@ use rowlock::internals::scenarios::replay::free::{
 use rowlock::internals::scenarios::replay::{Conclusion, ReplayError, ReplaySource, replay};
 use rowlock::run::{CaseOutcome, ExploreOptions, check_case, schedule_file};
 use rowlock::{Isolation, Verdict, Violation};
+use rowlock_testing::deep;
 
 use super::parse;
 use crate::differential::rng::Rng;
@@ -81,7 +82,7 @@ pub(super) fn trials() -> Vec<Trial> {
     let trials = servers.map(|(database, dialect, target)| {
         let name = database.replace(':', "_");
         let name = format!("differential::free_running::migrations::{name}");
-        Trial::test(name, move || run(database, dialect, &target)).with_ignored_flag(true)
+        deep(Trial::test(name, move || run(database, dialect, &target)))
     });
     trials.into()
 }
