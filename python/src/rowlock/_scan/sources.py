@@ -1,6 +1,7 @@
 """Tells the application's code from that of its tests and of libraries.
 
-It runs while a test has its mocks in place, so it uses nothing but the methods of strings.
+It runs while a test has its mocks in place, so it uses nothing but the methods of strings, and the
+system calls in `posix`, which a mock of `os` does not replace.
 """
 
 from __future__ import annotations
@@ -8,13 +9,20 @@ from __future__ import annotations
 import enum
 import functools
 import os
+import posix
 import sys
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 # Bound here, since tests change the directory.
-_PROJECT = os.getcwd().split(os.sep)
-_LIBRARIES = (os.path.dirname(os.__file__), os.path.dirname(os.path.dirname(__file__)))
+_PROJECT = os.getcwd()
+# The standard library and this package.
+_LIBRARIES = tuple(
+    os.path.realpath(directory) + "/"
+    for directory in (os.path.dirname(os.__file__), os.path.dirname(os.path.dirname(__file__)))
+)
+# Linux follows this many symbolic links in a path, and then assumes a loop.
+_LINKS_MAX = 40
 
 # The usual names of the modules and packages that hold tests and their helpers.
 _TEST_NAMES = frozenset("conftest factories test testing tests".split())
@@ -55,14 +63,15 @@ def inherits(kind: type, module: str, name: str) -> bool:
 
 
 @functools.cache
-def of_file(path: str) -> Source:
-    parts = path.split(os.sep)
-    is_installed = "site-packages" in parts or "dist-packages" in parts
-    if is_installed or path.startswith(("<", *(each + os.sep for each in _LIBRARIES))):
+def of_file(name: str) -> Source:
+    """Classifies a ``co_filename`` or a ``__file__``. Code without a file counts as a library's."""
+    path = normalize(name)
+    if path is None or _is_library(path):
         return Source.LIBRARY
-    # The project itself may lie in a directory with such a name.
-    for directory in _PROJECT:
-        if parts[:1] != [directory]:
+    parts = path.split("/")
+    # The project itself may lie in a directory with a name such as `tests`.
+    for directory in _PROJECT.split("/"):
+        if len(parts) == 1 or parts[0] != directory:
             break
         del parts[0]
     *packages, module = (part.removesuffix(".py") for part in parts)
@@ -78,14 +87,78 @@ def of_file(path: str) -> Source:
 
 def place(code: CodeType) -> str:
     """Identifies a function in all processes that run tests."""
-    return f"{code.co_filename}:{code.co_firstlineno}"
+    # The command accepts only valid Unicode, which the name of a file need not be.
+    return f"{normalize(code.co_filename)!a}:{code.co_firstlineno}"
+
+
+@functools.cache
+def normalize(name: str) -> str | None:
+    """Returns the absolute path of the file with this name, or None if it is not that of a file.
+
+    `compile` accepts any name, such as ``<string>`` or an empty one. An absolute name is taken for
+    a file even if that has been deleted. A relative name must exist, either in the directory in
+    which the scan started or in the current one, since a test may have changed the directory.
+    """
+    if not name or name.startswith("<"):
+        return None
+    try:
+        if name.startswith("/"):
+            return _resolve(name)
+        if posix.access(f"{_PROJECT}/{name}", posix.F_OK):
+            return _resolve(f"{_PROJECT}/{name}")
+        if posix.access(name, posix.F_OK):
+            return _resolve(f"{posix.getcwd()}/{name}")
+    except (OSError, ValueError):
+        # The name has a character such as NUL, or the current directory has been deleted.
+        pass
+    return None
+
+
+def _resolve(absolute: str) -> str | None:
+    """Like `os.path.realpath`, whose system calls a test may mock. Returns None for a loop.
+
+    It follows no link within a library, because an installer such as uv can fill ``site-packages``
+    with links to its cache, whose path does not show that the files are installed.
+    """
+    path, pending, links = "", absolute.split("/"), 0
+    while pending:
+        part = pending.pop(0)
+        if part == "..":
+            path = path.rpartition("/")[0]
+        elif part not in ("", "."):
+            child = f"{path}/{part}"
+            target = None if _is_library(child) else _link_target(child)
+            if target is None:
+                path = child
+                continue
+            links += 1
+            if links > _LINKS_MAX:
+                return None
+            pending[:0] = target.split("/")
+            path = "" if target.startswith("/") else path
+    return path or None
+
+
+def _link_target(path: str) -> str | None:
+    try:
+        return posix.readlink(path)
+    except OSError:
+        return None
+
+
+def _is_library(path: str) -> bool:
+    parts = path.split("/")
+    return "site-packages" in parts or "dist-packages" in parts or path.startswith(_LIBRARIES)
 
 
 def _variables(path: str) -> dict[str, Any]:
-    """Returns the global variables of the module with this file."""
+    """Returns the global variables of the module whose file has this normalized path."""
     # Reading an attribute would load a lazy module.
     modules = (vars(each) for each in list(sys.modules.values()) if type(each) is ModuleType)
-    return next((each for each in modules if each.get("__file__") == path), {})
+    for variables in modules:
+        if type(name := variables.get("__file__")) is str and normalize(name) == path:
+            return variables
+    return {}
 
 
 def _imports_test_library(variables: dict[str, Any]) -> bool:
