@@ -6,7 +6,8 @@ import http from "node:http";
 import { createRequire } from "node:module";
 import net from "node:net";
 import { tmpdir } from "node:os";
-import { after, beforeEach, test } from "node:test";
+import { after, beforeEach } from "node:test";
+import { test } from "./support.cjs";
 
 const require = createRequire(new URL("../../examples/", import.meta.url));
 const { connect } = net.Socket.prototype;
@@ -91,4 +92,86 @@ test("concurrent calls get their own responses", async () => {
   await Promise.all([200, 409].map((status) => handle(new Request(`http://shop.test/${status}`))));
   const pairs = entries("response").map(({ request, reply }) => `${request[1]} ${reply[0]}`);
   assert.deepEqual(pairs, ["/200 200", "/409 409"]);
+});
+
+function fail() {
+  throw new RangeError("injected\nsecret");
+}
+
+/** Asserts that the journal has one error, with the test file, the place and the first line of its message. */
+function assertReported() {
+  const messages = entries("error").map(({ message }) => message);
+  assert.equal(messages.length, 1, messages.join("\n"));
+  assert.match(messages[0], /could not record a test of .*detour.test.mjs \(RangeError at detour.cjs:\d+: injected\)$/);
+}
+
+test("a server listens although the hook of listen fails", async () => {
+  const server = http.createServer();
+  server.once = fail;
+  server.listen(0);
+  assert.ok(server.listening);
+  server.close();
+  assertReported();
+});
+
+test("a client connects although the hook of connect fails", async (t) => {
+  let requests = 0;
+  const server = http.createServer((_, response) => response.end(`${++requests}`));
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const { port } = server.address();
+  t.after(() => server.close().closeAllConnections());
+  t.mock.method(server, "address", fail);
+  assert.deepEqual([await get(port), requests, detours], ["1", 1, 0]);
+  assertReported();
+});
+
+test("the errors of listen and connect themselves reach the test, and are not reported", () => {
+  assert.throws(() => http.createServer().listen(-1), { code: "ERR_SOCKET_BAD_PORT" });
+  assert.throws(() => net.connect(-1), { code: "ERR_SOCKET_BAD_PORT" });
+  assert.deepEqual(entries("error"), []);
+});
+
+for (const [moment, sabotage] of [
+  ["checked", (raw) => (raw.headers.odd = { toString: fail })],
+  ["sent again", (raw) => Object.defineProperty(raw, "originalUrl", { get: fail })],
+]) {
+  test(`inject reaches the application once if the request cannot be ${moment}`, async () => {
+    let requests = 0;
+    // Fastify calls this before any hook.
+    const genReqId = (raw) => {
+      sabotage(raw);
+      return "1";
+    };
+    const app = require("fastify")({ genReqId }).post("/", ({ body }) => `${body.name} ${++requests}`);
+    const response = await app.inject({ method: "POST", url: "/", payload: { name: "Ann" } });
+    assert.deepEqual([response.body, detours], ["Ann 1", 0]);
+    assertReported();
+  });
+}
+
+test("a Request is created although its hook fails", () => {
+  class Odd extends Request {
+    get headers() {
+      return fail();
+    }
+  }
+  assert.equal(new Odd("http://shop.test/").method, "GET");
+  assertReported();
+});
+
+test("a Response is returned although its hook fails", async () => {
+  const handle = async () => Object.defineProperty(new Response("done"), "status", { get: fail });
+  assert.equal(await (await handle(new Request("http://shop.test/"))).text(), "done");
+  assertReported();
+});
+
+test("a Request is recorded if its class has a URL of its own, as in Next.js", () => {
+  class NextRequest extends Request {
+    #url = "http://shop.test/";
+    get url() {
+      return this.#url;
+    }
+  }
+  new NextRequest("http://shop.test/");
+  assert.deepEqual([entries("request").length, entries("error")], [1, []]);
 });

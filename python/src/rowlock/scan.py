@@ -23,6 +23,7 @@ from typing import Any
 from rowlock import RowlockError, _fork, _options  # noqa: F401
 from rowlock._scan import tracing
 from rowlock._scan.command import Command
+from rowlock._scan.guard import guard
 from rowlock._scan.recorder import session
 from rowlock._scan.recording import Recording
 
@@ -60,8 +61,9 @@ def _record_tests(recording: Recording, words: Sequence[str]) -> None:
     @functools.wraps(run_suite)
     def count_and_run(suite: Any, *arguments: Any, **keywords: Any) -> Any:
         nonlocal total
-        # The first suite contains the others.
-        total = total or suite.countTestCases()
+        with guard:
+            # The first suite contains the others.
+            total = total or suite.countTestCases()
         return run_suite(suite, *arguments, **keywords)
 
     @functools.wraps(run)
@@ -72,15 +74,19 @@ def _record_tests(recording: Recording, words: Sequence[str]) -> None:
             return run(test, result)
         started += 1
         share = started / total if started <= total else None
-        recording.begin_test(getattr(test, test._testMethodName, None))
-        before, has_passed = _count_failures(result), False
+        before, has_passed = None, False
+        with guard:
+            recording.begin_test(test.id(), getattr(test, test._testMethodName, None))
+            before = _count_failures(result)
         try:
             with tracing.watching():
                 outcome = run(test, result)
-            has_passed = _count_failures(result) == before
+            with guard:
+                has_passed = _count_failures(result) == before
             return outcome
         finally:
-            recording.end_test(has_passed, lambda: {"name": test.id(), "share": share, **origin})
+            with guard:
+                recording.end_test(has_passed, lambda: {"share": share, **origin})
 
     unittest.TestCase.run = run_and_record  # type: ignore[assignment,method-assign]
     unittest.TestSuite.run = count_and_run  # type: ignore[assignment,method-assign]

@@ -95,7 +95,10 @@ enum Message {
     /// Asks for a version of each line that is safe to print.
     Sanitize { lines: Vec<String> },
     /// Follows the last test of all processes.
-    End,
+    End {
+        /// Why requests may be missing, such as an error in the plugin.
+        problem: Option<String>,
+    },
 }
 
 #[derive(Deserialize)]
@@ -269,7 +272,10 @@ impl Client {
                     let lines = lines.iter().map(|line| sanitize::text(line, false));
                     self.send(&Reply::Ok(Vec::from_iter(lines)))?;
                 }
-                Message::End => return self.send(&Reply::Ok(())).map(|()| true),
+                Message::End { problem } => {
+                    scan.set_problem(problem);
+                    return self.send(&Reply::Ok(())).map(|()| true);
+                }
             }
         }
         Ok(false)

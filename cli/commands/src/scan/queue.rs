@@ -108,6 +108,8 @@ struct Queue {
     runs_by_basis: BTreeMap<&'static str, u64>,
     /// The number of tests that were not recorded.
     unrecorded: usize,
+    /// See [`ScanReport::problem`].
+    problem: Option<String>,
     /// When the first test ended, and the share of the tests that had ended then.
     first_test: Option<(Instant, f64)>,
     /// The time that the remaining tests will take, with their races, if that is known.
@@ -516,7 +518,9 @@ pub(crate) fn run(
     report.cost = queue.cost;
     report.runs_by_basis = queue.runs_by_basis;
     report.unrecorded = queue.unrecorded;
-    let has_all_tests = queue.unrecorded == 0 && !supervise::is_interrupted();
+    report.problem = queue.problem;
+    let has_all_tests =
+        queue.unrecorded == 0 && report.problem.is_none() && !supervise::is_interrupted();
     scan.states
         .log()
         .withdraw_indexes(&mut report, has_all_tests);
@@ -561,6 +565,11 @@ impl Scan<'_> {
     /// Counts tests that have run without being recorded.
     pub(crate) fn add_unrecorded(&self, tests: usize) {
         lock(&self.queue).unrecorded += tests;
+    }
+
+    /// Records why requests may be missing. A scan with such a problem does not pass.
+    pub(crate) fn set_problem(&self, problem: Option<String>) {
+        lock(&self.queue).problem = problem;
     }
 
     /// Estimates the time of the remaining tests from the share of all tests that has run.

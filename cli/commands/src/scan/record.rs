@@ -53,7 +53,6 @@ pub fn record(
 ) -> Result<ScanReport, Failure> {
     queue::require_confinement()?;
     let (before, after) = command_line(traffic, options);
-    let mut problem = None;
     let mut report = queue::run(options, progress, |scan| {
         let own = std::env::var("DATABASE_URL").ok();
         scan.protect(own.as_slice())?;
@@ -62,7 +61,7 @@ pub fn record(
         if recording.tests.is_empty() {
             return Err(Failure::Usage(recording.problem.unwrap_or_default()));
         }
-        problem = recording.problem;
+        scan.set_problem(recording.problem);
         let mut last = 0;
         for requests in recording.tests {
             let first = last + 1;
@@ -81,7 +80,6 @@ pub fn record(
         }
         Ok(())
     })?;
-    report.problem = problem;
     // The recording has started the server once.
     report.cost.server_starts += 1;
     report

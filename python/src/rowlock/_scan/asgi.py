@@ -12,6 +12,7 @@ from importlib import import_module
 from typing import Any
 
 from rowlock._scan import sqlalchemy
+from rowlock._scan.guard import guard
 from rowlock._scan.recorder import Request, Response
 
 _Message = dict[str, Any]
@@ -28,18 +29,22 @@ def install() -> None:
 
     @functools.wraps(original)
     async def call(app: Any, scope: _Message, receive: Any, send: Any) -> None:
-        application = functools.partial(original, app, scope)
-        if scope.get("type") != "http":
+        is_http = False
+        with guard:
+            application = functools.partial(original, app, scope)
+            is_http = scope.get("type") == "http"
+        if not is_http:
             return await original(app, scope, receive, send)  # type: ignore[no-any-return]
-        path = scope.get("path", "")
-        with Request(scope.get("method", "GET"), path, on_any_thread=True) as request:
-            if asyncio.events._get_running_loop() is None:
-                request.skip("its test does not run on asyncio", "run the test on asyncio")
+        with Request(on_any_thread=True) as request:
+            with request.guard():
+                request.identify(scope.get("method", "GET"), scope.get("path", ""))
+                if asyncio.events._get_running_loop() is None:
+                    request.skip("its test does not run on asyncio", "run the test on asyncio")
             try:
                 await _record(request, app, application, receive, send)
             finally:
                 with request.guard():
-                    request.route = _route(path, scope.get("path_params", {}))
+                    request.route = _route(request.path, scope.get("path_params", {}))
                     contents = request.contents
                     contents.query = scope.get("query_string", b"")
                     contents.headers += scope.get("headers", ())
@@ -54,8 +59,12 @@ async def _record(
 ) -> None:
     if not request.is_wanted:
         return await application(receive, send)
-    again = functools.partial(_call_with_current_rows, app, application)
-    request.pause(lambda: _replay(again, "".join(request.hints["body"]).encode("latin-1")))
+
+    def replay() -> Response:
+        again = functools.partial(_call_with_current_rows, app, application)
+        return _replay(again, "".join(request.hints["body"]).encode("latin-1"))
+
+    request.pause(replay)
     # Reading the body in advance could block, so the fork learns it afterward.
     body = request.hints["body"] = []
 
@@ -66,16 +75,18 @@ async def _record(
         return message
 
     async def record_and_send(message: _Message) -> None:
-        if message.get("type") == "http.response.start":
-            request.status = int(message["status"])
-            # Another iterable could be read only once.
-            if isinstance(headers := message.get("headers"), list):
-                request.contents.headers += headers
+        with request.guard():
+            if message.get("type") == "http.response.start":
+                request.status = int(message["status"])
+                # Another iterable could be read only once.
+                if isinstance(headers := message.get("headers"), list):
+                    request.contents.headers += headers
         await send(message)
 
     await application(receive_and_record, record_and_send)
     if request.status < _FIRST_ERROR_STATUS:
-        await sqlalchemy.run_sync(lambda: sqlalchemy.record_unflushed(request))
+        with request.guard():
+            await sqlalchemy.run_sync(lambda: sqlalchemy.record_unflushed(request))
 
 
 async def _call_with_current_rows(

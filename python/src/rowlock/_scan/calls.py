@@ -8,7 +8,6 @@ most calls have none, and the call has not changed them by then.
 from __future__ import annotations
 
 import collections
-import contextlib
 import functools
 import gc
 import inspect
@@ -19,6 +18,7 @@ from types import CellType, CodeType, FrameType, FunctionType, MethodType, Simpl
 from typing import Any, NamedTuple
 
 from rowlock._scan import answers, sources
+from rowlock._scan.guard import guard
 from rowlock._scan.recorder import Request, Response, databases, may_write, session
 from rowlock._scan.sources import Source
 
@@ -168,7 +168,7 @@ def may_begin(code: CodeType) -> bool:
 def begin(start: FrameType) -> bool:
     """Begins to record a call if the test has made it, and returns whether it has."""
     global frame, _running
-    with contextlib.suppress(Exception):
+    with guard:
         if found := _recognize(start):
             call, obstacle = found
             frame, _running = start, call.__enter__(start)
@@ -186,6 +186,13 @@ def end(value: object, *, has_raised: bool) -> None:
     # A process that the call has forked returns too.
     if (call := _running) is None or session.test is None:
         return
+    try:
+        _conclude(call, value, has_raised=has_raised)
+    finally:
+        _leave()
+
+
+def _conclude(call: Call, value: object, *, has_raised: bool) -> None:
     has_written = any(map(may_write, call.statements))
     history = _histories.get(call.route, _History())
     _histories[call.route] = _History(
@@ -210,7 +217,6 @@ def end(value: object, *, has_raised: bool) -> None:
             call.database.end_call(call, value)
     if call.method == METHOD and call.obstacle_unless_view:
         call.skip(*call.obstacle_unless_view)
-    _leave()
 
 
 def abandon() -> None:

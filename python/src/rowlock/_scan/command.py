@@ -88,7 +88,9 @@ class Command:
         try:
             # They quote exceptions, and only the command knows the secrets.
             problems = self._client.send({"type": "sanitize", "lines": problems})
-            self._client.send({"type": "end"})
+            # Its report must not look complete, least of all in a file.
+            problem = f"{runner} could not record all tests, and lists the errors after this report"
+            self._client.send({"type": "end", "problem": problem if problems else None})
         except client.ScanError as error:
             problems = [str(error)]
             self._interrupt()

@@ -34,6 +34,7 @@ from rowlock import _django
 from rowlock._drivers import vendor_of
 from rowlock._scan import cache
 from rowlock._scan.calls import Call
+from rowlock._scan.guard import guard
 from rowlock._scan.paused import BODY_BYTES_MAX, report
 from rowlock._scan.recorder import (
     Database,
@@ -81,12 +82,15 @@ def install() -> None:
 @functools.wraps(_get_response)
 def _handle(handler: Any, request: Any) -> Any:
     __tracebackhide__ = True
-    with Request(request.method, request.path) as recorded:
+    with Request() as recorded:
+        with recorded.guard():
+            recorded.identify(request.method, request.path)
         recorded.pause(lambda: _replay(_get_response, handler, request))
         try:
             response = _get_response(handler, request)
-            recorded.status = response.status_code
-            recorded.read_result(_orm)
+            with recorded.guard():
+                recorded.status = response.status_code
+                recorded.read_result(_orm)
             return response
         finally:
             _describe(recorded, request)
@@ -99,15 +103,18 @@ async def _handle_async(handler: Any, request: Any) -> Any:
     def replay() -> Response:
         return _replay(async_to_sync(_get_response_async), handler, request)
 
-    with Request(request.method, request.path, on_any_thread=True) as recorded:
-        if recorded.is_wanted:
-            # The test's connection belongs to the thread that runs synchronous code.
-            await sync_to_async(recorded.pause)(replay)
+    with Request(on_any_thread=True) as recorded:
+        with recorded.guard():
+            recorded.identify(request.method, request.path)
+            if recorded.is_wanted:
+                # The test's connection belongs to the thread that runs synchronous code.
+                await sync_to_async(recorded.pause)(replay)
         try:
             response = await _get_response_async(handler, request)
-            recorded.status = response.status_code
-            if recorded.is_wanted:
-                await sync_to_async(recorded.read_result)(_orm)
+            with recorded.guard():
+                recorded.status = response.status_code
+                if recorded.is_wanted:
+                    await sync_to_async(recorded.read_result)(_orm)
             return response
         finally:
             _describe(recorded, request)
@@ -250,16 +257,24 @@ def _readable(route: str) -> str:
     return "/" + text
 
 
-def _note_template(template: Any, **_: object) -> None:
-    for request in list(session.running):
-        if isinstance(name := getattr(template, "name", None), str):
-            request.hints.setdefault("templates", {})[name] = None
+def _note_template(template: Any = None, **_: object) -> None:
+    with guard:
+        for request in list(session.running):
+            if isinstance(name := getattr(template, "name", None), str):
+                request.hints.setdefault("templates", {})[name] = None
 
 
 @functools.wraps(_execute)
 def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any:
     __tracebackhide__ = True
-    if session.running and (request := record(sql if isinstance(sql, str) else repr(sql))):
+    if session.running:
+        with guard:
+            _record_statement(cursor, sql)
+    return _execute(cursor, sql, *args, **kwargs)
+
+
+def _record_statement(cursor: Any, sql: Any) -> None:
+    if request := record(sql if isinstance(sql, str) else repr(sql)):
         with request.guard():
             if not _is_default_database(cursor.db):
                 raise Skip(
@@ -268,7 +283,6 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
                 )
             if isinstance(request, Call) and request.needs_state(request.statements[-1]):
                 request.read_state(_orm)
-    return _execute(cursor, sql, *args, **kwargs)
 
 
 def _is_default_database(connection: Any) -> bool:

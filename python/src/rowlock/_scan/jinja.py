@@ -11,6 +11,7 @@ from importlib import import_module
 from types import CodeType
 from typing import Any
 
+from rowlock._scan.guard import guard
 from rowlock._scan.recorder import preloaders, session
 
 # In a fork, the code of each template by its name, its file and its source.
@@ -24,13 +25,14 @@ def install() -> None:
     @functools.wraps(original)
     def compile_once(self: Any, source: Any, *arguments: Any, **keywords: Any) -> Any:
         __tracebackhide__ = True
-        # A loader calls it in this way.
         key: Any = (*arguments, source)
-        if keywords or [isinstance(each, str) for each in key] != [True] * 3:
-            return original(self, source, *arguments, **keywords)
-        code = _compiled.get(key) or original(self, source, *arguments)
-        for request in list(session.running):
-            with request.guard():
+        is_from_loader, code = False, None
+        with guard:
+            is_from_loader = not keywords and [isinstance(each, str) for each in key] == [True] * 3
+            code = _compiled.get(key) if is_from_loader else None
+        code = code or original(self, source, *arguments, **keywords)
+        with guard:
+            for request in list(session.running) if is_from_loader else ():
                 request.hints.setdefault("jinja", []).append((key, marshal.dumps(code).hex()))
         return code
 

@@ -9,7 +9,6 @@ Which mocks a test inspects is known only after it, so the forks learn that from
 from __future__ import annotations
 
 import collections
-import contextlib
 import datetime
 import functools
 import itertools
@@ -19,6 +18,7 @@ from types import FrameType, ModuleType
 from typing import Any
 
 from rowlock._scan import paused, sources
+from rowlock._scan.guard import guard
 from rowlock._scan.recorder import Test, preloaders, session
 
 _MODULES = ("unittest.mock", "mock.mock")
@@ -48,11 +48,12 @@ def install() -> None:
             if not _installed:
                 preloaders.append(lambda hints: _allowances.update(hints["effects"]))
             _installed.add(name)
-            # The mocks of an unknown version are no effects.
-            with contextlib.suppress(AttributeError):
+            try:
                 _watch_calls(sys.modules[name])
                 _watch_records(sys.modules[name])
                 _watch_patches(sys.modules[name])
+            except AttributeError:
+                session.notes.add(f"Calls of mocks are not compared with this version of `{name}`.")
 
 
 def effects(test: Test) -> dict[str, float]:
@@ -76,7 +77,7 @@ def _watch_calls(module: ModuleType) -> None:
 
     @functools.wraps(original)
     def _increment_mock_call(mock: Any, /, *arguments: Any, **keywords: Any) -> None:
-        with contextlib.suppress(Exception):
+        with guard:
             if paused.is_replaying():
                 _replay_call(mock, sys._getframe(1))
             elif request := next((each for each in session.running if each.is_recording), None):
@@ -90,8 +91,9 @@ def _watch_calls(module: ModuleType) -> None:
 def _watch_records(module: ModuleType) -> None:
     def watched(name: str, original: Any) -> property:
         def read(mock: Any) -> Any:
-            if session.test and sys._getframe(1).f_code.co_name not in _BOOKKEEPERS:
-                session.test.inspected[id(mock), name in _FAMILY_RECORDS.split()] = mock
+            with guard:
+                if session.test and sys._getframe(1).f_code.co_name not in _BOOKKEEPERS:
+                    session.test.inspected[id(mock), name in _FAMILY_RECORDS.split()] = mock
             return original.fget(mock) if original else vars(mock)[name]
 
         def write(mock: Any, value: object) -> None:
@@ -111,7 +113,7 @@ def _watch_patches(module: ModuleType) -> None:
     @functools.wraps(original)
     def enter(patch: Any) -> Any:
         mock = original(patch)
-        with contextlib.suppress(Exception):
+        with guard:
             is_mock = issubclass(type(mock), module.NonCallableMock)
             if is_mock and mock._mock_name in (None, patch.attribute):
                 vars(mock).setdefault(_TARGET, _target(patch))

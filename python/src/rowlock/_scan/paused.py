@@ -40,6 +40,7 @@ from typing import Any, NamedTuple, NoReturn
 from rowlock import _child, _confinement, _fork, _fork_server, _inherited, _network, _report
 from rowlock._scan import peer
 from rowlock._scan.client import Client
+from rowlock._scan.guard import describe, failures, guard
 from rowlock._sqlalchemy import instances
 
 # Every fork holds a shared lock on this file.
@@ -100,7 +101,8 @@ def track_generators() -> None:
 
     @functools.wraps(initialize)
     def initialize_and_track(generator: random.Random, *arguments: Any, **keywords: Any) -> None:
-        _generators[id(generator)] = generator
+        with guard:
+            _generators[id(generator)] = generator
         initialize(generator, *arguments, **keywords)
 
     random.Random.__init__ = initialize_and_track  # type: ignore[assignment,method-assign]
@@ -320,6 +322,9 @@ class PausedFork:
             traceback.print_exc()
             response = Response(500)
         mocks = _swap(originals)
+        if failures:
+            # An effect may have gone unreported, so the run must not count.
+            raise RuntimeError(f"an error in Rowlock ({describe(*failures.popitem())})")
         with connection:
             connection.sendall(response.encode())
         _swap(mocks)

@@ -13,6 +13,7 @@ import pytest
 from rowlock import RowlockError, _options
 from rowlock._scan import client, support, tracing
 from rowlock._scan.command import Command
+from rowlock._scan.guard import guard
 from rowlock._scan.recorder import session
 from rowlock._scan.recording import Recording, Remarks
 
@@ -77,15 +78,17 @@ class _RecordingHooks:
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, Any, None]:
-        self._recording.begin_test(getattr(item, "function", None))
         self._is_passing = True
         self._started += 1
+        with guard:
+            self._recording.begin_test(item.nodeid, getattr(item, "function", None))
         yield
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self) -> Generator[None, Any, None]:
         yield
-        self._recording.install_adapters()
+        with guard:
+            self._recording.install_adapters()
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
     def pytest_runtest_call(self) -> Generator[None, Any, None]:
@@ -93,12 +96,14 @@ class _RecordingHooks:
             yield
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        is_skipped_subtest = report.skipped and hasattr(report, "context")
-        self._is_passing &= report.passed or is_skipped_subtest
+        with guard:
+            is_skipped_subtest = report.skipped and hasattr(report, "context")
+            self._is_passing &= report.passed or is_skipped_subtest
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
     def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None, Any, None]:
-        self._recording.end_test(self._is_passing, lambda: self._describe(item))
+        with guard:
+            self._recording.end_test(self._is_passing, lambda: self._describe(item))
         yield
 
     def _describe(self, item: pytest.Item) -> dict[str, object]:
@@ -111,7 +116,6 @@ class _RecordingHooks:
         selector = "::".join([file, *item.nodeid.split("::")[1:]])
         is_worker = hasattr(self._config, "workerinput")
         return {
-            "name": item.nodeid,
             "command": shlex.join(["pytest", selector, *self._repeated]),
             "arguments": self._repeated,
             "selector": selector,

@@ -5,17 +5,21 @@ have imported the adapter's framework.
 
 A *framework* adapter wraps the function through which every request enters the application::
 
-    with Request(method, path) as request:
+    with Request() as request:
+        with request.guard():
+            request.identify(method, path)
         request.pause(replay)  # `replay` runs only in forks, and returns a `Response`
         response = original(...)
-        request.status, request.route = ...
+        with request.guard():
+            request.status, request.route = ...
 
 A *database* adapter appends a `Database` to `databases`, and calls `record` for each statement.
 
 A function that a test calls directly is a request too; see `calls`.
 
-Neither `Request` nor `record` raises an `Exception`. An adapter's own code must not do so either in
-the test process: wrap it in ``with request.guard():``.
+No error of the scan may reach a test. Entering and leaving a `Request`, and `Request.pause`, raise
+none. Everything else that an adapter does in the test process belongs under `guard.guard`, or under
+`Request.guard` if it may raise `Skip`.
 """
 
 from __future__ import annotations
@@ -38,6 +42,7 @@ from rowlock import _inherited
 from rowlock._scan import paused, sources
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.contents import Contents
+from rowlock._scan.guard import failures, guard
 from rowlock._scan.paused import PausedFork, Response
 
 if TYPE_CHECKING:
@@ -59,6 +64,9 @@ _READING = (
     "SHOW",
     "PRAGMA",
 )
+
+# Why the requests of a test are skipped after a failure of a hook, and the remedy.
+HOOK_FAILED = "the scan could not record its test", "see the error at the end of the output"
 
 _SEND_ALONE = "also send it in a test without threads or concurrent tasks"
 
@@ -182,6 +190,7 @@ class Session:
         """Stops recording in a fork, whether it is the scan's or the test's own."""
         self.test = None
         self.running.clear()
+        failures.clear()
 
 
 session = Session()
@@ -217,9 +226,10 @@ class Request:
         inner_functions: The places of the application's functions within which it has written.
     """
 
-    def __init__(self, method: str, path: str, *, on_any_thread: bool = False) -> None:
+    def __init__(self, method: str = "", path: str = "", *, on_any_thread: bool = False) -> None:
         """`on_any_thread` is for clients that run the application on a thread of their own."""
-        self.method, self.path, self.route, self.status = method, path, path, 500
+        self.identify(method, path)
+        self.status = 500
         self.hints: dict[str, Any] = {}
         self.statements: list[str] = []
         self.environment = ""
@@ -237,16 +247,25 @@ class Request:
         self._test: Test | None = None
         self._frame: FrameType | None = None
         self._profile: Any = None
+        self._token: contextvars.Token[Request | None] | None = None
+
+    def identify(self, method: str, path: str) -> None:
+        self.method, self.path, self.route = method, path, path
 
     def __enter__(self: _Self, start: FrameType | None = None) -> _Self:
         """`start` is the first frame of a direct call."""
+        with guard:
+            self._begin(start or sys._getframe(1), is_direct=start is not None)
+        return self
+
+    def _begin(self, frame: FrameType, *, is_direct: bool) -> None:
         for request in list(session.running):
             request.give_way()
         outer, test = _current.get(), session.test
         if test is None or outer in session.running:
-            return self
-        self._test, self._frame = test, start or sys._getframe(1)
-        if not start and session.profile and sys.getprofile() is session.profile:
+            return
+        self._test, self._frame = test, frame
+        if not is_direct and session.profile and sys.getprofile() is session.profile:
             self._profile = session.profile
             sys.setprofile(None)
         self._token = _current.set(self)
@@ -258,25 +277,33 @@ class Request:
             for request in list(session.running):
                 request.skip("the test sends it while another request is running", _SEND_ALONE)
         self.is_recording = True
-        return self
 
     def __exit__(self, *_: object) -> None:
         if self._test is None:
             return
         self.is_recording, self._frame = False, None
-        with self.guard(), paused.unmocked():
-            session.running.remove(self)
+        with guard:
+            try:
+                # A process that the request has forked leaves it too, and must not stop its fork.
+                if self in session.running:
+                    session.running.remove(self)
+                    self._end(self._test)
+            finally:
+                if self._token:
+                    with contextlib.suppress(ValueError):
+                        _current.reset(self._token)
+                if self._profile:
+                    sys.setprofile(self._profile)
+
+    def _end(self, test: Test) -> None:
+        with paused.unmocked():
             self.contents.add_environment()
             if self.fork and self.statements and not self.reason:
                 before, after = self._written_bytes, paused.written_bytes()
-                self._test.has_changed_files |= before is None or after is None or after > before
+                test.has_changed_files |= before is None or after is None or after > before
                 self.hints.update(self.fork.loaded_since())
             else:
                 self.discard()
-        with contextlib.suppress(ValueError):
-            _current.reset(self._token)
-        if self._profile:
-            sys.setprofile(self._profile)
 
     def give_way(self) -> None:
         """Is called if another request begins while this one is running."""
@@ -379,10 +406,12 @@ class Request:
             return
         self._writes_read = writes
         before, was_recording, self.is_recording = self.state, self.is_recording, False
-        # The request can be raced even if it has left a failed transaction.
-        with contextlib.suppress(Exception):
-            self.read_state(database)
-        self.state, self.is_recording = before, was_recording
+        try:
+            # The request can be raced even if it has left a failed transaction.
+            with contextlib.suppress(ScanError, Skip):
+                self.read_state(database)
+        finally:
+            self.state, self.is_recording = before, was_recording
 
     def skip(self, reason: str, remedy: str | None = None) -> None:
         """Keeps the request out of the races. The first reason is reported."""
@@ -391,15 +420,17 @@ class Request:
 
     @contextlib.contextmanager
     def guard(self) -> Iterator[None]:
-        """Turns an exception into the reason to skip the request."""
-        try:
-            yield
-        except Skip as error:
-            self.skip(str(error), error.remedy)
-        except ScanError as error:
-            self.skip(str(error))
-        except Exception as error:
-            self.skip(f"it could not be recorded ({type(error).__name__}: {error})")
+        """Like `guard.guard`, but `Skip` and a refusal by the command only skip the request."""
+        with guard:
+            try:
+                yield
+            except Skip as error:
+                self.skip(str(error), error.remedy)
+            except ScanError as error:
+                self.skip(str(error))
+            except Exception:
+                self.skip(*HOOK_FAILED)
+                raise
 
     def discard(self) -> None:
         if self.fork:

@@ -12,7 +12,8 @@ from typing import Any, NamedTuple
 
 from rowlock._scan import calls, mocks, paused, support
 from rowlock._scan.client import ScanError
-from rowlock._scan.recorder import Test, session
+from rowlock._scan.guard import Failure, describe, failures, guard, take_failures
+from rowlock._scan.recorder import HOOK_FAILED, Test, session
 
 # Each adapter, and the module whose presence shows that it is needed.
 _ADAPTERS = {
@@ -52,7 +53,9 @@ class Recording:
         self._adapters = dict(_ADAPTERS)
         self._has_tests = self._has_requests = self._has_statements = False
         self._has_used_client = False
-        self._problems: set[str] = set()
+        self._test_name = "a test"
+        # The first message of each failure of a hook, and the tests in which it has happened.
+        self._failures: dict[Failure, tuple[str, list[str]]] = {}
         self._unsupported: list[str] = []
         # Once the time budget is spent, the tests run as they would without a scan.
         self._is_spent = False
@@ -62,32 +65,41 @@ class Recording:
         paused.track_generators()
         os.register_at_fork(after_in_child=session.leave)
 
-    def begin_test(self, function: Any) -> None:
+    def begin_test(self, name: str, function: Any) -> None:
         """Precedes the setup of a test."""
+        self._note_failures(None)
+        self._test_name = name
         if self._is_spent:
             self._unrecorded += 1
             return
         self.install_adapters()
         code = None
-        with contextlib.suppress(Exception):
+        # A doctest, for example, has no function.
+        with contextlib.suppress(AttributeError, ValueError):
             code = inspect.unwrap(function).__code__
         session.test = Test(code.co_filename if code else "", code)
 
-    def end_test(self, has_passed: bool, describe: Callable[[], Mapping[str, object]]) -> None:
-        """Hands its requests over. `describe` returns its name and how to scan it again."""
+    def end_test(self, has_passed: bool, origin: Callable[[], Mapping[str, object]]) -> None:
+        """Hands its requests over. `origin` returns how to scan it again."""
         test, session.test = session.test, None
         self._has_tests |= has_passed
-        try:
-            with paused.unmocked():
-                if test and test.requests:
-                    self._hand_over(test, has_passed, describe)
-                # A call that has not written leaves only its fork.
-                paused.reap()
-        except Exception as error:
-            self._problems.add(f"the requests of a test were not scanned: {error}")
+        with guard, paused.unmocked():
+            if test and test.requests:
+                self._hand_over(test, has_passed, origin)
+            # A call that has not written leaves only its fork.
+            paused.reap()
+        # The command masks the secrets of the tests that it gets, and those have passed.
+        self._note_failures(self._test_name, may_quote=has_passed)
+        self._test_name = "a test"
+
+    def _note_failures(self, test: str | None, *, may_quote: bool = True) -> None:
+        for failure, message in take_failures().items():
+            _, tests = self._failures.setdefault(failure, (message if may_quote else "", []))
+            if test is not None:
+                tests.append(test)
 
     def _hand_over(
-        self, test: Test, has_passed: bool, describe: Callable[[], Mapping[str, object]]
+        self, test: Test, has_passed: bool, origin: Callable[[], Mapping[str, object]]
     ) -> None:
         self._has_requests = True
         for request in test.requests:
@@ -97,6 +109,9 @@ class Recording:
                 request.skip(
                     "it was still running when its test ended", "have the test wait for it"
                 )
+            if failures:
+                # Its statements or its effects may be incomplete.
+                request.skip(*HOOK_FAILED)
             if request.reason or not has_passed:
                 request.discard()
         if not has_passed or session.client is None:
@@ -108,7 +123,8 @@ class Recording:
             session.inner_functions |= request.inner_functions
         message = {
             "type": "test",
-            **describe(),
+            "name": self._test_name,
+            **origin(),
             "notes": sorted(session.notes),
             "waits": test.has_changed_files,
             "requests": [request.message() for request in test.requests],
@@ -137,11 +153,13 @@ class Recording:
             # The client keeps the failure.
             with contextlib.suppress(ScanError):
                 session.client.send({"type": "unrecorded", "tests": self._unrecorded})
-        if (nesting := calls.nesting()) and session.client:
-            with contextlib.suppress(ScanError):
+        with guard, contextlib.suppress(ScanError):
+            if (nesting := calls.nesting()) and session.client:
                 session.client.send({"type": "nesting", **nesting})
+        self._note_failures(None)
+        errors = [_problem(failure, *details) for failure, details in self._failures.items()]
         failure = session.client and session.client.failure
-        problems = [failure] if failure else [*self._unsupported, *sorted(self._problems)]
+        problems = [failure] if failure else [*self._unsupported, *errors]
         if self._unsupported:
             obstacle = self._unsupported[0]
         else:
@@ -149,3 +167,15 @@ class Recording:
         seen = self._has_tests, self._has_requests, self._has_statements
         blind_spot = support.unrecorded_framework()
         return Remarks(problems, *seen, obstacle, self._has_used_client, blind_spot)
+
+
+def _problem(failure: Failure, message: str, tests: list[str]) -> str:
+    """Says which tests a failure of a hook has kept from being recorded."""
+    error = f"an error in Rowlock ({describe(failure, message)})"
+    if tests:
+        others = f" and {len(tests) - 1} more" if len(tests) > 1 else ""
+        text = f"it could not record {tests[0]}{others}, because of {error}"
+    else:
+        text = f"it may have missed requests, because of {error} outside the tests"
+    # The command accepts only valid Unicode.
+    return text.encode(errors="backslashreplace").decode()

@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 
 from rowlock import _sqlalchemy
 from rowlock._scan.calls import Call
+from rowlock._scan.guard import guard
 from rowlock._scan.recorder import (
     Database,
     Request,
@@ -102,9 +103,9 @@ class _Adapter(Database):
         request = self._request
         if not (request and request.is_recording) or self._is_flushing_for_test:
             return
-        if record(sql) is not request or not request.is_wanted:
-            return
         with request.guard():
+            if record(sql) is not request or not request.is_wanted:
+                return
             self._is_first_use(connection.engine)
             if request.needs_state(sql):
                 self._read_state(request, connection.engine, connection.connection, cursor)
@@ -112,9 +113,11 @@ class _Adapter(Database):
     def before_commit(self, connection: Any, *_: object) -> None:
         """Reads the rows that the request leaves, while it still has a connection."""
         request = self._request
-        if not (request and request.is_recording and request.is_wanted) or connection.invalidated:
+        if not (request and request.is_recording and request.is_wanted):
             return
-        if _address(connection.engine) == self._address:
+        with request.guard():
+            if connection.invalidated or _address(connection.engine) != self._address:
+                return
             self._engine, self._proxy = connection.engine, connection.connection
             try:
                 request.read_result(self)
@@ -159,12 +162,13 @@ class _Adapter(Database):
 
     def before_flush(self, session: Any, *_: object) -> None:
         """Counts what the test has left in a shared session among the initial rows."""
-        request, changes = self._request, self._unflushed.pop(session.hash_key, None)
-        if changes and request and request.is_recording:
-            with request.guard():
-                if self._address is not None or changes != _changes(session):
-                    raise Skip(*_MIXED_CHANGES)
-                self._is_flushing_for_test = True
+        with guard:
+            request, changes = self._request, self._unflushed.pop(session.hash_key, None)
+            if changes and request and request.is_recording:
+                with request.guard():
+                    if self._address is not None or changes != _changes(session):
+                        raise Skip(*_MIXED_CHANGES)
+                    self._is_flushing_for_test = True
 
     def after_flush(self, *_: object) -> None:
         self._is_flushing_for_test = False
@@ -299,9 +303,9 @@ def record_unflushed(request: Request) -> None:
     """Counts what a request has left in a session among its writes, as production may commit it.
 
     A flush would give the real statements, but the test could notice its keys, events and errors.
+    Call it within `Request.guard`.
     """
-    with request.guard():
-        _adapter.record_unflushed(request)
+    _adapter.record_unflushed(request)
 
 
 def reload(objects: Iterable[object]) -> bool:

@@ -17,11 +17,19 @@ from types import CodeType, FrameType
 from typing import Any
 
 from rowlock._scan import calls, sources
+from rowlock._scan.guard import contain, guard
 from rowlock._scan.recorder import session
+from rowlock._scan.sources import Source
 
 # The identifiers of tools that `sys.monitoring` reserves for no purpose.
 _TOOLS = (4, 3)
 _VARARGS = inspect.CO_VARARGS
+
+_PROFILER = "Direct calls were not recorded, because a profiler is running."
+_PROFILE_LOST = (
+    "Some direct calls may not have been recorded, because a test has started a profiler, "
+    "overflowed the stack or been interrupted by a signal."
+)
 
 _monitoring: Any = getattr(sys, "monitoring", None)
 _tool: int | None = None
@@ -33,16 +41,18 @@ _library_files: set[str] = set()
 def watching() -> Iterator[None]:
     """Records the calls of the running test. Its fixtures need not be slowed down."""
     global _is_watching
-    with contextlib.ExitStack() as stack:
-        if session.test and calls.begin_test():
-            _is_watching = True
-            if not (_monitor() if _monitoring else _profile(stack)):
-                session.notes.add("Direct calls were not recorded, because a profiler is running.")
-        try:
-            yield
-        finally:
-            _is_watching = False
+    stack = contextlib.ExitStack()
+    try:
+        with guard:
+            if session.test and calls.begin_test():
+                _is_watching = True
+                if not (_monitor() if _monitoring else _profile(stack)):
+                    session.notes.add(_PROFILER)
+        yield
+    finally:
+        with guard, stack:
             calls.abandon()
+        _is_watching = False
 
 
 def _monitor() -> bool:
@@ -64,21 +74,33 @@ def _monitor() -> bool:
 
 
 def _on_start(code: CodeType, _: int) -> object:
-    if not calls.may_begin(code):
-        return _monitoring.DISABLE
-    if _is_watching and not session.running and calls.begin(sys._getframe(1)):
-        _monitoring.set_local_events(_tool, code, _monitoring.events.PY_RETURN)
+    try:
+        if not calls.may_begin(code):
+            return _monitoring.DISABLE
+        if _is_watching and not session.running and calls.begin(sys._getframe(1)):
+            _monitoring.set_local_events(_tool, code, _monitoring.events.PY_RETURN)
+    except Exception as error:
+        if not contain(error):
+            raise
     return None
 
 
 def _on_return(_: CodeType, __: int, value: object) -> None:
-    if sys._getframe(1) is calls.frame:
-        calls.end(value, has_raised=False)
+    try:
+        if sys._getframe(1) is calls.frame:
+            calls.end(value, has_raised=False)
+    except Exception as error:
+        if not contain(error):
+            raise
 
 
 def _on_unwind(*_: object) -> None:
-    if calls.frame and sys._getframe(1) is calls.frame:
-        calls.end(None, has_raised=True)
+    try:
+        if calls.frame and sys._getframe(1) is calls.frame:
+            calls.end(None, has_raised=True)
+    except Exception as error:
+        if not contain(error):
+            raise
 
 
 def _profile(stack: contextlib.ExitStack) -> bool:
@@ -99,25 +121,32 @@ def _profile(stack: contextlib.ExitStack) -> bool:
 def _stop_profiling() -> None:
     if sys.getprofile() is _on_event:
         sys.setprofile(None)
+    else:
+        # Python also removes a profile function through which an exception has passed.
+        session.notes.add(_PROFILE_LOST)
 
 
 def _on_event(frame: FrameType, event: str, value: object) -> None:
-    if event == "call":
-        # Nearly all calls are from one library function to another, and end here.
-        code = frame.f_code
-        if code.co_filename in _library_files and not code.co_flags & _VARARGS:
-            return
-        if not _is_watching or not session.test:
-            sys.setprofile(None)
-        elif sources.of_file(code.co_filename) is sources.Source.LIBRARY and not code.co_freevars:
-            _library_files.add(code.co_filename)
-        elif not session.running and calls.may_begin(code) and _is_starting(frame):
-            calls.begin(frame)
-    elif event == "return" and frame is calls.frame:
-        operation = _operation(frame)
-        # Python 3.10 steps back, in order to repeat the instruction that waits.
-        if operation != "YIELD_VALUE" and _operation(frame, ahead=1) != "YIELD_FROM":
-            calls.end(value, has_raised=operation != "RETURN_VALUE")
+    try:
+        if event == "call":
+            # Nearly all calls are from one library function to another, and end here.
+            code = frame.f_code
+            if code.co_filename in _library_files and not code.co_flags & _VARARGS:
+                return
+            if not _is_watching or not session.test:
+                sys.setprofile(None)
+            elif sources.of_file(code.co_filename) is Source.LIBRARY and not code.co_freevars:
+                _library_files.add(code.co_filename)
+            elif not session.running and calls.may_begin(code) and _is_starting(frame):
+                calls.begin(frame)
+        elif event == "return" and frame is calls.frame:
+            operation = _operation(frame)
+            # Python 3.10 steps back, in order to repeat the instruction that waits.
+            if operation != "YIELD_VALUE" and _operation(frame, ahead=1) != "YIELD_FROM":
+                calls.end(value, has_raised=operation != "RETURN_VALUE")
+    except Exception as error:
+        if not contain(error):
+            raise
 
 
 def _is_starting(frame: FrameType) -> bool:

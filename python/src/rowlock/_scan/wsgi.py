@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import Any
 
 from rowlock._scan import sqlalchemy
+from rowlock._scan.guard import guard
 from rowlock._scan.recorder import Request, Response
 
 _KEY = "rowlock.request"
@@ -23,13 +24,16 @@ def install() -> None:
 
     @functools.wraps(original)
     def call(app: Any, environ: dict[str, Any], start_response: Any) -> Any:
-        with Request(environ.get("REQUEST_METHOD", "GET"), environ.get("PATH_INFO", "")) as request:
+        with Request() as request:
+            with request.guard():
+                request.identify(environ.get("REQUEST_METHOD", "GET"), environ.get("PATH_INFO", ""))
             if not request.is_wanted:
                 return original(app, environ, start_response)
             request.pause(lambda: _replay(original, app, environ))
             with request.guard():
                 request.contents.add_wsgi(environ)
                 request.contents.add_settings(app.config.items())
+                environ[_KEY] = request
 
             def start(status: str, *arguments: Any, **keywords: Any) -> Any:
                 with request.guard():
@@ -37,21 +41,22 @@ def install() -> None:
                     request.contents.headers += arguments[0] if arguments else ()
                 return start_response(status, *arguments, **keywords)
 
-            environ[_KEY] = request
             try:
                 return original(app, environ, start)
             finally:
-                environ.pop(_KEY, None)
-                # A context that the test has pushed postpones the teardown, which may commit.
-                sqlalchemy.record_unflushed(request)
+                with request.guard():
+                    environ.pop(_KEY, None)
+                    # A context that the test has pushed postpones the teardown, which may commit.
+                    sqlalchemy.record_unflushed(request)
 
     # Before Flask 2.3, signals work only if blinker is installed.
     @functools.wraps(preprocess)
     def note_route(*arguments: Any, **keywords: Any) -> Any:
-        request = flask.has_request_context() and flask.request.environ.get(_KEY)
-        if request and (rule := flask.request.url_rule):
-            request.route = _PLACEHOLDER.sub(r"{\1}", rule.rule)
-            request.contents.parameters.update(flask.request.view_args or {})
+        with guard:
+            request = flask.has_request_context() and flask.request.environ.get(_KEY)
+            if request and (rule := flask.request.url_rule):
+                request.route = _PLACEHOLDER.sub(r"{\1}", rule.rule)
+                request.contents.parameters.update(flask.request.view_args or {})
         return preprocess(*arguments, **keywords)
 
     flask.Flask.__call__ = call

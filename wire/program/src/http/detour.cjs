@@ -2,10 +2,14 @@
 // process, as supertest does. Their connections to it then take a detour through the proxy, which
 // proxy.rs describes. The same application still answers, so the mocks of the tests stay in effect.
 // What cannot take that detour is reported in the journal, which journal.rs describes.
+//
+// No error of this script may reach a test. Each hook does its own work within `attempt`, and calls the
+// function that it wraps outside of it, so that function runs exactly once and its errors pass unchanged.
 'use strict'
 
 const { AsyncLocalStorage } = require('async_hooks')
 const diagnostics = require('diagnostics_channel')
+const { once } = require('events')
 const { existsSync, openSync, readFileSync, readlinkSync, writeSync } = require('fs')
 const http = require('http')
 const net = require('net')
@@ -19,16 +23,57 @@ const ownThread = () => (existsSync('/proc/thread-self') ? basename(readlinkSync
 const WORKER = isMainThread ? `${process.pid}` : `${process.pid}.${ownThread()}`
 // Each server, and the port that it has asked for.
 const servers = new Map()
+// Bound here, since tests replace them by mocks.
+const { createServer, request: sendRequest } = http
+const { stringify } = JSON
 
 let journal
 
 function report(type, details) {
+  // Unlike `appendFileSync`, these call no function of `fs` on which a test may spy.
+  journal ??= openSync(JOURNAL, 'a')
+  writeSync(journal, `${stringify({ type, worker: WORKER, ...details })}\n`)
+}
+
+// Returns the result of `work`. If that throws, it returns undefined, and the scan is incomplete.
+function attempt(work, ...values) {
   try {
-    // Unlike `appendFileSync`, these call no function of `fs` on which a test may spy.
-    journal ??= openSync(JOURNAL, 'a')
-    writeSync(journal, `${JSON.stringify({ type, worker: WORKER, ...details })}\n`)
+    return work(...values)
+  } catch (error) {
+    reportError(error)
+  }
+}
+
+// Each error by its description, and whether the journal has it.
+const errors = new Map()
+
+function reportError(error) {
+  const message = `Rowlock could not record a test of ${process.argv[1] ?? 'Node.js'} (${describe(error)})`
+  if (errors.size === 0) process.once('exit', flushErrors)
+  if (!errors.has(message)) errors.set(message, false)
+  flushErrors()
+}
+
+function flushErrors() {
+  try {
+    for (const [message, isWritten] of errors) {
+      // The journal accepts only valid Unicode.
+      if (!isWritten) report('error', { message: Buffer.from(message).toString() })
+      errors.set(message, true)
+    }
   } catch {
-    // A test must pass as it does without the scan, even one that mocks the file system.
+    // A test has mocked the file system. This is tried again when the process exits.
+  }
+}
+
+// Returns a text such as `TypeError at rowlock.cjs:12: Invalid URL`.
+function describe(error) {
+  try {
+    const line = parseInt(`${error.stack}`.split(`${__filename}:`)[1])
+    const place = line ? ` at ${basename(__filename)}:${line}` : ''
+    return `${error.name ?? 'Error'}${place}: ${`${error.message ?? error}`.split('\n')[0]}`
+  } catch {
+    return 'an unknown error'
   }
 }
 
@@ -41,31 +86,44 @@ http.Server.prototype.emit = function (event, ...values) {
 }
 
 http.Server.prototype.listen = function (...parameters) {
-  // An application that listens at PORT when it is imported would find the proxy there.
-  const [first] = parameters
-  servers.set(this, Number(first?.port ?? first))
-  if (servers.get(this) === PROXY_PORT) {
-    parameters[0] = typeof first === 'object' ? { ...first, port: 0 } : 0
-  }
-  this.once('close', () => servers.delete(this))
+  attempt(() => {
+    // An application that listens at PORT when it is imported would find the proxy there.
+    const [first] = parameters
+    servers.set(this, Number(first?.port ?? first))
+    if (servers.get(this) === PROXY_PORT) {
+      parameters[0] = typeof first === 'object' ? { ...first, port: 0 } : 0
+    }
+    this.once('close', () => servers.delete(this))
+  })
   return listen.apply(this, parameters)
 }
 
 const { connect } = net.Socket.prototype
 net.Socket.prototype.connect = function (...parameters) {
+  const route = attempt(chooseRoute, this, parameters)
+  const result = connect.apply(this, route?.parameters ?? parameters)
+  if (route?.greeting) attempt(() => this.write(route.greeting))
+  return result
+}
+
+// For a connection to a server of this process, returns other parameters of `connect`, and the first line
+// for the proxy if they lead there.
+function chooseRoute(socket, parameters) {
   // `net.connect`, which the HTTP clients call, passes its options and its callback as one array.
   const [options, callback] = parameters.flat()
   const isWanted = ([server, asked]) => [server.address()?.port, asked].some((port) => port === Number(options?.port))
   const own = [...servers].find(isWanted)?.[0].address()
   if (!own || !LOCAL_HOSTS.has(options.host ?? 'localhost')) {
     // This tells the statements of a request from those of the workers that run other tests.
-    this.prependOnceListener('connect', () => this.localPort && report('connection', { port: this.localPort }))
-    return connect.apply(this, parameters)
+    const reportPort = () => socket.localPort && report('connection', { port: socket.localPort })
+    socket.prependOnceListener('connect', () => attempt(reportPort))
+    return undefined
   }
-  if (handling.getStore()) return connect.call(this, { ...options, port: own.port }, callback)
-  connect.call(this, { ...options, host: '127.0.0.1', family: 4, port: PROXY_PORT }, callback)
-  this.write(`\0${own.address === '::1' ? '[::1]' : '127.0.0.1'}:${own.port} ${WORKER}\n`)
-  return this
+  if (handling.getStore()) return { parameters: [{ ...options, port: own.port }, callback] }
+  return {
+    parameters: [{ ...options, host: '127.0.0.1', family: 4, port: PROXY_PORT }, callback],
+    greeting: `\0${own.address === '::1' ? '[::1]' : '127.0.0.1'}:${own.port} ${WORKER}\n`,
+  }
 }
 
 // A test may inject a malformed request on purpose.
@@ -108,36 +166,57 @@ function isOwnUser({ remoteAddress, remotePort, localPort }) {
 
 // Fastify's `inject` imitates a request without a connection. It is sent again over a real one.
 diagnostics.subscribe?.('fastify.initialization', ({ fastify }) => {
-  fastify.addHook('onRequest', ({ raw }, reply, next) => {
-    if (!raw._lightMyRequest || handling.getStore() || !isSendable(raw)) return next()
-    const imitation = reply.hijack().raw
-    // Otherwise the application's `onResponse` hooks would run for both requests.
-    const hooks = imitation.listeners('finish').find(({ name }) => name === 'onResFinished')
-    if (hooks) imitation.off('finish', hooks)
-    const encoded = Object.entries(raw.headers).filter(([, value]) => inUtf8(value) !== String(value))
-    const server = http.createServer((request, response) => {
-      // The application gets the values that the test has given.
-      for (const [name, value] of encoded) request.headers[name] = value
-      fastify.routing(request, response)
+  const onRequest = ({ raw }, reply, next) => {
+    const isWanted = attempt(() => raw._lightMyRequest && !handling.getStore() && isSendable(raw))
+    const server = isWanted && attempt(createInjectionServer, fastify, raw)
+    if (!server) return next()
+    // Until `resend` has taken over the reply, Fastify can still handle the imitation itself.
+    once(server, 'listening').then(() => resend(server, raw, reply)).catch((error) => {
+      reportError(error)
+      server.close()
+      next()
     })
-    server.on('connection', (socket) => {
-      if (!isOwnUser(socket)) return socket.destroy()
-      Object.defineProperty(socket, 'remoteAddress', { value: raw.socket.remoteAddress })
-    })
-    server.listen(0, '127.0.0.1', () => {
-      const { method, url, originalUrl: path = url } = raw
-      const headers = { ...raw.headers }
-      for (const [name, value] of encoded) headers[name] = inUtf8(value)
-      const request = http.request({ port: server.address().port, agent: false, method, path, headers })
-      request.on('response', (response) => {
-        imitation.writeHead(response.statusCode, response.headers)
-        response.pipe(imitation)
-      })
-      request.on('error', (error) => imitation.destroy(error)).on('close', () => server.close())
-      raw.pipe(request)
-    })
-  })
+  }
+  attempt(() => fastify.addHook('onRequest', onRequest))
 })
+
+// Returns the headers whose values change when they are sent.
+const nonAsciiHeaders = (raw) => Object.entries(raw.headers).filter(([, value]) => inUtf8(value) !== String(value))
+
+// Starts a server that passes one injected request to the application.
+function createInjectionServer(fastify, raw) {
+  const given = Object.fromEntries(nonAsciiHeaders(raw))
+  const { remoteAddress } = raw.socket
+  const server = createServer((request, response) => {
+    // The application gets the values that the test has given.
+    attempt(() => Object.assign(request.headers, given))
+    fastify.routing(request, response)
+  })
+  server.on('connection', (socket) => {
+    if (!isOwnUser(socket)) return socket.destroy()
+    attempt(() => Object.defineProperty(socket, 'remoteAddress', { value: remoteAddress }))
+  })
+  return server.listen(0, '127.0.0.1')
+}
+
+// Sends an injected request to that server, and gives the test its response.
+function resend(server, raw, reply) {
+  const { method, url, originalUrl: path = url } = raw
+  const headers = { ...raw.headers }
+  for (const [name, value] of nonAsciiHeaders(raw)) headers[name] = inUtf8(value)
+  const imitation = reply.raw
+  const hooks = imitation.listeners('finish').find(({ name }) => name === 'onResFinished')
+  const request = sendRequest({ port: server.address().port, agent: false, method, path, headers })
+  reply.hijack()
+  // Otherwise the application's `onResponse` hooks would run for both requests.
+  if (hooks) imitation.off('finish', hooks)
+  request.on('response', (response) => {
+    attempt(() => imitation.writeHead(response.statusCode, response.headers))
+    response.pipe(imitation)
+  })
+  request.on('error', (error) => imitation.destroy(error)).on('close', () => server.close())
+  raw.pipe(request)
+}
 
 // Hono, Next.js and others are tested by calling a function from a `Request` to a `Response`. That function
 // is not known, so a call is taken to begin when a `Request` is created, and to end when a `Response` is
@@ -149,8 +228,9 @@ let callCount = 0
 // These concern the transfer of a message, as in call.rs.
 const TRANSFER_HEADERS = /^(accept-encoding|connection|content-length|expect|keep-alive|transfer-encoding)$/
 
-function beginCall(request, input) {
-  const url = new URL(request.url)
+function beginCall(Request, request, input) {
+  // The getter of a subclass, such as `NextRequest`, works only once its constructor has finished.
+  const url = new URL(Reflect.get(Request.prototype, 'url', request))
   const outer = calling.getStore()
   // The application makes copies of its request, and requests to other services.
   const isNested = outer && !outer.hasResponse && (input?.method || outer.origin !== url.origin)
@@ -180,7 +260,7 @@ function endCall(response) {
     const request = [...call.head, call.body ?? '']
     report('response', { call: call.number, request, is_text: call.body !== undefined, reply })
   }
-  if (call.reading) call.reading.then(send)
+  if (call.reading) call.reading.then(() => attempt(send))
   else send()
 }
 
@@ -193,20 +273,12 @@ function observeRequests(Request) {
   Object.setPrototypeOf(Response.prototype, new Proxy({}, { get }))
   const construct = (target, parameters, newTarget) => {
     const request = Reflect.construct(target, parameters, newTarget)
-    attempt(beginCall, request, parameters[0])
+    attempt(beginCall, Request, request, parameters[0])
     return request
   }
   const observed = new Proxy(Request, { construct })
   Request.prototype.constructor = observed
   return observed
-}
-
-function attempt(observer, ...values) {
-  try {
-    observer(...values)
-  } catch {
-    // The object is a mock or a subclass that cannot be read, so it is not recorded.
-  }
 }
 
 // Node.js loads the Fetch API when it is first used, which takes a while.
@@ -217,6 +289,12 @@ if (original?.configurable) {
     return value
   }
   let observed
-  const get = () => set((observed ??= observeRequests(original.value ?? original.get.call(globalThis))))
+  const get = () => {
+    if (!observed) {
+      const Request = original.value ?? original.get.call(globalThis)
+      observed = attempt(observeRequests, Request) ?? Request
+    }
+    return set(observed)
+  }
   Object.defineProperty(globalThis, 'Request', { get, set, configurable: true })
 }

@@ -74,6 +74,11 @@ pub enum Entry {
         #[serde(deserialize_with = "reply")]
         reply: Reply,
     },
+    /// A hook of `detour.cjs` has failed, so requests may be missing. The test has not noticed.
+    Error {
+        /// Names the test file, the error and its place.
+        message: String,
+    },
 }
 
 /// Reads a request, and has its secrets masked in all output.

@@ -240,14 +240,19 @@ impl<'a, 'b> Session<'a, 'b> {
             return Err(Failure::Incomplete(message));
         }
         let failure = self.live.exit(traffic).and_then(|exit| exit.failure());
+        let hook_errors = std::mem::take(&mut self.tracker.hook_errors);
         let message = match failure {
             Some(reason) => Some(format!("the traffic command failed ({reason})")),
-            None if recording.tests.is_empty() => Some(NO_REQUEST.to_owned()),
+            None if recording.tests.is_empty() && hook_errors.is_empty() => {
+                Some(NO_REQUEST.to_owned())
+            }
             None => None,
         };
-        recording.problem = self
+        let problem = self
             .server_problem("while the traffic command ran")
             .or_else(|| Some(self.with_output(&message?, traffic)));
+        let problems = Vec::from_iter(hook_errors.into_iter().chain(problem));
+        recording.problem = (!problems.is_empty()).then(|| problems.join("\n"));
         Ok(recording)
     }
 

@@ -3,7 +3,7 @@
 //! Those are the rows that its handler sees, and only a statement shows which connection the handler
 //! uses. So they are read while the first one is held back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::http::Request;
@@ -97,6 +97,8 @@ pub(super) struct Tracker<'a> {
     history: History,
     /// The requests, divided wherever the traffic command has changed the rows itself.
     pub(super) tests: Vec<Vec<Captured>>,
+    /// The errors of the hooks in the Node.js processes of the tests.
+    pub(super) hook_errors: BTreeSet<String>,
 }
 
 /// The rows of a place, in the tables in which the server will look for them.
@@ -180,6 +182,7 @@ impl<'a> Tracker<'a> {
             latest_tests: BTreeMap::new(),
             history: History::default(),
             tests: Vec::new(),
+            hook_errors: BTreeSet::new(),
         }
     }
 
@@ -243,6 +246,9 @@ impl<'a> Tracker<'a> {
             match entry {
                 JournalEntry::Connection { worker, port } => {
                     self.owners.insert(port, worker);
+                }
+                JournalEntry::Error { message } => {
+                    self.hook_errors.insert(message);
                 }
                 JournalEntry::Request { worker, call } => self.begin(live, key(worker, call)),
                 JournalEntry::Response {
