@@ -18,7 +18,7 @@
 mod mutated;
 
 pub mod claim;
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
 pub(crate) mod fake;
 pub mod guard;
 pub mod query;
@@ -27,5 +27,8 @@ pub mod retry;
 pub mod sqlx;
 pub mod sync;
 pub mod transaction;
+
+// The module `sync` takes its mutex from here, so that `tests/loom.rs` can substitute loom's.
+use std::sync as primitives;
 
 pub use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, Session, Task, Value};

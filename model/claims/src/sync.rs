@@ -2,8 +2,7 @@
 //! notification, a semaphore and an async mutex.
 //!
 //! They are built only on a plain mutex and [`std::task::Waker`], so they work under tokio, in the
-//! simulator and, with `--cfg loom`, under the loom model checker. Wakers are always called after
-//! the lock is released.
+//! simulator and under the loom model checker. Wakers are always called after the lock is released.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -12,10 +11,7 @@ use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-#[cfg(loom)]
-use loom::sync::{Mutex as RawMutex, MutexGuard as RawGuard};
-#[cfg(not(loom))]
-use std::sync::{Mutex as RawMutex, MutexGuard as RawGuard};
+use crate::primitives::{Mutex as RawMutex, MutexGuard as RawGuard};
 
 /// A blocking mutex for short critical sections that contain no await.
 ///

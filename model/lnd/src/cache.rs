@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_claims::sync::Lock;
+use crate::sync::Lock;
 
 /// When a transaction's additions become visible in the cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -24,6 +24,8 @@ pub mod tower;
 
 use rowlock_claims::claim::Pool;
 use rowlock_claims::retry::{RetryPolicy, TransactionBody, TransactionError, transaction};
+// The module `cache` takes its lock from here, so that `tests/loom.rs` can substitute loom's.
+use rowlock_claims::sync;
 use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
 
 /// How a transaction materializes a conflict on a row that other transactions read.
@@ -163,6 +165,3 @@ impl<H: Host> Store<H> {
         result
     }
 }
-
-#[cfg(all(test, loom))]
-mod loom_tests;

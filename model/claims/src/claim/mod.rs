@@ -71,7 +71,5 @@ fn queue_key(table: &Table, group: Option<&Value>) -> Arc<str> {
     format!("{schema}{dot}{}:{group}", table.name).into()
 }
 
-#[cfg(all(test, loom))]
-mod loom_tests;
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
 mod tests;

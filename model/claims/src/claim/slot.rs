@@ -13,7 +13,7 @@
 //! ```
 //!
 //! A settlement waits while its slot is being renewed, and then uses the token that the renewal
-//! left. The state machine is tested with loom (`RUSTFLAGS="--cfg loom"`).
+//! left. `tests/loom.rs` checks this state machine in every interleaving of threads.
 
 use rowlock_model::Value;
 

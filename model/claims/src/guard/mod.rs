@@ -43,5 +43,5 @@ pub use run::{
 #[cfg(not(any(test, feature = "mutations")))]
 use std::convert::Infallible as Mutation;
 
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
 mod tests;

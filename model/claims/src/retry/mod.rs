@@ -421,5 +421,5 @@ async fn roll_back<S: Session, R>(session: &mut S, failed: AttemptError<R>) -> A
     }
 }
 
-#[cfg(all(test, not(loom)))]
+#[cfg(test)]
 mod tests;

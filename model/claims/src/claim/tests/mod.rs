@@ -7,6 +7,7 @@ mod lease;
 mod row_lock;
 mod slots;
 mod sql;
+mod token;
 mod worker;
 
 use rowlock_model::{DbError, Dialect, Host, QueryResult, Value};

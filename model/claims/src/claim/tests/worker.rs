@@ -95,7 +95,10 @@ fn traces_name_the_job_and_contain_no_row_values() {
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt().with_max_level(Level::TRACE);
-    let subscriber = subscriber.with_target(false).without_time();
+    let subscriber = subscriber
+        .with_target(false)
+        .with_ansi(false)
+        .without_time();
     // While there is only one subscriber, tracing lets another test's thread disable a call site.
     let _second = Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let subscriber = subscriber.with_writer(move || writer.clone()).finish();

@@ -1,13 +1,28 @@
 //! Loom tests of the cache and the in-process mutex.
+//!
+//! Loom sees only the operations on its own mutex, so this file compiles the cache and the locks of
+//! `rowlock-claims` a second time, with `loom::sync` in place of `std::sync`.
+
+#![expect(
+    dead_code,
+    unreachable_pub,
+    reason = "the tests use only a part of the modules that they include"
+)]
+
+#[path = "../src/cache.rs"]
+mod cache;
+#[path = "../../claims/src/sync.rs"]
+mod sync;
 
 use std::collections::BTreeSet;
 
 use loom::future::block_on;
+use loom::sync as primitives;
 use loom::sync::{Arc, Mutex};
 use loom::thread;
-use rowlock_claims::sync::Mutex as AsyncMutex;
 
 use crate::cache::RangeCache;
+use crate::sync::Mutex as AsyncMutex;
 
 const KEY: (i64, i64) = (1, 1);
 

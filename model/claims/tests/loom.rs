@@ -1,15 +1,35 @@
 //! Loom tests that run every thread interleaving of the heartbeat task and a settlement on the
 //! lease slots, and of the synchronization primitives.
+//!
+//! Loom sees only the operations on its own mutex. This file therefore compiles the library's
+//! modules with shared state a second time, with `loom::sync` in place of `std::sync`. In this way,
+//! plain `cargo test` runs the tests, without a compiler flag and a separate build.
+
+#![expect(
+    dead_code,
+    unreachable_pub,
+    reason = "the tests use only a part of the modules that they include"
+)]
+
+#[path = "../src/claim/keys.rs"]
+mod keys;
+#[path = "../src/claim/slot.rs"]
+mod slot;
+#[path = "../src/sync.rs"]
+mod sync;
+#[path = "../src/claim/token.rs"]
+mod token;
 
 use loom::future::block_on;
+use loom::sync as primitives;
 use loom::sync::{Arc, Mutex};
 use loom::thread;
 use rowlock_model::Value;
 
-use super::keys::KeyTable;
-use super::slot::Slots;
-use super::token::Token;
+use crate::keys::KeyTable;
+use crate::slot::Slots;
 use crate::sync::{Mutex as AsyncMutex, Semaphore};
+use crate::token::Token;
 
 fn token(expiry_micros: i64) -> Token {
     Token {
