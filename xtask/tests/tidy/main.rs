@@ -394,3 +394,30 @@ fn golden_files_belong_to_a_test() {
     }
     report(&problems.into_iter().collect::<Vec<_>>());
 }
+
+/// `cargo test` neither runs nor mentions the unit tests of a target with `test = false`, so such a
+/// target must have none. An ignored test must give a reason, which tells the reader what runs it.
+#[test]
+fn no_test_is_left_out_silently() {
+    let sources = with_extension("rs");
+    let has_line = |file: &Path, text: &str| read(file).lines().any(|line| line.trim() == text);
+    let mut problems = Vec::new();
+    for manifest in files().iter().filter(|f| f.ends_with("Cargo.toml")) {
+        if !has_line(manifest, "test = false") {
+            continue;
+        }
+        let directory = manifest.with_file_name("src");
+        let own = sources.iter().filter(|f| f.starts_with(&directory));
+        for file in own.filter(|file| has_line(file, "#[test]")) {
+            problems.push(format!(
+                "{}: `test = false` in {} hides these tests",
+                file.display(),
+                manifest.display()
+            ));
+        }
+    }
+    for file in sources.iter().filter(|file| has_line(file, "#[ignore]")) {
+        problems.push(format!("{}: `#[ignore]` has no reason", file.display()));
+    }
+    report(&problems);
+}
