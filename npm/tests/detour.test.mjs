@@ -50,8 +50,9 @@ test("inject keeps its address, and its malformed requests", async () => {
   const inject = (headers) => app.inject({ method: "POST", url: "/", payload: {}, remoteAddress: "10.1.1.1", headers });
   assert.equal((await inject({})).body, "10.1.1.1");
   assert.equal((await inject({ price: "5\n" })).statusCode, 200);
+  assert.equal((await inject({ "net price": "5" })).statusCode, 200);
   assert.equal((await inject({ "content-length": "9" })).statusCode, 400);
-  assert.equal(detours, 1);
+  assert.deepEqual([detours, entries("error")], [1, []]);
 });
 
 test("inject is recorded with headers outside ASCII, which the application gets unchanged", async () => {
@@ -105,7 +106,11 @@ function assertReported() {
   assert.match(messages[0], /could not record a test of .*detour.test.mjs \(RangeError at detour.cjs:\d+: injected\)$/);
 }
 
-test("a server listens although the hook of listen fails", async () => {
+test("a server listens although the hook of listen fails", (t) => {
+  // The error must name the test file even if a test of a command line has replaced the arguments.
+  const { argv } = process;
+  process.argv = ["node", "cli.js"];
+  t.after(() => void (process.argv = argv));
   const server = http.createServer();
   server.once = fail;
   server.listen(0);

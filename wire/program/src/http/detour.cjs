@@ -26,6 +26,7 @@ const servers = new Map()
 // Bound here, since tests replace them by mocks.
 const { createServer, request: sendRequest } = http
 const { stringify } = JSON
+const SCRIPT = process.argv[1] ?? 'Node.js'
 
 let journal
 
@@ -44,12 +45,12 @@ function attempt(work, ...values) {
   }
 }
 
-// Each error by its description, and whether the journal has it.
+// Maps the description of each error to whether it has been written to the journal.
 const errors = new Map()
+process.once('exit', flushErrors)
 
 function reportError(error) {
-  const message = `Rowlock could not record a test of ${process.argv[1] ?? 'Node.js'} (${describe(error)})`
-  if (errors.size === 0) process.once('exit', flushErrors)
+  const message = `Rowlock could not record a test of ${SCRIPT} (${describe(error)})`
   if (!errors.has(message)) errors.set(message, false)
   flushErrors()
 }
@@ -62,7 +63,7 @@ function flushErrors() {
       errors.set(message, true)
     }
   } catch {
-    // A test has mocked the file system. This is tried again when the process exits.
+    // The journal cannot be opened while a test mocks the file system, so this runs again at the exit.
   }
 }
 
@@ -106,8 +107,8 @@ net.Socket.prototype.connect = function (...parameters) {
   return result
 }
 
-// For a connection to a server of this process, returns other parameters of `connect`, and the first line
-// for the proxy if they lead there.
+// Redirects a connection to a server of this process. Returns the new `parameters` of `connect` and, if they
+// lead to the proxy, the `greeting` that tells it the real address. For other connections, returns undefined.
 function chooseRoute(socket, parameters) {
   // `net.connect`, which the HTTP clients call, passes its options and its callback as one array.
   const [options, callback] = parameters.flat()
@@ -130,6 +131,7 @@ function chooseRoute(socket, parameters) {
 function isSendable({ headers, _lightMyRequest: { payload } }) {
   const length = payload?.pipe ? undefined : Buffer.byteLength(payload ?? '')
   return (
+    Object.keys(headers).every((name) => /^[\w!#$%&'*+.^`|~-]+$/.test(name)) &&
     Object.values(headers).every((value) => /^[\t -~\x80-\uffff]*$/.test(value)) &&
     (length === undefined || length === Number(headers['content-length'] ?? length))
   )
@@ -160,7 +162,9 @@ function isOwnUser({ remoteAddress, remotePort, localPort }) {
     // A system that tells also lists the listener.
     return !readFileSync('/proc/net/tcp', 'latin1').trim().includes('\n')
   } catch (error) {
-    return error.code === 'ENOENT'
+    if (error.code === 'ENOENT') return true
+    reportError(error)
+    return false
   }
 }
 

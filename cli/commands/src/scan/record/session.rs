@@ -241,17 +241,20 @@ impl<'a, 'b> Session<'a, 'b> {
         }
         let failure = self.live.exit(traffic).and_then(|exit| exit.failure());
         let hook_errors = std::mem::take(&mut self.tracker.hook_errors);
+        // After an error in a hook, a lack of requests is not a mistake of the user.
+        let has_missed_all = recording.tests.is_empty() && !hook_errors.is_empty();
         let message = match failure {
             Some(reason) => Some(format!("the traffic command failed ({reason})")),
-            None if recording.tests.is_empty() && hook_errors.is_empty() => {
-                Some(NO_REQUEST.to_owned())
-            }
+            None if recording.tests.is_empty() && !has_missed_all => Some(NO_REQUEST.to_owned()),
             None => None,
         };
         let problem = self
             .server_problem("while the traffic command ran")
             .or_else(|| Some(self.with_output(&message?, traffic)));
         let problems = Vec::from_iter(hook_errors.into_iter().chain(problem));
+        if has_missed_all {
+            return Err(Failure::Incomplete(problems.join("\n")));
+        }
         recording.problem = (!problems.is_empty()).then(|| problems.join("\n"));
         Ok(recording)
     }
