@@ -23,6 +23,7 @@ from starlette.applications import Starlette
 from rowlock import scan
 from rowlock._scan import asgi, calls, jinja, mocks, paused, plugin, recorder, tracing, wsgi
 from rowlock._scan import sqlalchemy as adapter
+from rowlock._scan.client import Client
 from rowlock._scan.guard import failures, guard, take_failures
 from rowlock._scan.recorder import Request, session
 from rowlock._scan.recording import Recording
@@ -67,15 +68,39 @@ def raise_timeout(number, frame):
     raise TimeoutError
 
 
-@pytest.mark.parametrize("handler", [raise_timeout, lambda *_: raise_timeout(0, None)])
-def test_the_exception_of_a_signal_handler_passes_through_a_hook(handler):
-    previous = signal.signal(signal.SIGUSR1, handler)
-    try:
-        with pytest.raises(TimeoutError), guard:
-            signal.raise_signal(signal.SIGUSR1)
-    finally:
-        signal.signal(signal.SIGUSR1, previous)
-    assert not failures
+@pytest.fixture(params=[raise_timeout, lambda *_: raise_timeout(0, None)])
+def time_out(request):
+    """Yields a function during which a signal handler raises `TimeoutError`."""
+    previous = signal.signal(signal.SIGUSR1, request.param)
+    yield lambda *_: signal.raise_signal(signal.SIGUSR1)
+    signal.signal(signal.SIGUSR1, previous)
+
+
+def test_the_exception_of_a_signal_handler_passes_through_a_hook(time_out):
+    request = Request()
+    with pytest.raises(TimeoutError), guard, request.guard():
+        time_out()
+    assert (failures, request.reason) == ({}, "its test was interrupted")
+
+
+@pytest.mark.parametrize("is_answering", [False, True])
+def test_the_exception_of_a_signal_handler_passes_through_the_client(time_out, is_answering):
+    client = Client(Path("/unused"), 0)
+    replies = [b'{"ask": "url"}\n', b'{"error": "no answer"}\n']
+    client._socket = mock.Mock(**{"recv.side_effect": replies if is_answering else time_out})
+    with pytest.raises(TimeoutError):
+        client.send({}, time_out)
+    assert client.failure is None
+
+
+def test_a_library_that_looks_at_its_caller_is_no_signal_handler():
+    def warn():
+        caller = sys._getframe(1)
+        raise DeprecationWarning(caller.f_code.co_name)
+
+    with guard:
+        warn()
+    assert [each.kind for each in failures] == ["DeprecationWarning"]
 
 
 def test_an_error_without_a_message_is_caught_too():

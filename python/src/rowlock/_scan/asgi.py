@@ -31,10 +31,10 @@ def install() -> None:
     async def call(app: Any, scope: _Message, receive: Any, send: Any) -> None:
         is_http = False
         with guard:
-            application = functools.partial(original, app, scope)
             is_http = scope.get("type") == "http"
         if not is_http:
             return await original(app, scope, receive, send)  # type: ignore[no-any-return]
+        application = functools.partial(original, app, scope)
         with Request(on_any_thread=True) as request:
             with request.guard():
                 request.identify(scope.get("method", "GET"), scope.get("path", ""))

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from rowlock._scan.guard import is_interruption
+
 # Bound here, since tests replace the attributes of modules.
 _Socket = _socket.socket
 _encode, _decode = json.JSONEncoder().encode, json.JSONDecoder().decode
@@ -59,6 +61,8 @@ class Client:
                 try:
                     message = {"ok": answer(reply)}
                 except Exception as error:
+                    if is_interruption(error):
+                        raise
                     message = {"error": f"{type(error).__name__}: {str(error).strip()}"}
         if "ok" not in reply:
             raise ScanError(reply.get("error"))
@@ -86,7 +90,8 @@ class Client:
             yield self._socket
         except BaseException as error:
             self.close()
-            if not isinstance(error, (OSError, ValueError)):
+            # The `TimeoutError` of a test's time limit is an `OSError` too.
+            if is_interruption(error) or not isinstance(error, (OSError, ValueError)):
                 raise
             self.failure = f"the connection to rowlock was lost ({error})"
             raise ScanError(self.failure) from None

@@ -7,14 +7,15 @@ work under `guard`, and the function that it wraps outside of it::
         note(arguments)
     return original(arguments)
 
-So that function runs exactly once, and its exceptions are never caught. `Recording` takes the
-`failures` after each test, skips the requests of that test, and makes the scan incomplete.
+The wrapped function then runs exactly once, and its exceptions are never caught. `Recording` takes
+the `failures` after each test, skips the requests of that test, and makes the scan incomplete.
 
 This module runs while a test has its mocks in place, so it calls no function of another module.
 """
 
 from __future__ import annotations
 
+from inspect import CO_VARARGS
 from types import FrameType, TracebackType
 from typing import NamedTuple
 
@@ -49,25 +50,36 @@ guard = _Guard()
 
 
 def contain(error: BaseException) -> bool:
-    """Remembers an exception that a hook has caught, or returns false if the test must get it.
-
-    The test gets those that only interrupt the hook: `KeyboardInterrupt`, `SystemExit`, the
-    cancellation of a task, and whatever a signal handler raises, as for a time limit.
+    """Remembers an exception that a hook has caught, or returns false if it `is_interruption`.
 
     A hook that runs for every function call uses this in an ``except`` clause, which unlike
     `guard` costs nothing until there is an exception.
     """
-    if not isinstance(error, Exception):
+    if is_interruption(error):
         return False
-    place, caller, entry = "an unknown place", None, error.__traceback__
+    place, entry = "an unknown place", error.__traceback__
     while entry:
         if entry.tb_frame.f_code.co_filename.startswith(_PACKAGE):
             place = _place(entry)
-        elif caller and _is_signal_handler(entry.tb_frame, caller):
-            return False
-        caller, entry = entry.tb_frame, entry.tb_next
+        entry = entry.tb_next
     failures.setdefault(Failure(type(error).__name__, place), _message(error))
     return True
+
+
+def is_interruption(error: BaseException) -> bool:
+    """Returns whether an exception is meant for the test, and only happened to arrive in a hook.
+
+    Those are `KeyboardInterrupt`, `SystemExit`, the cancellation of a task, and whatever a signal
+    handler raises, such as the `TimeoutError` of a time limit.
+    """
+    if not isinstance(error, Exception):
+        return True
+    caller, entry = None, error.__traceback__
+    while entry:
+        if caller and _is_signal_handler(entry.tb_frame, caller):
+            return True
+        caller, entry = entry.tb_frame, entry.tb_next
+    return False
 
 
 def take_failures() -> dict[Failure, str]:
@@ -85,14 +97,21 @@ def _place(entry: TracebackType) -> str:
 
 
 def _is_signal_handler(frame: FrameType, caller: FrameType) -> bool:
-    """Python passes a signal handler the frame that it interrupts, perhaps in ``*args``."""
-    for value in list(frame.f_locals.values()):
-        if value is caller or (type(value) is tuple and value and value[-1] is caller):
-            return True
-    return False
+    """Python passes a signal handler the frame that it interrupts, perhaps in ``*args``.
+
+    Other variables do not count, since many libraries look up the frame of their caller.
+    """
+    code, variables = frame.f_code, frame.f_locals
+    if code.co_filename.startswith(_PACKAGE):
+        return False
+    arguments = [variables.get(name) for name in code.co_varnames[: code.co_argcount]]
+    if code.co_flags & CO_VARARGS:
+        rest = variables.get(code.co_varnames[code.co_argcount + code.co_kwonlyargcount])
+        arguments += rest if type(rest) is tuple else ()
+    return any(each is caller for each in arguments)
 
 
-def _message(error: Exception) -> str:
+def _message(error: BaseException) -> str:
     """Returns the first line. In the others, SQLAlchemy lists the parameters of a statement."""
     try:
         return str(error).strip().partition("\n")[0]

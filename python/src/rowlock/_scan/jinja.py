@@ -28,11 +28,14 @@ def install() -> None:
         key: Any = (*arguments, source)
         is_from_loader, code = False, None
         with guard:
+            # A loader passes three strings: the source, the name and the file.
             is_from_loader = not keywords and [isinstance(each, str) for each in key] == [True] * 3
             code = _compiled.get(key) if is_from_loader else None
         code = code or original(self, source, *arguments, **keywords)
+        if not is_from_loader:
+            return code
         with guard:
-            for request in list(session.running) if is_from_loader else ():
+            for request in list(session.running):
                 request.hints.setdefault("jinja", []).append((key, marshal.dumps(code).hex()))
         return code
 

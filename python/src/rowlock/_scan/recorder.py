@@ -42,7 +42,7 @@ from rowlock import _inherited
 from rowlock._scan import paused, sources
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.contents import Contents
-from rowlock._scan.guard import failures, guard
+from rowlock._scan.guard import failures, guard, is_interruption
 from rowlock._scan.paused import PausedFork, Response
 
 if TYPE_CHECKING:
@@ -67,6 +67,7 @@ _READING = (
 
 # Why the requests of a test are skipped after a failure of a hook, and the remedy.
 HOOK_FAILED = "the scan could not record its test", "see the error at the end of the output"
+_INTERRUPTED = "its test was interrupted"
 
 _SEND_ALONE = "also send it in a test without threads or concurrent tasks"
 
@@ -337,7 +338,7 @@ class Request:
         except BaseException:
             # The numbers of the states are lost with the connection.
             for request in self._test.requests if self._test else ():
-                request.skip("its test was interrupted")
+                request.skip(_INTERRUPTED)
             raise
         finally:
             self.is_recording = True
@@ -428,8 +429,11 @@ class Request:
                 self.skip(str(error), error.remedy)
             except ScanError as error:
                 self.skip(str(error))
-            except Exception:
-                self.skip(*HOOK_FAILED)
+            except BaseException as error:
+                if is_interruption(error):
+                    self.skip(_INTERRUPTED)
+                else:
+                    self.skip(*HOOK_FAILED)
                 raise
 
     def discard(self) -> None:

@@ -88,7 +88,8 @@ class Recording:
                 self._hand_over(test, has_passed, origin)
             # A call that has not written leaves only its fork.
             paused.reap()
-        # The command masks the secrets of the tests that it gets, and those have passed.
+        # A message may quote a secret. The command can mask only those of the tests that have
+        # passed, because it does not get the others.
         self._note_failures(self._test_name, may_quote=has_passed)
         self._test_name = "a test"
 

@@ -52,6 +52,7 @@ def watching() -> Iterator[None]:
     finally:
         with guard, stack:
             calls.abandon()
+        # If this came first, `_on_event` would remove itself, which `_stop_profiling` would report.
         _is_watching = False
 
 
