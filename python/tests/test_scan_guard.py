@@ -24,9 +24,10 @@ from rowlock import scan
 from rowlock._scan import asgi, calls, jinja, mocks, paused, plugin, recorder, tracing, wsgi
 from rowlock._scan import sqlalchemy as adapter
 from rowlock._scan.client import Client
+from rowlock._scan.command import Command
 from rowlock._scan.guard import failures, guard, take_failures
 from rowlock._scan.recorder import Request, session
-from rowlock._scan.recording import Recording
+from rowlock._scan.recording import Recording, Remarks
 
 
 def fail(*_, **__):
@@ -388,6 +389,16 @@ def test_a_failure_between_tests_is_not_blamed_on_the_next(recording):
     assert problem.endswith("outside the tests")
 
 
+@pytest.mark.parametrize("has_used_client", [False, True])
+def test_the_report_is_incomplete_if_a_framework_has_gone_unseen(has_used_client):
+    command = mock.Mock(**{"_process.wait.return_value": 0, "_lines.return_value": []})
+    command._client.send.return_value = []
+    remarks = Remarks([], True, True, True, "", has_used_client, "It cannot record Tornado.")
+    status, _ = Command.finish(command, [remarks], "pytest")
+    [end] = command._client.send.call_args.args
+    assert (status, end["problem"] is None) == ((0, True) if has_used_client else (3, False))
+
+
 SUITE = """
 import os, sys
 sys.path.insert(0, os.path.join(os.path.dirname(__file__), ".."))
@@ -450,4 +461,5 @@ def test_the_tests_pass_and_the_scan_is_incomplete(tmp_path):
         ("raced", ["call shop.models.reset"])
     ]
     assert result.returncode == 3
-    assert summary["exit_code"] == 3 and "could not record" in summary["problem"]
+    assert summary["exit_code"] == 3
+    assert "not all tests could be recorded" in summary["problem"]

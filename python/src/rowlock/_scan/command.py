@@ -85,12 +85,18 @@ class Command:
         `remarks` come from the processes that have run tests, and `runner` names their program.
         """
         problems = sorted({problem for each in remarks for problem in each.problems})
+        # The races of direct calls must not hide that every request has gone unseen.
+        blind_spots = []
+        if not any(each.has_used_client for each in remarks):
+            blind_spots = sorted({each.blind_spot for each in remarks if each.blind_spot})
         try:
             # They quote exceptions, and only the command knows the secrets.
             problems = self._client.send({"type": "sanitize", "lines": problems})
-            # Its report must not look complete, least of all in a file.
-            problem = f"{runner} could not record all tests, and lists the errors after this report"
-            self._client.send({"type": "end", "problem": problem if problems else None})
+            # The command writes the report, which must not look complete, least of all in a file.
+            problem = None
+            if problems or blind_spots:
+                problem = f"not all tests could be recorded; the output of {runner} says why"
+            self._client.send({"type": "end", "problem": problem})
         except client.ScanError as error:
             problems = [str(error)]
             self._interrupt()
@@ -103,9 +109,8 @@ class Command:
             obstacle = max(remarks, key=lambda each: (each.has_requests, each.has_tests)).obstacle
             lines = [obstacle] if self._prints_text else [*lines, obstacle]
             problems = [each for each in problems if each != obstacle]
-        elif not any(each.has_used_client for each in remarks):
-            # The races of direct calls must not hide that every request has gone unseen.
-            problems += sorted({each.blind_spot for each in remarks if each.blind_spot})
+        else:
+            problems += blind_spots
         lines += [f"error: the scan is incomplete: {problem}" for problem in problems]
         if status in _VERDICTS:
             return status, [*lines, f"The scan {_VERDICTS[status]}, so {runner} fails."]
