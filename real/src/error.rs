@@ -5,7 +5,7 @@ use std::io;
 use rowlock_model::DbError;
 
 /// An unusable connection URL. The message never includes the URL, which may contain a password.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UrlError {
     /// The URL could not be parsed.
@@ -17,10 +17,14 @@ pub enum UrlError {
          control its sessions; connect through a Unix socket or an SSH tunnel, with TLS disabled"
     )]
     Tls,
-    /// The URL has a parameter that Rowlock does not know. The text lists the usual ones, and does
-    /// not name the unknown one, which may be a part of a password.
-    #[error("the connection URL has a parameter that Rowlock does not support; expected {0}")]
-    UnknownParameter(&'static str),
+    /// The URL has a parameter that Rowlock does not support. Its name is omitted if it may be a
+    /// part of a password.
+    #[error(
+        "the connection URL has {}, which Rowlock does not support; remove it, unless it selects \
+         the server or the database, or protects the connection",
+        .0.as_ref().map_or("a parameter".to_owned(), |name| format!("the parameter `{name}`"))
+    )]
+    UnknownParameter(Option<String>),
     /// The parameter with this name has no valid value, whether in the URL or in the environment.
     #[error("invalid or missing `{0}` in the connection URL or in its environment variable")]
     InvalidValue(&'static str),

@@ -2,7 +2,8 @@
 //!
 //! A replay drops everything in the database that it reaches, so the parsers never guess. They
 //! reject an unknown parameter, because it might name another server or require encryption, and
-//! they reject an invalid value instead of using the default. No error repeats a part of the URL.
+//! they reject an invalid value instead of using the default. They skip only the parameters that are
+//! known to tune a client library. No error repeats a value or a part of a password.
 
 pub(crate) mod environment;
 pub(crate) mod mysql;
@@ -16,12 +17,62 @@ use url::{Host, Url};
 
 use crate::error::UrlError;
 
+/// The parameters that tune a client library, and so do not apply to Rowlock's own connections. An
+/// application's `DATABASE_URL` often has some. A parameter belongs here only if it cannot select
+/// the server, the database, the schema or the user, and cannot protect the connection.
+///
+/// Drivers differ in spelling, so `connect_timeout` also stands for `connectTimeout` and
+/// `connect-timeout`.
+const CLIENT_TUNING: [&str; 5] = [
+    // Timeouts.
+    "connect_timeout login_timeout read_timeout write_timeout socket_timeout timeout",
+    // The detection of lost connections.
+    "keepalives keepalives_count keepalives_idle keepalives_interval tcp_keepalive \
+     tcp_user_timeout reconnect auto_reconnect",
+    // Pools.
+    "pool pool_size pool_timeout pool_max_conns pool_min_conns pool_max_conn_lifetime \
+     pool_max_conn_idle_time connection_limit max_connection_lifetime max_idle_connection_lifetime",
+    // Prepared statements. Prisma's `pgbouncer` turns off their cache.
+    "statement_cache_capacity statement_cache_size prepared_statement_cache_size \
+     prepared_statements prepare_threshold pgbouncer",
+    // How the client presents itself, and how it decodes results.
+    "fallback_application_name client_encoding encoding parse_time",
+];
+
+fn tunes_client(name: &str) -> bool {
+    let letters = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
+    let name = letters(name);
+    let mut known = CLIENT_TUNING.iter().flat_map(|names| names.split(' '));
+    known.any(|known| letters(known) == name)
+}
+
+/// A decoded part of a URL.
+struct Parameter {
+    name: String,
+    value: String,
+    /// Whether `name` could be a piece of a password in which a `?` or an `&` was not escaped.
+    may_be_secret: bool,
+}
+
+/// Handles a parameter that is not specific to one database. It must make no difference to Rowlock.
+fn check_other(name: &str, value: &str, may_be_secret: bool) -> Result<(), UrlError> {
+    match name {
+        // The switches of node-postgres and of JDBC.
+        "ssl" => permit_plain_text("ssl", value, &["false", "0"], &["true", "1"]),
+        "useSSL" => permit_plain_text("useSSL", value, &["false"], &["true"]),
+        _ if tunes_client(name) => Ok(()),
+        _ => Err(UrlError::UnknownParameter(
+            (!may_be_secret).then(|| name.escape_debug().to_string()),
+        )),
+    }
+}
+
 /// Splits a URL into decoded parameters, in the order in which they override each other.
 ///
 /// The parts before the query become the parameters `host`, `port`, `user`, `password` and
 /// `dbname`, as in libpq. For example, `postgres://app@db/shop?port=1` gives `host=db`, `user=app`,
 /// `dbname=shop` and `port=1`.
-fn parameters(text: &str, schemes: [&str; 2]) -> Result<Vec<(String, String)>, UrlError> {
+fn parameters(text: &str, schemes: [&str; 2]) -> Result<Vec<Parameter>, UrlError> {
     let url = Url::parse(text).map_err(|_| UrlError::Malformed)?;
     if !schemes.contains(&url.scheme()) || !url.has_authority() {
         return Err(UrlError::Malformed);
@@ -47,16 +98,30 @@ fn parameters(text: &str, schemes: [&str; 2]) -> Result<Vec<(String, String)>, U
     let mut parameters = Vec::new();
     for (name, value) in parts {
         if !value.is_empty() {
-            parameters.push((name.to_owned(), decode(value)?));
+            parameters.push(Parameter {
+                name: name.to_owned(),
+                value: decode(value)?,
+                may_be_secret: false,
+            });
         }
     }
-    let pairs = url.query().unwrap_or("").split('&');
-    for pair in pairs.filter(|pair| !pair.is_empty()) {
+    let query = url.query().unwrap_or("");
+    // In `postgres://app:1?a=b@db/shop`, the query starts inside the password.
+    let mut may_be_secret = query.contains('@');
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         // In a query, `+` stands for a space. `Url::query_pairs` knows that too, but it would
         // replace invalid UTF-8, and accept a name without a value.
         let pair = pair.replace('+', " ");
         let (name, value) = pair.split_once('=').ok_or(UrlError::Malformed)?;
-        parameters.push((decode(name)?, decode(value)?));
+        let name = decode(name)?;
+        let is_password = name == "password";
+        parameters.push(Parameter {
+            name,
+            value: decode(value)?,
+            may_be_secret,
+        });
+        // In `?password=a&b=c`, the password may be `a&b=c`.
+        may_be_secret |= is_password;
     }
     Ok(parameters)
 }

@@ -1,11 +1,8 @@
 //! The URLs of MySQL and MariaDB, with the parameters of sqlx. They depend on no environment.
 
-use super::{not_empty, parameters, permit_plain_text};
+use super::{check_other, not_empty, parameters, permit_plain_text};
 use crate::client::Endpoint;
 use crate::error::UrlError;
-
-/// The parameters that the error about an unknown one suggests.
-pub(super) const SUPPORTED: &str = "socket, charset, collation, timezone or ssl-mode";
 
 /// What a URL says about a connection to MySQL or MariaDB.
 ///
@@ -42,7 +39,9 @@ impl MySqlUrl {
         let mut ssl_mode = None;
         let mut has_certificate = false;
         let mut url = MySqlUrl::new(Endpoint::Tcp(host.clone(), port), "root");
-        for (name, value) in parameters(text, ["mysql", "mariadb"])? {
+        for parameter in parameters(text, ["mysql", "mariadb"])? {
+            let name = parameter.name;
+            let value = parameter.value;
             match name.as_str() {
                 "host" => host = not_empty("host", value)?,
                 "port" => port = value.parse().map_err(|_| UrlError::InvalidValue("port"))?,
@@ -60,7 +59,7 @@ impl MySqlUrl {
                 "ssl-ca" | "sslca" | "ssl-cert" | "sslcert" | "ssl-key" | "sslkey" => {
                     has_certificate = true;
                 }
-                _ => return Err(UrlError::UnknownParameter(SUPPORTED)),
+                _ => check_other(&name, &value, parameter.may_be_secret)?,
             }
         }
         match ssl_mode {

@@ -4,14 +4,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::environment::Environment;
-use super::{not_empty, parameters, password_file, permit_plain_text};
+use super::{check_other, not_empty, parameters, password_file, permit_plain_text};
 use crate::client::Endpoint;
 use crate::error::UrlError;
 use crate::postgres::{DEFAULT_PORT, append_setting, socket_in};
-
-/// The parameters that the error about an unknown one suggests.
-pub(super) const SUPPORTED: &str = "host, hostaddr, port, dbname, user, password, passfile, \
-                                    application_name, options or sslmode";
 
 /// The directories in which the usual packages of PostgreSQL put the server's socket.
 const SOCKET_DIRECTORIES: [&str; 3] = ["/var/run/postgresql", "/private/tmp", "/tmp"];
@@ -105,7 +101,9 @@ struct Parameters {
 impl Parameters {
     fn from_url(text: &str) -> Result<Parameters, UrlError> {
         let mut given = Parameters::default();
-        for (name, value) in parameters(text, ["postgres", "postgresql"])? {
+        for parameter in parameters(text, ["postgres", "postgresql"])? {
+            let name = parameter.name;
+            let value = parameter.value;
             // The names with a hyphen, and `options[NAME]`, are those of sqlx.
             match name.as_str() {
                 "host" => given.host = Some(not_empty("host", value)?),
@@ -122,11 +120,15 @@ impl Parameters {
                 "channel_binding" => given.channel_binding = Some(value),
                 "sslrootcert" | "ssl-root-cert" | "ssl-ca" | "sslcert" | "ssl-cert" | "sslkey"
                 | "ssl-key" => given.has_certificate = true,
+                // Prisma writes the default schema into its URLs. Any other schema is rejected,
+                // because it suggests that a replay would spare the rest of the database.
+                "schema" if value == "public" => {}
                 _ => {
                     let setting = name.strip_prefix("options[");
-                    let setting = setting.and_then(|rest| rest.strip_suffix(']'));
-                    let setting = setting.ok_or(UrlError::UnknownParameter(SUPPORTED))?;
-                    append_setting(&mut given.options, setting, &value);
+                    match setting.and_then(|rest| rest.strip_suffix(']')) {
+                        Some(setting) => append_setting(&mut given.options, setting, &value),
+                        None => check_other(&name, &value, parameter.may_be_secret)?,
+                    }
                 }
             }
         }

@@ -7,8 +7,8 @@ use sqlx::mysql::MySqlConnectOptions;
 use sqlx::postgres::PgConnectOptions;
 
 use super::environment::{Environment, ProcessEnvironment};
-use super::mysql::{self, MySqlUrl};
-use super::postgres::{self, PostgresUrl};
+use super::mysql::MySqlUrl;
+use super::postgres::PostgresUrl;
 use super::{decode, password_file};
 use crate::client::Endpoint;
 use crate::error::UrlError::{self, InvalidValue, Malformed, Tls, UnsupportedVariable};
@@ -106,9 +106,48 @@ fn a_postgres_url_names_a_login() {
     }
 }
 
+fn unknown(name: &str) -> UrlError {
+    UrlError::UnknownParameter(Some(name.to_owned()))
+}
+
+#[test]
+fn parameters_that_tune_a_client_library_make_no_difference() {
+    for query in [
+        "connect_timeout=10&keepalives=1&keepalives_idle=30",
+        "statement-cache-capacity=0",
+        "connection_limit=5&pool_timeout=2&pgbouncer=true",
+        "connectTimeout=10&useSSL=false",
+        "parseTime=true&ssl=false",
+    ] {
+        let login = postgres_login(&format!("postgres://u@h:1/d?schema=public&{query}"), &[]);
+        assert_eq!(login.as_deref(), Ok("h,1 u - d"), "{query}");
+        let login = mysql_login(&format!("mysql://u@h:1/d?{query}"));
+        assert_eq!(login.as_deref(), Ok("h,1 u - d"), "{query}");
+    }
+}
+
+#[test]
+fn an_error_names_an_unknown_parameter_unless_it_may_be_part_of_a_password() {
+    for (rest, is_named) in [
+        ("u:p@h/d?xyz=s3cret", true),
+        ("h/d?xyz=1&password=s3cret", true),
+        ("u:1?xyz=s3cret@h/d", false),
+        ("u:1?xyz=s3cret&a=@h/d", false),
+        ("h/d?password=a&xyz=s3cret", false),
+    ] {
+        for login in [
+            postgres_login(&format!("postgres://{rest}"), &[]),
+            mysql_login(&format!("mysql://{rest}")),
+        ] {
+            let message = login.unwrap_err().to_string();
+            assert_eq!(message.contains("xyz"), is_named, "{rest}: {message}");
+            assert!(!message.contains("s3cret"), "{rest}: {message}");
+        }
+    }
+}
+
 #[test]
 fn a_doubtful_postgres_url_is_rejected() {
-    let unknown = UrlError::UnknownParameter(postgres::SUPPORTED);
     for (url, expected) in [
         ("mysql://h/d", Malformed),
         ("postgres:d", Malformed),
@@ -130,10 +169,15 @@ fn a_doubtful_postgres_url_is_rejected() {
         ("postgres://h/d?sslrootcert=system", Tls),
         ("postgres://h/d?channel_binding=require", Tls),
         ("postgres://h/d?gssencmode=require", Tls),
-        ("postgres://h/d?ssl=true", unknown),
-        ("postgres://h/d?require_auth=scram-sha-256", unknown),
-        ("postgres:///d?service=staging", unknown),
-        ("postgres://h/d?options[a=1", unknown),
+        ("postgres://h/d?ssl=true", Tls),
+        ("postgres://h/d?sslmode=require&ssl=false", Tls),
+        ("postgres://h/d?schema=shop", unknown("schema")),
+        (
+            "postgres://h/d?require_auth=scram-sha-256",
+            unknown("require_auth"),
+        ),
+        ("postgres:///d?service=staging", unknown("service")),
+        ("postgres://h/d?options[a=1", unknown("options[a")),
     ] {
         assert_eq!(postgres_login(url, &[]), Err(expected), "{url}");
     }
@@ -229,7 +273,6 @@ fn a_password_file_that_others_can_read_is_ignored() {
 
 #[test]
 fn a_mysql_url_names_a_login_or_is_rejected() {
-    let unknown = UrlError::UnknownParameter(mysql::SUPPORTED);
     for (url, expected) in [
         ("mysql://u:p%2F@h:1/d", Ok("h,1 u p/ d")),
         ("mariadb://", Ok("localhost,3306 root - -")),
@@ -253,8 +296,11 @@ fn a_mysql_url_names_a_login_or_is_rejected() {
         ("mysql://h/d?sslmode=VERIFY_CA", Err(Tls)),
         ("mysql://h/d?ssl-mode=verify_identity", Err(Tls)),
         ("mysql://h/d?ssl-ca=f", Err(Tls)),
-        ("mysql://h/d?useSSL=true", Err(unknown)),
-        ("mysql://localhost/d?unix_socket=/run/s", Err(unknown)),
+        ("mysql://h/d?useSSL=true", Err(Tls)),
+        (
+            "mysql://localhost/d?unix_socket=/run/s",
+            Err(unknown("unix_socket")),
+        ),
     ] {
         assert_eq!(mysql_login(url), expected.map(str::to_owned), "{url}");
     }
