@@ -137,8 +137,16 @@ impl SearchOptions {
 pub(crate) struct TrialLimits {
     /// Those of one search.
     pub(crate) each: Limits,
-    /// The end of the last one.
+    /// The end of the last one, on the clock of [`rowlock_engine::limits::now`].
     pub(crate) deadline: Option<Instant>,
+}
+
+impl TrialLimits {
+    /// Returns the deadline on the real clock, which limits the searches on a real server.
+    fn real_deadline(&self) -> Option<Instant> {
+        let now = rowlock_engine::limits::now();
+        Instant::now().checked_add(self.deadline?.saturating_duration_since(now))
+    }
 }
 
 /// A case with a change that may be a fix.

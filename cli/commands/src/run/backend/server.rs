@@ -295,7 +295,7 @@ impl Backend for Server<'_> {
             searched: &self.searched,
             options: SearchOptions {
                 orders,
-                deadline: limits.deadline,
+                deadline: limits.real_deadline(),
                 ..self.last
             },
             runs_max,
