@@ -236,6 +236,15 @@ fn a_search_that_could_not_look_for_preemptions_states_that_bound() {
 }
 
 #[test]
+fn scope_says_that_statements_are_atomic_on_a_server_that_cannot_pause_them() {
+    let text = after_pick("", "{ sql = 'SELECT v FROM t' }", "").replace("postgres", "sqlite");
+    let found = check(&text).expect("the scenario is valid");
+    assert_eq!(found.verdict, Verdict::Holds);
+    let scope = found.scope.to_string();
+    assert!(scope.contains("; atomic statements"), "{scope}");
+}
+
+#[test]
 fn sql_with_the_text_of_an_action_is_sent_to_the_server() {
     let poll = "{ name = 'poll', sql = '(poll for a notification)' }";
     let (_, message) = check(&after_pick("", poll, "")).expect_err("the SQL is invalid");

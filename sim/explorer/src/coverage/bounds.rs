@@ -28,6 +28,9 @@ impl ActiveExploration {
         // violation can end it before it has looked.
         let has_sought = |budget: u32| has_finished && budget > 0;
         let budget = global.state.budget;
+        // The scope allows no preemptions on a server that cannot pause a statement, such as SQLite.
+        // Finding no preemption point there is a limit of the simulator, and says nothing about the case.
+        let preemptions = budget.preemptions.min(self.scope.bounds.preemptions);
         let has_cancellable = self.specs.iter().any(|spec| spec.cancellable);
         let kinds = [
             (BoundKind::Cancels, has_cancellable),
@@ -39,7 +42,7 @@ impl ActiveExploration {
             ),
             (
                 BoundKind::Preemptions,
-                met.has_preemption_point || !has_sought(budget.preemptions),
+                met.has_preemption_point || !has_sought(preemptions),
             ),
         ];
         let unused = kinds.into_iter().filter(|(_, is_used)| !is_used);
