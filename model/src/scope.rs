@@ -253,7 +253,7 @@ impl Scope {
             if self.uses(BoundKind::Clock) {
                 clauses.push(counted(bounds.clock, "clock advance", "clock advances"));
             }
-            // This may be the very reason that the clock has found no time to advance to.
+            // This limit is stated even if no advance was possible, because it can be the reason for that.
             clauses.push("clock stops around deadlines".to_owned());
         }
         if self.has_timeouts {
@@ -273,16 +273,20 @@ impl Scope {
                 clauses.push("pauses only for deadlines and timeouts".to_owned());
             }
         }
-        clauses.extend(match bounds.sleeps {
-            _ if self.has_virtual_time => Some("threads of programs not explored".to_owned()),
-            _ if self.has_programs => {
-                Some("timers and threads of programs not explored".to_owned())
-            }
-            _ if self.backend.is_real() => Some("timers not explored".to_owned()),
-            _ if !self.uses(BoundKind::Sleeps) => None,
-            0 => Some("no sleeps".to_owned()),
-            sleeps => Some(counted(sleeps, "sleep", "sleeps") + each),
-        });
+        if self.has_virtual_time {
+            clauses.push("threads of programs not explored".to_owned());
+        } else if self.has_programs {
+            clauses.push("timers and threads of programs not explored".to_owned());
+        } else if self.backend.is_real() {
+            clauses.push("timers not explored".to_owned());
+        }
+        // The bound also applies to the scripts that run beside programs.
+        if self.uses(BoundKind::Sleeps) && !self.backend.is_real() {
+            clauses.push(match bounds.sleeps {
+                0 => "no sleeps".to_owned(),
+                sleeps => counted(sleeps, "sleep", "sleeps") + each,
+            });
+        }
         if let Some(count) = self.seeds {
             clauses.push(counted(count, "seed", "seeds") + each);
         }
@@ -390,6 +394,21 @@ mod tests {
             let mut removed = bounded().clauses(false);
             removed.retain(|clause| !rest.contains(clause));
             assert_eq!(removed, [clause]);
+        }
+    }
+
+    #[test]
+    fn a_case_with_programs_states_the_bound_on_sleeps_if_a_script_sleeps() {
+        for (has_virtual_time, has_sleep) in [(true, true), (true, false), (false, true)] {
+            let mut scope = Scope {
+                has_programs: true,
+                has_virtual_time,
+                ..bounded()
+            };
+            scope.set_used(BoundKind::Sleeps, has_sleep);
+            let text = scope.to_string();
+            assert!(text.contains("threads of programs not explored"), "{text}");
+            assert_eq!(text.contains("2 sleeps per process"), has_sleep, "{text}");
         }
     }
 

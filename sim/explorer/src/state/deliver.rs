@@ -320,7 +320,10 @@ impl GlobalState {
         }
         if timers.iter().any(|timer| timer.due > now) {
             self.learned.learn(Fact::Slept);
-            self.findings.has_sleep = true;
+            // An external program sleeps only after it has been cut off, and then never wakes up.
+            self.findings.has_sleep |= timers.iter().any(|timer| {
+                timer.due > now && !self.config.actors[usize::from(timer.process)].is_external
+            });
         }
         timers.sort_unstable_by_key(|timer| (timer.process, timer.request));
         self.set_timers(timers);

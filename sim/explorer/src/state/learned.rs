@@ -57,7 +57,7 @@ pub(crate) struct Findings {
     /// Whether a statement has had a preemption point while the budget allowed a preemption. Unlike
     /// `has_preemption`, this does not depend on the reductions, and no pass resets it.
     pub(crate) has_preemption_point: bool,
-    /// Whether a process has started a sleep that takes time.
+    /// Whether a process other than an external program has started a sleep that takes time.
     pub(crate) has_sleep: bool,
     /// Whether the clock budget has enabled an advance in some state.
     pub(crate) has_clock_advance: bool,
