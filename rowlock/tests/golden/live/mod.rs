@@ -5,7 +5,6 @@ mod server;
 mod sqlite;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use rowlock::Dialect;
 use rowlock_real::LiveHarness;
@@ -15,10 +14,6 @@ use crate::pins::{self, Difference};
 use crate::script::{Action, Script, Step};
 use crate::simulated::{self, Transcript};
 use crate::{Result, omissions};
-
-/// How long to wait for a statement that the script expects to complete, but that the server still
-/// reports as blocked. Timeouts and deadlock detection take real time.
-const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of attempts for a script that [depends on real time](depends_on_real_time). All other
 /// scripts get one.

@@ -7,10 +7,15 @@ use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHarness, Sandbox, Target};
 use rowlock_scenarios::harness::{Completion, Harness, MySqlClient};
 
-use super::{COMPLETION_TIMEOUT, innodb};
+use super::innodb;
 use crate::Result;
 use crate::output::{Output, Status, Wait};
 use crate::script::{Action, Step, is_innodb};
+
+/// How long to wait for a statement that the script expects to complete, but that the server still
+/// reports as blocked. Timeouts and deadlock detection take real time. The wait must end, because
+/// the server may differ from the script. A statement that is merely slow is awaited without limit.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the server on which the scripts of a dialect were recorded, or a newer PostgreSQL.
 pub(super) fn start(dialect: Dialect, newer: Option<PostgresVersion>) -> Result<LiveHarness> {

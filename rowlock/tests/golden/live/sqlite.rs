@@ -1,13 +1,14 @@
 //! Runs commands on real SQLite.
 //!
 //! `LiveHarness` cannot leave a statement waiting in SQLite's busy handler, because SQLite does not
-//! report such waits. This module drives the sessions directly, and considers a statement blocked
-//! if it does not complete in time.
+//! report such waits. This module drives the sessions directly, and confirms that a statement is
+//! blocked by watching it for a moment. A statement that the script expects to complete is awaited
+//! without limit, because SQLite ends every wait at the busy timeout.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rowlock::{Host, Session};
 use rowlock_model::schedule::Statement;
@@ -15,7 +16,6 @@ use rowlock_real::{LiveHost, LiveSession, SqliteTarget};
 use rowlock_scenarios::harness::StatementResult;
 use tokio::task::JoinHandle;
 
-use super::COMPLETION_TIMEOUT;
 use crate::Result;
 use crate::output::{Output, Status, Wait};
 use crate::script::{Action, Step};
@@ -102,18 +102,21 @@ impl Run {
 
     async fn step(&mut self, step: &Step, expected: &Output) -> Result<Output> {
         let mut output = Output::default();
+        // The statement of this step is left out. If it blocks, only a later step can resume it.
+        let waiting = Vec::from_iter(self.busy.keys().cloned());
         match &step.action {
             Action::Send(name, _) if self.busy.contains_key(name) => {
                 output.status = Some(Status::NotSent);
             }
             Action::Send(name, statement) => {
+                let sent = Instant::now();
                 self.send(name, statement.clone())?;
-                let timeout = match expected.status {
-                    Some(Status::Blocked(_)) => BLOCKED_AFTER,
-                    _ => COMPLETION_TIMEOUT,
-                };
-                let status = self.receive(name, timeout).await?;
-                output.status = Some(status.unwrap_or(Status::Blocked(Wait::default())));
+                let should_block = matches!(expected.status, Some(Status::Blocked(_)));
+                output.status = Some(if should_block && self.is_blocked(name, sent).await {
+                    Status::Blocked(Wait::default())
+                } else {
+                    self.receive(name).await?
+                });
             }
             Action::Kill(name) => {
                 let session = self.idle.remove(name).ok_or("the session is not idle")?;
@@ -122,13 +125,10 @@ impl Run {
             Action::Clock(duration) => tokio::time::sleep(*duration).await,
             _ => return Err(format!("`{}` is not supported on SQLite", step.text).into()),
         }
-        for name in self.busy.keys().cloned().collect::<Vec<_>>() {
-            let timeout = if expected.resumed.iter().any(|(other, _)| *other == name) {
-                COMPLETION_TIMEOUT
-            } else {
-                Duration::ZERO
-            };
-            if let Some(status) = self.receive(&name, timeout).await? {
+        for name in waiting {
+            let should_resume = expected.resumed.iter().any(|(other, _)| *other == name);
+            if should_resume || self.busy[&name].is_finished() {
+                let status = self.receive(&name).await?;
                 output.resumed.push((name, status));
             }
         }
@@ -149,15 +149,22 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the result of a busy session if it arrives within `timeout`.
-    async fn receive(&mut self, name: &str, timeout: Duration) -> Result<Option<Status>> {
-        let task = self.busy.get_mut(name).ok_or("the session is not busy")?;
-        let Ok(completed) = tokio::time::timeout(timeout, task).await else {
-            return Ok(None);
-        };
-        let (session, result) = completed?;
-        self.busy.remove(name);
+    /// Returns false if the statement of a busy session is seen to complete within [`BLOCKED_AFTER`].
+    ///
+    /// A completion that is seen later does not count. Otherwise, a machine that stalls until the busy
+    /// timeout has expired would make it seem that the statement never waited.
+    async fn is_blocked(&self, name: &str, sent: Instant) -> bool {
+        while !self.busy[name].is_finished() && sent.elapsed() < BLOCKED_AFTER {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        sent.elapsed() >= BLOCKED_AFTER
+    }
+
+    /// Waits for the result of a busy session.
+    async fn receive(&mut self, name: &str) -> Result<Status> {
+        let task = self.busy.remove(name).ok_or("the session is not busy")?;
+        let (session, result) = task.await?;
         self.idle.insert(name.to_owned(), session);
-        Ok(Some(Status::Done(result, 0)))
+        Ok(Status::Done(result, 0))
     }
 }
