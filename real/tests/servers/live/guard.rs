@@ -53,11 +53,14 @@ fn mutual_exclusion() -> TestResult {
     block_on(async {
         let host = host();
         let mut first = Guard::acquire(&host, "excludes", patient()).await?;
+        let before = std::time::Instant::now();
         let second = Guard::acquire(&host, "excludes", options(0.3)).await;
         assert!(
             matches!(second, Err(GuardError::Contention(_))),
             "{second:?}"
         );
+        // A slow machine can only lengthen the wait.
+        assert!(before.elapsed().as_millis() >= 300, "gave up too early");
         let mut other = Guard::acquire(&host, "another", options(0.3)).await?;
         first.release(&host).await?;
         other.release(&host).await?;
