@@ -487,10 +487,10 @@ fn ctrl_c_stops_a_statement() {
         stat.split(' ').nth(13).unwrap().parse::<u64>().unwrap()
     };
     // Only the statement takes this much CPU time, however long the process waits for a core.
-    while user_ticks() < 30 {
+    rowlock_testing::wait_until(|| {
         assert_eq!(child.try_wait().unwrap(), None);
-        std::thread::sleep(Duration::from_millis(10));
-    }
+        user_ticks() >= 30
+    });
     press_ctrl_c(&child);
     let message = format!("incomplete: interrupted, in step `s` of process `p`: {LOOP}");
     inputs.finish(child).expect(3, &[&message]);

@@ -332,9 +332,7 @@ fn generated_values_do_not_change_the_report() {
     // The start of the clock is a whole number of seconds, and must differ in the second check.
     let current_second = || UNIX_EPOCH.elapsed().unwrap().as_secs();
     let first_second = current_second();
-    while current_second() == first_second {
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    rowlock_testing::wait_until(|| current_second() != first_second);
     assert_eq!(run(directory.path(), &options, &command), first);
     assert!(page() == first_page, "the HTML reports differ");
 }

@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+
+use rowlock_testing::wait_until;
 
 use crate::programs::{assert_reports, directory, processes_in, rowlock, run, shell_command};
 
@@ -537,14 +538,12 @@ fn killing_rowlock_leaves_no_descendant() {
         .spawn()
         .unwrap();
     let has_child = || processes_in(directory.path()).contains(&"sleep".to_owned());
-    while !has_child() {
+    wait_until(|| {
         assert_eq!(rowlock.try_wait().unwrap(), None);
-        std::thread::sleep(Duration::from_millis(10));
-    }
+        has_child()
+    });
     rowlock.kill().unwrap();
     rowlock.wait().unwrap();
     // A child that survives makes the test hang.
-    while has_child() {
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_until(|| !has_child());
 }

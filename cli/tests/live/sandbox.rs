@@ -84,19 +84,17 @@ fn leftovers(directory: &Path) -> Vec<String> {
 }
 
 /// Waits until the [`leftovers`] meet a condition. Each change is printed, to explain a hang.
-fn wait_until(directory: &Path, condition: impl Fn(&[String]) -> bool) {
+fn wait_for_leftovers(directory: &Path, condition: impl Fn(&[String]) -> bool) {
     let mut printed = Vec::new();
-    loop {
+    rowlock_testing::wait_until(|| {
         let found = leftovers(directory);
-        if condition(&found) {
-            return;
-        }
-        if found != printed {
+        let is_met = condition(&found);
+        if !is_met && found != printed {
             println!("waiting, with these leftovers: {found:?}");
             printed = found;
         }
-        std::thread::sleep(Duration::from_millis(10));
-    }
+        is_met
+    });
 }
 
 fn signals_leave_nothing() -> TestResult {
@@ -125,7 +123,7 @@ fn signals_leave_nothing() -> TestResult {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
-        wait_until(temporary.path(), |found| {
+        wait_for_leftovers(temporary.path(), |found| {
             found
                 .iter()
                 .any(|f| f.contains(text) && !f.contains("\0serve\0"))
@@ -138,7 +136,7 @@ fn signals_leave_nothing() -> TestResult {
                 .status()?;
             std::thread::sleep(Duration::from_millis(50));
         }
-        wait_until(temporary.path(), <[String]>::is_empty);
+        wait_for_leftovers(temporary.path(), <[String]>::is_empty);
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ pub mod mysqltest;
 pub mod portable;
 
 use std::fmt::Display;
+use std::time::Duration;
 
 use libtest_mimic::Trial;
 use rowlock_model::{DatabaseName, DefaultVersions, ServerVersion};
@@ -21,6 +22,16 @@ pub fn is_live_required() -> bool {
 pub fn is_full_run() -> bool {
     let is_requested = std::env::var_os("ROWLOCK_FULL_TESTS").is_some_and(|value| value != "0");
     is_requested || !cfg!(debug_assertions)
+}
+
+/// Blocks until `condition` returns true.
+///
+/// There is no deadline, because any deadline is too short on some machine. If the condition never
+/// holds, `./test` ends the test and reports its name.
+pub fn wait_until(mut condition: impl FnMut() -> bool) {
+    while !condition() {
+        std::thread::sleep(Duration::from_millis(5));
+    }
 }
 
 /// Marks a test as long, so that it is ignored except in a [full run](is_full_run). This is the

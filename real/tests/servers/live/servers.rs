@@ -54,12 +54,6 @@ fn is_running(pid: &str) -> bool {
         .is_ok_and(|status| status.success())
 }
 
-fn wait_until_gone(directory: &Path, pid: &str) {
-    while is_running(pid) || directory.exists() {
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
-
 fn never_root() -> TestResult {
     let server = shared_server();
     for file in ["data", "data/postmaster.pid"] {
@@ -103,7 +97,7 @@ fn killed() -> TestResult {
     let pid = server_pid(&directory);
     child.kill()?;
     child.wait()?;
-    wait_until_gone(&directory, &pid);
+    rowlock_testing::wait_until(|| !is_running(&pid) && !directory.exists());
     Ok(())
 }
 
