@@ -17,7 +17,7 @@ use rowlock_real::{LiveHost, LiveSession, SqliteTarget};
 use tempfile::TempDir;
 
 use super::clock::ManualClock;
-use super::{BUSY_TIMEOUT, POLL_INTERVAL, TestResult, block_on, mariadb, run, shared_server};
+use super::{NO_TIMEOUT, POLL_INTERVAL, TestResult, block_on, mariadb, run, shared_server};
 
 /// A named test that runs on a test database.
 type Test = (&'static str, fn(&TestDatabase) -> TestResult);
@@ -71,7 +71,7 @@ pub(crate) fn test_database(dialect: Dialect, test: &str) -> TestDatabase {
             let path = scratch.path().join("test.db");
             let target = SqliteTarget::file(&path)
                 .throwaway()
-                .with_busy_timeout(BUSY_TIMEOUT);
+                .with_busy_timeout(NO_TIMEOUT);
             directory = Some(scratch);
             Box::new(move |name| LiveHost::new(name, target.clone()))
         }

@@ -46,8 +46,8 @@ const RECORDED_POSTGRES: ServerVersion = ServerVersion::Postgres(PostgresVersion
 /// How often a test checks a condition that it waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The busy timeout on SQLite. It is so long that a writer gets its turn on any machine.
-const BUSY_TIMEOUT: Duration = Duration::from_hours(1);
+/// The value of a timeout that must not expire on any machine, such as SQLite's busy timeout.
+const NO_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Some tests start this binary as a child process, with a role in an environment variable. Runs
 /// that role, if there is one, and returns whether there was.

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use libtest_mimic::Trial;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
@@ -16,7 +15,7 @@ use rowlock_real::{Sandbox, Target};
 use rowlock_scenarios::{Case, Scenario, Source};
 use rowlock_testing::{deep, long, long_if};
 
-use super::TestResult;
+use super::{NO_TIMEOUT, TestResult};
 use crate::needs::needs;
 
 type Test = fn() -> TestResult;
@@ -24,7 +23,7 @@ type Test = fn() -> TestResult;
 const LIMITS: SearchLimits = SearchLimits {
     states: 1_000_000,
     depth: 100,
-    program_timeout: Duration::from_secs(20),
+    program_timeout: NO_TIMEOUT,
     is_interrupted: || false,
 };
 

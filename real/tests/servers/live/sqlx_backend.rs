@@ -19,7 +19,7 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{Connection, MySql, Postgres, Sqlite};
 
-use super::{TestResult, block_on, mariadb, shared_server};
+use super::{NO_TIMEOUT, TestResult, block_on, mariadb, shared_server};
 
 const TESTS: [&str; 6] = [
     "portable_checks",
@@ -72,14 +72,21 @@ async fn on_new_database(dialect: Dialect, test: &str) -> TestResult {
     }
 }
 
+/// Returns a pool with one connection, so that the next user gets whatever the previous one returned.
+async fn new_pool<DB: Driver>(
+    options: <DB::Connection as Connection>::Options,
+) -> sqlx::Result<sqlx::Pool<DB>> {
+    let pool = PoolOptions::<DB>::new().max_connections(1);
+    let pool = pool.acquire_timeout(NO_TIMEOUT);
+    pool.connect_with(options).await
+}
+
 async fn run<DB: Driver>(
     options: <DB::Connection as Connection>::Options,
     dialect: Dialect,
     test: &str,
 ) -> TestResult {
-    // With one connection, the next user gets whatever the previous one returned.
-    let pool = PoolOptions::<DB>::new().max_connections(1);
-    let pool = pool.connect_with(options).await?;
+    let pool = new_pool::<DB>(options.clone()).await?;
     let host = SqlxHost::new("test", pool.clone()).await?;
     assert_eq!(host.dialect(), dialect);
     let mut session = host.connect().await?;
@@ -93,7 +100,10 @@ async fn run<DB: Driver>(
         }
         // Spawned, to show that the futures are `Send`.
         "ack_in_a_transaction" => tokio::spawn(ack_in(host, pool.clone())).await??,
-        "clean_connections_only" => clean_connections_only(&host).await?,
+        "clean_connections_only" => {
+            let rival = SqlxHost::new("rival", new_pool::<DB>(options).await?).await?;
+            clean_connections_only(&host, &rival).await?;
+        }
         "cancellation" => cancellation(&host).await?,
         "batch_ack" => batch_ack(&host).await?,
         _ => lock_strategies(&host).await?,
@@ -160,7 +170,10 @@ async fn batch_ack<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
     Ok(())
 }
 
-async fn clean_connections_only<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
+async fn clean_connections_only<DB: Driver>(
+    host: &SqlxHost<DB>,
+    rival: &SqlxHost<DB>,
+) -> TestResult {
     let [id, set, lock, unlock] = match host.dialect() {
         Dialect::Postgres => [
             "SELECT pg_backend_pid()",
@@ -192,14 +205,18 @@ async fn clean_connections_only<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
     let (was_held,): (bool,) = query(unlock).fetch_one(&mut host.connect().await?).await?;
     assert!(!was_held);
 
+    // The rival holds the lock until the test ends, so the abandoned statements cannot complete.
+    let wait_for_lock = match host.dialect() {
+        Dialect::Postgres => "SELECT pg_advisory_lock(7002)",
+        _ => "SELECT GET_LOCK('sqlx rival', 86400)",
+    };
+    let mut holder = rival.connect().await?;
+    holder.execute(wait_for_lock, &[]).await?;
     for end in [drop, SqlxSession::release] {
         let before = scalar(host, id).await;
         let mut session = host.connect().await?;
-        let slow = match host.dialect() {
-            Dialect::Postgres => "SELECT pg_sleep(5)",
-            _ => "SELECT SLEEP(5)",
-        };
-        let abandoned = host.timeout(Duration::from_millis(20), session.execute(slow, &[]));
+        let blocked = session.execute(wait_for_lock, &[]);
+        let abandoned = host.timeout(Duration::from_millis(20), blocked);
         assert!(abandoned.await.is_err());
         end(session);
         assert_ne!(scalar(host, id).await, before);

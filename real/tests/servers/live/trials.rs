@@ -14,7 +14,7 @@ use rowlock_real::{Sandbox, Target};
 use rowlock_scenarios::{Scenario, Source};
 use rowlock_testing::long;
 
-use super::TestResult;
+use super::{NO_TIMEOUT, TestResult};
 use crate::needs::needs;
 
 /// The interval that each process adds to a time.
@@ -73,7 +73,7 @@ fn a_late_trial_sees_a_lost_interval() -> TestResult {
     let limits = SearchLimits {
         states: 10_000,
         depth: 100,
-        program_timeout: Duration::from_secs(20),
+        program_timeout: NO_TIMEOUT,
         is_interrupted: || false,
     };
     let interrupt = || ControlFlow::Continue(());

@@ -22,7 +22,7 @@ use rowlock_real::{
     Connector, LiveHost, LiveSession, LiveTask, MySqlTarget, PostgresTarget, SqliteTarget,
 };
 
-use super::{BUSY_TIMEOUT, block_on};
+use super::{NO_TIMEOUT, block_on};
 
 /// The environment variable that makes a child process run as a worker. It holds a serialized
 /// [`WorkerConfig`].
@@ -134,7 +134,7 @@ impl WorkerConfig {
                 .into(),
             Dialect::Sqlite => SqliteTarget::file(&self.path)
                 .throwaway()
-                .with_busy_timeout(BUSY_TIMEOUT)
+                .with_busy_timeout(NO_TIMEOUT)
                 .into(),
         }
     }
