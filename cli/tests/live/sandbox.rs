@@ -97,6 +97,16 @@ fn wait_for_leftovers(directory: &Path, condition: impl Fn(&[String]) -> bool) {
     });
 }
 
+/// Returns a command that runs the program of `command` with the default action for every signal.
+/// Under `nohup` or in a background job, it would otherwise inherit that SIGHUP or SIGINT is ignored.
+fn with_default_signals(command: &Command) -> Command {
+    let variables = command.get_envs();
+    let mut wrapper = Command::new("env");
+    wrapper.envs(variables.filter_map(|(name, value)| Some((name, value?))));
+    wrapper.arg("--default-signal").arg(command.get_program());
+    wrapper
+}
+
 fn signals_leave_nothing() -> TestResult {
     let files = tempfile::tempdir()?;
     let sleeps = scenario(files.path(), "postgres", "SELECT pg_sleep(600)", "*")?;
@@ -115,7 +125,7 @@ fn signals_leave_nothing() -> TestResult {
         (serve, "TERM", "sleep\x00600"),
     ] {
         let temporary = shared_directory()?;
-        let mut child = crate::rowlock_command()
+        let mut child = with_default_signals(&crate::rowlock_command())
             .args(arguments)
             .env("TMPDIR", temporary.path())
             .env_remove("ROWLOCK_POSTGRES_URL")
