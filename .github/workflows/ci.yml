@@ -27,14 +27,14 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: .ci/run
 
-  lints:
+  clippy:
     runs-on: ubuntu-latest
     container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v5
       - run: rustup component add clippy
       - uses: Swatinem/rust-cache@v2
-      - run: .ci/deep lints
+      - run: .ci/deep clippy
 
   book:
     runs-on: ubuntu-latest

@@ -1,4 +1,4 @@
-# The long checks, once a week, with one job for each stage of .ci/deep.
+# The long checks, once a week, with one job for `./test --all` and one for each group of .ci/deep.
 name: Deep checks
 
 on:
@@ -10,18 +10,8 @@ permissions:
   contents: read
 
 jobs:
-  list:
-    runs-on: ubuntu-latest
-    outputs:
-      stages: ${{ steps.list.outputs.stages }}
-    steps:
-      - uses: actions/checkout@v5
-      - id: list
-        run: echo "stages=$(.ci/deep --list | jq --raw-input . | jq --slurp --compact-output .)" >>"$GITHUB_OUTPUT"
-
-  stage:
-    name: ${{ matrix.stage }}
-    needs: list
+  deep:
+    name: ${{ matrix.command }}
     runs-on: ubuntu-latest
     # ./provision needs root and Debian's package archive, and some tests need user namespaces.
     container:
@@ -31,7 +21,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: ${{ fromJSON(needs.list.outputs.stages) }}
+        command:
+          - ./test --all
+          - .ci/deep lints
+          - .ci/deep simulators
+          - .ci/deep search
+          - .ci/deep programs
+          - .ci/deep scan
+          - .ci/deep release
     steps:
       - uses: actions/checkout@v5
       - run: rustup component add clippy rustfmt
@@ -41,7 +38,7 @@ jobs:
           init-shell: none
       - uses: Swatinem/rust-cache@v2
         with:
-          key: ${{ matrix.stage }}
-      - run: .ci/deep "$STAGE"
+          key: ${{ matrix.command }}
+      - run: ${{ matrix.command }}
         env:
-          STAGE: ${{ matrix.stage }}
+          ROWLOCK_REQUIRE_LIVE: "1"
