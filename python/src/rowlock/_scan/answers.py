@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Any
 
 from rowlock._scan import sources
+from rowlock._scan.guard import text_of
 from rowlock._scan.paused import Response
 
 RETURNED = 200
@@ -77,7 +78,8 @@ def outline(value: object, depth: int = 0) -> object:
     It runs no code of the application. A `repr` may send a query, or contain an address.
     """
     kind = type(value)
-    if value is None or kind in (bool, int, str):
+    # Python refuses to write an integer with thousands of digits.
+    if value is None or kind in (bool, str) or (kind is int and text_of(value, fallback="")):
         return value
     if issubclass(kind, enum.Enum):
         return vars(value).get("_name_")

@@ -12,7 +12,7 @@ from importlib import import_module
 from typing import Any
 
 from rowlock._scan import sqlalchemy
-from rowlock._scan.guard import guard
+from rowlock._scan.guard import guard, text_of
 from rowlock._scan.recorder import Request, Response
 
 _Message = dict[str, Any]
@@ -109,7 +109,7 @@ def _route(path: str, parameters: Mapping[str, object]) -> str:
     """Puts placeholders into a path. The matched route would lack the prefixes of its routers."""
     head, tail = path, ""
     for name, value in reversed(list(parameters.items())):
-        text = str(value)
+        text = text_of(value)
         # A whole segment is the more likely place.
         start = f"{head}/".rfind(f"/{text}/") + 1 or head.rfind(text)
         if text and start >= 0:

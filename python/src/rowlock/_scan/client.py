@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from rowlock._scan.guard import is_interruption
+from rowlock._scan.guard import is_interruption, text_of
 
 # Bound here, since tests replace the attributes of modules.
 _Socket = _socket.socket
@@ -63,7 +63,7 @@ class Client:
                 except Exception as error:
                     if is_interruption(error):
                         raise
-                    message = {"error": f"{type(error).__name__}: {str(error).strip()}"}
+                    message = {"error": f"{type(error).__name__}: {text_of(error).strip()}"}
         if "ok" not in reply:
             raise ScanError(reply.get("error"))
         return reply["ok"]

@@ -9,6 +9,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from rowlock._scan.guard import text_of
+
 # Secrets are not looked for beyond this.
 _BODY_BYTES_MAX = 1 << 20
 
@@ -68,5 +70,5 @@ class Contents:
 def _text(value: object) -> str:
     """Returns valid Unicode. Other objects are left out, as converting one could run a query."""
     if isinstance(value, (str, uuid.UUID)):
-        value = str(value).encode(errors="replace")
+        value = text_of(value).encode(errors="replace")
     return value.decode(errors="replace") if isinstance(value, bytes) else ""

@@ -9,6 +9,7 @@ import sys
 import traceback
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
+from importlib import import_module
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -34,7 +35,7 @@ from rowlock import _django
 from rowlock._drivers import vendor_of
 from rowlock._scan import cache
 from rowlock._scan.calls import Call
-from rowlock._scan.guard import guard
+from rowlock._scan.guard import guard, text_of
 from rowlock._scan.paused import BODY_BYTES_MAX, report
 from rowlock._scan.recorder import (
     Database,
@@ -77,6 +78,10 @@ def install() -> None:
     CursorWrapper._execute_with_wrappers = _record_and_execute
     template_rendered.connect(_note_template)
     databases.append(_orm)
+    # The races may need another driver than the tests. `_backend` reports one that is missing.
+    for vendor in _DRIVERS:
+        with contextlib.suppress(Exception):
+            import_module(f"django.db.backends.{vendor}.base")
 
 
 @functools.wraps(_get_response)
@@ -232,7 +237,7 @@ def _add_contents(recorded: Request, request: Any) -> None:
     recorded.contents.add_wsgi(request.META)
     # REST framework's `force_authenticate` takes the place of a header that tells users apart.
     if user := getattr(request, "_force_auth_user", None):
-        recorded.contents.headers.append(("forced-user", str(getattr(user, "pk", ""))))
+        recorded.contents.headers.append(("forced-user", text_of(getattr(user, "pk", ""))))
     recorded.contents.parameters.update(getattr(request.resolver_match, "kwargs", {}))
     # An asynchronous request has its body only if the application has read it.
     recorded.contents.bodies.append(getattr(request, "_body", b""))
@@ -274,7 +279,7 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
 
 
 def _record_statement(cursor: Any, sql: Any) -> None:
-    if request := record(sql if isinstance(sql, str) else repr(sql)):
+    if request := record(sql if isinstance(sql, str) else text_of(sql, repr)):
         with request.guard():
             if not _is_default_database(cursor.db):
                 raise Skip(
@@ -355,7 +360,7 @@ class _Orm(Database):
         while isinstance(holder, UserSettingsHolder):
             found += [item for item in vars(holder).items() if item[0].isupper()]
             holder = holder.default_settings
-        return found
+        return [(name, text_of(value, ascii)) for name, value in found]
 
     def servers(self) -> Iterable[tuple[str | None, object, object]]:
         for each in connections.all():

@@ -1,4 +1,4 @@
-"""Keeps the errors of the scan's hooks away from the tests, and remembers them for the report.
+"""Keeps the errors and warnings of the scan's hooks away from the tests.
 
 A hook is any code of the scan that a test, its runner or the interpreter calls. It runs its own
 work under `guard`, and the function that it wraps outside of it::
@@ -9,15 +9,19 @@ work under `guard`, and the function that it wraps outside of it::
 
 The wrapped function then runs exactly once, and its exceptions are never caught. `Recording` takes
 the `failures` after each test, skips the requests of that test, and makes the scan incomplete.
+A warning under `guard` is dropped, since the test may record warnings or turn them into errors.
 
 This module runs while a test has its mocks in place, so it calls no function of another module.
 """
 
 from __future__ import annotations
 
+import warnings
+from collections.abc import Callable
+from contextvars import ContextVar
 from inspect import CO_VARARGS
 from types import FrameType, TracebackType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 _PACKAGE = __file__.removesuffix("_scan/guard.py")
 
@@ -37,12 +41,35 @@ class Failure(NamedTuple):
 # The failures since the last call of `take_failures`, each with its first message.
 failures: dict[Failure, str] = {}
 
+# For each `guard` that this thread or task is within, the list of warning filters that it changed.
+_entered: ContextVar[tuple[list[Any], ...]] = ContextVar("guards", default=())
+# Since Python 3.14, a context may have filters of its own.
+_get_filters = getattr(warnings, "_get_filters", lambda: warnings.filters)
+
+
+class _WithinGuard:
+    """The pattern of a warning filter that leaves the test's other threads and tasks alone."""
+
+    def match(self, _: str) -> bool:
+        return bool(_entered.get())
+
+
+_IGNORE = ("ignore", _WithinGuard(), Warning, None, 0)
+
 
 class _Guard:
     def __enter__(self) -> None:
-        pass
+        # `warnings.catch_warnings` would make the test repeat its earlier warnings.
+        filters: Any = _get_filters()
+        filters.insert(0, _IGNORE)
+        _entered.set((*_entered.get(), filters))
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> bool:
+        entered = _entered.get()
+        _entered.set(entered[:-1])
+        # Another thread may have reset the filters meanwhile.
+        if entered and _IGNORE in entered[-1]:
+            entered[-1].remove(_IGNORE)
         return error is not None and contain(error)
 
 
@@ -92,6 +119,19 @@ def describe(failure: Failure, message: str) -> str:
     return f"{failure.kind} at {failure.place}" + (f": {message}" if message else "")
 
 
+def text_of(value: object, convert: Callable[[Any], str] = str, fallback: str | None = None) -> str:
+    """Converts an object of the test or the application, whose `str` or `repr` may raise.
+
+    If it does, the result is `fallback`, or by default a text with the object's class and address.
+    """
+    try:
+        return convert(value)
+    except Exception as error:
+        if is_interruption(error):
+            raise
+        return object.__repr__(value) if fallback is None else fallback
+
+
 def _place(entry: TracebackType) -> str:
     return f"rowlock/{entry.tb_frame.f_code.co_filename.removeprefix(_PACKAGE)}:{entry.tb_lineno}"
 
@@ -113,7 +153,4 @@ def _is_signal_handler(frame: FrameType, caller: FrameType) -> bool:
 
 def _message(error: BaseException) -> str:
     """Returns the first line. In the others, SQLAlchemy lists the parameters of a statement."""
-    try:
-        return str(error).strip().partition("\n")[0]
-    except Exception:
-        return ""
+    return text_of(error, fallback="").strip().partition("\n")[0]

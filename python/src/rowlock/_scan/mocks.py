@@ -18,7 +18,7 @@ from types import FrameType, ModuleType
 from typing import Any
 
 from rowlock._scan import paused, sources
-from rowlock._scan.guard import guard
+from rowlock._scan.guard import guard, text_of
 from rowlock._scan.recorder import Test, preloaders, session
 
 _MODULES = ("unittest.mock", "mock.mock")
@@ -140,9 +140,17 @@ def _lineage(mock: Any) -> list[Any]:
     return [mock] if parent is None else [mock, *_lineage(parent)]
 
 
+def _full_name(mock: Any) -> str:
+    """Returns a name such as ``client().send``. A test may have named the root with any object."""
+    *children, root = _lineage(mock)
+    steps = (each._mock_new_name for each in reversed(children))
+    path = "".join(step if step == "()" else f".{step}" for step in steps)
+    return text_of(root._mock_name or "mock") + path
+
+
 def _key(mock: Any) -> str:
     """Identifies a mock in all forks. A child mock may be created only during the request."""
-    return f"{id(_lineage(mock)[-1])} {mock._extract_mock_name()}"
+    return f"{id(_lineage(mock)[-1])} {_full_name(mock)}"
 
 
 def _is_inspected(test: Test, mock: Any) -> bool:
@@ -169,7 +177,7 @@ def _answers(mock: Any) -> bool:
 
 
 def _may_be_effect(mock: Any, *, has_arguments: bool) -> bool:
-    name = mock._extract_mock_name().rpartition(".")[2]
+    name = _full_name(mock).rpartition(".")[2]
     if name in _LOGGING or name.startswith("__"):
         return False
     # A spy passes the call on, so the effects of the real function are seen.
@@ -197,10 +205,11 @@ def _repeat_last_answer(mock: Any) -> None:
 
 def _name(mock: Any, caller: FrameType | None) -> str:
     """Returns the name of what it replaces, its own, or else that of a variable that holds it."""
-    name: str = mock._extract_mock_name()
+    name = _full_name(mock)
     root = _lineage(mock)[-1]
-    own = root._extract_mock_name()
-    known = vars(root).get(_TARGET) or root._mock_name or next(_variables(root, caller), own)
+    own = _full_name(root)
+    known = vars(root).get(_TARGET) or (own if root._mock_name else None)
+    known = known or next(_variables(root, caller), own)
     return f"{known}{name.removeprefix(own)}"
 
 

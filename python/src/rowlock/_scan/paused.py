@@ -17,6 +17,7 @@ import functools
 import gc
 import hashlib
 import importlib
+import inspect
 import itertools
 import json
 import os
@@ -82,11 +83,11 @@ class Response(NamedTuple):
 
 
 def remember_originals() -> None:
-    """Notes what the forks depend on, before a test can replace it by a mock."""
+    """Notes what the scan and its forks depend on, before a test can replace it by a mock."""
     own = [_child, _confinement, _fork, _fork_server, _inherited, _network, _report]
     own.append(sys.modules[__name__])
     standard = [os, os.path, socket, socket.socket, select, signal, json, tempfile]
-    standard += [base64, fcntl, gc, hashlib, pickle]
+    standard += [base64, fcntl, gc, hashlib, inspect, pickle]
     _originals[:] = [(each, dict(vars(each))) for each in [*standard, *own]]
     _originals.append((builtins, {"open": builtins.open}))
     # pytest-socket overrides this inherited method.
@@ -123,19 +124,6 @@ def unmocked() -> Iterator[_Mocks]:
         yield mocks
     finally:
         _swap(mocks)
-
-
-@contextlib.contextmanager
-def _ignoring(category: type[Warning]) -> Iterator[None]:
-    """Unlike `warnings.catch_warnings`, it does not make the test repeat its earlier warnings."""
-    # Since Python 3.14, a context may have filters of its own.
-    filters: Any = getattr(warnings, "_get_filters", lambda: warnings.filters)()
-    filters.insert(0, entry := ("ignore", None, category, None, 0))
-    try:
-        yield
-    finally:
-        with contextlib.suppress(ValueError):
-            filters.remove(entry)
 
 
 def _swap(values: _Mocks) -> _Mocks:
@@ -176,8 +164,7 @@ class PausedFork:
     ) -> None:
         self._client, self._prepare, self._replay = client, prepare, replay
         self._is_warm = False
-        # Python warns about forking while other threads exist.
-        with unmocked() as self._mocks, _ignoring(DeprecationWarning):
+        with unmocked() as self._mocks:
             self.socket = client.directory / f"{os.getpid()}-{next(_numbers)}"
             with (
                 self._server(self.socket) as server,

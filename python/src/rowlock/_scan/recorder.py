@@ -1,7 +1,8 @@
 """Records the requests of the running test. This is the interface for the adapters.
 
 An adapter is a module with a function ``install()``, which `recording` calls once, after the tests
-have imported the adapter's framework.
+have imported the adapter's framework. That function also imports the libraries that the adapter
+needs later, because an import within a test would run with the mocks of that test.
 
 A *framework* adapter wraps the function through which every request enters the application::
 
@@ -32,10 +33,12 @@ import os
 import sys
 import threading
 import time
+from calendar import timegm
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import CodeType, FrameType
+from types import CodeType, FrameType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from rowlock import _inherited
@@ -138,7 +141,7 @@ class Database:
         raise NotImplementedError
 
     def overrides(self) -> object:
-        """Returns the settings that the test has replaced."""
+        """Returns the settings that the test has replaced, as plain data; see `guard.text_of`."""
         return None
 
     def additions(self, target: str, request: Request) -> dict[str, str]:
@@ -349,6 +352,11 @@ class Request:
             raise Skip("the scan has stopped")
         if sum(type(each) is type(self) for each in test.requests if each.fork) >= _FORKS_MAX:
             raise Skip(f"its test has sent {_FORKS_MAX} requests before it", "split the test")
+        # pyfakefs replaces `os` in every module. A fork needs real files for its imports.
+        if type(os) is not ModuleType:
+            raise Skip(
+                "its test has a fake file system", "also send it in a test with the real one"
+            )
         self._find_database()
 
         def prepare(hints: dict[str, Any]) -> Callable[[], None]:
@@ -520,9 +528,13 @@ def _digest(value: object) -> str:
 
 def clock() -> float | None:
     """Returns the time of the test, or None if that is a mock, which may count its calls."""
+    module = getattr(time.time, "__module__", None)
+    if module == "freezegun.api" and (clocks := sys.modules[module].freeze_factories):
+        # With `auto_tick_seconds`, each reading advances the clock, so this reads a copy.
+        now = copy(clocks[-1])()
+        return float(timegm(now.timetuple()) + now.microsecond / 1e6)
     # time-machine changes the built-in function.
-    is_harmless = getattr(time.time, "__module__", None) in ("time", "freezegun.api")
-    return time.time() if is_harmless else None
+    return time.time() if module == "time" else None
 
 
 def _mocked_minute(directory: Path) -> int | None:

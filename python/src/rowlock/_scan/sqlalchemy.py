@@ -52,6 +52,10 @@ _detached: dict[Any, list[Any]] = {}
 def install() -> None:
     sqlalchemy = import_module("sqlalchemy")
     engine, session = sqlalchemy.engine.Engine, import_module("sqlalchemy.orm").Session
+    # The schema of the races is generated with these, during a test.
+    import_module("rowlock._scan.translation")
+    import_module("sqlalchemy.dialects.mysql")
+    import_module("sqlalchemy.dialects.postgresql")
     sqlalchemy.event.listen(engine, "before_cursor_execute", _adapter.before_statement)
     sqlalchemy.event.listen(engine, "commit", _adapter.before_commit)
     # That is what a commit becomes in a test that has a transaction around it.
