@@ -2,7 +2,7 @@
 //!
 //! Run with `cargo test -p rowlock-examples --test job_queue`.
 
-use rowlock::{Bounds, DbError, Explorer, Session, Verify};
+use rowlock_embedded::{Bounds, DbError, Explorer, Session, Verify};
 
 const UNLOCKED: &str = "SELECT id FROM job WHERE state = 'ready' ORDER BY id LIMIT 1";
 const LOCKED: &str =
@@ -22,7 +22,7 @@ async fn work(session: &mut impl Session, next_job: &str) -> Result<(), DbError>
 
 /// Two workers and two jobs. One worker may crash at any point.
 fn queue(next_job: &'static str) -> Explorer {
-    Explorer::new(rowlock::postgres())
+    Explorer::new(rowlock_embedded::postgres())
         .setup(
             "CREATE TABLE job (id int PRIMARY KEY, state text, runs int);
              INSERT INTO job VALUES (1, 'ready', 0), (2, 'ready', 0)",

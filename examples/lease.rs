@@ -3,7 +3,7 @@
 //!
 //! Run with `cargo test -p rowlock-examples --test lease`.
 
-use rowlock::{Bounds, DbError, Explorer, Session, Verify};
+use rowlock_embedded::{Bounds, DbError, Explorer, Session, Verify};
 
 const CLAIM: &str = "
     UPDATE job SET attempt = attempt + 1, lease = now() + interval '30 seconds'
@@ -30,7 +30,7 @@ async fn work(session: &mut impl Session, fenced: bool) -> Result<(), DbError> {
 
 /// Two workers and one job. The clock may advance twice: to the lease's expiry, and past it.
 fn queue(fenced: bool) -> Explorer {
-    Explorer::new(rowlock::postgres())
+    Explorer::new(rowlock_embedded::postgres())
         .setup(
             "CREATE TABLE job (id int PRIMARY KEY, attempt int, lease timestamptz, finished int);
              INSERT INTO job VALUES (1, 0, NULL, 0)",

@@ -3,7 +3,7 @@
 //!
 //! Run with `cargo test -p rowlock-examples --test write_skew`.
 
-use rowlock::{DbError, ErrorClass, Explorer, Isolation, Session, Value, Verify};
+use rowlock_embedded::{DbError, ErrorClass, Explorer, Isolation, Session, Value, Verify};
 
 /// Takes `doctor` off call if another doctor is on call.
 async fn go_off_call(session: &mut impl Session, doctor: &str) -> Result<(), DbError> {
@@ -19,7 +19,7 @@ async fn go_off_call(session: &mut impl Session, doctor: &str) -> Result<(), DbE
 }
 
 fn hospital(isolation: Isolation) -> Explorer {
-    let mut explorer = Explorer::new(rowlock::postgres()).setup(
+    let mut explorer = Explorer::new(rowlock_embedded::postgres()).setup(
         "CREATE TABLE doctor (name text PRIMARY KEY, on_call boolean);
          INSERT INTO doctor VALUES ('alice', true), ('bob', true)",
     );

@@ -6,8 +6,8 @@
 use std::time::{Duration, Instant};
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use rowlock::Verdict;
 use rowlock_benches::queue;
+use rowlock_embedded::Verdict;
 
 /// The workload sizes, as pairs of workers and rows.
 const SIZES: [(usize, usize); 3] = [(3, 3), (4, 4), (5, 4)];

@@ -4,10 +4,10 @@
 use std::ops::ControlFlow;
 use std::time::Instant;
 
-use rowlock::internals::model::verdict::{Limits, Verdict};
-use rowlock::internals::postgres::Postgres;
-use rowlock::internals::scenarios::{Scenario, Source};
-use rowlock::internals::sim::scenario::explorer;
+use rowlock_embedded::internals::model::verdict::{Limits, Verdict};
+use rowlock_embedded::internals::postgres::Postgres;
+use rowlock_embedded::internals::scenarios::{Scenario, Source};
+use rowlock_embedded::internals::sim::scenario::explorer;
 
 fn main() {
     for path in std::env::args().skip(1) {
@@ -21,7 +21,7 @@ fn main() {
         };
         for case in &scenario.cases {
             if case.processes.is_empty()
-                || case.database != rowlock::internals::model::Dialect::Postgres
+                || case.database != rowlock_embedded::internals::model::Dialect::Postgres
             {
                 continue;
             }

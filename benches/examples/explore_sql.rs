@@ -7,10 +7,10 @@
 
 use std::ops::ControlFlow;
 
-use rowlock::internals::explorer::{Control, Explorer, Random, Worker};
-use rowlock::internals::model::verdict::Bounds;
-use rowlock::internals::model::{DbError, Session};
-use rowlock::internals::postgres::Postgres;
+use rowlock_embedded::internals::explorer::{Control, Explorer, Random, Worker};
+use rowlock_embedded::internals::model::verdict::Bounds;
+use rowlock_embedded::internals::model::{DbError, Session};
+use rowlock_embedded::internals::postgres::Postgres;
 
 /// Locks the first job that is ready and not locked.
 const LOCK: &str =

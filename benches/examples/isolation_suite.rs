@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rowlock::PostgresVersion;
-use rowlock::internals::model::Isolation;
-use rowlock::internals::scenarios::Source;
-use rowlock::internals::scenarios::spec::{
+use rowlock_embedded::PostgresVersion;
+use rowlock_embedded::internals::model::Isolation;
+use rowlock_embedded::internals::scenarios::Source;
+use rowlock_embedded::internals::scenarios::spec::{
     self, Expected, PermutationResult, PermutationStatus, Spec,
 };
-use rowlock::internals::sim::spec_harness::SimSpecHarness;
+use rowlock_embedded::internals::sim::spec_harness::SimSpecHarness;
 
 const TIERS: &str = include_str!("../../sim/tests/isolation_suite/tiers.txt");
 

@@ -9,11 +9,11 @@
 
 use std::error::Error;
 
-use rowlock::internals::model::schedule::{SessionId, Statement};
-use rowlock::internals::postgres::Postgres;
-use rowlock::internals::scenarios::harness::{Harness, StatementResult};
-use rowlock::internals::sim::harness::SimHarness;
-use rowlock::{ErrorClass, Isolation};
+use rowlock_embedded::internals::model::schedule::{SessionId, Statement};
+use rowlock_embedded::internals::postgres::Postgres;
+use rowlock_embedded::internals::scenarios::harness::{Harness, StatementResult};
+use rowlock_embedded::internals::sim::harness::SimHarness;
+use rowlock_embedded::{ErrorClass, Isolation};
 
 const SETUP: &str = "CREATE TABLE account (name text PRIMARY KEY, n int NOT NULL);
 INSERT INTO account VALUES ('checking', 0), ('savings', 0);";

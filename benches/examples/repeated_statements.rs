@@ -7,14 +7,14 @@
 
 use std::ops::ControlFlow;
 
-use rowlock::internals::engine::database::Engine;
-use rowlock::internals::explorer::{Control, Explorer, Reductions, Worker};
-use rowlock::internals::model::verdict::Bounds;
-use rowlock::internals::model::{DbError, Session, Value};
-use rowlock::internals::mysql::MySql;
-use rowlock::internals::mysql::flavor::Flavor;
-use rowlock::internals::postgres::Postgres;
-use rowlock::internals::sqlite::Sqlite;
+use rowlock_embedded::internals::engine::database::Engine;
+use rowlock_embedded::internals::explorer::{Control, Explorer, Reductions, Worker};
+use rowlock_embedded::internals::model::verdict::Bounds;
+use rowlock_embedded::internals::model::{DbError, Session, Value};
+use rowlock_embedded::internals::mysql::MySql;
+use rowlock_embedded::internals::mysql::flavor::Flavor;
+use rowlock_embedded::internals::postgres::Postgres;
+use rowlock_embedded::internals::sqlite::Sqlite;
 
 const NOW: i64 = 1_764_500_000_000_000;
 

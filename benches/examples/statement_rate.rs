@@ -6,11 +6,11 @@
 
 use std::time::Instant;
 
-use rowlock::internals::engine::database::{
+use rowlock_embedded::internals::engine::database::{
     Backtrack, Configure, Database, Progress, Request, Response,
 };
-use rowlock::internals::model::Value;
-use rowlock::internals::postgres::Postgres;
+use rowlock_embedded::internals::model::Value;
+use rowlock_embedded::internals::postgres::Postgres;
 
 const CLAIM: &str = "UPDATE job SET state='running', owner=$1 WHERE id=(SELECT id FROM job \
     WHERE state='ready' ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id";

@@ -1,6 +1,6 @@
 //! Workloads shared by the benchmarks.
 
-use rowlock::{Control, DbError, Explorer, Granularity, PlanMode, Session, Worker};
+use rowlock_embedded::{Control, DbError, Explorer, Granularity, PlanMode, Session, Worker};
 
 /// Restricts a search to atomic statements and default plans, which is what the other model
 /// checkers explore and what the figures in `docs/internals/speed.md` measure.
@@ -29,7 +29,7 @@ fn job_table(rows: usize) -> String {
 /// Builds a workload in which `workers` identical workers drain a table of `rows` jobs. Each worker
 /// claims a job, finishes it and commits, until none is left.
 pub fn queue(workers: usize, rows: usize) -> Explorer {
-    baseline(Explorer::new(rowlock::postgres()))
+    baseline(Explorer::new(rowlock_embedded::postgres()))
         .setup(job_table(rows))
         .steps("worker", (), work_once)
         .count(workers)
@@ -52,10 +52,10 @@ async fn work_once(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     Ok(Control::Again(()))
 }
 
-/// Builds the workload of `rowlock::internals::explorer::toy` with real SQL: lock a job, mark it
+/// Builds the workload of `rowlock_embedded::internals::explorer::toy` with real SQL: lock a job, mark it
 /// as running, commit, and finish it in a separate transaction.
 pub fn queue_sql(workers: usize, rows: usize) -> Explorer {
-    baseline(Explorer::new(rowlock::postgres()))
+    baseline(Explorer::new(rowlock_embedded::postgres()))
         .setup(job_table(rows))
         .steps("worker", (), four_statements)
         .count(workers)

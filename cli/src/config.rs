@@ -4,9 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rowlock::live::{Target as LiveTarget, parse_target, resolve_target};
-use rowlock::run::{ExploreOptions, Failure, ProgramLimits, SearchMode};
-use rowlock::{DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Strategy, Threads};
 use rowlock_commands::baseline::Baseline;
 use rowlock_commands::input::CaseFilter;
 use rowlock_commands::replay::Target;
@@ -14,6 +11,11 @@ use rowlock_commands::report::HtmlReport;
 use rowlock_commands::report::policy::{FailOn, Policy};
 use rowlock_commands::run::{CheckOptions, RealServer, ReplayHints};
 use rowlock_commands::settings::Settings;
+use rowlock_embedded::live::{Target as LiveTarget, parse_target, resolve_target};
+use rowlock_embedded::run::{ExploreOptions, Failure, ProgramLimits, SearchMode};
+use rowlock_embedded::{
+    DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Strategy, Threads,
+};
 
 use crate::args;
 
@@ -72,7 +74,7 @@ fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
     Ok(ProgramLimits {
         timeout: Duration::from_millis(timeout_ms),
         repeats: args.program_repeats,
-        is_interrupted: rowlock::supervise::is_interrupted,
+        is_interrupted: rowlock_embedded::supervise::is_interrupted,
         ..ProgramLimits::default()
     })
 }
@@ -389,7 +391,7 @@ fn parse_milliseconds(text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use rowlock::Dialect;
+    use rowlock_embedded::Dialect;
 
     use super::*;
 

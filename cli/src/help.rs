@@ -5,8 +5,8 @@ mod short;
 use std::ffi::OsString;
 
 use clap::{Command, CommandFactory, FromArgMatches};
-use rowlock::sanitize;
 use rowlock_commands::report::text::wrap;
+use rowlock_embedded::sanitize;
 
 use crate::command::Args;
 use crate::{output, tips};

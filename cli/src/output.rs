@@ -11,10 +11,10 @@ use std::path::Path;
 use std::{env, fs, process};
 
 use anstream::{AutoStream, ColorChoice};
-use rowlock::run::Failure;
-use rowlock::sanitize;
 use rowlock_commands::report::text::{paint, pluralize};
 use rowlock_commands::report::{Case, HtmlReport, Palette, RenderOptions, github, json};
+use rowlock_embedded::run::Failure;
+use rowlock_embedded::sanitize;
 
 use crate::args::{ColorMode, Format, Global};
 use crate::exit::Exit;

@@ -5,13 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use expect_test::expect;
-use rowlock::Verdict;
-use rowlock::internals::model::blame::{Blame, BlameKind, BlamedStatement};
-use rowlock::internals::model::call_stack::{Mention, StackFrame};
-use rowlock::internals::model::cause::{Change, ChangeKind};
-use rowlock::internals::model::finding::{Finding, Subject};
-use rowlock::internals::reports::html;
-use rowlock::run::{Scenario, Source};
 use rowlock_commands::baseline::Baseline;
 use rowlock_commands::report::policy::{Entry, FailOn, Policy};
 use rowlock_commands::report::scan::{
@@ -21,6 +14,13 @@ use rowlock_commands::report::scan::{
 use rowlock_commands::report::{CaseReport, Palette, RenderOptions, Status};
 use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
 use rowlock_commands::settings::Settings;
+use rowlock_embedded::Verdict;
+use rowlock_embedded::internals::model::blame::{Blame, BlameKind, BlamedStatement};
+use rowlock_embedded::internals::model::call_stack::{Mention, StackFrame};
+use rowlock_embedded::internals::model::cause::{Change, ChangeKind};
+use rowlock_embedded::internals::model::finding::{Finding, Subject};
+use rowlock_embedded::internals::reports::html;
+use rowlock_embedded::run::{Scenario, Source};
 use serde_json::Value;
 
 use crate::programs::{assert_reports, directory, rowlock};

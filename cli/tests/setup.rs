@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use rowlock::internals::scenarios::setup;
-use rowlock::{DbError, Explorer, Session, SetupFile, Verify};
+use rowlock_embedded::internals::scenarios::setup;
+use rowlock_embedded::{DbError, Explorer, Session, SetupFile, Verify};
 use tempfile::TempDir;
 
 const LOST_UPDATE: &str = r#"
@@ -434,7 +434,7 @@ fn the_library_loads_migrations() {
             .await
             .map(drop)
     }
-    Explorer::new(rowlock::postgres())
+    Explorer::new(rowlock_embedded::postgres())
         .setup_file(project(&MIGRATIONS).path().join("db"))
         .setup("INSERT INTO counter (n) VALUES (0)")
         .process("worker", |mut worker| async move {

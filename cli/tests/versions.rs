@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Output;
 
-use rowlock::{DatabaseName, ServerVersion};
+use rowlock_embedded::{DatabaseName, ServerVersion};
 
 const DIRECTORY: &str = "scenarios/regressions/versions";
 const RESTRICT: &str = "scenarios/regressions/versions/restrict-violation.toml";

@@ -2,7 +2,7 @@
 //!
 //! Run with `cargo test -p rowlock-examples --test sqlx`.
 
-use rowlock::{Clients, Explorer, Verify};
+use rowlock_embedded::{Clients, Explorer, Verify};
 use sqlx::PgPool;
 
 const UNLOCKED: &str = "SELECT id FROM job WHERE done_at IS NULL ORDER BY id LIMIT 1";
@@ -26,7 +26,7 @@ async fn drain(pool: &PgPool, next_job: &'static str) -> sqlx::Result<()> {
 }
 
 fn two_workers(next_job: &'static str) -> Explorer {
-    Explorer::new(rowlock::postgres())
+    Explorer::new(rowlock_embedded::postgres())
         .setup(include_str!("schema.sql"))
         .client("worker", move |url| async move {
             drain(&PgPool::connect(&url).await?, next_job).await

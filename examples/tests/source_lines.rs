@@ -3,7 +3,7 @@
 //!
 //! Each statement ends with a number. If it must have a location, a comment on its line repeats that.
 
-use rowlock::{Clients, Explorer, Verdict};
+use rowlock_embedded::{Clients, Explorer, Verdict};
 use sqlx::PgPool;
 use tokio_postgres::{Client, NoTls};
 
@@ -12,7 +12,7 @@ fn assert_located<Fut>(main: fn(String) -> Fut, expected: &str)
 where
     Fut: Future<Output = ()> + 'static,
 {
-    let explorer = Explorer::new(rowlock::postgres())
+    let explorer = Explorer::new(rowlock_embedded::postgres())
         .setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)")
         .client("worker", main)
         .never("written", "SELECT n FROM counter WHERE n > 0");

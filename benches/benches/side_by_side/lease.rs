@@ -4,10 +4,10 @@
 //! statements. It keeps only the order in which the unexpired leases were granted, and does not
 //! distinguish a crashed worker from a finished one.
 
-use rowlock::internals::scenarios::{Scenario, Source};
-use rowlock::internals::sim::scenario::explorer;
-use rowlock::{BoxedEngine, Verdict};
 use rowlock_benches::baseline;
+use rowlock_embedded::internals::scenarios::{Scenario, Source};
+use rowlock_embedded::internals::sim::scenario::explorer;
+use rowlock_embedded::{BoxedEngine, Verdict};
 use stateright::{Checker, Model, Property};
 
 use crate::model::Size;
@@ -152,13 +152,13 @@ pub(crate) fn exhaust_model(size: Size) -> (u64, u64) {
 /// Like [`exhaust_model`], for the SQL on PostgreSQL.
 pub(crate) fn exhaust_postgres(size: Size) -> (u64, u64) {
     let workload = include_str!("../../workloads/lease-postgres-3-3-1-1.toml");
-    exhaust_sql(workload, Box::new(rowlock::postgres()), size)
+    exhaust_sql(workload, Box::new(rowlock_embedded::postgres()), size)
 }
 
 /// Like [`exhaust_model`], for the SQL on MySQL, where a claim is a transaction of four statements.
 pub(crate) fn exhaust_mysql(size: Size) -> (u64, u64) {
     let workload = include_str!("../../workloads/lease-mysql-3-3-1-1.toml");
-    exhaust_sql(workload, Box::new(rowlock::mysql()), size)
+    exhaust_sql(workload, Box::new(rowlock_embedded::mysql()), size)
 }
 
 fn exhaust_sql(workload: &str, server: BoxedEngine, size: Size) -> (u64, u64) {

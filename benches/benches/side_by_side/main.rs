@@ -17,10 +17,10 @@ use std::ops::ControlFlow;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use rowlock::internals::explorer::Random;
-use rowlock::internals::explorer::toy::{self, Toy};
-use rowlock::{Bounds, Explorer, Reductions, Verdict};
 use rowlock_benches::{baseline, queue_sql};
+use rowlock_embedded::internals::explorer::Random;
+use rowlock_embedded::internals::explorer::toy::{self, Toy};
+use rowlock_embedded::{Bounds, Explorer, Reductions, Verdict};
 use rustix::time::{ClockId, clock_gettime};
 
 use model::Size;

@@ -1,8 +1,8 @@
 //! The simulated servers, all of which this crate enables.
 
-pub(crate) use rowlock::internals::database::harness;
-use rowlock::internals::database::simulator;
-use rowlock::{BoxedEngine, ServerVersion};
+pub(crate) use rowlock_embedded::internals::database::harness;
+use rowlock_embedded::internals::database::simulator;
+use rowlock_embedded::{BoxedEngine, ServerVersion};
 
 /// Returns an empty simulated server without a pooler.
 pub(crate) fn direct(version: ServerVersion) -> BoxedEngine {

@@ -18,8 +18,8 @@ pub mod serve;
 pub mod settings;
 pub mod shard;
 
-use rowlock::internals::output;
-use rowlock::{
+use rowlock_embedded::internals::output;
+use rowlock_embedded::{
     BoxedEngine, Counts, DatabaseName, DbError, DefaultVersions, Dialect, ErrorClass, Event,
     Exploration, Granularity, Host, IncompleteReason, Isolation, Limits, Note, PlanMode, Progress,
     QueryResult, Random, Scope, ServerVersion, Session, SessionId, Setting, Threads, VacuousReason,
@@ -34,7 +34,7 @@ pub mod report {
     };
 
     pub use crate::html::HtmlReport;
-    pub use rowlock::internals::output::{write_markup, write_sanitized};
+    pub use rowlock_embedded::internals::output::{write_markup, write_sanitized};
     pub use rowlock_reports::check::{
         CaseReport, FileReport, Problem, ProblemKind, RunReport, detail, github, junit, overview,
         sarif,

@@ -3,9 +3,6 @@
 use std::os::unix::process::parent_id;
 use std::path::PathBuf;
 
-use rowlock::live::resolve_target;
-use rowlock::run::Failure;
-use rowlock::{DatabaseName, Dialect, sanitize, supervise};
 use rowlock_commands::baseline::Baseline;
 use rowlock_commands::replay::Target;
 use rowlock_commands::report::github::Annotation;
@@ -16,6 +13,9 @@ use rowlock_commands::run::CheckOptions;
 use rowlock_commands::scan::{self, ScanOptions, Traffic};
 use rowlock_commands::settings::Settings;
 use rowlock_commands::shard::Shard;
+use rowlock_embedded::live::resolve_target;
+use rowlock_embedded::run::Failure;
+use rowlock_embedded::{DatabaseName, Dialect, sanitize, supervise};
 
 use super::run::addresses;
 use crate::args::{self, CheckFormat};

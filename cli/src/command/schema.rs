@@ -1,7 +1,7 @@
 //! `rowlock schema`: prints the JSON Schema of scenario files.
 
-use rowlock::run::Failure;
 use rowlock_commands::run::json_schema;
+use rowlock_embedded::run::Failure;
 
 use crate::exit::Exit;
 use crate::output::Output;

@@ -4,10 +4,10 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process;
 
-use rowlock::run::Failure;
-use rowlock::{DatabaseName, ServerVersion};
 use rowlock_commands::input::default_versions;
 use rowlock_commands::serve::{self, ServeOptions};
+use rowlock_embedded::run::Failure;
+use rowlock_embedded::{DatabaseName, ServerVersion};
 
 use crate::config::parse_resources;
 use crate::exit::Exit;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use rowlock::run::Failure;
 use rowlock_commands::input::{self, InputFile, default_versions};
 use rowlock_commands::report::show;
+use rowlock_embedded::run::Failure;
 
 use crate::args;
 use crate::exit::Exit;

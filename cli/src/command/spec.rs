@@ -2,19 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
-use rowlock::internals::engine::interrupt as limits;
-use rowlock::internals::scenarios::files::Project;
-use rowlock::internals::scenarios::spec::{
-    Difference, Expected, PermutationResult, PermutationStatus, Spec, SpecError, SpecHarness,
-    run as run_spec,
-};
-use rowlock::internals::sim::spec_harness::SimSpecHarness;
-use rowlock::live::Sandbox;
-use rowlock::run::{Failure, Source};
-use rowlock::{Isolation, Limits, supervise};
 use rowlock_commands::input;
 use rowlock_commands::replay::Target;
 use rowlock_commands::report::json;
+use rowlock_embedded::internals::engine::interrupt as limits;
+use rowlock_embedded::internals::scenarios::files::Project;
+use rowlock_embedded::internals::scenarios::spec::{
+    Difference, Expected, PermutationResult, PermutationStatus, Spec, SpecError, SpecHarness,
+    run as run_spec,
+};
+use rowlock_embedded::internals::sim::spec_harness::SimSpecHarness;
+use rowlock_embedded::live::Sandbox;
+use rowlock_embedded::run::{Failure, Source};
+use rowlock_embedded::{Isolation, Limits, supervise};
 
 use crate::args::{self, Format};
 use crate::config::parse_resources;
@@ -177,7 +177,7 @@ fn open_harness(target: &Target, config: &Config) -> Result<Box<dyn SpecHarness>
             let version = target.default_versions()?.postgres;
             Ok(Box::new(SimSpecHarness::new(version, config.isolation)))
         }
-        Target::Live(target) => rowlock::internals::real::LiveSpecHarness::open(
+        Target::Live(target) => rowlock_embedded::internals::real::LiveSpecHarness::open(
             target,
             config.isolation,
             config.sandbox,

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::internals::real::server::{Installed, PostgresServer};
-use rowlock::run::{ScheduleFile, Source};
-use rowlock::{
+use rowlock_embedded::internals::real::server::{Installed, PostgresServer};
+use rowlock_embedded::run::{ScheduleFile, Source};
+use rowlock_embedded::{
     DatabaseName, DefaultVersions, Dialect, MariaDbVersion, PostgresVersion, ServerVersion,
 };
 use rowlock_testing::{deep, is_full_run, long};

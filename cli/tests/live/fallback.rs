@@ -1,8 +1,8 @@
 //! Checks scenarios whose SQL the simulator rejects, so that a temporary server has to take over.
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::Dialect;
-use rowlock::live::Installed;
+use rowlock_embedded::Dialect;
+use rowlock_embedded::live::Installed;
 use rowlock_testing::long;
 use serde_json::Value;
 
@@ -249,7 +249,7 @@ fn obeys_the_option() -> TestResult {
     let missing = scenario("mysql", TABLE, "HANDLER doc OPEN", INSERT);
     std::fs::write(directory.path().join("missing.toml"), missing)?;
     let is_mysql = |server: &Installed| server.dialect == Dialect::MySql;
-    let installed = rowlock::internals::real::server::installed();
+    let installed = rowlock_embedded::internals::real::server::installed();
     let is_provisioned = |server: &Installed| {
         let mut ancestors = server.directory.iter().flat_map(|path| path.ancestors());
         ancestors.any(|path| path.join("complete").exists())

@@ -1,8 +1,8 @@
 //! Checks the kinds, the explanations and the fixes of what a search on a real server finds.
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::Dialect;
-use rowlock::live::Installed;
+use rowlock_embedded::Dialect;
+use rowlock_embedded::live::Installed;
 use rowlock_testing::long;
 use serde_json::Value;
 

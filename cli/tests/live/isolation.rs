@@ -6,8 +6,8 @@ use std::net::{TcpListener, TcpStream};
 use std::{env, fs, process};
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::Dialect;
-use rowlock::live::Installed;
+use rowlock_embedded::Dialect;
+use rowlock_embedded::live::Installed;
 use rowlock_testing::long;
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, NoTls};

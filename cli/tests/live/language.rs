@@ -2,12 +2,12 @@
 //! signals and choices.
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::Dialect;
-use rowlock::internals::real::server::Installed;
-use rowlock::internals::scenarios::replay::ReplaySource;
-use rowlock::internals::scenarios::replay::free::{Evidence, reproduce};
-use rowlock::live::LiveHarness;
-use rowlock::run::{Scenario, ScheduleFile, Source};
+use rowlock_embedded::Dialect;
+use rowlock_embedded::internals::real::server::Installed;
+use rowlock_embedded::internals::scenarios::replay::ReplaySource;
+use rowlock_embedded::internals::scenarios::replay::free::{Evidence, reproduce};
+use rowlock_embedded::live::LiveHarness;
+use rowlock_embedded::run::{Scenario, ScheduleFile, Source};
 use rowlock_testing::long;
 use tempfile::TempDir;
 

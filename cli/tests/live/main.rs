@@ -26,7 +26,7 @@ mod unforced;
 mod warm;
 
 use libtest_mimic::Arguments;
-use rowlock::internals::real::server;
+use rowlock_embedded::internals::real::server;
 
 /// Returns the `rowlock` command. It uses a real server only if its arguments ask for one.
 fn rowlock_command() -> std::process::Command {

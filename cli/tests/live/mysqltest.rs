@@ -10,11 +10,11 @@
 use std::path::Path;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::internals::model::DbError;
-use rowlock::internals::mysql::MySql;
-use rowlock::internals::mysql::flavor::Flavor;
-use rowlock::internals::real::server;
-use rowlock::internals::sim::harness::SimHarness;
+use rowlock_embedded::internals::model::DbError;
+use rowlock_embedded::internals::mysql::MySql;
+use rowlock_embedded::internals::mysql::flavor::Flavor;
+use rowlock_embedded::internals::real::server;
+use rowlock_embedded::internals::sim::harness::SimHarness;
 use rowlock_testing::{long, mysqltest, needs_program};
 
 const FILES: &str = include_str!("mysqltest/simulated.txt");
@@ -73,7 +73,7 @@ fn reject_invalid_scripts() -> Result<(), Failed> {
         ("sleep -1;\n", "invalid time to sleep"),
     ] {
         std::fs::write(&script, text)?;
-        let mut harness = SimHarness::new("simulated mysql", rowlock::mysql);
+        let mut harness = SimHarness::new("simulated mysql", rowlock_embedded::mysql);
         let error = mysqltest::run(&mut harness, &script, root.path()).error;
         let error = error.ok_or("the script has succeeded")?.to_string();
         assert!(error.contains(message), "{error}");

@@ -1,8 +1,8 @@
 //! Skips tests whose server is not installed.
 
 use libtest_mimic::Trial;
-use rowlock::live::Installed;
-use rowlock::{Dialect, ServerVersion};
+use rowlock_embedded::live::Installed;
+use rowlock_embedded::{Dialect, ServerVersion};
 use rowlock_testing::needs_program;
 
 /// Ignores a test if no version of its server is installed; see [`needs_program`].

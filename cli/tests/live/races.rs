@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::{env, fs, process};
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::Dialect;
-use rowlock::live::Installed;
+use rowlock_embedded::Dialect;
+use rowlock_embedded::live::Installed;
 use rowlock_testing::long;
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 

@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::Dialect;
-use rowlock::internals::real::server::Installed;
+use rowlock_embedded::Dialect;
+use rowlock_embedded::internals::real::server::Installed;
 use tempfile::TempDir;
 
 use crate::commands::{expect_exit, rowlock};

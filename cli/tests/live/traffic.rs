@@ -7,8 +7,8 @@ use std::time::Duration;
 use std::{env, fs, process, thread};
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::Dialect;
-use rowlock::live::Installed;
+use rowlock_embedded::Dialect;
+use rowlock_embedded::live::Installed;
 use tokio_postgres::NoTls;
 
 use crate::needs::needs;

@@ -3,15 +3,15 @@
 use std::process::Output;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::internals::model::preemption::PauseAt;
-use rowlock::internals::model::schedule::Statement;
-use rowlock::internals::real::server::Installed;
-use rowlock::internals::scenarios::harness::{Harness as _, Pauses as _, Plans as _};
-use rowlock::internals::scenarios::replay::ReplaySource;
-use rowlock::internals::scenarios::replay::free::{Evidence, FreeHarness as _, reproduce};
-use rowlock::live::LiveHarness;
-use rowlock::run::{Scenario, ScheduleFile, Source};
-use rowlock::{DefaultVersions, Dialect, ServerVersion};
+use rowlock_embedded::internals::model::preemption::PauseAt;
+use rowlock_embedded::internals::model::schedule::Statement;
+use rowlock_embedded::internals::real::server::Installed;
+use rowlock_embedded::internals::scenarios::harness::{Harness as _, Pauses as _, Plans as _};
+use rowlock_embedded::internals::scenarios::replay::ReplaySource;
+use rowlock_embedded::internals::scenarios::replay::free::{Evidence, FreeHarness as _, reproduce};
+use rowlock_embedded::live::LiveHarness;
+use rowlock_embedded::run::{Scenario, ScheduleFile, Source};
+use rowlock_embedded::{DefaultVersions, Dialect, ServerVersion};
 use rowlock_testing::long;
 use serde_json::Value;
 use tempfile::TempDir;

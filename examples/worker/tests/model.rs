@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use rowlock::{Bounds, Dialect, Explorer, Host, Session, SimHost, Task, Verify, Worker};
 use rowlock_claims::claim::{ClaimError, Lease, LeaseOptions, Pool, Recovery, Shutdown};
 use rowlock_claims::query::Json;
+use rowlock_embedded::{Bounds, Dialect, Explorer, Host, Session, SimHost, Task, Verify, Worker};
 
 const ONE_DEPOSIT: &str = r#"
     INSERT INTO account VALUES (1, 0);
@@ -16,10 +16,9 @@ const ONCE: &str = "a deposit is credited at most once";
 /// A database with one deposit, which must be neither lost nor credited twice.
 fn one_deposit(dialect: Dialect) -> Explorer {
     let explorer = match dialect {
-        Dialect::Postgres => {
-            Explorer::new(rowlock::postgres()).setup(include_str!("../schema/postgres.sql"))
-        }
-        _ => Explorer::new(rowlock::mysql().with_found_rows())
+        Dialect::Postgres => Explorer::new(rowlock_embedded::postgres())
+            .setup(include_str!("../schema/postgres.sql")),
+        _ => Explorer::new(rowlock_embedded::mysql().with_found_rows())
             .setup(include_str!("../schema/mysql.sql")),
     };
     explorer

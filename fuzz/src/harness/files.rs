@@ -3,19 +3,19 @@
 
 use std::ops::ControlFlow;
 
-use rowlock::internals::engine::pooler::Pooler;
-use rowlock::internals::model::DefaultVersions;
-use rowlock::internals::model::verdict::Limits;
-use rowlock::internals::reports::{Diagnostic, Palette, RenderOptions, terminal};
-use rowlock::internals::scenarios::replay::{ReplaySource, replay_with_trace};
-use rowlock::internals::scenarios::spec::{self, Spec};
-use rowlock::internals::sim::harness::SimHarness;
-use rowlock::internals::sim::spec_harness::SimSpecHarness;
-use rowlock::run::{
+use rowlock_embedded::internals::engine::pooler::Pooler;
+use rowlock_embedded::internals::model::DefaultVersions;
+use rowlock_embedded::internals::model::verdict::Limits;
+use rowlock_embedded::internals::reports::{Diagnostic, Palette, RenderOptions, terminal};
+use rowlock_embedded::internals::scenarios::replay::{ReplaySource, replay_with_trace};
+use rowlock_embedded::internals::scenarios::spec::{self, Spec};
+use rowlock_embedded::internals::sim::harness::SimHarness;
+use rowlock_embedded::internals::sim::spec_harness::SimSpecHarness;
+use rowlock_embedded::run::{
     CaseOutcome, ExploreOptions, FileError, Scenario, ScheduleFile, SearchMode, Source, check_case,
     schedule_file,
 };
-use rowlock::{Isolation, PostgresVersion, Random, ServerVersion};
+use rowlock_embedded::{Isolation, PostgresVersion, Random, ServerVersion};
 
 use super::limit_work;
 
@@ -144,13 +144,13 @@ fn check(scenario: &Scenario) -> Option<String> {
 fn replay(version: ServerVersion, script: ReplaySource<'_>) {
     let mut harness = match version {
         ServerVersion::Postgres(version) => SimHarness::new("", move || {
-            Pooler::new(rowlock::postgres_version(version), 0)
+            Pooler::new(rowlock_embedded::postgres_version(version), 0)
         }),
-        ServerVersion::MySql => SimHarness::new("", rowlock::mysql),
+        ServerVersion::MySql => SimHarness::new("", rowlock_embedded::mysql),
         ServerVersion::MariaDb(version) => {
-            SimHarness::new("", move || rowlock::mariadb_version(version))
+            SimHarness::new("", move || rowlock_embedded::mariadb_version(version))
         }
-        ServerVersion::Sqlite => SimHarness::new("", rowlock::sqlite),
+        ServerVersion::Sqlite => SimHarness::new("", rowlock_embedded::sqlite),
     };
     let plans = match script {
         ReplaySource::File(file) => &file.schedule.plans[..],

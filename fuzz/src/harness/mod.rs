@@ -10,9 +10,9 @@ mod wire;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use rowlock::ServerVersion;
-use rowlock::internals::engine::database::BoxedEngine;
-use rowlock::internals::engine::interrupt::{self, WatchGuard, Watcher};
+use rowlock_embedded::ServerVersion;
+use rowlock_embedded::internals::engine::database::BoxedEngine;
+use rowlock_embedded::internals::engine::interrupt::{self, WatchGuard, Watcher};
 
 pub use files::{scenario, schedule, spec};
 pub use sql::{mysql, postgres, sqlite};
@@ -42,9 +42,9 @@ fn limit_work() -> WatchGuard {
 
 fn simulator(version: ServerVersion) -> BoxedEngine {
     match version {
-        ServerVersion::Postgres(version) => Box::new(rowlock::postgres_version(version)),
-        ServerVersion::MySql => Box::new(rowlock::mysql()),
-        ServerVersion::MariaDb(version) => Box::new(rowlock::mariadb_version(version)),
-        ServerVersion::Sqlite => Box::new(rowlock::sqlite()),
+        ServerVersion::Postgres(version) => Box::new(rowlock_embedded::postgres_version(version)),
+        ServerVersion::MySql => Box::new(rowlock_embedded::mysql()),
+        ServerVersion::MariaDb(version) => Box::new(rowlock_embedded::mariadb_version(version)),
+        ServerVersion::Sqlite => Box::new(rowlock_embedded::sqlite()),
     }
 }

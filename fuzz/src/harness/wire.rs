@@ -10,11 +10,11 @@
 //!
 //! A connection whose first line has another type starts with a valid startup packet.
 
-use rowlock::internals::engine::database::{BoxedEngine, Progress, ServerEvent};
-use rowlock::internals::engine::interrupt;
-use rowlock::internals::engine::protocol::{ClientReply, Protocol};
-use rowlock::internals::wire::{Connection, Demand, Greeting};
-use rowlock::{PostgresVersion, ServerVersion, SessionId};
+use rowlock_embedded::internals::engine::database::{BoxedEngine, Progress, ServerEvent};
+use rowlock_embedded::internals::engine::interrupt;
+use rowlock_embedded::internals::engine::protocol::{ClientReply, Protocol};
+use rowlock_embedded::internals::wire::{Connection, Demand, Greeting};
+use rowlock_embedded::{PostgresVersion, ServerVersion, SessionId};
 
 use super::sql::{POSTGRES_SCHEMA, create_sample, next_event};
 use super::{limit_work, simulator};
@@ -72,7 +72,7 @@ impl Client {
         let session = server.accept(None).expect("there is room for a session");
         server.attach(session);
         let connection = Connection::new(Greeting {
-            dialect: rowlock::Dialect::Postgres,
+            dialect: rowlock_embedded::Dialect::Postgres,
             settings: server.startup_settings(),
             pid: server.backend_pid(session),
             secret: 0,

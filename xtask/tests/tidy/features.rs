@@ -40,7 +40,7 @@ fn a_feature_compiles_only_what_it_provides() {
         ("rowlock-sql-mysql-sqlite", "mysql sqlite"),
         ("rowlock-wire/mysql", "mysql"),
         ("mysql_common", "mysql"),
-        ("rowlock/_programs", "postgres mysql"),
+        ("rowlock-embedded/_programs", "postgres mysql"),
         ("rowlock-claims/mutations", "actors"),
         ("rowlock-lnd", "actors"),
         ("rowlock-claims", "actors claims"),

@@ -133,7 +133,7 @@ fn paths_in_documents_exist() {
         "real",
         "reports",
         "benches",
-        "rowlock",
+        "embedded",
         "cli",
         "examples",
         "fuzz",

@@ -9,16 +9,16 @@ use crate::{read, root};
 
 #[test]
 fn exports_match_the_golden_file() {
-    let directory = Path::new("rowlock/src");
+    let directory = Path::new("embedded/src");
     let mut exports = Vec::new();
     collect(
         &parse(&directory.join("lib.rs")),
         directory,
-        "rowlock",
+        "rowlock_embedded",
         &mut exports,
     );
     exports.sort();
-    let golden = root().join("rowlock/public-api.txt");
+    let golden = root().join("embedded/public-api.txt");
     expect_test::expect_file![golden].assert_eq(&(exports.join("\n") + "\n"));
 }
 

@@ -36,18 +36,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("real", "model codec oracle scenarios program mysql-packets"),
     ("reports", "model scenarios"),
     (
-        "rowlock",
+        "embedded",
         "model claims scenarios engine explorer postgres mysql sqlite sim program wire real reports",
     ),
     (
         "commands",
-        "model oracle scenarios engine explorer sim program wire real reports rowlock",
+        "model oracle scenarios engine explorer sim program wire real reports embedded",
     ),
-    ("cli", "rowlock commands"),
-    ("examples", "rowlock"),
+    ("cli", "embedded commands"),
+    ("examples", "embedded"),
     ("worker-example", "claims"),
-    ("benches", "rowlock"),
-    ("fuzz", "rowlock"),
+    ("benches", "embedded"),
+    ("fuzz", "embedded"),
     ("xtask", ""),
 ];
 
@@ -281,7 +281,10 @@ fn the_command_uses_only_the_public_api() {
     for file in with_extension("rs") {
         // The bare name also finds a grouped or renamed import.
         if file.starts_with("cli/src") && !is_tool(&file) && read(&file).contains("internals") {
-            problems.push(format!("{}: uses `rowlock::internals`", file.display()));
+            problems.push(format!(
+                "{}: uses `rowlock_embedded::internals`",
+                file.display()
+            ));
         }
     }
     report(&problems);

@@ -10,7 +10,7 @@ mod unforced;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use rowlock::internals::confirm::replay_with_retries;
+use rowlock_embedded::internals::confirm::replay_with_retries;
 use rowlock_reports::check::{Problem, ProblemKind};
 use rowlock_reports::replay::{MirrorReport, ReplayReport};
 use rowlock_reports::unforced::UnforcedReport;

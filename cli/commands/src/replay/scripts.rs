@@ -1,7 +1,7 @@
 //! Collects the schedules that a command runs, from schedule files and from the pinned schedules of
 //! scenarios.
 
-use rowlock::internals::confirm::report_case;
+use rowlock_embedded::internals::confirm::report_case;
 use rowlock_scenarios::pinned::Pinned;
 use rowlock_scenarios::replay::{ReplayError, ReplaySource};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rowlock::internals::confirm::clock_advance;
+use rowlock_embedded::internals::confirm::clock_advance;
 use rowlock_model::live::{LiveScope, rough_duration_text};
 use rowlock_program::shell_word;
 use rowlock_reports::check::CaseReport;

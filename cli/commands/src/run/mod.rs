@@ -1,6 +1,6 @@
 //! Checks the cases of scenario files, as `rowlock check` and `rowlock run` do.
 //!
-//! [`rowlock::run::check_case`] runs the search of one case on a simulator. [`check()`] also compares
+//! [`rowlock_embedded::run::check_case`] runs the search of one case on a simulator. [`check()`] also compares
 //! the verdict with the file's expectation, confirms a counterexample on a real server, tries fixes
 //! and runs the pinned schedules. A [`Suite`] does all that for several files.
 
@@ -17,10 +17,10 @@ pub(crate) mod real;
 pub(crate) mod suite;
 pub(crate) mod tasks;
 
-pub(crate) use rowlock::internals::run::{
+pub(crate) use rowlock_embedded::internals::run::{
     Attempt, Outlines, Rejected, attempt, cross_check_obstacle,
 };
-pub(crate) use rowlock::run::{
+pub(crate) use rowlock_embedded::run::{
     Case, CaseOutcome, ExploreOptions, Failure, FileError, HttpRequest, ProgramScenario, Scenario,
     ScheduleFile, SearchMode, ServiceAddress, Services, Setup, Source, Supervision, parse_duration,
     schedule_file, schedule_file_name,

@@ -3,9 +3,9 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-pub(crate) use rowlock::internals::confirm::{Servers, target_for};
-use rowlock::internals::confirm::{TimeLimit, get_or_open};
-use rowlock::internals::run::refuse_programs;
+pub(crate) use rowlock_embedded::internals::confirm::{Servers, target_for};
+use rowlock_embedded::internals::confirm::{TimeLimit, get_or_open};
+use rowlock_embedded::internals::run::refuse_programs;
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_reports::check::CaseReport;
 

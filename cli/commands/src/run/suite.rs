@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-pub(crate) use rowlock::internals::confirm::SelectedCase;
+pub(crate) use rowlock_embedded::internals::confirm::SelectedCase;
 use rowlock_engine::limits;
 
 use super::backend::{Backend, SearchOptions, Simulator, Subject};

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use rowlock::Dialect;
-use rowlock::run::Failure;
 use rowlock_commands::bench::{self, BenchDatabase, Load, Measurement, Workload};
+use rowlock_embedded::Dialect;
+use rowlock_embedded::run::Failure;
 
 use crate::exit::Exit;
 use crate::output::Output;
@@ -111,7 +111,7 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> {
     let mut handlers = Vec::new();
     for text in &args.handler {
-        let pause = rowlock::run::parse_duration(text);
+        let pause = rowlock_embedded::run::parse_duration(text);
         handlers
             .push(pause.map_err(|reason| Failure::Usage(format!("--handler {text}: {reason}")))?);
     }

@@ -6,11 +6,11 @@ mod shard;
 
 use std::path::PathBuf;
 
-use rowlock::run::Failure;
 use rowlock_commands::baseline::Baseline;
 use rowlock_commands::input;
 use rowlock_commands::report::{CaseReport, ProblemKind, RunReport, Status};
 use rowlock_commands::run::{Suite, SuiteEvent};
+use rowlock_embedded::run::Failure;
 
 use crate::exit::Exit;
 use crate::output::Output;

@@ -8,9 +8,9 @@
 use std::fmt::Write as _;
 
 use libtest_mimic::Failed;
-use rowlock::internals::model::Dialect;
-use rowlock::internals::model::schedule::{SessionId, Statement};
-use rowlock::internals::scenarios::harness::{Harness, StatementResult};
+use rowlock_embedded::internals::model::Dialect;
+use rowlock_embedded::internals::model::schedule::{SessionId, Statement};
+use rowlock_embedded::internals::scenarios::harness::{Harness, StatementResult};
 
 use super::Server;
 use super::pair::format_result;

@@ -37,14 +37,14 @@ mod shapes;
 mod statements;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::internals::model::Dialect;
-use rowlock::internals::mysql::{MySql, flavor};
-use rowlock::internals::postgres::Postgres;
-use rowlock::internals::real::server::{Flavor, Installed};
-use rowlock::internals::real::{Journal, LiveHarness, Sandbox, Target};
-use rowlock::internals::sim::harness::SimHarness;
-use rowlock::internals::sqlite::Sqlite;
-use rowlock::{MariaDbVersion, PostgresVersion, ServerVersion};
+use rowlock_embedded::internals::model::Dialect;
+use rowlock_embedded::internals::mysql::{MySql, flavor};
+use rowlock_embedded::internals::postgres::Postgres;
+use rowlock_embedded::internals::real::server::{Flavor, Installed};
+use rowlock_embedded::internals::real::{Journal, LiveHarness, Sandbox, Target};
+use rowlock_embedded::internals::sim::harness::SimHarness;
+use rowlock_embedded::internals::sqlite::Sqlite;
+use rowlock_embedded::{MariaDbVersion, PostgresVersion, ServerVersion};
 use rowlock_testing::{deep, long, long_if};
 
 use crate::needs::needs_version;

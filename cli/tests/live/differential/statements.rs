@@ -2,7 +2,7 @@
 //! counts, error codes and the resulting table contents.
 
 use libtest_mimic::Failed;
-use rowlock::Dialect;
+use rowlock_embedded::Dialect;
 
 use super::Server;
 use super::pair::{Outcome, Pair};

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock::internals::run::vacuous_hint;
+use rowlock_embedded::internals::run::vacuous_hint;
 use rowlock_model::Row;
 use rowlock_model::finding::Finding;
 use rowlock_oracle::SerialOutcomes;

@@ -7,8 +7,10 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use rowlock::internals::confirm::{TimeLimit, clock_advance};
-use rowlock::internals::run::{Programs, load_programs, resume, simulator, with_default_mode};
+use rowlock_embedded::internals::confirm::{TimeLimit, clock_advance};
+use rowlock_embedded::internals::run::{
+    Programs, load_programs, resume, simulator, with_default_mode,
+};
 use rowlock_engine::limits;
 use rowlock_explorer::{
     CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind, ProcessSpec,

@@ -4,9 +4,9 @@ mod ci;
 mod human;
 mod json;
 
-use rowlock::run::Failure;
 use rowlock_commands::report::{CaseReport, Diagnostic, FileReport, RunReport};
 use rowlock_commands::run::SelectedFile;
+use rowlock_embedded::run::Failure;
 
 use crate::args::CheckFormat;
 use crate::config;

@@ -14,15 +14,15 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::internals::model::schedule::Loss;
-use rowlock::internals::real::LiveHarness;
-use rowlock::internals::real::server::Installed;
-use rowlock::internals::scenarios::harness::Harness;
-use rowlock::internals::scenarios::replay::free::{
+use rowlock_embedded::internals::model::schedule::Loss;
+use rowlock_embedded::internals::real::LiveHarness;
+use rowlock_embedded::internals::real::server::Installed;
+use rowlock_embedded::internals::scenarios::harness::Harness;
+use rowlock_embedded::internals::scenarios::replay::free::{
     Client, Cue, FreeHarness, Round, RoundEnd, Timing,
 };
-use rowlock::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
-use rowlock::{Isolation, Value, Verdict};
+use rowlock_embedded::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
+use rowlock_embedded::{Isolation, Value, Verdict};
 use rowlock_testing::{deep, long};
 
 use super::rng::Rng;

@@ -4,8 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use rowlock::internals::model::Dialect;
-use rowlock::internals::model::sql_text::{follows_word, skip_quoted_or_comment, statements};
+use rowlock_embedded::internals::model::Dialect;
+use rowlock_embedded::internals::model::sql_text::{
+    follows_word, skip_quoted_or_comment, statements,
+};
 
 use super::client::Reply;
 

@@ -11,7 +11,7 @@
 
 use std::fmt::Write as _;
 
-use rowlock::Dialect;
+use rowlock_embedded::Dialect;
 
 use crate::differential::rng::Rng;
 

@@ -1,0 +1,460 @@
+//! Rowlock is a model checker for code that talks to a database.
+//!
+//! It runs your code against a simulated PostgreSQL, MySQL, MariaDB or SQLite, explores every
+//! interleaving of its statements, and checks your invariants in each state. A check is an ordinary
+//! `#[test]` that needs no database server. A failure prints a short counterexample, which the
+//! `rowlock` command can replay on a real server.
+//!
+//! # Setup
+//!
+//! ```toml
+//! [dev-dependencies]
+//! rowlock = { path = "../rowlock/rowlock", default-features = false, features = ["postgres", "html"] }
+//!
+//! # Without optimization, a search is more than ten times slower. A single code generation unit
+//! # keeps the first build short.
+//! [profile.dev.package."*"]
+//! opt-level = 2
+//! codegen-units = 1
+//! ```
+//!
+//! | Feature | Default | Provides |
+//! | --- | --- | --- |
+//! | `postgres` | yes | The simulated PostgreSQL, and `Clients` |
+//! | `mysql` | yes | The simulated MySQL and MariaDB, and `Clients` |
+//! | `sqlite` | yes | The simulated SQLite |
+//! | `html` | yes | The HTML report of a failed test |
+//! | `claims` | yes | The module `claims`, which re-exports `rowlock-claims` |
+//! | `live` | no | `Confirm`, and sessions on real servers, through Tokio |
+//! | `tls` | no | TLS for the commands that require it of PostgreSQL. `live` includes it |
+//! | `actors` | no | The processes that a scenario file names with `actor`, for [`run`] |
+//!
+//! The crate `rowlock-commands` has the work of the `rowlock` command: suites, scans and replays.
+//!
+//! # A first test
+//!
+//! An [`Explorer`] takes a database, a setup script, the processes that run concurrently, and the
+//! properties to check. [`Clients::client`] adds a process that uses its own PostgreSQL driver,
+//! such as sqlx or tokio-postgres, so the code under test needs no change:
+//!
+//! ```
+//! use rowlock_embedded::{Clients, Explorer, Verify};
+//! use sqlx::PgPool;
+//!
+//! async fn deposit(pool: &PgPool) -> sqlx::Result<()> {
+//!     let read = sqlx::query_scalar::<_, i32>("SELECT balance FROM account WHERE id = 1");
+//!     let balance = read.fetch_one(pool).await?;
+//!     let write = sqlx::query("UPDATE account SET balance = $1 WHERE id = 1");
+//!     write.bind(balance + 10).execute(pool).await?;
+//!     Ok(())
+//! }
+//!
+//! Explorer::new(rowlock_embedded::postgres())
+//!     .setup("CREATE TABLE account (id int PRIMARY KEY, balance int);")
+//!     .setup("INSERT INTO account VALUES (1, 0);")
+//!     .client("teller", |url| async move { deposit(&PgPool::connect(&url).await?).await })
+//!     .count(2)
+//!     .at_end("no deposit is lost", "SELECT balance FROM account WHERE balance <> 20")
+//!     .assert_violated("no deposit is lost");
+//! ```
+//!
+//! Both tellers can read the balance before either writes it, so this example expects a violation.
+//! Your own test would call [`Verify::assert_holds`], which panics with the counterexample.
+//!
+//! # Properties
+//!
+//! | Method | Requirement |
+//! | --- | --- |
+//! | [`never`](Explorer::never) | The query returns no row in any committed state. |
+//! | [`at_end`](Explorer::at_end) | The query returns no row once all processes have finished. |
+//! | [`sometimes`](Explorer::sometimes) | The query returns a row in some state, which shows that the test reaches it. |
+//! | [`guarantee`](Explorer::guarantee) | A built-in [`Guarantee`], such as the absence of races or deadlocks. The default ones apply to a test without a property. |
+//! | [`check_effects`](CheckEffects::check_effects) | A closure accepts the [side effects](#side-effects) so far. |
+//! | [`monitor`](Explorer::monitor) | A [`Monitor`], a state machine of your own, accepts every event. |
+//!
+//! A process that returns an error or panics is a violation too, so `assert!` works inside it.
+//!
+//! # The `Session` trait
+//!
+//! Code that is written against [`Session`] and [`Host`] runs on every simulator. The explorer also
+//! controls its sleeps, timeouts, tasks and cancellation. Add it with [`Explorer::process`]:
+//!
+//! ```
+//! use rowlock_embedded::{DbError, Explorer, Session, Verify};
+//!
+//! /// Claims one ready job.
+//! async fn claim(session: &mut impl Session) -> Result<(), DbError> {
+//!     let found = session.execute("SELECT id FROM job WHERE state = 'ready' LIMIT 1", &[]).await?;
+//!     let Some(id) = found.first("id").cloned() else { return Ok(()) };
+//!     let start = "UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1";
+//!     session.execute(start, &[id]).await?;
+//!     Ok(())
+//! }
+//!
+//! let violation = Explorer::new(rowlock_embedded::postgres())
+//!     .setup("CREATE TABLE job (id int PRIMARY KEY, state text, runs int);")
+//!     .setup("INSERT INTO job VALUES (1, 'ready', 0);")
+//!     .process("worker", |mut worker| async move { claim(&mut worker.session()).await })
+//!     .count(2)
+//!     .never("a job runs once", "SELECT id FROM job WHERE runs > 1")
+//!     .assert_violated("a job runs once");
+//! assert_eq!(violation.schedule.events.len(), 4);
+//! ```
+//!
+//! # Reading a failure
+//!
+//! With `assert_holds()` in a test named `no_job_runs_twice`, the previous example fails as
+//! follows. Each step has the line of your code that sent it, and time runs downward.
+//!
+//! ```text
+//! violated: a job runs once  (postgres)
+//!          no_job_runs_twice
+//!          its query returned 1 row: (1)
+//!
+//! Lost update: worker-1 overwrote a change that it had not seen
+//!
+//!   check  src/workers/claims.rs:12 (worker-1)
+//!          SELECT id FROM job WHERE state = 'ready' LIMIT 1 → 1 row (1)
+//!            worker-2 runs in between, and updates the `job` row with `id = 1`
+//!   act    src/workers/claims.rs:17
+//!          UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1 [1] → 1 affected
+//!
+//!   the HTML report shows all 4 steps
+//! ```
+//!
+//! The message ends with two commands. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule
+//! alone, for example in a debugger. The other, `rowlock replay`, runs the same statements on a
+//! real server. With the feature `html`, the message also names an HTML report that shows the rows
+//! and locks at each step.
+//!
+//! # Confirming on a real server
+//!
+//! With the feature `live`, `Confirm::assert_confirmed` takes the place of `assert_violated`. It
+//! also runs the counterexample on a temporary server, and fails unless that server shows the
+//! violation. SQLite is built in; the other servers must be installed.
+//!
+//! ```
+//! # #[cfg(all(feature = "live", feature = "sqlite"))] {
+//! use rowlock_embedded::{Confirm, DbError, Explorer, Session, Worker};
+//!
+//! async fn increment(mut worker: Worker) -> Result<(), DbError> {
+//!     let mut session = worker.session();
+//!     let read = session.execute("SELECT n + 1 FROM counter", &[]).await?;
+//!     session.execute("UPDATE counter SET n = ?", &read.rows[0]).await.map(drop)
+//! }
+//!
+//! Explorer::new(rowlock_embedded::sqlite())
+//!     .setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)")
+//!     .process("worker", increment)
+//!     .count(2)
+//!     .at_end("no increment is lost", "SELECT n FROM counter WHERE n <> 2")
+//!     .assert_confirmed("no increment is lost");
+//! # }
+//! ```
+//!
+//! This works for a `client` too, whose code then runs against the real server.
+//!
+//! # Side effects
+//!
+//! **Do not count side effects in a shared variable**, such as an `Arc<Mutex<_>>` or a mock. The
+//! explorer does not run your code once per interleaving. It records what a process does after each
+//! sequence of results, reuses the recording in every interleaving and for identical processes, and
+//! reruns the code from the start when it needs to extend it. A shared counter therefore counts
+//! those runs, and says nothing about any one interleaving.
+//!
+//! Instead, call [`Effect::record`] where the code would send an email, call a service or write to
+//! a cache, typically from the test double of that service. The closures of [`CheckEffects`]
+//! receive the effects of one interleaving, in order:
+//!
+//! ```
+//! use rowlock_embedded::{CheckEffects, DbError, Effect, Explorer, Session, Verify, Worker};
+//!
+//! async fn send_receipt(mut worker: Worker) -> Result<(), DbError> {
+//!     let mut session = worker.session();
+//!     let mark = "UPDATE receipt SET sent = true WHERE NOT sent RETURNING id";
+//!     for row in session.execute(mark, &[]).await?.rows.iter() {
+//!         Effect::record(&worker.host, "email", row).await;
+//!     }
+//!     Ok(())
+//! }
+//!
+//! let mailers = || {
+//!     Explorer::new(rowlock_embedded::postgres())
+//!         .setup("CREATE TABLE receipt (id int PRIMARY KEY, sent boolean);")
+//!         .setup("INSERT INTO receipt VALUES (1, false);")
+//!         .process("mailer", send_receipt)
+//!         .count(2)
+//!         .check_effects("at most one email", |emails| emails.len() <= 1)
+//!         .check_effects_at_end("the email is sent", |emails| !emails.is_empty())
+//! };
+//! mailers().assert_holds();
+//!
+//! // If a process crashes between the update and the email, the email is lost.
+//! let one_crash = rowlock_embedded::Bounds { crashes: 1, ..Default::default() };
+//! mailers().bounds(one_crash).assert_violated("the email is sent");
+//! ```
+//!
+//! A process added with `client` has no [`Host`]. Let its test double insert a row into a table of
+//! effects, on a separate connection so that a rollback does not undo it, and check that table with
+//! `never` or `at_end`. Memory that belongs to one run of one process, such as a local variable,
+//! needs no special treatment.
+//!
+//! # Faults and time
+//!
+//! By default, nothing fails, and time passes only when a process sleeps. [`Bounds`] sets how many
+//! crashes, terminated sessions, lost connections, cancellations and clock advances each run may
+//! contain. The explorer tries them at every point:
+//!
+//! ```
+//! use rowlock_embedded::{Bounds, DbError, Explorer, Session, Verify, Worker};
+//!
+//! /// Leases the job for 30 seconds and finishes it, without checking that the lease is still valid.
+//! async fn work(mut worker: Worker) -> Result<(), DbError> {
+//!     let mut session = worker.session();
+//!     let lease = "UPDATE job SET lease = now() + interval '30 seconds'
+//!                  WHERE runs = 0 AND (lease IS NULL OR lease < now())";
+//!     if session.execute(lease, &[]).await?.affected == 1 {
+//!         session.execute("UPDATE job SET runs = runs + 1", &[]).await?;
+//!     }
+//!     Ok(())
+//! }
+//!
+//! Explorer::new(rowlock_embedded::postgres())
+//!     .setup("CREATE TABLE job (lease timestamptz, runs int); INSERT INTO job VALUES (NULL, 0)")
+//!     .process("worker", work)
+//!     .count(2)
+//!     .bounds(Bounds { clock: 2, ..Bounds::default() })
+//!     .never("a job runs once", "SELECT runs FROM job WHERE runs > 1")
+//!     .assert_violated("a job runs once");
+//! ```
+//!
+//! # Running in production
+//!
+//! A service depends on `rowlock-claims`, whose `SqlxHost` runs the same `Session` code on a sqlx
+//! pool, with TLS and without a simulator. For tests against a local server, the `live` feature has
+//! sessions that also report notices and the columns of empty results:
+//!
+//! ```no_run
+//! # #[cfg(feature = "live")]
+//! # mod example {
+//! use rowlock_embedded::live::{LiveHost, PostgresTarget};
+//! use rowlock_embedded::{Host, Session};
+//!
+//! async fn work(url: &str) -> Result<(), Box<dyn std::error::Error>> {
+//!     let host = LiveHost::new("worker", PostgresTarget::from_url(url)?);
+//!     let mut session = host.connect().await?;
+//!     session.execute("SELECT 1", &[]).await?; // or claim(&mut session)
+//!     Ok(())
+//! }
+//! # }
+//! ```
+//!
+//! The module `claims` has job queues, advisory-lock guards and transaction retries that are
+//! written and checked in this way.
+//!
+//! # Limitations
+//!
+//! - A [`Verdict`] applies only within its [`Scope`]: these processes, these rows and these bounds.
+//!   A search that reaches one of its [`Limits`], uses SQL that is not modeled, or finds no
+//!   conflict between processes is inconclusive, and `assert_holds` fails.
+//! - The code under test must be deterministic, and processes may share nothing but the database.
+//!   Nondeterminism, such as iterating over a `HashMap`, is reported when it is detected.
+//! - A `process` may await only its sessions, its host and its own tasks. A `client` may await
+//!   anything, but its timers and threads are not explored.
+//! - The number of states grows exponentially. Start with two processes and two rows.
+//!   [`Explorer::random`] samples interleavings when an exhaustive search is too large.
+
+#[cfg(feature = "_programs")]
+mod client;
+#[cfg(feature = "live")]
+mod confirm;
+mod database;
+mod describe;
+mod effects;
+mod output;
+mod plans;
+pub mod run;
+pub mod sanitize;
+mod setup;
+#[cfg(feature = "live")]
+pub mod supervise;
+mod threads;
+mod verify;
+
+#[cfg(feature = "_programs")]
+pub use client::Clients;
+#[cfg(feature = "live")]
+pub use confirm::Confirm;
+#[cfg(feature = "sqlite")]
+pub use database::sqlite;
+#[cfg(feature = "mysql")]
+pub use database::{mariadb, mariadb_version, mysql};
+#[cfg(feature = "postgres")]
+pub use database::{pooled_postgres, postgres, postgres_version};
+pub use effects::{CheckEffects, Effect};
+pub use rowlock_engine::database::{BoxedEngine, Engine, Response};
+pub use rowlock_explorer::runtime::{SimHost, SimSession, SimTask};
+pub use rowlock_explorer::{
+    CommittedState, Control, DetailedExploration, ExploreError, Explorer, Failure, FnMonitor,
+    Monitor, MonitorResult, Observation, ObservationKind, OnProgress, ProcessResult, ProcessSpec,
+    Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
+};
+pub use rowlock_model::finding::{Finding, FindingKind, Subject};
+pub use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
+pub use rowlock_model::note::{Note, NoteKind, Setting};
+pub use rowlock_model::plan::{
+    PlanChoice, PlanCoverage, PlanForcing, PlanMode, StatementPlan, UnexploredPlan,
+};
+pub use rowlock_model::preemption::{
+    AdjacentLocks, LockStage, PausePoint, PointKind, PreemptionPoint, RequestedLock,
+};
+pub use rowlock_model::schedule::{
+    Choice, Event, Granularity, ProcessId, Run, Schedule, SessionId,
+};
+pub use rowlock_model::scope::{BackendKind, Scope};
+pub use rowlock_model::verdict::{
+    Bounds, Counts, Exploration, Interleavings, Limits, Remainder, SqlOwner, Unsupported, Verdict,
+    Violation,
+};
+pub use rowlock_model::version::{
+    DatabaseName, DefaultVersions, MariaDbVersion, PostgresVersion, ServerVersion, VersionError,
+};
+pub use rowlock_model::{
+    BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Guarantee, Host, Isolation, Notice,
+    Outcome, Property, QueryResult, Row, Session, Task, TransactionStatus, Value,
+};
+#[cfg(feature = "_programs")]
+pub use rowlock_program::report;
+pub use setup::SetupFile;
+pub use threads::Threads;
+pub use verify::Verify;
+
+/// The types of the simulated servers, for options that `postgres()` and the other constructors
+/// do not offer. For example, `MySql::new(Flavor::MARIADB_11_8.with_snapshot_isolation(false))`.
+pub mod servers {
+    pub use rowlock_engine::pooler::Pooler;
+    #[cfg(feature = "mysql")]
+    pub use rowlock_mysql::{MySql, flavor::Flavor};
+    #[cfg(feature = "postgres")]
+    pub use rowlock_postgres::Postgres;
+    #[cfg(feature = "sqlite")]
+    pub use rowlock_sqlite::Sqlite;
+}
+
+/// Production code for job queues, advisory-lock guards and transaction retries.
+///
+/// A service should depend on `rowlock-claims` directly, which does not compile the model checker.
+#[cfg(feature = "claims")]
+pub mod claims {
+    pub use rowlock_claims::claim::{
+        Advisory, AdvisoryDelivery, AdvisoryOptions, ClaimError, ClaimIsolation, ClaimStrategy,
+        Clock, DeclarationError, FifoGuard, Handler, Job, JobQueue, KeyGuard, KeyTable, Lease,
+        LeaseDelivery, LeaseDuration, LeaseOptions, Phase, Pool, Pooled, Recovery, RoundStats,
+        RowLock, RowLockBatch, RowLockOptions, Settlement, Shutdown, Table, TimestampType, Token,
+        TokenRule, Version, WorkerOptions, WorkerStats, advisory_round, check_server, lease_round,
+        row_lock_round, run_worker,
+    };
+    pub use rowlock_claims::{query, transaction};
+
+    /// An advisory-lock mutex that allows one writer per configuration at a time.
+    pub mod guard {
+        pub use rowlock_claims::guard::{
+            Cause, Confirmation, Deadline, Destination, Execution, Guard, GuardError, GuardOptions,
+            GuardedError, GuardedWork, Journal, Key, Operation, OperationKind, Outcome, Ownership,
+            Plan, Report, RunError, RunPhase, Secrets, Workspace, apply, guarded, sync,
+        };
+    }
+
+    /// A retry loop for transactions.
+    pub mod retry {
+        pub use rowlock_claims::retry::{
+            BodyError, RetryPolicy, TrackedSession, TransactionBody, TransactionError, transaction,
+        };
+    }
+}
+
+/// Sessions on real servers, for production code and for replaying counterexamples.
+#[cfg(feature = "live")]
+pub mod live {
+    pub use crate::confirm::target::{parse_target, resolve_target, server_version};
+    pub use rowlock_real::server::{Installed, installation_advice, installed};
+    pub use rowlock_real::{
+        Connector, Journal, LiveHarness, LiveHost, LiveSession, LiveTask, MySqlTarget,
+        PostgresTarget, Sandbox, SqliteTarget, Target, TargetError, UrlError, sandbox_has_denied,
+    };
+}
+
+/// The results of [`run::check_case`] and of `Confirm`, and their rendering as text.
+pub mod report {
+    pub use rowlock_reports::real::ConfirmationReport;
+    pub use rowlock_reports::status::Status;
+    pub use rowlock_reports::{Case, Diagnostic, Palette, RenderOptions, Timeline, terminal};
+    pub use rowlock_scenarios::replay::Confirmation;
+    pub use rowlock_scenarios::replay::free::Evidence;
+}
+
+/// What `rowlock-commands`, the tests and the benchmarks need besides the public API. Not stable.
+#[doc(hidden)]
+pub mod internals {
+    /// The writing of files.
+    pub mod output {
+        #[cfg(feature = "html")]
+        pub use crate::output::write_html_report;
+        pub use crate::output::{file, write_markup, write_sanitized, write_schedule};
+    }
+
+    /// The confirmation of counterexamples on real servers.
+    #[cfg(feature = "live")]
+    pub mod confirm {
+        pub use crate::confirm::replay::replay_with_retries;
+        pub use crate::confirm::selected::{SelectedCase, report_case};
+        pub use crate::confirm::servers::{
+            Servers, TimeLimit, clock_advance, get_or_open, target_for,
+        };
+    }
+
+    /// The simulated servers, by version.
+    pub mod database {
+        #[cfg(feature = "live")]
+        pub use crate::database::harness;
+        pub use crate::database::simulator;
+    }
+
+    /// The steps of a search on a simulator.
+    pub mod run {
+        pub use crate::plans::with_default_mode;
+        pub use crate::run::attempt::{
+            Attempt, Outlines, Rejected, attempt, cross_check_obstacle, simulator,
+        };
+        pub use crate::run::coverage::vacuous_hint;
+        pub use crate::run::permission::refuse_programs;
+        #[cfg(feature = "_programs")]
+        pub use crate::run::programs::{Programs, load as load_programs, resume};
+    }
+
+    #[cfg(feature = "claims")]
+    pub use rowlock_claims as claims;
+    pub use rowlock_engine as engine;
+    pub use rowlock_explorer as explorer;
+    pub use rowlock_model as model;
+    #[cfg(feature = "mysql")]
+    pub use rowlock_mysql as mysql;
+    #[cfg(feature = "postgres")]
+    pub use rowlock_postgres as postgres;
+    #[cfg(feature = "_programs")]
+    pub use rowlock_program as program;
+    #[cfg(feature = "live")]
+    pub use rowlock_real as real;
+    pub use rowlock_reports as reports;
+    pub use rowlock_scenarios as scenarios;
+    pub use rowlock_sim as sim;
+    #[cfg(feature = "sqlite")]
+    pub use rowlock_sqlite as sqlite;
+    #[cfg(feature = "_programs")]
+    pub use rowlock_wire as wire;
+}
+
+/// Runs the examples in the README, which has a different path in the repository and in a package.
+#[cfg(doctest)]
+#[doc = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/", env!("CARGO_PKG_README")))]
+struct Readme;

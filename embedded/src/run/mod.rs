@@ -1,0 +1,625 @@
+//! Model-checks the cases of a scenario file, as `rowlock check` does.
+//!
+//! [`check_case`] runs the search of one case. In the crate `rowlock-commands`, `run::check` also
+//! compares the verdict with the file's expectation, confirms a counterexample on a real server and
+//! runs the pinned schedules, and a `Suite` does all that for several files.
+//!
+//! ```
+//! use std::ops::ControlFlow;
+//!
+//! use rowlock_embedded::Verdict;
+//! use rowlock_embedded::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
+//!
+//! let text = r#"
+//! title = "Two sessions increment a counter"
+//! databases = ["postgres"]
+//! setup = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)"
+//!
+//! [[process]]
+//! name = "worker"
+//! count = 2
+//! step = [{ name = "add", sql = "UPDATE counter SET n = n + 1" }]
+//!
+//! [[at_end]]
+//! name = "no increment is lost"
+//! sql = "SELECT n FROM counter WHERE n <> 2"
+//! "#;
+//! let scenario = Scenario::parse(Source::new("counter.toml", text)).unwrap();
+//! let mut keep_going = |_: &_| ControlFlow::Continue(());
+//! match check_case(&scenario, &scenario.cases[0], &ExploreOptions::default(), &mut keep_going) {
+//!     CaseOutcome::Done(exploration, _notes) => assert_eq!(exploration.verdict, Verdict::Holds),
+//!     other => panic!("{other:?}"),
+//! }
+//! ```
+
+pub(crate) mod attempt;
+pub(crate) mod coverage;
+mod failure;
+mod hints;
+#[cfg(feature = "_programs")]
+mod live;
+pub(crate) mod permission;
+#[cfg(feature = "_programs")]
+pub(crate) mod programs;
+mod schedule;
+#[cfg(feature = "_programs")]
+mod series;
+
+use std::cell::RefCell;
+use std::ops::Range;
+use std::rc::Rc;
+
+use rowlock_model::note::Note;
+use rowlock_model::plan::PlanMode;
+use rowlock_model::schedule::Granularity;
+use rowlock_model::scope::BoundKind;
+use rowlock_model::sql_text::Statement;
+use rowlock_model::verdict::{Exploration, Limits, SqlOwner, Unsupported, Verdict};
+use rowlock_model::{DbError, Dialect, Guarantee};
+use rowlock_reports::Diagnostic;
+use rowlock_scenarios::scenario::{Body, Process, Step, StepAction, Test};
+
+use crate::Threads;
+
+pub use failure::Failure;
+use rowlock_engine::database::{BoxedEngine, Response};
+use rowlock_explorer::{
+    CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
+    OnProgress, Random, Reductions,
+};
+pub use rowlock_model::program::Supervision;
+pub use rowlock_scenarios::files::allow_outside_files;
+pub use rowlock_scenarios::scenario::{
+    HttpRequest, ProgramProperty, ProgramScenario, ServiceAddress, Services, parse_duration,
+};
+pub use rowlock_scenarios::schedule::ScheduleFile;
+pub use rowlock_scenarios::setup::Setup;
+pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
+use rowlock_sim::scenario::Actors;
+#[cfg(feature = "_programs")]
+pub use rowlock_wire::explore::ProgramLimits;
+pub use schedule::{schedule_file, schedule_file_name};
+
+use crate::run::attempt::{Attempt, Rejected, attempt, internal_error, simulator};
+use crate::run::coverage::{Coverage, CoverageMonitor};
+
+/// The way in which a search chooses its schedules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SearchMode {
+    /// Covers every schedule within the bounds.
+    #[default]
+    Exhaustive,
+    /// Runs random schedules, which can find a violation but cannot show that there is none.
+    Random(Random),
+}
+
+/// Options for exploring a case.
+#[derive(Clone, Debug, Default)]
+pub struct ExploreOptions {
+    /// The way in which schedules are chosen.
+    pub search: SearchMode,
+    /// Resource limits. Reaching one makes the verdict `incomplete`.
+    pub limits: Limits,
+    /// The state-space reductions to apply.
+    pub reductions: Reductions,
+    /// Overrides the granularity of every case.
+    pub granularity: Option<Granularity>,
+    /// Guarantees to check in every case, in addition to those that its file requests.
+    pub guarantees: Vec<Guarantee>,
+    /// The threads that a large exhaustive search may use.
+    pub threads: Threads,
+    /// The treatment of alternative query plans. If `None`, the case's `plans` key applies, then
+    /// the environment variable `ROWLOCK_PLANS`, and finally [`PlanMode::Warn`].
+    pub plans: Option<PlanMode>,
+    /// The alternative plans to explore, if `rowlock check --shard` has divided them.
+    #[doc(hidden)]
+    pub plan_share: Option<rowlock_explorer::PlanShare>,
+    /// Whether a case that holds may be cross-checked, which needs the outlines of its programs.
+    #[doc(hidden)]
+    pub may_cross_check: bool,
+    /// Whether to go on after a violation that has a finding. See [`Explorer::keep_going`].
+    pub goes_on: bool,
+    /// Whether to record the server's state at each step of a counterexample. See
+    /// [`Explorer::record_traces`].
+    pub record_traces: bool,
+    /// Whether a case may run the programs that its file names with `command`, `setup_command` or
+    /// `fork`. They run with the privileges of this process. If not, such a case is invalid.
+    pub allow_programs: bool,
+    /// Selects the seeds of external programs.
+    pub program_seed: u64,
+    /// The seed for workers that never exit, in place of the one that their case names.
+    pub live_seed: Option<u64>,
+    /// The only series of episodes to run for workers that never exit, counted from 1.
+    pub series: Option<u32>,
+    /// When to stop following an external program.
+    #[cfg(feature = "_programs")]
+    pub programs: ProgramLimits,
+}
+
+impl ExploreOptions {
+    /// Returns the seed of a case in the live mode. It is [`live_seed`](Self::live_seed), or else
+    /// that of its file, or else [`program_seed`](Self::program_seed).
+    pub fn seed(&self, case: &Case) -> u64 {
+        self.live_seed
+            .or(case.live.seed)
+            .unwrap_or(self.program_seed)
+    }
+}
+
+/// The outcome of exploring a case.
+#[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one per case, and most are `Done`"
+)]
+pub enum CaseOutcome {
+    /// The exploration reached a verdict. Also holds a copy of its notes.
+    Done(Exploration, Vec<Note>),
+    /// The case uses a feature that the simulator does not support.
+    Unsupported(Diagnostic),
+    /// The file has an error that can only be detected by running it.
+    Invalid(Diagnostic),
+    /// The simulator or the explorer failed, which is a bug in Rowlock.
+    Internal(Diagnostic),
+}
+
+/// Model-checks one case of a scenario on the simulated server that the case names.
+///
+/// `on_progress` is called periodically. If it returns `Break(reason)`, the search stops and the
+/// verdict is `incomplete` with that reason. The limits in `options` are enforced as well, also
+/// inside a statement. A panic becomes [`CaseOutcome::Internal`].
+pub fn check_case(
+    scenario: &Scenario,
+    case: &Case,
+    options: &ExploreOptions,
+    on_progress: &mut OnProgress<'_>,
+) -> CaseOutcome {
+    attempt(scenario, case, false, options, on_progress).outcome
+}
+
+/// Applies the options that say what is checked, and adds the monitors that fill in `invalid` and
+/// `record`.
+fn configure(
+    mut explorer: Explorer,
+    case: &Case,
+    options: &ExploreOptions,
+    invalid: Rc<RefCell<Option<InvalidStep>>>,
+    record: Rc<RefCell<Coverage>>,
+) -> Explorer {
+    if let Some(granularity) = options.granularity {
+        explorer = explorer.granularity(granularity);
+    }
+    for guarantee in &options.guarantees {
+        explorer = explorer.guarantee(*guarantee);
+    }
+    let explorer = explorer.monitor(InvalidSqlMonitor {
+        processes: case.processes.clone(),
+        found: invalid,
+    });
+    explorer.monitor(CoverageMonitor(record))
+}
+
+/// Returns a function that creates a copy of the case's explorer on another thread. The original
+/// replays whatever the monitors of a copy record.
+fn replicas(case: &Case, options: &ExploreOptions) -> impl Fn() -> Explorer + Sync + use<> {
+    let case = case.clone();
+    let granularity = options.granularity;
+    let guarantees = options.guarantees.clone();
+    move || {
+        let options = ExploreOptions {
+            granularity,
+            guarantees: guarantees.clone(),
+            ..ExploreOptions::default()
+        };
+        let explorer = simulator(&case)
+            .and_then(|db| rowlock_sim::scenario::explorer(&case, db, &|_| None).ok())
+            .expect("the case has had an explorer before");
+        let record = Rc::new(RefCell::new(Coverage::new(&case)));
+        configure(explorer, &case, &options, Rc::default(), record)
+    }
+}
+
+/// Checks a case on `db`, with `actors` providing the processes that are not scripts.
+fn check_on(
+    scenario: &Scenario,
+    case: &Case,
+    options: &ExploreOptions,
+    db: BoxedEngine,
+    actors: &Actors<'_>,
+    on_progress: &mut OnProgress<'_>,
+) -> Attempt {
+    let explorer = match rowlock_sim::scenario::explorer(case, db, actors) {
+        Ok(explorer) => explorer,
+        Err(error) => {
+            return CaseOutcome::Invalid(Diagnostic::file(
+                &*scenario.source.path,
+                error.to_string(),
+            ))
+            .into();
+        }
+    };
+    let explorer = match options.plans {
+        Some(mode) => explorer.plans(mode),
+        None => match crate::plans::with_default_mode(explorer) {
+            Ok(explorer) => explorer,
+            Err(message) => {
+                return CaseOutcome::Invalid(Diagnostic::file(&*scenario.source.path, message))
+                    .into();
+            }
+        },
+    };
+    let invalid = Rc::default();
+    let record = Rc::new(RefCell::new(Coverage::new(case)));
+    let explorer = configure(
+        explorer,
+        case,
+        options,
+        Rc::clone(&invalid),
+        Rc::clone(&record),
+    );
+    let explorer = options.threads.attach(explorer, replicas(case, options));
+    let mut explorer = explorer.limits(options.limits.clone());
+    if options.record_traces {
+        explorer = explorer.record_traces();
+    }
+    if options.goes_on {
+        explorer = explorer.keep_going();
+    }
+    let explorer = explorer
+        .plan_share(options.plan_share.clone())
+        .reductions(options.reductions);
+    let result = run(explorer, options, on_progress);
+    if let Some(invalid) = invalid.take() {
+        let diagnostic = invalid.diagnostic(scenario, case.database, result.as_ref().ok());
+        return Rejected::Statement.with(CaseOutcome::Invalid(diagnostic));
+    }
+    let mut exploration = match result {
+        Ok(exploration) => exploration,
+        Err(error) => return diagnose_error(scenario, case, &error),
+    };
+    complete_scope(&mut exploration, case);
+    let notes = &mut exploration.notes;
+    match &exploration.verdict {
+        Verdict::Unsupported(description) => {
+            let diagnostic = diagnose_unsupported(scenario, case, description);
+            let rejected = Rejected::from_owner(description.owner.as_ref());
+            return rejected.with(CaseOutcome::Unsupported(diagnostic));
+        }
+        Verdict::Holds | Verdict::Vacuous(_) => {
+            notes.extend(record.borrow().notes(case, &options.guarantees));
+            if let Verdict::Vacuous(reason) = &exploration.verdict
+                && notes.is_empty()
+            {
+                notes.extend(coverage::vacuous_hint(case, reason));
+            }
+        }
+        Verdict::Violated(violation) | Verdict::Review(violation) => {
+            notes.extend(hints::notes(case, violation).into_iter().map(Note::hint));
+        }
+        Verdict::Incomplete(_) => {}
+    }
+    notes.extend(record.borrow().first_row_notes().map(Note::coverage));
+    let notes = notes.clone();
+    CaseOutcome::Done(exploration, notes).into()
+}
+
+/// Adds what the explorer does not see: the rounds and cancellations of scripts, and the groups of actors.
+fn complete_scope(exploration: &mut Exploration, case: &Case) {
+    exploration.bounds.rounds = case.bounds.rounds;
+    exploration.scope.bounds.rounds = case.bounds.rounds;
+    for process in &case.processes {
+        let Body::Steps(script) = &process.body else {
+            continue;
+        };
+        if script.can_start_over() {
+            exploration.scope.set_used(BoundKind::Rounds, true);
+        }
+        if script.cancels > 0 {
+            exploration.scope.set_used(BoundKind::Cancels, true);
+        }
+    }
+    exploration.scope.crash_only = case.crash_only.iter().map(ToString::to_string).collect();
+    let groups = case.processes.chunk_by(|a, b| a.group == b.group);
+    exploration.scope.processes = groups
+        .map(|group| (group[0].group.to_string(), group.len()))
+        .collect();
+}
+
+fn run(
+    explorer: Explorer,
+    options: &ExploreOptions,
+    on_progress: &mut OnProgress<'_>,
+) -> Result<Exploration, ExploreError> {
+    match options.search {
+        // Without reductions, the exact number of interleavings can be reported.
+        SearchMode::Exhaustive if options.reductions == Reductions::NONE => {
+            Ok(explorer.run_detailed(on_progress)?.exploration)
+        }
+        SearchMode::Exhaustive => explorer.run_with(on_progress),
+        SearchMode::Random(random) => explorer.random(random, on_progress),
+    }
+}
+
+/// Converts an exploration error into a diagnostic that points at its location in the file.
+fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> Attempt {
+    let mut diagnostic = Diagnostic::file(&*scenario.source.path, error.to_string());
+    match error {
+        ExploreError::Sql { owner, error } => {
+            let found = locate_non_step_sql(scenario, case, owner, error.position);
+            if let Some((source, span)) = found {
+                point_at(&mut diagnostic, source, span);
+            }
+            Rejected::from_owner(Some(owner)).with(CaseOutcome::Invalid(diagnostic))
+        }
+        ExploreError::Text { span, .. } => {
+            point_at(&mut diagnostic, &scenario.source, span.clone());
+            CaseOutcome::Invalid(diagnostic).into()
+        }
+        ExploreError::Internal(cause) => internal_error(&scenario.source.path, cause).into(),
+        // A program that fails on its own may have received an error that a server would not give.
+        ExploreError::Setup(_) if case.has_programs() => {
+            Rejected::Statement.with(CaseOutcome::Invalid(diagnostic))
+        }
+        _ => CaseOutcome::Invalid(diagnostic).into(),
+    }
+}
+
+/// Builds a diagnostic that points at an unsupported feature in the file.
+fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsupported) -> Diagnostic {
+    let mut diagnostic = Diagnostic::file(&*scenario.source.path, description.what.clone());
+    let at = description.position.unwrap_or(0);
+    let steps = || case.processes.iter().flat_map(|process| process.steps());
+    let own = &scenario.source;
+    let spans = steps().filter_map(|step| match (&step.action, &description.sql) {
+        (StepAction::Sql(bound), Some(sql)) if bound.sql == *sql => Some((own, bound.locate(at))),
+        (StepAction::Batch(text), Some(sql)) if text.text == *sql => Some(match &step.origin {
+            Some((file, line)) => (file, locate_in_file(file, *line, sql, at)),
+            None => (own, text.locate(at..at + 1)),
+        }),
+        _ => None,
+    });
+    // Lists and typed values change the text that is sent.
+    let rendered = steps().filter_map(|step| match (&step.action, &description.sql) {
+        (StepAction::Sql(bound), Some(sql)) if bound.matches(sql) => Some(bound.locate_in(sql, at)),
+        _ => None,
+    });
+    let found = match &description.sql {
+        None => description
+            .owner
+            .as_ref()
+            .and_then(|owner| locate_non_step_sql(scenario, case, owner, description.position)),
+        Some(_) => spans.chain(rendered.map(|span| (own, span))).next(),
+    };
+    if let Some((source, span)) = found {
+        point_at(&mut diagnostic, source, span);
+        diagnostic.label = "not supported by the simulator".to_owned();
+    } else if let Some(sql) = description.sql.as_ref().filter(|_| case.has_programs()) {
+        diagnostic.path = "a statement of the program".to_owned();
+        diagnostic.source = sql.to_string();
+        diagnostic.span = Some(description.position.map_or(0..sql.len(), |at| at..at + 1));
+        diagnostic.label = "not supported by the simulator".to_owned();
+    }
+    if case.has_programs() {
+        diagnostic.help = Some(format!(
+            "`--on {}` checks the programs on a real server",
+            case.database.name()
+        ));
+    }
+    diagnostic
+}
+
+fn point_at(diagnostic: &mut Diagnostic, source: &Source, span: Range<usize>) {
+    let (source, span) = source.excerpt(span);
+    diagnostic.path = source.path.to_string();
+    diagnostic.source = source.text.to_string();
+    diagnostic.span = Some(span);
+}
+
+/// Locates SQL that is not part of a step: the setup, a property's query or a connect script.
+fn locate_non_step_sql<'a>(
+    scenario: &'a Scenario,
+    case: &'a Case,
+    owner: &SqlOwner,
+    at: Option<usize>,
+) -> Option<(&'a Source, Range<usize>)> {
+    let text = match owner {
+        SqlOwner::Setup => return Some(case.setup.as_ref()?.locate(at)),
+        SqlOwner::Property(name) => match &case.properties.iter().find(|p| *p.name == **name)?.test
+        {
+            Test::Sql(text) => text,
+            // Bindings are rewritten to placeholders, so error positions do not match the source.
+            Test::Event(event) => {
+                return Some((&scenario.source, event.query.as_ref()?.span.clone()));
+            }
+        },
+        SqlOwner::ConnectScript(label) => {
+            let process = case.processes.iter().find(|p| *p.label == **label)?;
+            process.connect.as_ref()?
+        }
+    };
+    let span = at.map_or(text.span.clone(), |at| text.locate(at..at + 1));
+    Some((&scenario.source, span))
+}
+
+/// A monitor that detects invalid SQL, such as syntax errors and unknown names. These errors
+/// indicate a mistake in the scenario rather than a concurrency bug.
+struct InvalidSqlMonitor {
+    processes: Vec<Process>,
+    found: Rc<RefCell<Option<InvalidStep>>>,
+}
+
+/// A step whose SQL is invalid, and its error.
+#[derive(Debug)]
+struct InvalidStep {
+    step: Step,
+    error: DbError,
+}
+
+impl InvalidSqlMonitor {
+    fn detect(&self, progress: &Observation<'_>) -> Option<InvalidStep> {
+        let ObservationKind::Statement {
+            step: Some(step),
+            response: Some(response),
+            ..
+        } = progress.kind
+        else {
+            return None;
+        };
+        let process = progress.process?;
+        let error = match response {
+            Response::Exec(result) => result.as_ref().err(),
+            Response::Batch(Ok(batch)) => batch.error.as_ref(),
+            Response::Batch(Err(error)) => Some(error),
+        }?;
+        let steps = self.processes.get(usize::from(process.0))?.steps();
+        let step = steps.iter().find(|s| *s.name == *step)?;
+        let expected = step.continue_on_error
+            || step.retry.contains(&error.class)
+            || step.retry_statement.contains(&error.class);
+        let is_mistake = error.is_invalid_sql() && !expected && !progress.is_schema_race;
+        (error.is_parser_failure() || is_mistake).then(|| InvalidStep {
+            step: step.clone(),
+            error: error.clone(),
+        })
+    }
+}
+
+impl Monitor for InvalidSqlMonitor {
+    type State = ();
+
+    fn name(&self) -> &str {
+        "the SQL is valid"
+    }
+
+    fn initial_state(&self) {}
+
+    fn observe(
+        &self,
+        (): &mut (),
+        progress: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        match self.detect(progress) {
+            None => MonitorResult::Ok,
+            Some(invalid) => {
+                let detail = invalid.error.to_string();
+                self.found.borrow_mut().get_or_insert(invalid);
+                MonitorResult::Violated(detail)
+            }
+        }
+    }
+
+    fn ignores(&self, progress: &Observation<'_>) -> bool {
+        self.detect(progress).is_none()
+    }
+
+    fn is_symmetric(&self) -> bool {
+        true
+    }
+}
+
+impl InvalidStep {
+    /// Returns the text that the step sent, which the counterexample of the monitor records.
+    fn sent_sql<'a>(&self, exploration: &'a Exploration) -> Option<&'a str> {
+        let Verdict::Violated(violation) = &exploration.verdict else {
+            return None;
+        };
+        let events = violation.schedule.events.iter().rev();
+        let mut own = events.filter(|event| event.step.as_ref() == Some(&self.step.name));
+        own.find_map(|event| Some(&*event.statement.as_ref()?.sql))
+    }
+
+    fn diagnostic(
+        &self,
+        scenario: &Scenario,
+        dialect: Dialect,
+        exploration: Option<&Exploration>,
+    ) -> Diagnostic {
+        let sent = exploration.and_then(|exploration| self.sent_sql(exploration));
+        let at = self.error.position.unwrap_or(0);
+        let span = match &self.step.action {
+            StepAction::Sql(bound) if self.error.position.is_some() => {
+                bound.locate_in(sent.unwrap_or(&bound.sql), at)
+            }
+            StepAction::Sql(bound) => bound.text.span.clone(),
+            StepAction::Batch(text) => text.locate(at..at + 1),
+            _ => 0..0,
+        };
+        let code = &self.error.code;
+        let (source, span, label) = match (&self.step.origin, &self.step.action) {
+            (Some((file, line)), StepAction::Batch(sql)) => {
+                let span = locate_in_file(file, *line, &sql.text, at);
+                (file, span, code.to_string())
+            }
+            _ => {
+                let label = format!("{code} in step `{}`", self.step.name);
+                (&scenario.source, span, label)
+            }
+        };
+        Diagnostic {
+            path: source.path.to_string(),
+            source: source.text.to_string(),
+            title: self.error.full_message().into_owned(),
+            span: Some(span),
+            label,
+            help: self
+                .cast_hint()
+                .or_else(|| self.migration_hint(exploration?, dialect)),
+        }
+    }
+
+    /// Returns a hint if another process has changed the schema in the run that led to the error.
+    fn migration_hint(&self, exploration: &Exploration, dialect: Dialect) -> Option<String> {
+        let Verdict::Violated(violation) = &exploration.verdict else {
+            return None;
+        };
+        let (failed, earlier) = violation.schedule.events.split_last()?;
+        let change = earlier.iter().find(|event| {
+            let sent = event.statement.iter();
+            let mut statements = sent.flat_map(|sent| Statement::batch(&sent.sql, dialect));
+            event.actor != failed.actor && statements.any(|own| own.has_schema_change())
+        })?;
+        (!self.error.is_parser_failure()).then(|| {
+            format!(
+                "this happened after {} had changed the schema. With `no race` in `guarantees`, such \
+                 an error is reported as a race, unless it also occurs without concurrency",
+                change.actor
+            )
+        })
+    }
+
+    /// Returns a hint to add a cast if the error may come from a binding of type `text`.
+    fn cast_hint(&self) -> Option<String> {
+        let StepAction::Sql(bound) = &self.step.action else {
+            return None;
+        };
+        let expected = mismatched_type(&self.error.message).filter(|_| bound.has_bindings())?;
+        Some(format!(
+            "a binding keeps the type of its column; if necessary, add a \
+             cast: `:name::{expected}` or `:name::text`"
+        ))
+    }
+}
+
+/// Returns the character of a file that is at the offset `at` of a statement which starts in `line`. If
+/// the statement is a translation of the file's text, returns the start of that line.
+fn locate_in_file(file: &Source, line: usize, sql: &str, at: usize) -> std::ops::Range<usize> {
+    let text = &*file.text;
+    let earlier = text.split_inclusive('\n').take(line - 1);
+    let line_start: usize = earlier.map(str::len).sum();
+    let offset = text[line_start..].find(sql).map_or(0, |start| start + at);
+    let start = text.floor_char_boundary(line_start + offset);
+    start..text.ceil_char_boundary(start + 1)
+}
+
+/// Extracts the non-text type from a PostgreSQL type mismatch message that involves `text`.
+fn mismatched_type(message: &str) -> Option<&str> {
+    if let Some(types) = message.strip_prefix("operator does not exist: ") {
+        let left = types.strip_suffix(" text").and_then(|t| t.rsplit_once(' '));
+        let right = types.strip_prefix("text ").and_then(|t| t.split_once(' '));
+        return left.map(|(left, _)| left).or(right.map(|(_, right)| right));
+    }
+    let (_, types) = message.split_once(" is of type ")?;
+    types.strip_suffix(" but expression is of type text")
+}
