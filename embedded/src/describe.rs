@@ -5,17 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_explorer::{Explorer, ProcessSpec};
-use rowlock_model::program::Supervision;
 use rowlock_model::{Dialect, Isolation};
-use rowlock_scenarios::scenario::{
-    Body, External, Launch, Process, Property, Test, When, default_isolation,
-};
+use rowlock_scenarios::scenario::{Body, Process, Property, Test, When, default_isolation};
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::source::Text;
 use rowlock_scenarios::{Case, Scenario, Source};
 
-/// Returns a scenario with one case. A process that is not a client becomes an actor without code,
-/// and monitors are left out.
+/// Returns a scenario with one case. Each process becomes an actor without code, and monitors are
+/// left out.
 pub(crate) fn scenario(explorer: &Explorer, title: &str) -> Scenario {
     let database = explorer.database();
     let isolation = default_isolation(database.dialect());
@@ -51,19 +48,9 @@ pub(crate) fn scenario(explorer: &Explorer, title: &str) -> Scenario {
 }
 
 fn processes(spec: &ProcessSpec, default: Isolation) -> impl Iterator<Item = Process> {
-    let launch = spec.launch.as_ref();
-    let body = match launch.and_then(|launch| launch.downcast_ref::<Launch>()) {
-        Some(launch) => Body::External(External {
-            launch: launch.clone(),
-            may_fail: false,
-            supervision: Supervision::default(),
-            services: Default::default(),
-            requests: Vec::new(),
-        }),
-        None => Body::Actor {
-            name: text(&spec.name),
-            params: BTreeMap::new(),
-        },
+    let body = Body::Actor {
+        name: text(&spec.name),
+        params: BTreeMap::new(),
     };
     (1..=spec.count).map(move |number| Process {
         label: match spec.count {

@@ -264,8 +264,6 @@
 //! - The number of states grows exponentially. Start with two processes and two rows.
 //!   [`Explorer::random`] samples interleavings when an exhaustive search is too large.
 
-#[cfg(feature = "_programs")]
-mod client;
 #[cfg(feature = "live")]
 mod confirm;
 mod database;
@@ -281,8 +279,6 @@ pub mod supervise;
 mod threads;
 mod verify;
 
-#[cfg(feature = "_programs")]
-pub use client::Clients;
 #[cfg(feature = "live")]
 pub use confirm::Confirm;
 #[cfg(feature = "sqlite")]
@@ -323,8 +319,6 @@ pub use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Guarantee, Host, Isolation, Notice,
     Outcome, Property, QueryResult, Row, Session, Task, TransactionStatus, Value,
 };
-#[cfg(feature = "_programs")]
-pub use rowlock_program::report;
 pub use setup::SetupFile;
 pub use threads::Threads;
 pub use verify::Verify;

@@ -99,7 +99,6 @@ fn format_steps(process: &Process) -> String {
         Body::Actor { name, .. } => out.push_str(&format!("    actor {}\n", name.text)),
         Body::External(external) => out.push_str(&match &external.launch {
             Launch::Command(command) => format!("    runs {command}\n"),
-            Launch::Function(_) => "    calls a Rust function\n".to_owned(),
             Launch::Fork { function, .. } => format!("    calls {function}\n"),
         }),
     }

@@ -240,8 +240,9 @@ impl<'a> Runner<'a> {
 
 /// Returns why the live mode cannot check a case, if there is a reason.
 fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
-    let mut clients = programs::clients(case, options);
-    if let Some(client) = clients.find(|client| !client.program.supports_virtual_time()) {
+    if !rowlock_program::is_supervision_available()
+        && let Some(client) = programs::clients(case, options).next()
+    {
         return Some(format!(
             "`{}` cannot run under virtual time here, which workers that never exit need",
             client.name

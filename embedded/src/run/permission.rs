@@ -1,7 +1,7 @@
 //! Keeps a scenario file from running programs without the user's permission.
 
 use rowlock_reports::Diagnostic;
-use rowlock_scenarios::scenario::{Body, Launch};
+use rowlock_scenarios::scenario::{Body, Launch, Process};
 use rowlock_scenarios::{Case, Scenario};
 
 /// Returns the error for a case whose programs may not run, before even its setup command does.
@@ -13,15 +13,8 @@ pub fn refuse_programs(
     if !allows_programs {
         return ask_for_permission(scenario, case);
     }
-    let is_process = |body: &Body| match body {
-        Body::External(external) => !matches!(external.launch, Launch::Function(_)),
-        Body::Steps(_) | Body::Actor { .. } => false,
-    };
-    if !case
-        .processes
-        .iter()
-        .any(|process| is_process(&process.body))
-    {
+    let is_program = |process: &Process| matches!(process.body, Body::External(_));
+    if !case.processes.iter().any(is_program) {
         return None;
     }
     let help = "see \"What a program can change\" in the reference";
@@ -49,7 +42,6 @@ fn confinement_error() -> Option<String> {
 fn ask_for_permission(scenario: &Scenario, case: &Case) -> Option<Diagnostic> {
     let describe = |launch: &Launch| match launch {
         Launch::Command(line) => (line.span.clone(), format!("`{line}`")),
-        Launch::Function(_) => (0..0, launch.to_string()),
         Launch::Fork { socket, span, .. } => {
             let name = format!("`{launch}` in the fork server at {}", socket.display());
             (span.clone(), name)

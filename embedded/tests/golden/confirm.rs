@@ -8,11 +8,9 @@ use rowlock_commands::run::{CheckOptions, RealServer, check};
 use rowlock_embedded::live::Installed;
 use rowlock_embedded::run::{Scenario, Source};
 use rowlock_embedded::{
-    BoxedEngine, CheckEffects, Clients, Confirm, DbError, Dialect, Effect, Explorer, Session,
-    Worker,
+    BoxedEngine, CheckEffects, Confirm, DbError, Dialect, Effect, Explorer, Session, Worker,
 };
 use rowlock_testing::needs_program;
-use sqlx::{Connection, MySqlConnection, PgConnection};
 
 use crate::{Result, test};
 
@@ -35,13 +33,6 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
             Dialect::Sqlite,
             a_scenario_is_checked_and_confirmed,
         ),
-        trial("client", Dialect::Postgres, a_client_is_confirmed),
-        trial("client_refuted", Dialect::Postgres, a_client_is_refuted),
-        trial(
-            "mysql_client",
-            Dialect::MariaDb,
-            a_mysql_client_is_confirmed,
-        ),
     ]
 }
 
@@ -52,14 +43,6 @@ async fn increment(mut worker: Worker) -> std::result::Result<(), DbError> {
     session.execute(&write, &[]).await?;
     Effect::record(&worker.host, "counted", &read.rows[0]).await;
     Ok(())
-}
-
-async fn increment_with_sqlx(url: String) -> sqlx::Result<()> {
-    let mut connection = PgConnection::connect(&url).await?;
-    let read = sqlx::query_scalar::<_, i32>("SELECT n FROM counter");
-    let n = read.fetch_one(&mut connection).await?;
-    let write = sqlx::query("UPDATE counter SET n = $1").bind(n + 1);
-    write.execute(&mut connection).await.map(drop)
 }
 
 fn counters(explorer: Explorer) -> Explorer {
@@ -107,40 +90,6 @@ fn a_monitor_is_not_confirmed() -> Result<()> {
     let explorer = counters(Explorer::new(rowlock_embedded::sqlite()));
     let found = confirmation(explorer.check_effects("one effect", |all| all.len() < 2))?;
     assert!(matches!(found, Confirmation::Inconclusive(_)), "{found:?}");
-    Ok(())
-}
-
-fn a_client_is_confirmed() -> Result<()> {
-    let explorer = Explorer::new(rowlock_embedded::postgres()).setup(SETUP);
-    let explorer = explorer.client("worker", increment_with_sqlx).count(2);
-    let report = explorer.at_end(NOT_LOST, LOST).confirm()?.1;
-    let report = report.ok_or("no violation")?;
-    assert_eq!(
-        report.confirmation,
-        Confirmation::Confirmed(Evidence::Property)
-    );
-    assert!(report.has_programs);
-    Ok(())
-}
-
-fn a_client_is_refuted() -> Result<()> {
-    let explorer = with_false_alarm(Box::new(rowlock_embedded::postgres()))?.setup(SETUP);
-    let found = confirmation(explorer.client("worker", increment_with_sqlx).count(2))?;
-    assert!(matches!(found, Confirmation::Refuted(_)), "{found:?}");
-    Ok(())
-}
-
-fn a_mysql_client_is_confirmed() -> Result<()> {
-    let increment = |url: String| async move {
-        let mut connection = MySqlConnection::connect(&url).await?;
-        let read = sqlx::query_scalar::<_, i32>("SELECT n FROM counter");
-        let n = read.fetch_one(&mut connection).await?;
-        let write = sqlx::query("UPDATE counter SET n = ?").bind(n + 1);
-        write.execute(&mut connection).await.map(drop)
-    };
-    let explorer = Explorer::new(rowlock_embedded::mariadb()).setup(SETUP);
-    let explorer = explorer.client("worker", increment).count(2);
-    explorer.at_end(NOT_LOST, LOST).assert_confirmed(NOT_LOST);
     Ok(())
 }
 

@@ -1,14 +1,12 @@
 //! Tests the library as a user would use it: the documented example, its failure message, the
 //! replay of the schedule that the failure writes, and the reports of code that never ran.
 
-mod clients;
 mod effects;
 mod explanations;
 mod fixes;
 mod fuzz;
 mod language;
 mod limits;
-mod mysql_clients;
 mod production;
 mod shutdown;
 mod threads;

@@ -246,7 +246,7 @@ impl Execution<'_> {
                         .serving(&external.requests)
                         .using(&external.services)
                         .speaking(self.database.protocol());
-                    if self.policy.logs_stacks && program.supports_stack_logger() {
+                    if self.policy.logs_stacks {
                         program = program.with_stack_logger();
                     }
                     let group = match self.histories.reuse {
@@ -255,7 +255,7 @@ impl Execution<'_> {
                         Reuse::Agreed => self.policy.tries_order().then_some(&process.group),
                         Reuse::Never | Reuse::Always => Some(&label),
                     };
-                    let is_virtual = program.supports_virtual_time();
+                    let is_virtual = rowlock_program::is_supervision_available();
                     let mut runner =
                         Runner::new(Arc::clone(&label), program, group, self.histories);
                     runner.allows_network = external.supervision.allow_network;

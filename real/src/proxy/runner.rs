@@ -385,10 +385,7 @@ impl Runner {
 
     /// Starts the program once more with a stack logger, if that is possible.
     pub(crate) fn with_stack_logger(&self) -> Option<Runner> {
-        let program = self
-            .program
-            .supports_stack_logger()
-            .then(|| self.program.clone().with_stack_logger())?;
+        let program = self.program.clone().with_stack_logger();
         let files = Files::default();
         let instance = program.start_supervised(self.environment, self.allows_network, &files);
         let label = Arc::clone(&self.label);

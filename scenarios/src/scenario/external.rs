@@ -3,7 +3,6 @@
 use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
 
 use rowlock_model::Dialect;
@@ -45,8 +44,6 @@ pub enum Launch {
         /// The location of the key in the file.
         span: Range<usize>,
     },
-    /// Calls a function of this process. A file cannot name one.
-    Function(Function),
 }
 
 /// Shows the command, or the name of the function.
@@ -55,32 +52,9 @@ impl fmt::Display for Launch {
         match self {
             Launch::Command(line) => line.fmt(f),
             Launch::Fork { function, .. } => f.write_str(function),
-            Launch::Function(_) => f.write_str("a Rust function"),
         }
     }
 }
-
-/// The future that a [`Function`] returns. An error describes why the program failed.
-type Run = Pin<Box<dyn Future<Output = Result<(), String>>>>;
-
-/// Asynchronous Rust code that is called with the URL of the database.
-#[derive(Clone)]
-pub struct Function(pub Arc<dyn Fn(String) -> Run + Send + Sync>);
-
-impl fmt::Debug for Function {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Function").finish_non_exhaustive()
-    }
-}
-
-/// A function equals only its clones.
-impl PartialEq for Function {
-    fn eq(&self, other: &Function) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-}
-
-impl Eq for Function {}
 
 /// A command with its arguments. No shell interprets them.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -42,7 +42,7 @@ use crate::source::{FileError, Problem, Source, Text};
 use crate::versions::default_versions;
 
 pub use command_line::{HttpRequest, ProgramProperty, ProgramScenario};
-pub use external::{CommandLine, External, Function, Launch};
+pub use external::{CommandLine, External, Launch};
 #[cfg(feature = "json-schema")]
 pub use json_schema::json_schema;
 pub use live::{Enqueue, Live};

@@ -617,12 +617,6 @@ impl Explorer {
         &*self.db
     }
 
-    /// Returns the database, before the setup has run.
-    #[doc(hidden)]
-    pub fn database_mut(&mut self) -> &mut BoxedEngine {
-        &mut self.db
-    }
-
     /// Returns the setup scripts.
     pub fn setup_scripts(&self) -> &[String] {
         &self.setup

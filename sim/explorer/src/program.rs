@@ -269,9 +269,6 @@ pub struct ProcessSpec {
     /// Whether the process expects errors from invalid SQL. See
     /// [`allow_invalid_sql`](Self::allow_invalid_sql).
     pub allows_invalid_sql: bool,
-    /// How to start the process outside the explorer, in a type that only its creator knows.
-    #[doc(hidden)]
-    pub launch: Option<Rc<dyn std::any::Any>>,
     /// The instances that never crash, numbered from 1.
     pub(crate) crash_exempt: Vec<usize>,
     /// See [`with_opaque_identifiers`](Self::with_opaque_identifiers).
@@ -306,7 +303,6 @@ impl ProcessSpec {
             connect: None,
             reconnects: true,
             allows_invalid_sql: false,
-            launch: None,
             crash_exempt: Vec::new(),
             is_opaque: false,
             stores_deadlines: false,

@@ -13,7 +13,7 @@ pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(50);
 pub(crate) const SHORT_GRACE: Duration = Duration::from_millis(10);
 
 /// How long to wait for a thread that seems to sleep but may only be waiting for a processor.
-pub(crate) const LONG_GRACE: Duration = Duration::from_millis(250);
+const LONG_GRACE: Duration = Duration::from_millis(250);
 
 /// The number of threads of one program that get [`StatFiles`], which use up two descriptors.
 const STAT_FILES_MAX: usize = 12;

@@ -17,21 +17,20 @@ use self::server_clock::ServerClock;
 use crate::database_use::{DatabaseUse, SqliteFile, is_sqlite};
 use crate::files::PrivateView;
 use crate::http::{Client, ServerState};
-use crate::idle::{Change, Detector, LONG_GRACE, QUIET_PERIOD, SHORT_GRACE};
+use crate::idle::{Change, Detector, QUIET_PERIOD, SHORT_GRACE};
 use crate::output::Log;
 use crate::process::{Addresses, Process};
-use crate::procfs::{self, ThreadId, Wait};
+use crate::procfs::{self, Wait};
 use crate::service::Relay;
 use crate::sockets::{Backlog, Sockets};
 use crate::stack_logger::StackLogger;
-use crate::task::Task;
 use crate::{
     Activity, Call, CallResponse, ConnectionId, Credential, Denial, Endpoint, Exit, Files, Kind,
     Program, ProgramError, Scanning, StackLogging, network,
 };
 
 /// How long the connections of a program that has ended may stay open without traffic. They do so
-/// only if a task leaked them or a process escaped.
+/// only if a process escaped.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How far the virtual clock moves by itself after an input. Runtimes back off with short sleeps,
@@ -42,28 +41,13 @@ const SHORT_TIMERS: Duration = Duration::from_micros(6_500);
 /// How long a thread may compute while others wait for their turn. It may be spinning on a lock.
 const LONGEST_TURN: Duration = Duration::from_secs(5);
 
-#[derive(Debug)]
-enum Runner {
-    Process(Box<Process>),
-    Task(Task),
-}
-
-impl Runner {
-    fn threads(&mut self) -> Option<Vec<ThreadId>> {
-        match self {
-            Runner::Process(process) => process.threads(),
-            Runner::Task(task) => Some(task.threads()).filter(|threads| !threads.is_empty()),
-        }
-    }
-}
-
 /// One run of a [`Program`].
 ///
 /// Dropping it kills the program with all its descendants, and reaps it.
 #[derive(Debug)]
 pub struct Instance {
     // Dropped before the sockets, so that the program cannot react to losing its connections.
-    runner: Runner,
+    process: Box<Process>,
     sockets: Sockets,
     relay: Relay,
     stack_logger: Option<StackLogger>,
@@ -99,23 +83,19 @@ impl Instance {
                 return Err(ProgramError::DatabaseService(refusal));
             }
         }
-        // A task has no `PGSSLMODE`, so its driver would pay for a handshake that it merely prefers.
-        let sockets = Sockets::listen(*protocol, !matches!(kind, Kind::Task(_)))?;
+        let sockets = Sockets::listen(*protocol)?;
         let endpoint = sockets.endpoint();
         let (kind, http) = match kind {
             Kind::Server(kind, requests) => (&**kind, Some(Client::new(requests)?)),
             kind => (kind, None),
         };
         let view = match kind {
-            Kind::Task(_) => None,
             Kind::Command { directory, .. } => files.view(directory.as_deref())?,
             _ => files.view(None)?,
         };
         let (mut relay, routes) = Relay::listen(services)?;
-        let loads_stack_logger =
-            *stack_logging == StackLogging::On && !matches!(kind, Kind::Task(_));
         let shared = view.as_deref().map(PrivateView::directory);
-        let stack_logger = loads_stack_logger
+        let stack_logger = (*stack_logging == StackLogging::On)
             .then(|| StackLogger::create(shared, protocol.dialect()))
             .transpose()?;
         let variables = stack_logger
@@ -128,36 +108,29 @@ impl Instance {
                 ..
             }
         );
-        let runner = match kind {
-            Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint, *stack_logging)?),
-            kind => {
-                let mut network = allows_network.and_then(|all| {
-                    network::restriction(endpoint.address(), services, routes, all)
-                });
-                if let (Some(network), Kind::Command { ports, .. }) = (&mut network, kind) {
-                    ports.apply(network, endpoint, http.as_ref().map(Client::port));
-                }
-                if network.is_none() {
-                    // Without a supervisor, there is no telling whether it uses them.
-                    let relevant = services.iter().filter(|service| !service.is_ignored);
-                    relay.unscheduled = relevant.map(|s| s.name.to_string()).collect();
-                }
-                let addresses = Addresses {
-                    database: endpoint,
-                    http_port: http.as_ref().map(Client::port),
-                };
-                let config = Config {
-                    environment,
-                    has_virtual_timers,
-                    network,
-                    ..Config::default()
-                };
-                let process = Process::start(kind, addresses, config, view, &variables);
-                Runner::Process(Box::new(process?))
-            }
+        let mut network = allows_network
+            .and_then(|all| network::restriction(endpoint.address(), services, routes, all));
+        if let (Some(network), Kind::Command { ports, .. }) = (&mut network, kind) {
+            ports.apply(network, endpoint, http.as_ref().map(Client::port));
+        }
+        if network.is_none() {
+            // Without a supervisor, there is no telling whether it uses them.
+            let relevant = services.iter().filter(|service| !service.is_ignored);
+            relay.unscheduled = relevant.map(|s| s.name.to_string()).collect();
+        }
+        let addresses = Addresses {
+            database: endpoint,
+            http_port: http.as_ref().map(Client::port),
         };
+        let config = Config {
+            environment,
+            has_virtual_timers,
+            network,
+            ..Config::default()
+        };
+        let process = Process::start(kind, addresses, config, view, &variables)?;
         Ok(Instance {
-            runner,
+            process: Box::new(process),
             sockets,
             relay,
             stack_logger,
@@ -195,42 +168,27 @@ impl Instance {
     /// Returns the place from which the idle program sent `sql` on a connection, where it still waits
     /// for the reply. Empty unless the program has a [stack logger](Program::with_stack_logger) and
     /// the place is certain.
-    ///
-    /// A task cannot tell which reply it waits for, so its place is certain only if the request
-    /// `is_alone`, meaning that no other one awaits a reply.
-    pub fn stack(&mut self, connection: ConnectionId, sql: &str, is_alone: bool) -> CallStack {
-        match (&mut self.stack_logger, &self.runner) {
-            (Some(stack_logger), _) => {
-                stack_logger.stack(self.sockets.client_port(connection), sql)
-            }
-            (None, Runner::Task(task)) if is_alone => task.stack(),
-            (None, _) => CallStack::new(),
+    pub fn stack(&mut self, connection: ConnectionId, sql: &str, _is_alone: bool) -> CallStack {
+        match &mut self.stack_logger {
+            Some(stack_logger) => stack_logger.stack(self.sockets.client_port(connection), sql),
+            None => CallStack::new(),
         }
     }
 
     /// Returns the program's supervisor, if it has one.
     pub fn supervisor(&self) -> Option<&Supervisor> {
-        match &self.runner {
-            Runner::Process(process) => process.supervisor(),
-            Runner::Task(_) => None,
-        }
+        self.process.supervisor()
     }
 
     /// Returns whether the first process of a command has exited with status 0. Its background
     /// processes may still run.
     pub fn has_succeeded(&mut self) -> bool {
-        let Runner::Process(process) = &mut self.runner else {
-            return false;
-        };
-        matches!(process.leader_exit(), Ok(Some(status)) if status.success())
+        matches!(self.process.leader_exit(), Ok(Some(status)) if status.success())
     }
 
     /// Returns the program's distinct attempts that were denied, in order.
     pub fn denials(&self) -> Vec<Denial> {
-        match &self.runner {
-            Runner::Process(process) => process.denials(),
-            Runner::Task(_) => Vec::new(),
-        }
+        self.process.denials()
     }
 
     /// Returns the database that the program has used so far.
@@ -248,12 +206,9 @@ impl Instance {
         if self.database_use() != DatabaseUse::Unknown {
             return;
         }
-        let Runner::Process(process) = &self.runner else {
-            return;
-        };
         // The tests of a forked function may use SQLite, which its ORM is then redirected from.
-        if !process.is_function() {
-            self.sqlite_file = process.find_written_file(is_sqlite).map(SqliteFile);
+        if !self.process.is_function() {
+            self.sqlite_file = self.process.find_written_file(is_sqlite).map(SqliteFile);
         }
     }
 
@@ -299,19 +254,14 @@ impl Instance {
     }
 
     fn view(&self) -> Option<&PrivateView> {
-        match &self.runner {
-            Runner::Process(process) => process.view.as_deref(),
-            Runner::Task(_) => None,
-        }
+        self.process.view.as_deref()
     }
 
     /// Declares that the program has finished starting. A change that it is denied from now on
     /// [ends its run](Denial::ends_run). The first HTTP request implies this, or for another program
     /// the first reply.
     pub fn begin_work(&mut self) {
-        if let Runner::Process(process) = &mut self.runner {
-            process.begin_work();
-        }
+        self.process.begin_work();
     }
 
     /// Returns the new HTTP requests of the program to its services, which have not received them.
@@ -336,10 +286,7 @@ impl Instance {
 
     /// Returns the events that the program has reported since the last call.
     pub fn take_events(&mut self) -> Vec<String> {
-        match &mut self.runner {
-            Runner::Process(process) => process.events.take(),
-            Runner::Task(task) => task.take_events(),
-        }
+        self.process.events.take()
     }
 
     /// Returns what has happened, waiting up to `timeout` for the first activity.
@@ -378,13 +325,7 @@ impl Instance {
         self.is_settled = false;
         let mut interests = self.sockets.interests();
         interests.extend(self.relay.interests());
-        let limit = match &self.runner {
-            Runner::Process(process) => process.interests(&mut interests),
-            Runner::Task(task) => {
-                interests.push(task.interest());
-                Duration::from_millis(100)
-            }
-        };
+        let limit = self.process.interests(&mut interests);
         let bell = self.supervisor().map(Supervisor::bell);
         interests.extend(bell.map(|bell| PollFd::from_borrowed_fd(bell, PollFlags::IN)));
         wait_for(&mut interests, timeout.min(limit))?;
@@ -468,9 +409,9 @@ impl Instance {
     /// Returns the last 64 KiB of the program's standard output and standard error. Of what it
     /// printed between two inputs or calls of this method, the standard output comes first.
     ///
-    /// The output of a task consists of its panic messages. That of an HTTP server is empty until
-    /// it has responded with a server error or ended with a failure, and has its numbers masked. A
-    /// line explains each [`Denial`], and another the [`SqliteFile`] of a program that has failed.
+    /// The output of an HTTP server is empty until it has responded with a server error or ended with
+    /// a failure, and has its numbers masked. A line explains each [`Denial`], and another the
+    /// [`SqliteFile`] of a program that has failed.
     pub fn output(&mut self) -> String {
         let output = self.raw_output();
         let has_failed = self.has_failed || self.http.as_ref().is_some_and(Client::has_failure);
@@ -491,12 +432,11 @@ impl Instance {
     /// Returns everything that the program has printed to standard output, with no secret masked. A
     /// digest in one word takes its place if it is longer than 256 KiB or is not UTF-8.
     ///
-    /// It is empty for an HTTP server, which answers with its responses, and for a task, which shares
-    /// the standard output of this process.
+    /// It is empty for an HTTP server, which answers with its responses.
     pub fn stdout(&mut self) -> Arc<str> {
-        match &mut self.runner {
-            Runner::Process(process) if self.http.is_none() => process.output.stdout(),
-            _ => Arc::default(),
+        match self.http {
+            None => self.process.output.stdout(),
+            Some(_) => Arc::default(),
         }
     }
 
@@ -523,9 +463,9 @@ impl Instance {
     /// Gives an HTTP server that has no request in progress new ones, as if it had just started.
     pub fn serve_next(&mut self, requests: &[Request]) {
         self.end_repeated_request();
-        if let (Some(client), Runner::Process(process)) = (&mut self.http, &mut self.runner) {
+        if let Some(client) = &mut self.http {
             client.begin(requests);
-            *process.output.log() = Log::default();
+            *self.process.output.log() = Log::default();
         }
     }
 
@@ -542,10 +482,10 @@ impl Instance {
     /// Kills an HTTP server that has responded to its requests. The next activity is its
     /// successful exit. Its connections are not reported as closed.
     pub fn stop_server(&mut self) {
-        if let (Some(client), Runner::Process(process)) = (&mut self.http, &mut self.runner)
+        if let Some(client) = &mut self.http
             && !self.has_exited
         {
-            process.tree.kill();
+            self.process.tree.kill();
             let exit = client.end(Exit::Success);
             self.note_exit(exit);
         }
@@ -559,10 +499,9 @@ impl Instance {
     }
 
     fn raw_output(&mut self) -> String {
-        match &mut self.runner {
-            Runner::Process(process) if self.http.is_none() => process.explained_output(),
-            Runner::Process(process) => process.output.log().text(),
-            Runner::Task(task) => task.output(),
+        match self.http {
+            None => self.process.explained_output(),
+            Some(_) => self.process.output.log().text(),
         }
     }
 
@@ -577,9 +516,7 @@ impl Instance {
     }
 
     fn note_input(&mut self) {
-        if let Runner::Process(process) = &mut self.runner {
-            process.output.end_section();
-        }
+        self.process.output.end_section();
         self.note_traffic();
     }
 
@@ -597,14 +534,9 @@ impl Instance {
         if self.has_exited {
             return Ok(false);
         }
-        let (has_output, exit) = match &mut self.runner {
-            Runner::Process(process) => {
-                // The pipes are read last, so that they are empty once the program has ended.
-                let exit = process.try_wait()?;
-                (process.output.read() | process.events.read()?, exit)
-            }
-            Runner::Task(task) => (false, task.try_wait()),
-        };
+        // The pipes are read last, so that they are empty once the program has ended.
+        let exit = self.process.try_wait()?;
+        let has_output = self.process.output.read() | self.process.events.read()?;
         let has_traffic =
             self.relay.accept(&mut self.sockets)? | self.sockets.transfer(&mut self.activities)?;
         self.relay
@@ -652,15 +584,13 @@ impl Instance {
                 return false;
             }
             // Everything that is checked between the readings holds while all threads sleep.
-            let Some(threads) = self.runner.threads() else {
+            let Some(threads) = self.process.threads() else {
                 return false;
             };
-            let grace = match (self.sockets.backlog(), &self.runner) {
-                (Backlog::InTransit, _) => return false,
-                // It may be waiting for a lock that a thread outside the task holds.
-                (_, Runner::Task(task)) if !task.is_parked() => LONG_GRACE,
+            let grace = match self.sockets.backlog() {
+                Backlog::InTransit => return false,
                 // The reader may be about to wake up, unless it waits for its turn or a virtual timer.
-                (Backlog::Unread, _) if !self.has_virtual_time && held.is_empty() => SHORT_GRACE,
+                Backlog::Unread if !self.has_virtual_time && held.is_empty() => SHORT_GRACE,
                 _ => Duration::ZERO,
             };
             match self.detector.read_all(&threads) {
@@ -673,11 +603,7 @@ impl Instance {
     }
 
     fn is_quiet(&self) -> bool {
-        let period = match &self.runner {
-            Runner::Task(task) if !task.is_parked() => LONG_GRACE,
-            _ => QUIET_PERIOD,
-        };
-        self.sockets.backlog() != Backlog::InTransit && self.last_traffic.elapsed() >= period
+        self.sockets.backlog() != Backlog::InTransit && self.last_traffic.elapsed() >= QUIET_PERIOD
     }
 }
 

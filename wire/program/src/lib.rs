@@ -1,6 +1,6 @@
 //! Runs an unmodified program against a private socket, and detects when it is waiting.
 //!
-//! A [`Program`] describes how to start a command, a function in a fork server or a Rust future.
+//! A [`Program`] describes how to start a command or a function in a fork server.
 //! Each [`Instance`] of it gets a listening socket of its own, so every connection can be
 //! attributed without the program's cooperation. This crate only moves bytes, and decrypts them if the
 //! program asks for TLS (see [`Transport`]). All calls block, and the caller needs no async runtime.
@@ -42,7 +42,6 @@ mod service;
 mod sockets;
 mod stack_logger;
 mod supervised;
-mod task;
 mod transport;
 mod tree;
 pub mod unix_time;
@@ -75,7 +74,6 @@ pub use network::Denial;
 pub use rowlock_supervisor::{Address, Environment, Supervisor};
 pub use scanning::{DatabaseService, Scanning};
 pub use supervised::Supervised;
-pub use task::report;
 pub use transport::Transport;
 pub use warm::WarmForkServer;
 pub use watchdog::kill_all;
@@ -104,7 +102,6 @@ enum Kind {
         socket: PathBuf,
         function: String,
     },
-    Task(task::Function),
     Server(Box<Kind>, Vec<Request>),
 }
 
@@ -115,10 +112,6 @@ impl From<&Launch> for Program {
             Launch::Fork {
                 socket, function, ..
             } => Program::forked(socket.clone(), function.clone()),
-            Launch::Function(function) => {
-                let function = function.0.clone();
-                Program::task(move |url| function(url))
-            }
         }
     }
 }
@@ -188,19 +181,6 @@ impl Program {
         Program::new(Kind::Forked { socket, function })
     }
 
-    /// A program that calls `function` with the database URL and runs the future on a thread of
-    /// its own, with a current-thread tokio runtime. An `Err` or a panic is an [`Exit::Failure`].
-    ///
-    /// Idle detection covers that thread, the runtime's blocking pool and the unnamed threads that
-    /// they spawn. It does not cover named threads, other runtimes or child processes.
-    pub fn task<F, Fut>(function: F) -> Program
-    where
-        F: Fn(String) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<(), String>> + 'static,
-    {
-        Program::new(Kind::Task(task::Function::new(function)))
-    }
-
     fn new(kind: Kind) -> Program {
         Program(kind, WireProtocol::default(), Vec::new(), StackLogging::Off)
     }
@@ -247,13 +227,7 @@ impl Program {
         }
     }
 
-    /// Returns whether the program is a command or a forked function, whose [stack
-    /// logger](Self::with_stack_logger) can tell its connections apart.
-    pub fn supports_stack_logger(&self) -> bool {
-        matches!(self.launch(), Kind::Command { .. } | Kind::Forked { .. })
-    }
-
-    /// Makes Python, Node.js and tasks report their call stacks to [`Instance::stack`]. This slows a
+    /// Makes Python and Node.js report their call stacks to [`Instance::stack`]. This slows a
     /// program down and may change its behavior, so no verdict may rest on such a run.
     #[must_use]
     pub fn with_stack_logger(mut self) -> Program {
@@ -294,16 +268,8 @@ impl Program {
         Instance::start(self, None, None, &Files::real())
     }
 
-    /// Returns whether the program can be given a virtual environment. It must be a command or a
-    /// forked function, and [`is_supervision_available`] must be true.
-    pub fn supports_virtual_time(&self) -> bool {
-        matches!(self.launch(), Kind::Command { .. } | Kind::Forked { .. })
-            && is_supervision_available()
-    }
-
-    /// Like [`start`](Self::start), but with a virtual `environment` if the program supports one, in
-    /// the view of `files`, and with access only to its services unless `allows_network`. A task
-    /// cannot be restricted.
+    /// Like [`start`](Self::start), but with a virtual `environment` if [`is_supervision_available`], in
+    /// the view of `files`, and with access only to its services unless `allows_network`.
     ///
     /// # Errors
     ///
@@ -314,7 +280,7 @@ impl Program {
         allows_network: bool,
         files: &Files,
     ) -> Result<Instance, ProgramError> {
-        let environment = environment.filter(|_| self.supports_virtual_time());
+        let environment = environment.filter(|_| is_supervision_available());
         Instance::start(self, environment, Some(allows_network), files)
     }
 }
@@ -359,11 +325,11 @@ pub enum Activity {
 /// How a program ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Exit {
-    /// With exit status 0, or with `Ok`.
+    /// With exit status 0.
     Success,
     /// With this other exit status.
     Status(i32),
-    /// With this reason: "killed by signal 9", or an error or panic message.
+    /// With this reason, such as "killed by signal 9".
     Failure(String),
 }
 

@@ -90,7 +90,7 @@ impl Process {
             Kind::Forked { socket, function } => {
                 Process::fork(socket, function, Some(addresses), config, view, variables)
             }
-            Kind::Task(_) | Kind::Server(..) => unreachable!("not a command or a forked function"),
+            Kind::Server(..) => unreachable!("not a command or a forked function"),
         }
     }
 

@@ -40,11 +40,6 @@ impl ThreadId {
         read(&self.path(file))
     }
 
-    /// Returns the thread's name, which a new thread inherits from its creator.
-    pub(crate) fn name(self) -> Option<String> {
-        Some(self.read("comm")?.trim_end().to_owned())
-    }
-
     /// Returns the number of context switches so far, or `None` unless the thread is asleep. Fails
     /// if it has exited.
     pub(crate) fn switches_if_asleep(self) -> io::Result<Option<u64>> {

@@ -126,11 +126,10 @@ pub(crate) struct Sockets {
     accepted: u32,
     outgoing: u32,
     relayed: u32,
-    offers_tls: bool,
 }
 
 impl Sockets {
-    pub(crate) fn listen(protocol: WireProtocol, offers_tls: bool) -> io::Result<Sockets> {
+    pub(crate) fn listen(protocol: WireProtocol) -> io::Result<Sockets> {
         let listener = PrivateListener::bind(0)?;
         listener.set_nonblocking()?;
         let port = listener.address().port();
@@ -142,7 +141,6 @@ impl Sockets {
             accepted: 0,
             outgoing: 0,
             relayed: 0,
-            offers_tls,
         })
     }
 
@@ -259,11 +257,7 @@ impl Sockets {
                     _ => return Err(error),
                 },
             };
-            let transport = if self.offers_tls {
-                self.endpoint.protocol.transport()
-            } else {
-                Box::<Plain>::default()
-            };
+            let transport = self.endpoint.protocol.transport();
             let ports = (address.port(), self.endpoint.port);
             let connection = Connection::new(stream, ports, transport)?;
             let id = ConnectionId(self.accepted);

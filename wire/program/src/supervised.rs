@@ -21,7 +21,7 @@ impl Supervised {
     /// As for [`Program::start`].
     ///
     /// # Panics
-    /// Panics if the program is a task or an HTTP server.
+    /// Panics if the program is an HTTP server.
     pub fn start(
         program: &Program,
         endpoint: Endpoint,

@@ -6,12 +6,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Barrier, mpsc};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use rowlock_program::{Activity, ConnectionId, Exit, Instance, Program, ProgramError};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const FIRST: ConnectionId = ConnectionId(0);
 
@@ -31,8 +30,9 @@ fn role(name: &str) -> String {
     )
 }
 
-fn address(url: &str) -> &str {
-    url.split(['@', '/']).nth(3).unwrap()
+fn connect() -> TcpStream {
+    let url = env::var("DATABASE_URL").unwrap();
+    TcpStream::connect(url.split(['@', '/']).nth(3).unwrap()).unwrap()
 }
 
 fn compute() {
@@ -42,7 +42,7 @@ fn compute() {
 
 /// Echoes each byte twice, after passing it through a chain of threads.
 fn relay() {
-    let mut stream = TcpStream::connect(address(&env::var("DATABASE_URL").unwrap())).unwrap();
+    let mut stream = connect();
     let (first, mut last) = mpsc::channel();
     for _ in 0..4 {
         let (sender, receiver) = mpsc::channel();
@@ -78,6 +78,23 @@ fn relay() {
     }
 }
 
+/// Connects, and then neither reads nor exits.
+fn ignore_input() {
+    let _stream = connect();
+    loop {
+        thread::park();
+    }
+}
+
+/// Sends back 8 MiB, and fails as soon as it has written them.
+fn echo_and_fail() {
+    let mut stream = connect();
+    let mut bytes = vec![0; 8 << 20];
+    stream.read_exact(&mut bytes).unwrap();
+    stream.write_all(&bytes).unwrap();
+    std::process::exit(3);
+}
+
 /// Starts a family of processes, reports their IDs, and then ends as `ending` says.
 fn supervise(ending: &str) {
     let (mut instance, pids) = start_family();
@@ -97,6 +114,8 @@ fn supervise(ending: &str) {
 fn program_roles() {
     match env::var("ROLE").as_deref() {
         Ok("relay") => relay(),
+        Ok("deaf") => ignore_input(),
+        Ok("echo") => echo_and_fail(),
         Ok("environment") => {
             let mut instance = shell("env").start().unwrap();
             run_to_exit(&mut instance);
@@ -171,26 +190,8 @@ fn an_orphaned_background_process_belongs_to_the_program() {
 }
 
 #[test]
-fn a_task_with_work_in_the_blocking_pool_is_not_idle() {
-    assert_never_idle_early(&Program::task(|url| async move {
-        let mut stream = tokio::net::TcpStream::connect(address(&url)).await.unwrap();
-        while let Ok(byte) = stream.read_u8().await {
-            tokio::spawn(async { compute() }).await.unwrap();
-            stream.write_u8(byte).await.unwrap();
-            let work = || thread::spawn(compute).join().unwrap();
-            tokio::task::spawn_blocking(work).await.unwrap();
-            stream.write_u8(byte).await.unwrap();
-        }
-        Ok(())
-    }));
-}
-
-#[test]
 fn a_program_that_ignores_its_input_becomes_idle() {
-    let mut instance = connected(&Program::task(|url| async move {
-        let _stream = TcpStream::connect(address(&url)).unwrap();
-        std::future::pending().await
-    }));
+    let mut instance = connected(&shell(&role("deaf")));
     instance.send(FIRST, b"notification");
     assert_eq!(run_until(&mut instance, |i, _| i.is_idle().unwrap()), []);
     instance.close(FIRST);
@@ -199,17 +200,11 @@ fn a_program_that_ignores_its_input_becomes_idle() {
 
 #[test]
 fn large_transfers_complete_before_the_exit() {
-    let mut instance = connected(&Program::task(|url| async move {
-        let mut stream = tokio::net::TcpStream::connect(address(&url)).await.unwrap();
-        let mut bytes = vec![0; 8 << 20];
-        stream.read_exact(&mut bytes).await.unwrap();
-        stream.write_all(&bytes).await.unwrap();
-        Err("done".to_owned())
-    }));
+    let mut instance = connected(&shell(&role("echo")));
     instance.send(FIRST, &vec![7; 8 << 20]);
     let activities = run_to_exit(&mut instance);
     assert!(data(&activities) == vec![7; 8 << 20]);
-    let exit = Activity::Exited(Exit::Failure("done".to_owned()));
+    let exit = Activity::Exited(Exit::Status(3));
     assert!(activities.ends_with(&[Activity::Closed(FIRST), exit]));
 }
 
@@ -244,48 +239,6 @@ fn only_the_end_of_long_output_is_kept() {
     let output = instance.output();
     assert!(output.starts_with("[earlier output omitted]\n") && output.ends_with("y\nend\n"));
     assert!(output.len() < 70_000);
-}
-
-#[test]
-fn a_panic_is_a_failure() {
-    let program = Program::task(|_| async { panic!("no job {}", 7) });
-    let mut instance = program.start().unwrap();
-    let exit = Exit::Failure("panicked: no job 7".to_owned());
-    assert_eq!(run_to_exit(&mut instance), [Activity::Exited(exit)]);
-    assert!(instance.output().contains("program.rs"));
-}
-
-#[test]
-fn dropping_a_task_does_not_wait_for_a_blocked_thread() {
-    let release = Arc::new(Barrier::new(2));
-    let task_release = Arc::clone(&release);
-    let instance = connected(&Program::task(move |url| {
-        let release = Arc::clone(&task_release);
-        async move {
-            let _stream = TcpStream::connect(address(&url)).unwrap();
-            release.wait();
-            Ok(())
-        }
-    }));
-    // The thread is released only afterward, so a drop that waited for it would never return.
-    drop(instance);
-    release.wait();
-}
-
-#[test]
-fn dropping_a_task_drops_its_future() {
-    let (sender, receiver) = mpsc::channel();
-    let program = Program::task(move |_| {
-        let sender = sender.clone();
-        async move {
-            sender.send(()).unwrap();
-            std::future::pending().await
-        }
-    });
-    let instance = program.start().unwrap();
-    receiver.recv().unwrap();
-    drop((program, instance));
-    assert_eq!(receiver.recv(), Err(mpsc::RecvError));
 }
 
 #[test]

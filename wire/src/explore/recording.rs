@@ -280,7 +280,7 @@ impl Recording {
     }
 
     pub(super) fn has_virtual_time(&self) -> bool {
-        self.program.supports_virtual_time()
+        rowlock_program::is_supervision_available()
     }
 
     /// Returns whether some history has this kind of sharing.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_supervisor::Supervisor;
 
-use super::{Instance, Runner, SHORT_TIMERS};
+use super::{Instance, SHORT_TIMERS};
 
 /// How long a request may wait before the timers that are older than it fire too. It may depend on one,
 /// as on a thread that writes in batches.
@@ -108,9 +108,6 @@ impl Instance {
     }
 
     fn clock_and_supervisor(&mut self) -> Option<(&mut ServerClock, &Supervisor)> {
-        let Runner::Process(process) = &self.runner else {
-            return None;
-        };
-        self.server_clock.as_mut().zip(process.supervisor())
+        self.server_clock.as_mut().zip(self.process.supervisor())
     }
 }

@@ -9,7 +9,6 @@
 //! if the call has ended. See [`Call`] for the others.
 
 mod comment;
-mod future;
 mod mention;
 
 use std::collections::BTreeMap;
@@ -26,7 +25,6 @@ use serde::Deserialize;
 use tempfile::TempDir;
 
 pub(crate) use self::comment::stack_in_comment;
-pub(crate) use self::future::FutureStackLogger;
 use self::mention::{Names, is_relay};
 use crate::Endpoint;
 

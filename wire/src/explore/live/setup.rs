@@ -44,7 +44,7 @@ pub fn run_setup(
 ) -> Option<()> {
     let greeting = Greeting::anonymous(server(db));
     let program = program.speaking(protocol_of(greeting.dialect));
-    program.supports_virtual_time().then_some(())?;
+    rowlock_program::is_supervision_available().then_some(())?;
     let virtuality = Some((VirtualClock::new(db.now_micros(), 0), 0));
     let denials = Denials::default();
     let files = Files::real();

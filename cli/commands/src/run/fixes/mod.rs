@@ -240,7 +240,6 @@ fn common_orms(case: &Case) -> Option<&'static [Orm]> {
         Body::External(external) => Some(match &external.launch {
             Launch::Command(line) => line.argv.iter().find_map(of_word),
             Launch::Fork { .. } => Some(PYTHON),
-            Launch::Function(_) => None,
         }),
         Body::Steps(_) | Body::Actor { .. } => None,
     });
