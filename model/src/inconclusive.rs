@@ -46,6 +46,9 @@ pub enum IncompleteReason {
         /// A description of the states that they visited, if those were counted.
         coverage: Option<String>,
     },
+    /// The search found no violation, but this system cannot supervise programs, so they had real
+    /// clocks. The check has required a supervisor.
+    NoSupervisor,
 }
 
 /// The part of an exploration in which its search ended.
@@ -99,6 +102,10 @@ impl fmt::Display for IncompleteReason {
                  however much time passes",
             ),
             IncompleteReason::AtViolation => f.write_str("the search stopped at its first finding"),
+            IncompleteReason::NoSupervisor => f.write_str(
+                "no violation was found, but Rowlock cannot control the clocks of programs here, so \
+                 their timeouts, sleeps and leases were not explored",
+            ),
             IncompleteReason::OneSchedule => f.write_str("only one schedule was run"),
             IncompleteReason::Sampled {
                 executions,

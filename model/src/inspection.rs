@@ -32,6 +32,13 @@ pub struct Trace {
     pub independent_steps: Vec<usize>,
     /// Why the run violates its property. Empty for the replay of a schedule on a harness.
     pub cause: Cause,
+    /// The label of each external program, with the number that its recording has for the last step that
+    /// it took. Only a search on a simulator lists them.
+    #[serde(skip)]
+    pub last_recorded_steps: Vec<(String, usize)>,
+    /// Whether the programs [stop when they are idle](crate::scope::Scope::stops_when_idle), as they must
+    /// then also do when the run is repeated.
+    pub stops_when_idle: bool,
 }
 
 impl Trace {

@@ -55,6 +55,10 @@ pub struct Scope {
     /// Whether the timers of all external programs were explored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_virtual_time: bool,
+    /// Whether a program has asked to be told when it is idle, and has been told. A worker stops then, so
+    /// the search has not covered its later polls, or the retries that those would make.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stops_when_idle: bool,
     /// The number of delays of programs that was explored, if there are programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delays: Option<DelayLevel>,
@@ -272,6 +276,9 @@ impl Scope {
             if level.omits_pauses {
                 clauses.push("pauses only for deadlines and timeouts".to_owned());
             }
+        }
+        if self.stops_when_idle {
+            clauses.push("workers stop when idle, so no later polls or retries".to_owned());
         }
         if self.has_virtual_time {
             clauses.push("threads of programs not explored".to_owned());

@@ -686,6 +686,7 @@ impl Explorer {
             deployment: None,
             has_programs: self.specs.iter().any(|spec| spec.external.is_some()),
             has_virtual_time: programs.peek().is_some() && programs.all(|p| p.has_virtual_time()),
+            stops_when_idle: false,
             delays: None,
             has_timeouts: false,
             seeds: None,

@@ -229,8 +229,9 @@ impl SimSession {
         origin: RequestOrigin,
     ) -> Arc<ClientReply> {
         mailbox::with_current(|mailbox| {
-            mailbox.origins.0.retain(|(local, _)| *local != self.local);
-            mailbox.origins.0.push((self.local, origin));
+            let requests = &mut mailbox.origins.requests;
+            requests.retain(|(local, _)| *local != self.local);
+            requests.push((self.local, origin));
         });
         match self.link {
             None => self.send_request(request).await,
@@ -281,6 +282,11 @@ impl SimHost {
     pub async fn wake(&self, wake: Wake) -> bool {
         let response = RequestFuture::new(HostRequest::Wake(wake)).await;
         matches!(response, HostResponse::Performed)
+    }
+
+    /// Declares that the program takes the step with this number in its recording.
+    pub fn note_recorded_step(&self, step: usize) {
+        mailbox::with_current(|mailbox| mailbox.origins.step = Some(step));
     }
 
     /// Declares whether the program's current step repeats an earlier one.

@@ -24,9 +24,14 @@ pub struct RequestOrigin {
     pub session: usize,
 }
 
-/// The origin of the latest request on each session of an external program.
+/// Where an external program is in its recording.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Origins(pub(crate) Vec<(u16, RequestOrigin)>);
+pub(crate) struct Origins {
+    /// The origin of the latest request on each session.
+    pub(crate) requests: Vec<(u16, RequestOrigin)>,
+    /// The latest step that it has taken.
+    pub(crate) step: Option<usize>,
+}
 
 /// Origins serve only to display a run, so they take no part in the check for determinism.
 impl PartialEq for Origins {

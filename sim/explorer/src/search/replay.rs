@@ -243,6 +243,9 @@ impl GlobalState {
         if let Some(recorder) = recorder {
             self.finish_recording(recorder, checks, &mut replayed);
         }
+        if let Some(trace) = &mut replayed.trace {
+            trace.last_recorded_steps = self.last_recorded_steps(&visited);
+        }
         Ok(replayed)
     }
 
@@ -262,6 +265,18 @@ impl GlobalState {
             (actor.name.to_string(), parts.collect::<String>())
         });
         outputs.filter(|(_, text)| !text.is_empty()).collect()
+    }
+
+    /// Finds [`Trace::last_recorded_steps`] in the trie nodes that the processes visited.
+    fn last_recorded_steps(&self, visited: &[(u8, NodeId)]) -> Vec<(String, usize)> {
+        let actors = self.config.actors.iter().zip(0..);
+        let steps = actors.filter_map(|(actor, process)| {
+            let trie = &self.tries[actor.trie];
+            let mut nodes = visited.iter().rev().filter(|(owner, _)| *owner == process);
+            let step = nodes.find_map(|(_, node)| trie.node(*node).recorded_step())?;
+            Some((actor.name.to_string(), step))
+        });
+        steps.collect()
     }
 
     /// Returns the events that changed the state of the monitor of `property`, plus the last event

@@ -718,12 +718,17 @@ impl Node {
         self.poll_result.observed.identity
     }
 
+    /// Returns the number of the latest step that an external program has taken in its recording.
+    pub(crate) fn recorded_step(&self) -> Option<usize> {
+        self.poll_result.origins.step
+    }
+
     /// Returns the origin of the pending request at index `at`, if an external program sent it.
     pub(crate) fn request_origin(&self, at: usize) -> Option<RequestOrigin> {
         let HostRequest::Client(session, _) = self.host_request(at) else {
             return None;
         };
-        let mut origins = self.poll_result.origins.0.iter();
+        let mut origins = self.poll_result.origins.requests.iter();
         origins.find_map(|(local, origin)| (local == session).then_some(*origin))
     }
 
