@@ -38,7 +38,10 @@ impl Exec<'_> {
         if !self.info.views.is_empty() {
             self.lock_views();
         }
-        self.lock_plan(planned, preparation, has_waited)?;
+        let is_skipped = matches!(&plan.kind, PlanKind::Ddl(ddl) if self.finds_its_table(ddl));
+        if has_waited || !is_skipped {
+            self.lock_plan(planned, preparation, has_waited)?;
+        }
         if let PlanKind::Ddl(ddl) = &plan.kind {
             interrupt::reserve(super::DDL_COST_BYTES)?;
             self.begin_ddl(plan, ddl, has_waited)?;

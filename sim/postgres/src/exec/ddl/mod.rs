@@ -69,6 +69,21 @@ fn type_oid(ty: Type) -> Option<u32> {
 const PUBLIC_OID: u32 = 2_200;
 
 impl Exec<'_> {
+    /// Returns whether a statement is a `CREATE TABLE IF NOT EXISTS` whose name is taken, other than
+    /// one with a query. The server analyzes a query, and locks its tables, before it tests the name.
+    pub(super) fn finds_its_table(&self, ddl: &Ddl) -> bool {
+        let Ddl::CreateTable {
+            table,
+            if_not_exists: true,
+            fill: None,
+            ..
+        } = ddl
+        else {
+            return false;
+        };
+        table.materialized.is_none() && self.schema.id(Some(&table.schema), &table.name).is_some()
+    }
+
     /// Takes the locks of a DDL statement. `has_waited` tells whether it has requested them before.
     ///
     /// The server tests `CREATE TABLE IF NOT EXISTS` before it locks any other table, so the
@@ -80,16 +95,12 @@ impl Exec<'_> {
         has_waited: bool,
     ) -> Result<(), Stop> {
         let Ddl::CreateTable {
-            table,
-            sequences,
-            if_not_exists: true,
-            ..
+            table, sequences, ..
         } = ddl
         else {
             return self.lock_for_ddl(ddl);
         };
-        // The query of `CREATE TABLE .. AS` is analyzed before the test.
-        if self.schema.id(Some(&table.schema), &table.name).is_none() || !plan.locks.is_empty() {
+        if !self.finds_its_table(ddl) {
             return self.lock_for_ddl(ddl);
         }
         if !has_waited {
@@ -100,8 +111,10 @@ impl Exec<'_> {
             // The statement has passed the test, and waited for the name.
             return Ok(());
         }
+        // The server locks a parent or the source of `LIKE` before it tests the name a second time.
+        let has_source = !table.parents.is_empty() || !plan.locks.is_empty();
         Err(match sequences.first() {
-            _ if !table.parents.is_empty() => errors::duplicate_table(&table.name),
+            _ if has_source => errors::duplicate_table(&table.name),
             Some(first) => self.duplicate_name(NewName::Relation(&first.schema, &first.name)),
             None => self.duplicate_name(NewName::Type(&table.schema, &table.name)),
         }

@@ -147,70 +147,14 @@ impl Binder<'_> {
             is_unlogged: create.unlogged,
             ..Table::named(&name)
         });
-        // Each session would see only its own temporary children, which is not modeled.
-        let inherits = create.inherits.is_some() || create.partition_of.is_some();
-        reject_if(
-            is_temporary && inherits,
-            "a temporary table that inherits",
-            at,
-        )?;
-        if let Some(parents) = &create.inherits {
-            self.inherit(&mut new, parents)?;
-        }
-        if let Some(parent) = &create.partition_of {
-            self.partition_of(
-                &mut new,
-                parent,
-                create.for_values.as_ref(),
-                create.if_not_exists,
-            )?;
-        }
-        reject_if(create.like.is_some(), "LIKE without parentheses", at)?;
-        let mut pending = Vec::new();
-        for def in &create.columns {
-            if def.name.value == crate::parse::like::CLAUSE {
-                self.like_table(&mut new, def)?;
-                continue;
-            }
-            if create.partition_of.is_none() {
-                self.new_column(&mut new, def, &mut pending)?;
-                continue;
-            }
-            let name = ident(&def.name);
-            let Some(column) = new.table.column(&name) else {
-                let message = format!("column \"{name}\" does not exist");
-                return Err(DbError::postgres("42703", message));
-            };
-            self.column_options(&mut new, column, def, &mut pending)?;
-        }
-        // A foreign key may reference a key of the same table that is declared later.
-        let is_foreign_key =
-            |pending: &PendingConstraint<'_>| matches!(pending.option, ColumnOption::ForeignKey(_));
-        let (mut referring, pending): (Vec<_>, _) = pending.into_iter().partition(is_foreign_key);
-        let copied_indexes = new.table.indexes.len();
-        self.pending_constraints(&mut new, pending)?;
-        let is_foreign_key = |c: &&TableConstraint| matches!(c, TableConstraint::ForeignKey(_));
-        for constraint in create.constraints.iter().filter(|c| !is_foreign_key(c)) {
-            self.table_constraint(&mut new, constraint)?;
-        }
-        move_primary_key(&mut new.table, copied_indexes);
-        // The server adds foreign keys, and so locks their tables, in the order of the text.
-        for constraint in &create.constraints {
-            let TableConstraint::ForeignKey(key) = constraint else {
-                continue;
-            };
-            let offset = name_offset(&key.foreign_table, at);
-            let earlier = referring.extract_if(.., |pending| {
-                matches!(pending.option, ColumnOption::ForeignKey(own)
-                    if name_offset(&own.foreign_table, at) < offset)
-            });
-            self.pending_constraints(&mut new, earlier.collect())?;
-            self.table_constraint(&mut new, constraint)?;
-        }
-        self.pending_constraints(&mut new, referring)?;
-        if let Some(tree) = &create.partition_by {
-            new.table.partitioned = Some(self.partitioning(&new.table, tree)?);
-            self.check_partitioned_keys(&new.table)?;
+        let exists = self
+            .catalog
+            .relation(Some(&new.table.schema), &name)
+            .is_some();
+        if exists && create.if_not_exists && create.query.is_none() {
+            self.skipped_definition(&mut new, create, at);
+        } else {
+            self.table_definition(&mut new, create, at)?;
         }
         let fill = match &create.query {
             None => None,
@@ -229,6 +173,97 @@ impl Binder<'_> {
             fill,
         };
         Ok(bound_ddl(ddl, tag))
+    }
+
+    /// Binds the definition of `CREATE TABLE IF NOT EXISTS` for a name that is taken.
+    ///
+    /// The server skips such a statement without analyzing it, so the definition may be invalid. A
+    /// valid one is still needed: if the statement began before the other table was committed, its
+    /// definition determines how it fails.
+    fn skipped_definition(&mut self, new: &mut NewTable, create: &ast::CreateTable, at: usize) {
+        let mut defined = new.clone();
+        let result = self.table_definition(&mut defined, create, at);
+        if self.settle(0, result).is_ok() {
+            *new = defined;
+        } else {
+            self.references = super::References::default();
+            self.ddl_locks.clear();
+        }
+    }
+
+    /// Adds the parents, columns, constraints and partition key of `CREATE TABLE` to a new table.
+    fn table_definition(
+        &mut self,
+        new: &mut NewTable,
+        create: &ast::CreateTable,
+        at: usize,
+    ) -> Result<(), DbError> {
+        // Each session would see only its own temporary children, which is not modeled.
+        let inherits = create.inherits.is_some() || create.partition_of.is_some();
+        reject_if(
+            *new.table.schema == *TEMPORARY && inherits,
+            "a temporary table that inherits",
+            at,
+        )?;
+        if let Some(parents) = &create.inherits {
+            self.inherit(new, parents)?;
+        }
+        if let Some(parent) = &create.partition_of {
+            self.partition_of(
+                new,
+                parent,
+                create.for_values.as_ref(),
+                create.if_not_exists,
+            )?;
+        }
+        reject_if(create.like.is_some(), "LIKE without parentheses", at)?;
+        let mut pending = Vec::new();
+        for def in &create.columns {
+            if def.name.value == crate::parse::like::CLAUSE {
+                self.like_table(new, def)?;
+                continue;
+            }
+            if create.partition_of.is_none() {
+                self.new_column(new, def, &mut pending)?;
+                continue;
+            }
+            let name = ident(&def.name);
+            let Some(column) = new.table.column(&name) else {
+                let message = format!("column \"{name}\" does not exist");
+                return Err(DbError::postgres("42703", message));
+            };
+            self.column_options(new, column, def, &mut pending)?;
+        }
+        // A foreign key may reference a key of the same table that is declared later.
+        let is_foreign_key =
+            |pending: &PendingConstraint<'_>| matches!(pending.option, ColumnOption::ForeignKey(_));
+        let (mut referring, pending): (Vec<_>, _) = pending.into_iter().partition(is_foreign_key);
+        let copied_indexes = new.table.indexes.len();
+        self.pending_constraints(new, pending)?;
+        let is_foreign_key = |c: &&TableConstraint| matches!(c, TableConstraint::ForeignKey(_));
+        for constraint in create.constraints.iter().filter(|c| !is_foreign_key(c)) {
+            self.table_constraint(new, constraint)?;
+        }
+        move_primary_key(&mut new.table, copied_indexes);
+        // The server adds foreign keys, and so locks their tables, in the order of the text.
+        for constraint in &create.constraints {
+            let TableConstraint::ForeignKey(key) = constraint else {
+                continue;
+            };
+            let offset = name_offset(&key.foreign_table, at);
+            let earlier = referring.extract_if(.., |pending| {
+                matches!(pending.option, ColumnOption::ForeignKey(own)
+                    if name_offset(&own.foreign_table, at) < offset)
+            });
+            self.pending_constraints(new, earlier.collect())?;
+            self.table_constraint(new, constraint)?;
+        }
+        self.pending_constraints(new, referring)?;
+        if let Some(tree) = &create.partition_by {
+            new.table.partitioned = Some(self.partitioning(&new.table, tree)?);
+            self.check_partitioned_keys(&new.table)?;
+        }
+        Ok(())
     }
 
     /// Returns the schema and name of a temporary table, which lives in the session's temporary
