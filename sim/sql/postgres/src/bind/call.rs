@@ -315,9 +315,12 @@ impl Binder<'_> {
         let types: Vec<Type> = args.iter().map(|a| a.ty).collect();
         let mut candidates = match schema {
             None => functions::candidates(name),
-            Some(_) if self.is_extension_function(name) => functions::candidates(name),
             Some(_) => Vec::new(),
         };
+        // A built-in function hides that of an extension, as with `gen_random_uuid`.
+        if candidates.is_empty() {
+            candidates.extend(self.extension_function(schema, name, at)?);
+        }
         if is_plain && self.has_newer_function(name) {
             candidates.extend(functions::newer_candidates(name));
         }

@@ -42,6 +42,23 @@ pub(super) fn newer_candidates(name: &str) -> Vec<Candidate> {
     }
 }
 
+/// Returns the extension that provides a modeled function, and the signature of that function.
+pub(super) fn of_extension(name: &str) -> Option<(&'static str, Candidate)> {
+    let random = || host(&[], Uuid, HostFunction::RandomUuid);
+    let constant = |uuid| candidate(&[], Uuid, Implementation::ConstantUuid(uuid));
+    let function = match name {
+        "gen_random_uuid" => return Some(("pgcrypto", random())),
+        "uuid_generate_v4" => random(),
+        "uuid_nil" => constant("00000000-0000-0000-0000-000000000000"),
+        "uuid_ns_dns" => constant("6ba7b810-9dad-11d1-80b4-00c04fd430c8"),
+        "uuid_ns_url" => constant("6ba7b811-9dad-11d1-80b4-00c04fd430c8"),
+        "uuid_ns_oid" => constant("6ba7b812-9dad-11d1-80b4-00c04fd430c8"),
+        "uuid_ns_x500" => constant("6ba7b814-9dad-11d1-80b4-00c04fd430c8"),
+        _ => return None,
+    };
+    Some(("uuid-ossp", function))
+}
+
 fn pure(args: &[Type], result: Type, function: Function) -> Candidate {
     candidate(args, result, Implementation::Pure(function))
 }
@@ -340,7 +357,7 @@ fn stateful_functions(name: &str) -> Vec<Candidate> {
         ],
         "set_config" => vec![host(&[Text, Text, Bool], Text, H::SetConfig)],
         "random" => vec![host(&[], Float8, H::Random)],
-        "gen_random_uuid" | "uuid_generate_v4" => vec![host(&[], Uuid, H::RandomUuid)],
+        "gen_random_uuid" => vec![host(&[], Uuid, H::RandomUuid)],
         "version" => vec![host(&[], Text, H::Version)],
         "current_database" => vec![host(&[], Name, H::CurrentDatabase)],
         "current_schema" => vec![host(&[], Name, H::CurrentSchema)],

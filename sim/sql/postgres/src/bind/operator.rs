@@ -1,7 +1,7 @@
 //! The built-in operators, and PostgreSQL's rules for resolving overloads (manual, "Operator Type
 //! Resolution" and "Function Type Resolution").
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, Value};
 
 use super::{Binder, Typed, error, unsupported};
 use crate::plan::expr::function::{Arithmetic, BitOp};
@@ -25,6 +25,8 @@ pub(super) enum Implementation {
     RegexpMatch(bool, bool),
     /// A stateful function.
     Host(HostFunction),
+    /// A function without arguments that always returns this UUID.
+    ConstantUuid(&'static str),
     /// A user-defined function.
     Routine(RoutineId),
     /// A function that exists on the server but is not modeled.
@@ -769,6 +771,7 @@ impl Binder<'_> {
                 function,
                 args: exprs,
             },
+            Implementation::ConstantUuid(uuid) => Expr::Const(Value::text(uuid)),
             Implementation::Routine(id) => {
                 let (routine, types, args) = self.routine_call(id, &chosen.args, exprs, at)?;
                 if matches!(routine.returns, crate::plan::routine::Returns::Rows(_)) {

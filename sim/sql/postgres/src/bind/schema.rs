@@ -7,8 +7,9 @@ use sqlparser::ast;
 
 use super::ddl::bound_ddl;
 use super::from::{name_offset, undefined_relation};
+use super::operator::Candidate;
 use super::table::NewTable;
-use super::{Binder, BoundStatement, ident, reject_if, unsupported};
+use super::{Binder, BoundStatement, functions, ident, reject_if, unsupported};
 use crate::nesting::with_room;
 use crate::parse::control::{RelationName, TableLockMode};
 use crate::parse::schema::{Annotation, SchemaStatement};
@@ -137,14 +138,25 @@ impl Binder<'_> {
         Ok(bound_ddl(Ddl::Group(steps), "CREATE EXTENSION"))
     }
 
-    /// Returns whether an installed extension provides this modeled function, which can then be
-    /// qualified with the extension's schema.
-    pub(super) fn is_extension_function(&self, name: &str) -> bool {
-        match name {
-            "uuid_generate_v4" => self.catalog.extension("uuid-ossp"),
-            "gen_random_uuid" => self.catalog.extension("pgcrypto"),
-            _ => false,
+    /// Returns the modeled function of this name, if its extension is installed in `schema`. For an
+    /// unqualified name, the extension must be in a schema on the search path.
+    pub(super) fn extension_function(
+        &self,
+        schema: Option<&str>,
+        name: &str,
+        at: usize,
+    ) -> Result<Option<Candidate>, DbError> {
+        let Some((extension, function)) = functions::of_extension(name) else {
+            return Ok(None);
+        };
+        if !self.catalog.has_extension_in(schema, extension) {
+            return Ok(None);
         }
+        // The search path would decide between the two functions.
+        let has_namesake = !self.catalog.routines(schema, name).is_empty();
+        let description = format!("a function {name} beside that of the extension {extension}");
+        reject_if(has_namesake, &description, at)?;
+        Ok(Some(function))
     }
 
     fn create_domain(&mut self, create: &ast::CreateTable) -> Result<Ddl, DbError> {
