@@ -7,6 +7,7 @@
 
 pub(crate) mod mysql;
 pub(crate) mod postgres;
+#[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
 
 use std::borrow::Cow;

@@ -1,6 +1,9 @@
 //! Live sessions on an embedded SQLite database. They use `rusqlite`, because sqlx gives no access
 //! to the authorizer that the sandbox needs.
 
+#[cfg(not(feature = "sqlite"))]
+mod unavailable;
+#[cfg(feature = "sqlite")]
 mod worker;
 
 use std::path::{Path, PathBuf};
@@ -9,12 +12,14 @@ use std::time::Duration;
 use rowlock_codec::command::{command_tag, has_command};
 use rowlock_model::sql_text;
 use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, TransactionStatus, Value};
-use rusqlite::{Connection, OpenFlags};
 
 use crate::busy::{BusyHandler, Wake};
-use crate::sandbox::{self, Sandbox};
+use crate::sandbox::Sandbox;
 use crate::session::{DriverConnection, session_closed_error};
-use worker::{Worker, convert_error};
+#[cfg(not(feature = "sqlite"))]
+use unavailable::Worker;
+#[cfg(feature = "sqlite")]
+use worker::Worker;
 
 /// SQLite's journal mode, which is a property of the database file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,15 +75,8 @@ impl SqliteTarget {
 
     /// Opens a connection to the file.
     pub(crate) async fn connect(&self) -> Result<SqliteConn, DbError> {
-        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
-            | OpenFlags::SQLITE_OPEN_CREATE
-            | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        let connection = Connection::open_with_flags(&self.file, flags).map_err(convert_error)?;
-        if self.sandbox == Sandbox::On {
-            sandbox::sqlite::confine(&connection).map_err(convert_error)?;
-        }
         let mut link = SqliteConn {
-            worker: Worker::start(connection)?,
+            worker: Worker::open(&self.file, self.sandbox)?,
             status: TransactionStatus::Idle,
             busy_handler: None,
         };
@@ -116,7 +114,7 @@ pub(crate) struct SqliteConn {
 impl SqliteConn {
     /// Returns the version, such as `SQLite 3.46.0`.
     pub(crate) fn version(&self) -> String {
-        format!("SQLite {}", rusqlite::version())
+        format!("SQLite {}", self.worker.version())
     }
 
     pub(crate) fn set_busy_handler(&mut self, handler: BusyHandler) {
@@ -216,13 +214,7 @@ impl SqliteConn {
 
     /// Executes a statement once.
     async fn attempt(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        let sql = sql.to_owned();
-        let args = args.to_vec();
-        let call = self.worker.call(move |connection| {
-            let result = worker::execute(connection, &sql, &args);
-            (result, connection.is_autocommit())
-        });
-        let (result, is_idle) = call.await?;
+        let (result, is_idle) = self.worker.execute(sql, args).await?;
         self.status = if is_idle {
             TransactionStatus::Idle
         } else {

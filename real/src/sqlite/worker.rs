@@ -1,6 +1,7 @@
 //! Runs an SQLite connection on its own thread, because every call into SQLite can block.
 
 use std::cell::Cell;
+use std::path::Path;
 use std::sync::{Arc, mpsc};
 
 use rowlock_codec::command::command_tag;
@@ -8,10 +9,11 @@ use rowlock_model::sql_text::Verb;
 use rowlock_model::{Column, DbError, Dialect, ErrorClass, QueryResult, Row, Value};
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::types::{Value as SqliteValue, ValueRef};
-use rusqlite::{Batch, Connection, InterruptHandle, Statement};
+use rusqlite::{Batch, Connection, InterruptHandle, OpenFlags, Statement};
 use tokio::sync::oneshot;
 
 use crate::error;
+use crate::sandbox::{self, Sandbox};
 use crate::session::session_closed_error;
 
 type Job = Box<dyn FnOnce(&mut Option<Connection>) + Send>;
@@ -34,7 +36,15 @@ impl std::fmt::Debug for Worker {
 }
 
 impl Worker {
-    pub(super) fn start(connection: Connection) -> Result<Worker, DbError> {
+    /// Opens `file`, which is created if it is missing.
+    pub(super) fn open(file: &Path, sandbox: Sandbox) -> Result<Worker, DbError> {
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
+            | OpenFlags::SQLITE_OPEN_CREATE
+            | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let connection = Connection::open_with_flags(file, flags).map_err(convert_error)?;
+        if sandbox == Sandbox::On {
+            sandbox::sqlite::confine(&connection).map_err(convert_error)?;
+        }
         let interrupt = connection.get_interrupt_handle();
         let (jobs, queue) = mpsc::channel::<Job>();
         let mut connection = Some(connection);
@@ -45,8 +55,28 @@ impl Worker {
         Ok(Worker { jobs, interrupt })
     }
 
+    /// Returns the version of the library, such as `3.46.0`.
+    pub(super) fn version(&self) -> &'static str {
+        rusqlite::version()
+    }
+
+    /// Executes `sql` once. Also returns whether the connection is outside a transaction afterward.
+    pub(super) async fn execute(
+        &self,
+        sql: &str,
+        args: &[Value],
+    ) -> Result<(Result<QueryResult, DbError>, bool), DbError> {
+        let sql = sql.to_owned();
+        let args = args.to_vec();
+        let job = move |connection: &Connection| {
+            let result = execute(connection, &sql, &args);
+            (result, connection.is_autocommit())
+        };
+        self.call(job).await
+    }
+
     /// Runs `job` on the connection.
-    pub(super) async fn call<T: Send + 'static>(
+    async fn call<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Connection) -> T + Send + 'static,
     ) -> Result<T, DbError> {
@@ -96,11 +126,7 @@ impl Drop for Worker {
 }
 
 /// Executes the statements of `sql` in order. The result has the rows of all of them.
-pub(super) fn execute(
-    connection: &Connection,
-    sql: &str,
-    args: &[Value],
-) -> Result<QueryResult, DbError> {
+fn execute(connection: &Connection, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
     let args: Vec<SqliteValue> = args.iter().map(encode).collect::<Result<_, _>>()?;
     let mut anonymous = 0;
     let mut columns = Vec::new();
@@ -212,7 +238,7 @@ fn type_name(declared: &str) -> &'static str {
     }
 }
 
-pub(super) fn convert_error(failure: rusqlite::Error) -> DbError {
+fn convert_error(failure: rusqlite::Error) -> DbError {
     let (error, message) = match failure {
         rusqlite::Error::SqliteFailure(error, message) => {
             (error, message.unwrap_or_else(|| error.to_string()))
