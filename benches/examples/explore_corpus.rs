@@ -4,10 +4,10 @@
 use std::ops::ControlFlow;
 use std::time::Instant;
 
-use rowlock_embedded::internals::model::verdict::{Limits, Verdict};
-use rowlock_embedded::internals::postgres::Postgres;
-use rowlock_embedded::internals::scenarios::{Scenario, Source};
-use rowlock_embedded::internals::sim::scenario::explorer;
+use rowlock_model::verdict::{Limits, Verdict};
+use rowlock_postgres::Postgres;
+use rowlock_scenarios::{Scenario, Source};
+use rowlock_sim::scenario::explorer;
 
 fn main() {
     for path in std::env::args().skip(1) {
@@ -20,9 +20,7 @@ fn main() {
             }
         };
         for case in &scenario.cases {
-            if case.processes.is_empty()
-                || case.database != rowlock_embedded::internals::model::Dialect::Postgres
-            {
+            if case.processes.is_empty() || case.database != rowlock_model::Dialect::Postgres {
                 continue;
             }
             let name = path.rsplit('/').next().unwrap_or(&path);

@@ -3,9 +3,9 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_embedded::internals::explorer::toy::{self, Toy};
-use rowlock_embedded::internals::explorer::{Explorer, Random, Reductions};
-use rowlock_embedded::internals::model::verdict::Bounds;
+use rowlock_explorer::toy::{self, Toy};
+use rowlock_explorer::{Explorer, Random, Reductions};
+use rowlock_model::verdict::Bounds;
 
 fn workers(n: usize, m: u8, crashes: u32) -> Explorer {
     Explorer::new(Toy::new(m))

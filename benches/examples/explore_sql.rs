@@ -7,10 +7,10 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_embedded::internals::explorer::{Control, Explorer, Random, Worker};
-use rowlock_embedded::internals::model::verdict::Bounds;
-use rowlock_embedded::internals::model::{DbError, Session};
-use rowlock_embedded::internals::postgres::Postgres;
+use rowlock_explorer::{Control, Explorer, Random, Worker};
+use rowlock_model::verdict::Bounds;
+use rowlock_model::{DbError, Session};
+use rowlock_postgres::Postgres;
 
 /// Locks the first job that is ready and not locked.
 const LOCK: &str =

@@ -12,12 +12,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rowlock_embedded::PostgresVersion;
-use rowlock_embedded::internals::model::Isolation;
-use rowlock_embedded::internals::scenarios::Source;
-use rowlock_embedded::internals::scenarios::spec::{
-    self, Expected, PermutationResult, PermutationStatus, Spec,
-};
-use rowlock_embedded::internals::sim::spec_harness::SimSpecHarness;
+use rowlock_model::Isolation;
+use rowlock_scenarios::Source;
+use rowlock_scenarios::spec::{self, Expected, PermutationResult, PermutationStatus, Spec};
+use rowlock_sim::spec_harness::SimSpecHarness;
 
 const TIERS: &str = include_str!("../../sim/tests/isolation_suite/tiers.txt");
 

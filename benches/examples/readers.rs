@@ -9,11 +9,11 @@
 
 use std::error::Error;
 
-use rowlock_embedded::internals::model::schedule::{SessionId, Statement};
-use rowlock_embedded::internals::postgres::Postgres;
-use rowlock_embedded::internals::scenarios::harness::{Harness, StatementResult};
-use rowlock_embedded::internals::sim::harness::SimHarness;
 use rowlock_embedded::{ErrorClass, Isolation};
+use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_postgres::Postgres;
+use rowlock_scenarios::harness::{Harness, StatementResult};
+use rowlock_sim::harness::SimHarness;
 
 const SETUP: &str = "CREATE TABLE account (name text PRIMARY KEY, n int NOT NULL);
 INSERT INTO account VALUES ('checking', 0), ('savings', 0);";

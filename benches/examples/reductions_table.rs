@@ -7,16 +7,16 @@
 
 use std::collections::BTreeMap;
 
-use rowlock_embedded::internals::engine::database::Engine;
-use rowlock_embedded::internals::explorer::{OutcomeSet, Reductions};
-use rowlock_embedded::internals::model::Dialect;
-use rowlock_embedded::internals::model::verdict::Limits;
-use rowlock_embedded::internals::mysql::MySql;
-use rowlock_embedded::internals::mysql::flavor::Flavor;
-use rowlock_embedded::internals::postgres::Postgres;
-use rowlock_embedded::internals::scenarios::{Case, Scenario, Source};
-use rowlock_embedded::internals::sim::scenario::explorer;
-use rowlock_embedded::internals::sqlite::Sqlite;
+use rowlock_engine::database::Engine;
+use rowlock_explorer::{OutcomeSet, Reductions};
+use rowlock_model::Dialect;
+use rowlock_model::verdict::Limits;
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
+use rowlock_postgres::Postgres;
+use rowlock_scenarios::{Case, Scenario, Source};
+use rowlock_sim::scenario::explorer;
+use rowlock_sqlite::Sqlite;
 
 /// The number of states from which a case gets its own row.
 const LARGE: u64 = 1_000;

@@ -7,14 +7,14 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_embedded::internals::engine::database::Engine;
-use rowlock_embedded::internals::explorer::{Control, Explorer, Reductions, Worker};
-use rowlock_embedded::internals::model::verdict::Bounds;
-use rowlock_embedded::internals::model::{DbError, Session, Value};
-use rowlock_embedded::internals::mysql::MySql;
-use rowlock_embedded::internals::mysql::flavor::Flavor;
-use rowlock_embedded::internals::postgres::Postgres;
-use rowlock_embedded::internals::sqlite::Sqlite;
+use rowlock_engine::database::Engine;
+use rowlock_explorer::{Control, Explorer, Reductions, Worker};
+use rowlock_model::verdict::Bounds;
+use rowlock_model::{DbError, Session, Value};
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
+use rowlock_postgres::Postgres;
+use rowlock_sqlite::Sqlite;
 
 const NOW: i64 = 1_764_500_000_000_000;
 

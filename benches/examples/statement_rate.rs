@@ -6,11 +6,9 @@
 
 use std::time::Instant;
 
-use rowlock_embedded::internals::engine::database::{
-    Backtrack, Configure, Database, Progress, Request, Response,
-};
-use rowlock_embedded::internals::model::Value;
-use rowlock_embedded::internals::postgres::Postgres;
+use rowlock_engine::database::{Backtrack, Configure, Database, Progress, Request, Response};
+use rowlock_model::Value;
+use rowlock_postgres::Postgres;
 
 const CLAIM: &str = "UPDATE job SET state='running', owner=$1 WHERE id=(SELECT id FROM job \
     WHERE state='ready' ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id";

@@ -52,7 +52,7 @@ async fn work_once(mut worker: Worker, (): ()) -> Result<Control<()>, DbError> {
     Ok(Control::Again(()))
 }
 
-/// Builds the workload of `rowlock_embedded::internals::explorer::toy` with real SQL: lock a job, mark it
+/// Builds the workload of `rowlock_explorer::toy` with real SQL: lock a job, mark it
 /// as running, commit, and finish it in a separate transaction.
 pub fn queue_sql(workers: usize, rows: usize) -> Explorer {
     baseline(Explorer::new(rowlock_embedded::postgres()))

@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use rowlock_commands::baseline::Baseline;
 use rowlock_commands::input::CaseFilter;
+use rowlock_commands::live::{Target as LiveTarget, parse_target, resolve_target};
 use rowlock_commands::replay::Target;
 use rowlock_commands::report::HtmlReport;
 use rowlock_commands::report::policy::{FailOn, Policy};
-use rowlock_commands::run::{CheckOptions, RealServer, ReplayHints};
+use rowlock_commands::run::{
+    CheckOptions, ExploreOptions, Failure, ProgramLimits, RealServer, ReplayHints, SearchMode,
+};
 use rowlock_commands::settings::Settings;
-use rowlock_embedded::live::{Target as LiveTarget, parse_target, resolve_target};
-use rowlock_embedded::run::{ExploreOptions, Failure, ProgramLimits, SearchMode};
-use rowlock_embedded::{
+use rowlock_commands::{
     DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Strategy, Threads,
 };
 
@@ -74,7 +75,7 @@ fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
     Ok(ProgramLimits {
         timeout: Duration::from_millis(timeout_ms),
         repeats: args.program_repeats,
-        is_interrupted: rowlock_embedded::supervise::is_interrupted,
+        is_interrupted: rowlock_commands::supervise::is_interrupted,
         ..ProgramLimits::default()
     })
 }
@@ -107,6 +108,7 @@ impl Check {
             live_seed: args.seed,
             series: args.series,
             allow_programs,
+            debugging: rowlock_commands::run::Debugging::from_environment(),
             reductions: parse_reductions(&args.reduce)?,
             search: parse_search(&args)?,
             granularity: args.granularity,
@@ -391,7 +393,7 @@ fn parse_milliseconds(text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use rowlock_embedded::Dialect;
+    use rowlock_commands::Dialect;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 
 use clap::{Command, CommandFactory, FromArgMatches};
 use rowlock_commands::report::text::wrap;
-use rowlock_embedded::sanitize;
+use rowlock_commands::sanitize;
 
 use crate::command::Args;
 use crate::{output, tips};

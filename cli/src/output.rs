@@ -13,8 +13,8 @@ use std::{env, fs, process};
 use anstream::{AutoStream, ColorChoice};
 use rowlock_commands::report::text::{paint, pluralize};
 use rowlock_commands::report::{Case, HtmlReport, Palette, RenderOptions, github, json};
-use rowlock_embedded::run::Failure;
-use rowlock_embedded::sanitize;
+use rowlock_commands::run::Failure;
+use rowlock_commands::sanitize;
 
 use crate::args::{ColorMode, Format, Global};
 use crate::exit::Exit;

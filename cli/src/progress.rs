@@ -5,12 +5,12 @@ use std::sync::{Mutex, Once};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressDrawTarget, ProgressStyle};
+use rowlock_commands::Progress;
 use rowlock_commands::report::scan::{RaceReport, Sighting, text};
 use rowlock_commands::report::text::{pluralize, with_separators};
 use rowlock_commands::report::{Case, Palette, RenderOptions};
 use rowlock_commands::run::Observer;
 use rowlock_commands::scan::{ScanObserver, ScanProgress};
-use rowlock_embedded::Progress;
 
 use crate::output::{self, Output};
 

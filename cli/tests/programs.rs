@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{env, fs, process};
 
-use rowlock_embedded::internals::model::value::civil;
+use rowlock_model::value::civil;
 use tempfile::TempDir;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
@@ -35,6 +35,8 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 ///   `retry-after SECONDS SQL`, which then sends it again on another connection, but fails if the program has
 ///   run for 30 seconds;
 /// * `await`, which waits for a notification, and `reconnect`, which replaces the connection;
+/// * `prepare SQL`, which only prepares a statement;
+/// * `race`, which starts a slow thread 1 and a fast thread 2, and receives the order in which they end;
 /// * `again`, which starts over, and `poll SECONDS`, which sleeps and starts over unless the last
 ///   statement returned a row.
 #[tokio::test]
@@ -130,6 +132,8 @@ async fn program() {
                 messages = reply.unwrap().unwrap();
             }
             "reconnect" => (client, notified) = connect().await,
+            "prepare" => drop(client.prepare(rest).await.unwrap()),
+            "race" => last = race(),
             "await" => drop(notified.recv().await),
             "connect" => drop(std::net::TcpStream::connect(rest).unwrap()),
             "call" => last = call(rest),
@@ -167,6 +171,23 @@ async fn connect() -> (Client, UnboundedReceiver<AsyncMessage>) {
         }
     });
     (client, notified)
+}
+
+/// Returns `12` if a thread that computes ends before a later one that does not, and otherwise `21`.
+fn race() -> String {
+    let order = std::sync::Mutex::new(String::new());
+    std::thread::scope(|scope| {
+        for (digit, rounds) in [('1', 2_000_000), ('2', 0)] {
+            let order = &order;
+            scope.spawn(move || {
+                for round in 0..rounds {
+                    std::hint::black_box(round);
+                }
+                order.lock().unwrap().push(digit);
+            });
+        }
+    });
+    order.into_inner().unwrap()
 }
 
 /// Sends the HTTP request `ADDRESS METHOD PATH [KEY]`, and returns the body of the response.
@@ -222,10 +243,9 @@ pub(crate) fn runs_with_growing_time_limit(
     options: &[&str],
     command: &str,
 ) -> impl Iterator<Item = (i32, String)> {
-    // This is `START_WORK` in `rowlock_wire::explore`.
-    const START_WORK_MS: u32 = 20;
+    let start_ms = rowlock_wire::explore::START_WORK.as_millis();
     (1..).map(move |starts| {
-        let limit = format!("--max-time={}ms", starts * START_WORK_MS);
+        let limit = format!("--max-time={}ms", starts * start_ms);
         let options = [options, &[&limit]].concat();
         let (code, text) = run(directory().path(), &options, command);
         (code, Vec::from_iter(text.split_whitespace()).join(" "))

@@ -13,14 +13,14 @@ use rowlock_commands::report::scan::{
 };
 use rowlock_commands::report::{CaseReport, Palette, RenderOptions, Status};
 use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
+use rowlock_commands::run::{Scenario, Source};
 use rowlock_commands::settings::Settings;
 use rowlock_embedded::Verdict;
-use rowlock_embedded::internals::model::blame::{Blame, BlameKind, BlamedStatement};
-use rowlock_embedded::internals::model::call_stack::{Mention, StackFrame};
-use rowlock_embedded::internals::model::cause::{Change, ChangeKind};
-use rowlock_embedded::internals::model::finding::{Finding, Subject};
-use rowlock_embedded::internals::reports::html;
-use rowlock_embedded::run::{Scenario, Source};
+use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
+use rowlock_model::call_stack::{Mention, StackFrame};
+use rowlock_model::cause::{Change, ChangeKind};
+use rowlock_model::finding::{Finding, Subject};
+use rowlock_reports::html;
 use serde_json::Value;
 
 use crate::programs::{assert_reports, directory, rowlock};

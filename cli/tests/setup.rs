@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use rowlock_embedded::internals::scenarios::setup;
 use rowlock_embedded::{DbError, Explorer, Session, SetupFile, Verify};
+use rowlock_scenarios::setup;
 use tempfile::TempDir;
 
 const LOST_UPDATE: &str = r#"

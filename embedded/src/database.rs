@@ -1,6 +1,5 @@
 //! Constructors for the simulated databases.
 
-use rowlock_engine::database::BoxedEngine;
 #[cfg(feature = "postgres")]
 use rowlock_engine::pooler::Pooler;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -9,6 +8,7 @@ use rowlock_model::DefaultVersions;
 use rowlock_model::MariaDbVersion;
 #[cfg(feature = "postgres")]
 use rowlock_model::PostgresVersion;
+#[cfg(feature = "live")]
 use rowlock_model::ServerVersion;
 #[cfg(feature = "mysql")]
 use rowlock_mysql::MySql;
@@ -81,28 +81,6 @@ pub fn sqlite() -> Sqlite {
     Sqlite::default()
 }
 
-/// Returns an empty simulated server, or `None` if the product's Cargo feature is disabled.
-///
-/// `pool_size` is the number of server connections of a PostgreSQL pooler, or `None` for no pooler.
-#[cfg_attr(not(feature = "postgres"), expect(unused_variables))]
-pub fn simulator(version: ServerVersion, pool_size: Option<u8>) -> Option<BoxedEngine> {
-    match version {
-        #[cfg(feature = "postgres")]
-        ServerVersion::Postgres(version) => Some(match pool_size {
-            Some(size) => Box::new(Pooler::new(postgres_version(version), size)),
-            None => Box::new(postgres_version(version)),
-        }),
-        #[cfg(feature = "mysql")]
-        ServerVersion::MySql => Some(Box::new(mysql())),
-        #[cfg(feature = "mysql")]
-        ServerVersion::MariaDb(version) => Some(Box::new(mariadb_version(version))),
-        #[cfg(feature = "sqlite")]
-        ServerVersion::Sqlite => Some(Box::new(sqlite())),
-        #[cfg(not(all(feature = "postgres", feature = "mysql", feature = "sqlite")))]
-        _ => None,
-    }
-}
-
 /// Returns a harness that runs schedules on the simulator of `version`.
 ///
 /// # Panics
@@ -128,6 +106,6 @@ pub fn harness(version: ServerVersion) -> Box<dyn rowlock_scenarios::harness::Ha
         #[cfg(feature = "sqlite")]
         ServerVersion::Sqlite => Box::new(SimHarness::new(name, sqlite)),
         #[cfg(not(all(feature = "postgres", feature = "mysql", feature = "sqlite")))]
-        _ => panic!("the {name} is not enabled in the Cargo features of `rowlock`"),
+        _ => panic!("the {name} is not enabled in the Cargo features of `rowlock-embedded`"),
     }
 }

@@ -1,15 +1,20 @@
-//! Rowlock is a model checker for code that talks to a database.
+//! Model-checks code that is written against the [`Session`] trait, inside the test's own process.
 //!
-//! It runs your code against a simulated PostgreSQL, MySQL, MariaDB or SQLite, explores every
-//! interleaving of its statements, and checks your invariants in each state. A check is an ordinary
-//! `#[test]` that needs no database server. A failure prints a short counterexample, which the
-//! `rowlock` command can replay on a real server.
+//! Rowlock has two crates for Rust tests. If your code uses a driver or an ORM, such as sqlx,
+//! tokio-postgres, SeaORM or Diesel, you need the crate `rowlock`, which checks it unchanged by calling
+//! the `rowlock` command. If your code uses [`Session`] and [`Host`], as the job queues of
+//! `rowlock-claims` do, you need this one, which contains the simulators and needs no command.
+//!
+//! This crate runs your code against a simulated PostgreSQL, MySQL, MariaDB or SQLite, explores every
+//! interleaving of its statements, and checks your invariants in each state. It also controls the
+//! sleeps, timeouts, tasks and cancellation of that code. A check is an ordinary `#[test]` that needs
+//! no database server, and a failure prints a short counterexample.
 //!
 //! # Setup
 //!
 //! ```toml
 //! [dev-dependencies]
-//! rowlock = { path = "../rowlock/rowlock", default-features = false, features = ["postgres", "html"] }
+//! rowlock-embedded = { path = "../rowlock/embedded", default-features = false, features = ["postgres", "html"] }
 //!
 //! # Without optimization, a search is more than ten times slower. A single code generation unit
 //! # keeps the first build short.
@@ -20,64 +25,20 @@
 //!
 //! | Feature | Default | Provides |
 //! | --- | --- | --- |
-//! | `postgres` | yes | The simulated PostgreSQL, and `Clients` |
-//! | `mysql` | yes | The simulated MySQL and MariaDB, and `Clients` |
+//! | `postgres` | yes | The simulated PostgreSQL |
+//! | `mysql` | yes | The simulated MySQL and MariaDB |
 //! | `sqlite` | yes | The simulated SQLite |
 //! | `html` | yes | The HTML report of a failed test |
-//! | `claims` | yes | The module `claims`, which re-exports `rowlock-claims` |
-//! | `live` | no | `Confirm`, and sessions on real servers, through Tokio |
-//! | `tls` | no | TLS for the commands that require it of PostgreSQL. `live` includes it |
-//! | `actors` | no | The processes that a scenario file names with `actor`, for [`run`] |
+//! | `live` | no | `Confirm`, and sessions on real PostgreSQL, MySQL and MariaDB servers, through Tokio |
+//! | `live-sqlite` | no | `live` and `sqlite`, and the real SQLite too |
 //!
-//! The crate `rowlock-commands` has the work of the `rowlock` command: suites, scans and replays.
+//! No feature depends on sqlx. Only `live-sqlite` links SQLite, through rusqlite 0.39. Cargo permits one
+//! version of that library in a project, so this feature cannot be used beside sqlx 0.8.
 //!
 //! # A first test
 //!
 //! An [`Explorer`] takes a database, a setup script, the processes that run concurrently, and the
-//! properties to check. [`Clients::client`] adds a process that uses its own PostgreSQL driver,
-//! such as sqlx or tokio-postgres, so the code under test needs no change:
-//!
-//! ```
-//! use rowlock_embedded::{Clients, Explorer, Verify};
-//! use sqlx::PgPool;
-//!
-//! async fn deposit(pool: &PgPool) -> sqlx::Result<()> {
-//!     let read = sqlx::query_scalar::<_, i32>("SELECT balance FROM account WHERE id = 1");
-//!     let balance = read.fetch_one(pool).await?;
-//!     let write = sqlx::query("UPDATE account SET balance = $1 WHERE id = 1");
-//!     write.bind(balance + 10).execute(pool).await?;
-//!     Ok(())
-//! }
-//!
-//! Explorer::new(rowlock_embedded::postgres())
-//!     .setup("CREATE TABLE account (id int PRIMARY KEY, balance int);")
-//!     .setup("INSERT INTO account VALUES (1, 0);")
-//!     .client("teller", |url| async move { deposit(&PgPool::connect(&url).await?).await })
-//!     .count(2)
-//!     .at_end("no deposit is lost", "SELECT balance FROM account WHERE balance <> 20")
-//!     .assert_violated("no deposit is lost");
-//! ```
-//!
-//! Both tellers can read the balance before either writes it, so this example expects a violation.
-//! Your own test would call [`Verify::assert_holds`], which panics with the counterexample.
-//!
-//! # Properties
-//!
-//! | Method | Requirement |
-//! | --- | --- |
-//! | [`never`](Explorer::never) | The query returns no row in any committed state. |
-//! | [`at_end`](Explorer::at_end) | The query returns no row once all processes have finished. |
-//! | [`sometimes`](Explorer::sometimes) | The query returns a row in some state, which shows that the test reaches it. |
-//! | [`guarantee`](Explorer::guarantee) | A built-in [`Guarantee`], such as the absence of races or deadlocks. The default ones apply to a test without a property. |
-//! | [`check_effects`](CheckEffects::check_effects) | A closure accepts the [side effects](#side-effects) so far. |
-//! | [`monitor`](Explorer::monitor) | A [`Monitor`], a state machine of your own, accepts every event. |
-//!
-//! A process that returns an error or panics is a violation too, so `assert!` works inside it.
-//!
-//! # The `Session` trait
-//!
-//! Code that is written against [`Session`] and [`Host`] runs on every simulator. The explorer also
-//! controls its sleeps, timeouts, tasks and cancellation. Add it with [`Explorer::process`]:
+//! properties to check. [`Explorer::process`] adds a process:
 //!
 //! ```
 //! use rowlock_embedded::{DbError, Explorer, Session, Verify};
@@ -101,9 +62,25 @@
 //! assert_eq!(violation.schedule.events.len(), 4);
 //! ```
 //!
+//! Both workers can find the job before either starts it, so this example expects a violation. Your
+//! own test would call [`Verify::assert_holds`], which panics with the counterexample.
+//!
+//! # Properties
+//!
+//! | Method | Requirement |
+//! | --- | --- |
+//! | [`never`](Explorer::never) | The query returns no row in any committed state. |
+//! | [`at_end`](Explorer::at_end) | The query returns no row once all processes have finished. |
+//! | [`sometimes`](Explorer::sometimes) | The query returns a row in some state, which shows that the test reaches it. |
+//! | [`guarantee`](Explorer::guarantee) | A built-in [`Guarantee`], such as the absence of races or deadlocks. The default ones apply to a test without a property. |
+//! | [`check_effects`](CheckEffects::check_effects) | A closure accepts the [side effects](#side-effects) so far. |
+//! | [`monitor`](Explorer::monitor) | A [`Monitor`], a state machine of your own, accepts every event. |
+//!
+//! A process that returns an error or panics is a violation too, so `assert!` works inside it.
+//!
 //! # Reading a failure
 //!
-//! With `assert_holds()` in a test named `no_job_runs_twice`, the previous example fails as
+//! With `assert_holds()` in a test named `no_job_runs_twice`, the first example fails as
 //! follows. Each step has the line of your code that sent it, and time runs downward.
 //!
 //! ```text
@@ -124,17 +101,18 @@
 //!
 //! The message ends with two commands. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule
 //! alone, for example in a debugger. The other, `rowlock replay`, runs the same statements on a
-//! real server. With the feature `html`, the message also names an HTML report that shows the rows
-//! and locks at each step.
+//! real server, if you have the `rowlock` command. With the feature `html`, the message also names an
+//! HTML report that shows the rows and locks at each step.
 //!
 //! # Confirming on a real server
 //!
 //! With the feature `live`, `Confirm::assert_confirmed` takes the place of `assert_violated`. It
 //! also runs the counterexample on a temporary server, and fails unless that server shows the
-//! violation. SQLite is built in; the other servers must be installed.
+//! violation. PostgreSQL, MySQL and MariaDB must be installed, and the feature `live-sqlite` builds
+//! SQLite in.
 //!
 //! ```
-//! # #[cfg(all(feature = "live", feature = "sqlite"))] {
+//! # #[cfg(feature = "live-sqlite")] {
 //! use rowlock_embedded::{Confirm, DbError, Explorer, Session, Worker};
 //!
 //! async fn increment(mut worker: Worker) -> Result<(), DbError> {
@@ -151,8 +129,6 @@
 //!     .assert_confirmed("no increment is lost");
 //! # }
 //! ```
-//!
-//! This works for a `client` too, whose code then runs against the real server.
 //!
 //! # Side effects
 //!
@@ -194,10 +170,7 @@
 //! mailers().bounds(one_crash).assert_violated("the email is sent");
 //! ```
 //!
-//! A process added with `client` has no [`Host`]. Let its test double insert a row into a table of
-//! effects, on a separate connection so that a rollback does not undo it, and check that table with
-//! `never` or `at_end`. Memory that belongs to one run of one process, such as a local variable,
-//! needs no special treatment.
+//! Memory that belongs to one run of one process, such as a local variable, needs no special treatment.
 //!
 //! # Faults and time
 //!
@@ -249,7 +222,7 @@
 //! # }
 //! ```
 //!
-//! The module `claims` has job queues, advisory-lock guards and transaction retries that are
+//! `rowlock-claims` also has job queues, advisory-lock guards and transaction retries that are
 //! written and checked in this way.
 //!
 //! # Limitations
@@ -259,8 +232,8 @@
 //!   conflict between processes is inconclusive, and `assert_holds` fails.
 //! - The code under test must be deterministic, and processes may share nothing but the database.
 //!   Nondeterminism, such as iterating over a `HashMap`, is reported when it is detected.
-//! - A `process` may await only its sessions, its host and its own tasks. A `client` may await
-//!   anything, but its timers and threads are not explored.
+//! - A process may await only its sessions, its host and its own tasks. To check code that awaits
+//!   anything else, such as a timer of Tokio, use the crate `rowlock`.
 //! - The number of states grows exponentially. Start with two processes and two rows.
 //!   [`Explorer::random`] samples interleavings when an exhaustive search is too large.
 
@@ -271,16 +244,13 @@ mod describe;
 mod effects;
 mod output;
 mod plans;
-pub mod run;
-pub mod sanitize;
+mod schedule;
 mod setup;
-#[cfg(feature = "live")]
-pub mod supervise;
 mod threads;
 mod verify;
 
 #[cfg(feature = "live")]
-pub use confirm::Confirm;
+pub use confirm::{Confirm, ConfirmError};
 #[cfg(feature = "sqlite")]
 pub use database::sqlite;
 #[cfg(feature = "mysql")]
@@ -335,66 +305,33 @@ pub mod servers {
     pub use rowlock_sqlite::Sqlite;
 }
 
-/// Production code for job queues, advisory-lock guards and transaction retries.
-///
-/// A service should depend on `rowlock-claims` directly, which does not compile the model checker.
-#[cfg(feature = "claims")]
-pub mod claims {
-    pub use rowlock_claims::claim::{
-        Advisory, AdvisoryDelivery, AdvisoryOptions, ClaimError, ClaimIsolation, ClaimStrategy,
-        Clock, DeclarationError, FifoGuard, Handler, Job, JobQueue, KeyGuard, KeyTable, Lease,
-        LeaseDelivery, LeaseDuration, LeaseOptions, Phase, Pool, Pooled, Recovery, RoundStats,
-        RowLock, RowLockBatch, RowLockOptions, Settlement, Shutdown, Table, TimestampType, Token,
-        TokenRule, Version, WorkerOptions, WorkerStats, advisory_round, check_server, lease_round,
-        row_lock_round, run_worker,
-    };
-    pub use rowlock_claims::{query, transaction};
-
-    /// An advisory-lock mutex that allows one writer per configuration at a time.
-    pub mod guard {
-        pub use rowlock_claims::guard::{
-            Cause, Confirmation, Deadline, Destination, Execution, Guard, GuardError, GuardOptions,
-            GuardedError, GuardedWork, Journal, Key, Operation, OperationKind, Outcome, Ownership,
-            Plan, Report, RunError, RunPhase, Secrets, Workspace, apply, guarded, sync,
-        };
-    }
-
-    /// A retry loop for transactions.
-    pub mod retry {
-        pub use rowlock_claims::retry::{
-            BodyError, RetryPolicy, TrackedSession, TransactionBody, TransactionError, transaction,
-        };
-    }
-}
-
-/// Sessions on real servers, for production code and for replaying counterexamples.
+/// Sessions on real servers, and the results of [`Confirm`].
 #[cfg(feature = "live")]
 pub mod live {
-    pub use crate::confirm::target::{parse_target, resolve_target, server_version};
-    pub use rowlock_real::server::{Installed, installation_advice, installed};
+    #[cfg(feature = "live-sqlite")]
+    pub use rowlock_real::SqliteTarget;
     pub use rowlock_real::{
-        Connector, Journal, LiveHarness, LiveHost, LiveSession, LiveTask, MySqlTarget,
-        PostgresTarget, Sandbox, SqliteTarget, Target, TargetError, UrlError, sandbox_has_denied,
+        Connector, LiveHost, LiveSession, LiveTask, MySqlTarget, PostgresTarget, UrlError,
     };
-}
-
-/// The results of [`run::check_case`] and of `Confirm`, and their rendering as text.
-pub mod report {
     pub use rowlock_reports::real::ConfirmationReport;
-    pub use rowlock_reports::status::Status;
-    pub use rowlock_reports::{Case, Diagnostic, Palette, RenderOptions, Timeline, terminal};
     pub use rowlock_scenarios::replay::Confirmation;
     pub use rowlock_scenarios::replay::free::Evidence;
 }
 
-/// What `rowlock-commands`, the tests and the benchmarks need besides the public API. Not stable.
+/// What this crate shares with `rowlock-commands`, so that a test and the command write the same
+/// files and confirm in the same way. Not stable.
 #[doc(hidden)]
 pub mod internals {
+    #[cfg(feature = "live")]
+    pub use crate::database::harness;
+    pub use crate::plans::with_default_mode;
+    pub use crate::schedule::{schedule_file, schedule_file_name};
+
     /// The writing of files.
     pub mod output {
         #[cfg(feature = "html")]
         pub use crate::output::write_html_report;
-        pub use crate::output::{file, write_markup, write_sanitized, write_schedule};
+        pub use crate::output::{file, write_markup, write_schedule};
     }
 
     /// The confirmation of counterexamples on real servers.
@@ -402,53 +339,9 @@ pub mod internals {
     pub mod confirm {
         pub use crate::confirm::replay::replay_with_retries;
         pub use crate::confirm::selected::{SelectedCase, report_case};
-        pub use crate::confirm::servers::{
-            Servers, TimeLimit, clock_advance, get_or_open, target_for,
+        pub use crate::confirm::statements::{
+            ReplayedStatements, clock_advance, confirm_statements,
         };
+        pub use crate::confirm::target::{parse_target, postgres_url, target_for};
     }
-
-    /// The simulated servers, by version.
-    pub mod database {
-        #[cfg(feature = "live")]
-        pub use crate::database::harness;
-        pub use crate::database::simulator;
-    }
-
-    /// The steps of a search on a simulator.
-    pub mod run {
-        pub use crate::plans::with_default_mode;
-        pub use crate::run::attempt::{
-            Attempt, Outlines, Rejected, attempt, cross_check_obstacle, simulator,
-        };
-        pub use crate::run::coverage::vacuous_hint;
-        pub use crate::run::permission::refuse_programs;
-        #[cfg(feature = "_programs")]
-        pub use crate::run::programs::{Programs, load as load_programs, resume};
-    }
-
-    #[cfg(feature = "claims")]
-    pub use rowlock_claims as claims;
-    pub use rowlock_engine as engine;
-    pub use rowlock_explorer as explorer;
-    pub use rowlock_model as model;
-    #[cfg(feature = "mysql")]
-    pub use rowlock_mysql as mysql;
-    #[cfg(feature = "postgres")]
-    pub use rowlock_postgres as postgres;
-    #[cfg(feature = "_programs")]
-    pub use rowlock_program as program;
-    #[cfg(feature = "live")]
-    pub use rowlock_real as real;
-    pub use rowlock_reports as reports;
-    pub use rowlock_scenarios as scenarios;
-    pub use rowlock_sim as sim;
-    #[cfg(feature = "sqlite")]
-    pub use rowlock_sqlite as sqlite;
-    #[cfg(feature = "_programs")]
-    pub use rowlock_wire as wire;
 }
-
-/// Runs the examples in the README, which has a different path in the repository and in a package.
-#[cfg(doctest)]
-#[doc = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/", env!("CARGO_PKG_README")))]
-struct Readme;

@@ -119,7 +119,8 @@ impl Threads {
     }
 
     /// Like [`explorer`](Self::explorer), if the first copy exists already.
-    pub(crate) fn attach(
+    #[doc(hidden)]
+    pub fn attach(
         &self,
         explorer: Explorer,
         build: impl Fn() -> Explorer + Sync + 'static,
@@ -135,7 +136,8 @@ impl Threads {
 
     /// Calls `work` on as many new threads as there are cores for, and `supervise` periodically on this
     /// one until they have returned.
-    pub(crate) fn run(&self, work: &(dyn Fn() + Sync), supervise: &mut dyn FnMut()) {
+    #[doc(hidden)]
+    pub fn run(&self, work: &(dyn Fn() + Sync), supervise: &mut dyn FnMut()) {
         let (sender, returned) = mpsc::channel();
         thread::scope(|scope| {
             // The first thread uses the core of the caller, which only waits.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::{env, fs, panic};
 
-use rowlock_embedded::internals::engine::panics;
+use rowlock_engine::panics;
 
 pub use mutator::mutate;
 

@@ -149,7 +149,7 @@ fn process_spec(
             .unwrap_or_else(|| {
                 let name = &name.text;
                 Err(format!(
-                    "the actor `{name}` needs the Cargo feature `actors` of `rowlock`"
+                    "the actor `{name}` needs the Cargo feature `actors` of `rowlock-sim`"
                 ))
             })
             .map_err(failed)?,

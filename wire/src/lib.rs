@@ -2,18 +2,15 @@
 //!
 //! A connection is a state machine without I/O. It turns a client's bytes into requests, and the
 //! server's replies into bytes. It is driven either by a server on the real clock or by the
-//! explorer. Each protocol has a Cargo feature, `postgres` or `mysql`.
+//! explorer.
 
 pub mod explore;
-#[cfg(feature = "mysql")]
 mod mysql;
-#[cfg(feature = "postgres")]
 mod postgres;
 mod protocol;
 pub mod replay;
 pub mod serve;
 
-#[cfg(feature = "postgres")]
 pub use self::postgres::Connection;
 pub use self::protocol::{ClientConnection, DatabaseStatement, Demand, Greeting, protocol_of};
 pub use self::serve::{ServeError, Served, serve_command};

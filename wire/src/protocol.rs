@@ -128,33 +128,21 @@ impl Greeting {
     /// histories of a program.
     pub(crate) fn anonymous(server: &dyn Protocol) -> Greeting {
         let pid = match protocol_of(server.protocol_dialect()) {
-            #[cfg(feature = "mysql")]
             WireProtocol::MySql => rowlock_mysql_packets::ANONYMOUS_CONNECTION_ID as i32,
-            _ => 1,
+            WireProtocol::Postgres => 1,
         };
         Greeting::new(server, pid, 0)
     }
 
     /// Creates the connection for a client that has just connected.
-    ///
-    /// # Panics
-    /// Panics if the Cargo feature of the server's protocol is disabled.
     pub fn accept(&self) -> Box<dyn ClientConnection> {
         match protocol_of(self.dialect) {
-            #[cfg(feature = "postgres")]
             WireProtocol::Postgres => Box::new(crate::Connection::new(self.clone())),
-            #[cfg(feature = "mysql")]
             WireProtocol::MySql => Box::new(crate::mysql::MySqlConnection::new(self)),
-            #[cfg(not(all(feature = "postgres", feature = "mysql")))]
-            _ => panic!(
-                "the protocol of {} is not among the enabled Cargo features",
-                self.dialect
-            ),
         }
     }
 
     /// Returns the value of a setting, or the empty string.
-    #[cfg(feature = "mysql")]
     pub(crate) fn setting(&self, name: &str) -> Arc<str> {
         let found = self.settings.iter().find(|(known, _)| **known == *name);
         found

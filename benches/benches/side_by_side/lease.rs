@@ -5,9 +5,9 @@
 //! distinguish a crashed worker from a finished one.
 
 use rowlock_benches::baseline;
-use rowlock_embedded::internals::scenarios::{Scenario, Source};
-use rowlock_embedded::internals::sim::scenario::explorer;
 use rowlock_embedded::{BoxedEngine, Verdict};
+use rowlock_scenarios::{Scenario, Source};
+use rowlock_sim::scenario::explorer;
 use stateright::{Checker, Model, Property};
 
 use crate::model::Size;

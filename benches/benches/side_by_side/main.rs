@@ -18,9 +18,9 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use rowlock_benches::{baseline, queue_sql};
-use rowlock_embedded::internals::explorer::Random;
-use rowlock_embedded::internals::explorer::toy::{self, Toy};
 use rowlock_embedded::{Bounds, Explorer, Reductions, Verdict};
+use rowlock_explorer::Random;
+use rowlock_explorer::toy::{self, Toy};
 use rustix::time::{ClockId, clock_gettime};
 
 use model::Size;

@@ -1,6 +1,6 @@
 //! The workload as a plain stateright model: workers claim rows and skip locked ones.
 //!
-//! Its steps have the same semantics as the statements of [`rowlock_embedded::internals::explorer::toy`], so
+//! Its steps have the same semantics as the statements of [`rowlock_explorer::toy`], so
 //! that state counts are directly comparable.
 
 use stateright::{Checker, Model, Property};

@@ -1,29 +1,36 @@
 //! The work of each subcommand of `rowlock`. The functions return their results as data, which the
 //! crate `rowlock-cli` prints.
 //!
-//! A Rust test of database code needs only the library [`rowlock`], on which this crate builds.
-//! Unlike that library, this crate has no stable API.
+//! This crate has no stable API. A Rust test needs the crate `rowlock` or `rowlock-embedded` instead.
 
 pub mod baseline;
-pub mod bench;
 mod database;
+mod failure;
 mod html;
 pub mod input;
+pub mod live;
 pub mod locks;
 pub mod replay;
 mod route;
 pub mod run;
+pub mod sanitize;
 pub mod scan;
+mod search;
 pub mod serve;
 pub mod settings;
 pub mod shard;
+pub mod supervise;
 
 use rowlock_embedded::internals::output;
 use rowlock_embedded::{
-    BoxedEngine, Counts, DatabaseName, DbError, DefaultVersions, Dialect, ErrorClass, Event,
-    Exploration, Granularity, Host, IncompleteReason, Isolation, Limits, Note, PlanMode, Progress,
-    QueryResult, Random, Scope, ServerVersion, Session, SessionId, Setting, Threads, VacuousReason,
-    Value, Verdict, Violation, claims, live, sanitize, supervise,
+    BoxedEngine, Counts, DbError, DefaultVersions, ErrorClass, Event, Exploration,
+    IncompleteReason, Note, Scope, SessionId, Setting, VacuousReason, Value,
+    Violation,
+};
+// The types that options and results consist of.
+pub use rowlock_embedded::{
+    Bounds, DatabaseName, Dialect, Granularity, Guarantee, Isolation, Limits, PlanMode, Progress,
+    Random, Reductions, ServerVersion, Strategy, Threads, Verdict,
 };
 
 /// The results of checks and replays, and their rendering as text, JSON, JUnit XML or HTML.
@@ -34,7 +41,8 @@ pub mod report {
     };
 
     pub use crate::html::HtmlReport;
-    pub use rowlock_embedded::internals::output::{write_markup, write_sanitized};
+    pub use crate::sanitize::write_sanitized;
+    pub use rowlock_embedded::internals::output::write_markup;
     pub use rowlock_reports::check::{
         CaseReport, FileReport, Problem, ProblemKind, RunReport, detail, github, junit, overview,
         sarif,

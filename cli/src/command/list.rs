@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use rowlock_commands::input::{self, CaseFilter};
 use rowlock_commands::report::text::paint;
-use rowlock_embedded::run::{Failure, Scenario};
+use rowlock_commands::run::{Failure, Scenario};
 
 use crate::exit::Exit;
 use crate::output::Output;

@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use rowlock_commands::input;
-use rowlock_commands::run::Suite;
+use rowlock_commands::run::{Failure, Suite};
 use rowlock_commands::shard::{self, Shards};
-use rowlock_embedded::run::Failure;
 
 use super::check;
 use crate::args::{self, CheckFormat};

@@ -1,7 +1,7 @@
 //! `rowlock mirror`: runs schedules on both the simulator and a live server and compares the
 //! results.
 
-use rowlock_embedded::run::Failure;
+use rowlock_commands::run::Failure;
 
 use super::replay::{self, Printer};
 use crate::exit::Exit;

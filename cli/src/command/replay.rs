@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use rowlock_commands::DatabaseName;
 use rowlock_commands::replay::{self, ReplayEvent, ReplayOptions, Target};
 use rowlock_commands::report::replay::{self as report, MirrorReport, ReplayReport, Summary};
 use rowlock_commands::report::unforced::{self, UnforcedReport};
 use rowlock_commands::report::{Columns, HtmlReport, ProblemKind, Status, json};
-use rowlock_embedded::DatabaseName;
-use rowlock_embedded::run::Failure;
+use rowlock_commands::run::Failure;
 
 use crate::args::{self, Format};
 use crate::config::parse_resources;

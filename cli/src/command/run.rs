@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use rowlock_commands::input;
-use rowlock_commands::run::{Origin, Suite};
-use rowlock_embedded::run::{
-    Failure, HttpRequest, ProgramProperty, ProgramScenario, ServiceAddress, Services, Supervision,
-    parse_duration,
+use rowlock_commands::run::{
+    Failure, HttpRequest, Origin, ProgramProperty, ProgramScenario, ServiceAddress, Services,
+    Suite, Supervision, parse_duration,
 };
-use rowlock_embedded::{Bounds, Dialect, Guarantee, sanitize};
+use rowlock_commands::{Bounds, Dialect, Guarantee, input, sanitize};
 
 use super::check;
 use crate::exit::Exit;

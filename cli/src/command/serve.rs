@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::process;
 
 use rowlock_commands::input::default_versions;
+use rowlock_commands::run::Failure;
 use rowlock_commands::serve::{self, ServeOptions};
-use rowlock_embedded::run::Failure;
-use rowlock_embedded::{DatabaseName, ServerVersion};
+use rowlock_commands::{DatabaseName, ServerVersion};
 
 use crate::config::parse_resources;
 use crate::exit::Exit;

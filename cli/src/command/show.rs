@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use rowlock_commands::input::{self, InputFile, default_versions};
 use rowlock_commands::report::show;
-use rowlock_embedded::run::Failure;
+use rowlock_commands::run::Failure;
 
 use crate::args;
 use crate::exit::Exit;

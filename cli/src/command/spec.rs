@@ -2,19 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use rowlock_commands::input;
+use rowlock_commands::live::Sandbox;
 use rowlock_commands::replay::Target;
 use rowlock_commands::report::json;
-use rowlock_embedded::internals::engine::interrupt as limits;
-use rowlock_embedded::internals::scenarios::files::Project;
-use rowlock_embedded::internals::scenarios::spec::{
+use rowlock_commands::run::{Failure, Source};
+use rowlock_commands::{Isolation, Limits, input, supervise};
+use rowlock_engine::interrupt as limits;
+use rowlock_scenarios::files::Project;
+use rowlock_scenarios::spec::{
     Difference, Expected, PermutationResult, PermutationStatus, Spec, SpecError, SpecHarness,
     run as run_spec,
 };
-use rowlock_embedded::internals::sim::spec_harness::SimSpecHarness;
-use rowlock_embedded::live::Sandbox;
-use rowlock_embedded::run::{Failure, Source};
-use rowlock_embedded::{Isolation, Limits, supervise};
+use rowlock_sim::spec_harness::SimSpecHarness;
 
 use crate::args::{self, Format};
 use crate::config::parse_resources;
@@ -177,13 +176,11 @@ fn open_harness(target: &Target, config: &Config) -> Result<Box<dyn SpecHarness>
             let version = target.default_versions()?.postgres;
             Ok(Box::new(SimSpecHarness::new(version, config.isolation)))
         }
-        Target::Live(target) => rowlock_embedded::internals::real::LiveSpecHarness::open(
-            target,
-            config.isolation,
-            config.sandbox,
-        )
-        .map(|harness| Box::new(harness) as Box<dyn SpecHarness>)
-        .map_err(|error| Failure::Environment(error.message)),
+        Target::Live(target) => {
+            rowlock_real::LiveSpecHarness::open(target, config.isolation, config.sandbox)
+                .map(|harness| Box::new(harness) as Box<dyn SpecHarness>)
+                .map_err(|error| Failure::Environment(error.message))
+        }
     }
 }
 

@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_embedded::internals::real::server::{Installed, PostgresServer};
-use rowlock_embedded::run::{ScheduleFile, Source};
+use rowlock_commands::run::{ScheduleFile, Source};
 use rowlock_embedded::{
     DatabaseName, DefaultVersions, Dialect, MariaDbVersion, PostgresVersion, ServerVersion,
 };
+use rowlock_real::server::{Installed, PostgresServer};
+use rowlock_testing::needs::{needs, needs_version};
 use rowlock_testing::{deep, is_full_run, long};
 use tempfile::TempDir;
-
-use crate::needs::{needs, needs_version};
 
 type TestResult = Result<(), Failed>;
 

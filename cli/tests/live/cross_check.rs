@@ -5,10 +5,9 @@ use std::path::PathBuf;
 
 use libtest_mimic::{Failed, Trial};
 use rowlock_embedded::Dialect;
-use rowlock_embedded::live::Installed;
+use rowlock_real::server::Installed;
+use rowlock_testing::needs::needs;
 use rowlock_testing::{long, needs_program};
-
-use crate::needs::needs;
 
 type TestResult = Result<(), Failed>;
 
@@ -37,7 +36,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
 }
 
 pub(crate) fn psql() -> Result<PathBuf, Failed> {
-    let installed = rowlock_embedded::internals::real::server::installed().into_iter();
+    let installed = rowlock_real::server::installed().into_iter();
     let mut paths = installed.filter_map(|server| Some(server.directory?.join("psql")));
     Ok(paths
         .find(|path| path.is_file())

@@ -2,11 +2,10 @@
 
 use libtest_mimic::{Failed, Trial};
 use rowlock_embedded::Dialect;
-use rowlock_embedded::live::Installed;
+use rowlock_real::server::Installed;
 use rowlock_testing::long;
+use rowlock_testing::needs::needs;
 use serde_json::Value;
-
-use crate::needs::needs;
 
 type TestResult = Result<(), Failed>;
 
@@ -249,7 +248,7 @@ fn obeys_the_option() -> TestResult {
     let missing = scenario("mysql", TABLE, "HANDLER doc OPEN", INSERT);
     std::fs::write(directory.path().join("missing.toml"), missing)?;
     let is_mysql = |server: &Installed| server.dialect == Dialect::MySql;
-    let installed = rowlock_embedded::internals::real::server::installed();
+    let installed = rowlock_real::server::installed();
     let is_provisioned = |server: &Installed| {
         let mut ancestors = server.directory.iter().flat_map(|path| path.ancestors());
         ancestors.any(|path| path.join("complete").exists())

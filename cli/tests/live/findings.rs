@@ -2,12 +2,12 @@
 
 use libtest_mimic::{Failed, Trial};
 use rowlock_embedded::Dialect;
-use rowlock_embedded::live::Installed;
+use rowlock_real::server::Installed;
 use rowlock_testing::long;
+use rowlock_testing::needs::needs;
 use serde_json::Value;
 
 use crate::fallback::check;
-use crate::needs::needs;
 
 type Test = fn(&str) -> Result<(), Failed>;
 

@@ -7,12 +7,11 @@ use std::{env, fs, process};
 
 use libtest_mimic::{Failed, Trial};
 use rowlock_embedded::Dialect;
-use rowlock_embedded::live::Installed;
+use rowlock_real::server::Installed;
 use rowlock_testing::long;
+use rowlock_testing::needs::{needs, needs_supervisor};
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, NoTls};
-
-use crate::needs::{needs, needs_supervisor};
 
 const SCHEMA: &str = "CREATE TABLE account (id serial PRIMARY KEY, balance int)";
 

@@ -2,17 +2,17 @@
 //! signals and choices.
 
 use libtest_mimic::{Failed, Trial};
+use rowlock_commands::run::{Scenario, ScheduleFile, Source};
 use rowlock_embedded::Dialect;
-use rowlock_embedded::internals::real::server::Installed;
-use rowlock_embedded::internals::scenarios::replay::ReplaySource;
-use rowlock_embedded::internals::scenarios::replay::free::{Evidence, reproduce};
-use rowlock_embedded::live::LiveHarness;
-use rowlock_embedded::run::{Scenario, ScheduleFile, Source};
+use rowlock_real::LiveHarness;
+use rowlock_real::server::Installed;
+use rowlock_scenarios::replay::ReplaySource;
+use rowlock_scenarios::replay::free::{Evidence, reproduce};
 use rowlock_testing::long;
+use rowlock_testing::needs::needs;
 use tempfile::TempDir;
 
 use crate::commands::{expect_exit, rowlock};
-use crate::needs::needs;
 
 const DIRECTORY: &str = "scenarios/regressions/language";
 

@@ -17,7 +17,6 @@ mod isolation;
 mod language;
 mod mysql_proxy;
 mod mysqltest;
-mod needs;
 mod proxy;
 mod races;
 mod sandbox;
@@ -26,7 +25,7 @@ mod unforced;
 mod warm;
 
 use libtest_mimic::Arguments;
-use rowlock_embedded::internals::real::server;
+use rowlock_real::server;
 
 /// Returns the `rowlock` command. It uses a real server only if its arguments ask for one.
 fn rowlock_command() -> std::process::Command {

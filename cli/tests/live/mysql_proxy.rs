@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use libtest_mimic::{Failed, Trial};
 use rowlock_embedded::Dialect;
-use rowlock_embedded::internals::real::server::Installed;
+use rowlock_real::server::Installed;
 use rowlock_testing::{long, needs_program};
 use serde_json::Value;
 

@@ -10,11 +10,11 @@
 use std::path::Path;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_embedded::internals::model::DbError;
-use rowlock_embedded::internals::mysql::MySql;
-use rowlock_embedded::internals::mysql::flavor::Flavor;
-use rowlock_embedded::internals::real::server;
-use rowlock_embedded::internals::sim::harness::SimHarness;
+use rowlock_model::DbError;
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
+use rowlock_real::server;
+use rowlock_sim::harness::SimHarness;
 use rowlock_testing::{long, mysqltest, needs_program};
 
 const FILES: &str = include_str!("mysqltest/simulated.txt");

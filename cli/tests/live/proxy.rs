@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_embedded::internals::real::server::{Installed, PostgresServer};
+use rowlock_real::server::{Installed, PostgresServer};
 use rowlock_testing::{long, needs_program};
 use serde_json::Value;
 

@@ -9,11 +9,10 @@ use std::{env, fs, process};
 
 use libtest_mimic::{Failed, Trial};
 use rowlock_embedded::Dialect;
-use rowlock_embedded::live::Installed;
+use rowlock_real::server::Installed;
 use rowlock_testing::long;
+use rowlock_testing::needs::needs;
 use tokio_postgres::{NoTls, SimpleQueryMessage};
-
-use crate::needs::needs;
 
 /// In the order of their names, a row would precede the one that it refers to.
 const SETUP: &str = "

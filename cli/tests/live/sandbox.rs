@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
 use rowlock_embedded::Dialect;
-use rowlock_embedded::internals::real::server::Installed;
+use rowlock_real::server::Installed;
+use rowlock_testing::needs::needs;
 use tempfile::TempDir;
 
 use crate::commands::{expect_exit, rowlock};
-use crate::needs::needs;
 
 type TestResult = Result<(), Failed>;
 

@@ -8,10 +8,9 @@ use std::{env, fs, process, thread};
 
 use libtest_mimic::{Failed, Trial};
 use rowlock_embedded::Dialect;
-use rowlock_embedded::live::Installed;
+use rowlock_real::server::Installed;
+use rowlock_testing::needs::needs;
 use tokio_postgres::NoTls;
-
-use crate::needs::needs;
 
 type TestResult = Result<(), Failed>;
 

@@ -3,21 +3,21 @@
 use std::process::Output;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_embedded::internals::model::preemption::PauseAt;
-use rowlock_embedded::internals::model::schedule::Statement;
-use rowlock_embedded::internals::real::server::Installed;
-use rowlock_embedded::internals::scenarios::harness::{Harness as _, Pauses as _, Plans as _};
-use rowlock_embedded::internals::scenarios::replay::ReplaySource;
-use rowlock_embedded::internals::scenarios::replay::free::{Evidence, FreeHarness as _, reproduce};
-use rowlock_embedded::live::LiveHarness;
-use rowlock_embedded::run::{Scenario, ScheduleFile, Source};
+use rowlock_commands::run::{Scenario, ScheduleFile, Source};
 use rowlock_embedded::{DefaultVersions, Dialect, ServerVersion};
+use rowlock_model::preemption::PauseAt;
+use rowlock_model::schedule::Statement;
+use rowlock_real::LiveHarness;
+use rowlock_real::server::Installed;
+use rowlock_scenarios::harness::{Harness as _, Pauses as _, Plans as _};
+use rowlock_scenarios::replay::ReplaySource;
+use rowlock_scenarios::replay::free::{Evidence, FreeHarness as _, reproduce};
 use rowlock_testing::long;
+use rowlock_testing::needs::{needs, needs_version};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::commands::{expect_exit, rowlock_with};
-use crate::needs::{needs, needs_version};
 
 /// The versions on which the scenarios of these tests run.
 const VERSIONS: DefaultVersions = DefaultVersions::OLDEST;

@@ -8,11 +8,10 @@ use std::{env, fs, process, thread};
 
 use libtest_mimic::{Failed, Trial};
 use rowlock_embedded::Dialect;
-use rowlock_embedded::live::Installed;
+use rowlock_real::server::Installed;
 use rowlock_testing::long;
+use rowlock_testing::needs::{needs, needs_supervisor};
 use tokio_postgres::{Client, NoTls, Statement};
-
-use crate::needs::{needs, needs_supervisor};
 
 const SCHEMA: &str = "CREATE TABLE account (id int PRIMARY KEY, balance bigint); \
                       INSERT INTO account VALUES (1, 100), (2, 0)";

@@ -2,45 +2,61 @@
 
 pub(crate) mod replay;
 pub(crate) mod selected;
-pub(crate) mod servers;
+pub(crate) mod statements;
 pub(crate) mod target;
 
 use std::thread;
+use std::time::Duration;
 
-use rowlock_explorer::Explorer;
+use rowlock_explorer::{ExploreError, Explorer};
 use rowlock_model::Property;
 use rowlock_model::verdict::{Exploration, Violation};
+use rowlock_real::{LiveHarness, Sandbox};
+use rowlock_reports::real::ConfirmationReport;
+use rowlock_reports::status::Status;
+use rowlock_scenarios::Scenario;
+use rowlock_scenarios::replay::Confirmation;
+use rowlock_scenarios::replay::free::Evidence;
 
-use crate::live::Sandbox;
-use crate::report::{Confirmation, ConfirmationReport, Evidence, Status};
-use crate::run::{Failure, Scenario};
 use crate::verify::{explore, fail, fail_unexpected, sanitized};
 use crate::{describe, plans};
 use selected::SelectedCase;
-use servers::{Servers, TimeLimit};
+use statements::{ReplayedStatements, confirm_statements};
+
+/// The reason why [`Confirm::confirm`] has no result.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConfirmError {
+    /// An environment variable, such as `ROWLOCK_POSTGRES_URL`, has an invalid value.
+    #[error("{0}")]
+    Setting(String),
+    /// The exploration could not run, for example because its setup has a syntax error.
+    #[error("could not run the exploration: {0}")]
+    Exploration(#[from] ExploreError),
+    /// The real server could not be started or used.
+    #[error("{0}")]
+    Server(String),
+}
 
 /// Reruns the counterexample of an exploration on a real server, as `rowlock check --confirm` does.
 ///
-/// The server is the built-in SQLite, a temporary server that is started from installed binaries, or
-/// the disposable database in `ROWLOCK_POSTGRES_URL`. It gets only the scripts of
-/// [`Explorer::setup`], and runs them without the rights of a superuser.
+/// The server is a temporary one that is started from installed binaries, the disposable database in
+/// `ROWLOCK_POSTGRES_URL`, or the SQLite that the feature `live-sqlite` builds in. It gets only the
+/// scripts of [`Explorer::setup`], and runs them without the rights of a superuser.
 ///
-/// - The code of a `client` or a `command` runs again, and its requests are released in the order of
-///   the counterexample.
-/// - For a [`process`](Explorer::process), the statements that it sent are replayed, and each must
-///   have the same result as on the simulator.
+/// The statements that the processes sent are replayed in the order of the counterexample, and each
+/// must have the same result as on the simulator. The query of a violated [`never`](Explorer::never)
+/// or [`at_end`](Explorer::at_end) property must also return a row on the server.
 ///
-/// The query of a violated [`never`](Explorer::never) or [`at_end`](Explorer::at_end) property must
-/// also return a row on the server. The result is inconclusive for a property that is Rust code, such
-/// as a [`Monitor`](crate::Monitor) or a check of effects, and for a test that has both kinds of
-/// process. The statements of a `process` cannot show a race, a leak, a stuck run or a violation of
-/// `serializable`, so for those the result is inconclusive too.
+/// The result is inconclusive for a property that is Rust code, such as a [`Monitor`](crate::Monitor)
+/// or a check of effects. The statements alone cannot show a race, a leak, a stuck run or a violation
+/// of `serializable`, so for those the result is inconclusive too.
 pub trait Confirm: Sized {
     /// Explores all interleavings, and reruns the counterexample if there is one.
     ///
     /// # Errors
     /// Fails if the exploration cannot run, or if the server cannot be started or used.
-    fn confirm(self) -> Result<(Exploration, Option<ConfirmationReport>), Failure>;
+    fn confirm(self) -> Result<(Exploration, Option<ConfirmationReport>), ConfirmError>;
 
     /// Asserts that the property `name` is violated or for review, on the simulator and on a real server.
     ///
@@ -52,17 +68,11 @@ pub trait Confirm: Sized {
 }
 
 impl Confirm for Explorer {
-    fn confirm(self) -> Result<(Exploration, Option<ConfirmationReport>), Failure> {
+    fn confirm(self) -> Result<(Exploration, Option<ConfirmationReport>), ConfirmError> {
         let explorer = self.or_default_guarantees();
         let scenario = describe::scenario(&explorer, "");
-        let explorer = plans::with_default_mode(explorer).map_err(Failure::Usage)?;
-        let exploration = explorer
-            .record_traces()
-            .run()
-            .map_err(|error| match error {
-                crate::ExploreError::Internal(cause) => crate::supervise::internal_error(&cause),
-                error => Failure::Usage(format!("could not run the exploration: {error}")),
-            })?;
+        let explorer = plans::with_default_mode(explorer).map_err(ConfirmError::Setting)?;
+        let exploration = explorer.record_traces().run()?;
         let report = match exploration.verdict.violation() {
             Some(violation) => Some(rerun(&scenario, violation)?),
             None => None,
@@ -87,12 +97,12 @@ impl Confirm for Explorer {
                 "`{name}` is violated on the simulator, but {}",
                 report.message()
             )),
-            Err(failure) => fail(&format!("could not confirm `{name}`: {failure}")),
+            Err(error) => fail(&format!("could not confirm `{name}`: {error}")),
         }
     }
 }
 
-fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationReport, Failure> {
+fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationReport, ConfirmError> {
     let selected = SelectedCase::new(scenario, &scenario.cases[0]);
     let case = selected.case;
     let property = &violation.property;
@@ -107,27 +117,34 @@ fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationRepor
     // A monitor can read rows that no statement returns, so equal results would not confirm it.
     if !is_query && !is_built_in {
         let reason = "only queries and built-in checks can be evaluated on a real server";
+        let confirmation = Confirmation::Inconclusive(reason.to_owned());
         return Ok(ConfirmationReport {
-            server: case.version.to_string(),
-            has_programs: case.has_programs(),
             compares_steps: false,
-            is_for_review: violation.is_for_review(),
-            confirmation: Confirmation::Inconclusive(reason.to_owned()),
-            ignored: Vec::new(),
-            unconfirmable: None,
-            case: selected.named,
+            ..selected.report(violation, case.version.to_string(), confirmation)
         });
     }
     // The drivers start a runtime, which the thread of an asynchronous test does not permit.
-    let unlimited = TimeLimit::default();
-    let run = || Servers::default().confirm(&selected, violation, 0, Sandbox::On, unlimited);
-    let result = thread::scope(|scope| scope.spawn(run).join());
-    let (mut report, _) = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-    if let Confirmation::Confirmed(evidence) = &mut report.confirmation
-        && !is_query
-        && !report.has_programs
-    {
-        *evidence = Evidence::Outcomes;
-    }
-    Ok(report)
+    let result = thread::scope(|scope| {
+        scope
+            .spawn(|| replay_on_server(&selected, violation))
+            .join()
+    });
+    let replayed = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    let confirmation = match replayed.run.confirmation {
+        Confirmation::Confirmed(_) if !is_query => Confirmation::Confirmed(Evidence::Outcomes),
+        other => other,
+    };
+    Ok(selected.report(violation, replayed.server, confirmation))
+}
+
+fn replay_on_server(
+    selected: &SelectedCase<'_>,
+    violation: &Violation,
+) -> Result<ReplayedStatements, ConfirmError> {
+    let target = target::target_for(selected.case, None).map_err(ConfirmError::Setting)?;
+    LiveHarness::open_with(&target, Sandbox::On)
+        .and_then(|mut harness| {
+            confirm_statements(&mut harness, selected, violation, Duration::MAX)
+        })
+        .map_err(|error| ConfirmError::Server(error.message))
 }

@@ -1,6 +1,9 @@
 //! A case together with its scenario and its name in reports.
 
+use rowlock_model::verdict::Violation;
 use rowlock_reports::Case as ReportCase;
+use rowlock_reports::real::ConfirmationReport;
+use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::{Case, Scenario};
 
 /// A selected case and its scenario.
@@ -31,6 +34,25 @@ impl<'a> SelectedCase<'a> {
     /// it depends on programs or on the time at which it was found.
     pub fn has_schedules(&self) -> bool {
         !self.case.has_programs() && !self.is_imported
+    }
+
+    /// Returns the report of an attempt to confirm `violation` on `server`, such as `PostgreSQL 18.1`.
+    pub fn report(
+        &self,
+        violation: &Violation,
+        server: String,
+        confirmation: Confirmation,
+    ) -> ConfirmationReport {
+        ConfirmationReport {
+            case: self.named.clone(),
+            server,
+            has_programs: self.case.has_programs(),
+            compares_steps: self.has_schedules(),
+            is_for_review: violation.is_for_review(),
+            confirmation,
+            ignored: Vec::new(),
+            unconfirmable: self.case.unconfirmable.clone(),
+        }
     }
 }
 

@@ -1,10 +1,8 @@
 //! Resolves the names of real servers.
 
-use rowlock_scenarios::harness::Harness;
-
-use crate::Dialect;
-use crate::live::{LiveHarness, Target as LiveTarget};
-use crate::run::Failure;
+use rowlock_model::Dialect;
+use rowlock_real::{Target as LiveTarget, server};
+use rowlock_scenarios::Case;
 
 /// Resolves the name or URL of a real server, such as `mysql` or `postgres:18`. The name `postgres`
 /// stands for `postgres_url`, if there is one.
@@ -12,7 +10,7 @@ use crate::run::Failure;
 /// # Errors
 /// Fails if the name or the URL is invalid. The message never includes a URL, because it may contain
 /// a password.
-pub fn parse_target(name: &str, postgres_url: Option<&str>) -> Result<LiveTarget, Failure> {
+pub fn parse_target(name: &str, postgres_url: Option<&str>) -> Result<LiveTarget, String> {
     let url = postgres_url.filter(|_| name == "postgres");
     let live = url.unwrap_or(name).parse::<LiveTarget>();
     if let (Some(_), Ok(live)) = (url, &live)
@@ -22,26 +20,34 @@ pub fn parse_target(name: &str, postgres_url: Option<&str>) -> Result<LiveTarget
             "ROWLOCK_POSTGRES_URL: expected a PostgreSQL URL, found a {} URL",
             live.dialect()
         );
-        return Err(Failure::Usage(message));
+        return Err(message);
     }
     let origin = url.map_or("--on", |_| "ROWLOCK_POSTGRES_URL");
-    live.map_err(|e| Failure::Usage(format!("{origin}: {e}")))
+    live.map_err(|e| format!("{origin}: {e}"))
 }
 
-/// Like [`parse_target`], with the URL in the environment variable `ROWLOCK_POSTGRES_URL`.
+/// Returns the URL in the environment variable `ROWLOCK_POSTGRES_URL`, unless that is unset or empty.
+pub fn postgres_url() -> Option<String> {
+    let url = std::env::var("ROWLOCK_POSTGRES_URL").ok();
+    url.filter(|url| !url.is_empty())
+}
+
+/// Chooses the server for a case as `replay` does. If the target leaves the version open, it is that
+/// of the case, provided that it is installed.
 ///
 /// # Errors
 /// Fails as [`parse_target`] does.
-pub fn resolve_target(name: &str) -> Result<LiveTarget, Failure> {
-    let url = std::env::var("ROWLOCK_POSTGRES_URL").ok();
-    parse_target(name, url.as_deref().filter(|url| !url.is_empty()))
-}
-
-/// Starts or connects to a server, and returns its name and version, such as `PostgreSQL 18.1`.
-///
-/// # Errors
-/// Fails if the server does not start, is unreachable or is not marked as disposable.
-pub fn server_version(target: &LiveTarget) -> Result<String, Failure> {
-    let version = LiveHarness::open(target).and_then(|mut harness| harness.version());
-    version.map_err(|error| Failure::Environment(error.to_string()))
+pub fn target_for(case: &Case, requested: Option<&LiveTarget>) -> Result<LiveTarget, String> {
+    let target = match requested {
+        Some(target) => target.clone(),
+        None => parse_target(case.database.name(), postgres_url().as_deref())?,
+    };
+    let is_open = matches!(target, LiveTarget::Postgres | LiveTarget::MySql(_, None));
+    let is_available =
+        || !server::is_selected_by_variable(case.database) && server::is_installed(case.version);
+    Ok(if is_open && (case.names_version || is_available()) {
+        case.version.into()
+    } else {
+        target
+    })
 }

@@ -12,7 +12,6 @@ use rowlock_reports::sanitize;
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::ScheduleFile;
 
-use crate::run::Failure;
 use file::Access;
 
 /// Writes a report to `path`, with its secrets masked.
@@ -31,15 +30,6 @@ pub fn write_html_report(path: &Path, report: &Report) -> io::Result<()> {
 pub fn write_markup(path: &Path, document: &str) -> io::Result<()> {
     let document = sanitize::markup(document, &redact::known());
     file::replace(path, document.as_bytes(), Access::Default)
-}
-
-/// Writes text that a function of [`sanitize`](crate::sanitize) has returned to `path`.
-///
-/// # Errors
-/// Fails if the file cannot be written.
-pub fn write_sanitized(path: &Path, text: &str) -> Result<(), Failure> {
-    file::replace(path, text.as_bytes(), Access::Default)
-        .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))
 }
 
 /// Writes a schedule to `path`. Masking a secret in SQL changes what the SQL does, so the masked

@@ -12,14 +12,15 @@ use rowlock_explorer::Explorer;
 use rowlock_model::finding::FindingKind;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::plan::PlanCoverage;
+use rowlock_model::redact;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
-use rowlock_reports::{Palette, RenderOptions, plans, terminal};
+use rowlock_reports::{Palette, RenderOptions, plans, sanitize, terminal};
 use rowlock_scenarios::schedule::{ScheduleFile, with_valid_labels};
 use rowlock_scenarios::source::rust_frame;
 use rowlock_scenarios::{Scenario, Source};
 
 use crate::output::{file, write_schedule};
-use crate::run::schedule_file;
+use crate::schedule::schedule_file;
 #[cfg(feature = "html")]
 use html::html_report;
 
@@ -99,9 +100,7 @@ impl Verify for Explorer {
             }
             Verdict::Violated(violation) | Verdict::Review(violation) => {
                 let dialect = metadata.file(violation).database;
-                rowlock_model::redact::remember(|secrets| {
-                    secrets.add_violation(violation, dialect)
-                });
+                redact::remember(|secrets| secrets.add_violation(violation, dialect));
                 let notes = exploration.notes.iter();
                 let notes: String = notes
                     .map(|note| ["note: ", &note.to_string(), "\n"].concat())
@@ -286,7 +285,7 @@ pub(crate) fn fail(message: &str) -> ! {
 }
 
 pub(crate) fn sanitized(text: &str) -> String {
-    crate::sanitize::text(text, false)
+    sanitize::text(text, &redact::known(), false)
 }
 
 /// Saves a schedule under the name of its test. `ROWLOCK_REPLAY` runs the code again, which sends

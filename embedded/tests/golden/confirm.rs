@@ -5,12 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use libtest_mimic::Trial;
 use rowlock_commands::report::{Confirmation, Evidence, Status};
 use rowlock_commands::run::{CheckOptions, RealServer, check};
-use rowlock_embedded::live::Installed;
-use rowlock_embedded::run::{Scenario, Source};
+use rowlock_commands::run::{Scenario, Source};
 use rowlock_embedded::{
     BoxedEngine, CheckEffects, Confirm, DbError, Dialect, Effect, Explorer, Session, Worker,
 };
-use rowlock_testing::needs_program;
+use rowlock_real::server::Installed;
+use rowlock_testing::needs::needs;
 
 use crate::{Result, test};
 
@@ -21,8 +21,7 @@ const LOST: &str = "SELECT n FROM counter WHERE n <> 2";
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let trial = |name: &str, dialect: Dialect, run: fn() -> Result<()>| {
-        let is_installed = installed.iter().any(|server| server.dialect == dialect);
-        needs_program(test(format!("confirm::{name}"), run), dialect, is_installed)
+        needs(test(format!("confirm::{name}"), run), dialect, installed)
     };
     vec![
         trial("process", Dialect::Sqlite, a_process_is_confirmed),
@@ -53,7 +52,7 @@ fn counters(explorer: Explorer) -> Explorer {
 /// of a process then has the same result on the real server, but the property holds there.
 fn with_false_alarm(mut db: BoxedEngine) -> Result<Explorer> {
     let sql = "CREATE TABLE expected (n int); INSERT INTO expected VALUES (2)";
-    rowlock_embedded::internals::engine::setup::run(&mut db, sql, &[sql.to_owned()])?;
+    rowlock_engine::setup::run(&mut db, sql, &[sql.to_owned()])?;
     let query = "SELECT counter.n FROM counter, expected WHERE counter.n <> expected.n";
     Ok(Explorer::from_boxed(db).at_end(NOT_LOST, query))
 }

@@ -7,15 +7,15 @@ use std::path::Path;
 use rowlock_commands::report::detail::{self, Drawing};
 use rowlock_commands::report::fixes::Orm;
 use rowlock_commands::report::{CaseReport, Palette, RenderOptions, json};
+use rowlock_commands::run::{Case, CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
-use rowlock_embedded::internals::model::call_stack::{Mention, StackFrame};
-use rowlock_embedded::internals::model::inspection::wait_cycle_through;
-use rowlock_embedded::internals::model::sql_text::statements_verbatim;
-use rowlock_embedded::internals::reports::explain::{Explanation, Piece};
-use rowlock_embedded::internals::scenarios::scenario::{Body, StepAction};
-use rowlock_embedded::internals::scenarios::source::source_frame;
-use rowlock_embedded::run::{Case, CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_embedded::{Verdict, Violation};
+use rowlock_model::call_stack::{Mention, StackFrame};
+use rowlock_model::inspection::wait_cycle_through;
+use rowlock_model::sql_text::statements_verbatim;
+use rowlock_reports::explain::{Explanation, Piece};
+use rowlock_scenarios::scenario::{Body, StepAction};
+use rowlock_scenarios::source::source_frame;
 
 const SETUP: &str = "
 CREATE TABLE wallet (owner varchar(9), id int PRIMARY KEY, balance int);
@@ -741,7 +741,7 @@ fn can_depend_on(table: &str, scenario: &Scenario, case: &Case, violation: &Viol
     let is_indirect = statements_verbatim(setup, case.database)
         .iter()
         .any(|sql| has(sql, table) && indirect.iter().any(|word| has(sql, word)));
-    let query = rowlock_embedded::run::schedule_file(scenario, case, violation).check;
+    let query = rowlock_commands::run::schedule_file(scenario, case, violation).check;
     let is_checked = query.is_some_and(|sql| has(&sql, table)) || has(&violation.detail, table);
     let uses = violation.schedule.events.iter().filter_map(|event| {
         let sql = &event.statement.as_ref()?.sql;

@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_embedded::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
+use rowlock_commands::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_embedded::{Exploration, Verdict};
 
 const HEADER: &str = "

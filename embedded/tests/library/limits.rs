@@ -5,10 +5,10 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
-use rowlock_embedded::internals::engine::interrupt::{self, Watcher};
 use rowlock_embedded::{
     DbError, Exploration, ExploreError, Explorer, Limits, Progress, Random, Session, Verdict,
 };
+use rowlock_engine::interrupt::{self, Watcher};
 
 use super::{broken, claim_locked, queue};
 

@@ -17,7 +17,7 @@ use std::panic::catch_unwind;
 use std::path::Path;
 use std::time::Duration;
 
-use rowlock_embedded::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
+use rowlock_commands::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_embedded::{Bounds, DbError, Explorer, Host, Session, Verify};
 
 const FRONT_PAGE: &str = include_str!("../../src/lib.rs");

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use rowlock_embedded::claims::Pool;
-use rowlock_embedded::claims::transaction::Transaction;
+use rowlock_claims::claim::Pool;
+use rowlock_claims::transaction::Transaction;
 use rowlock_embedded::{Bounds, DbError, Explorer, Host, Session, Verify, Worker};
 use rowlock_testing::portable;
 

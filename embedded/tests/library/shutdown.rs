@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rowlock_embedded::claims::{
+use rowlock_claims::claim::{
     Advisory, AdvisoryOptions, ClaimError, ClaimStrategy, Handler, Job, JobQueue, Lease,
     LeaseOptions, Pool, RowLock, RowLockOptions, Settlement, Shutdown, Table, WorkerOptions,
     run_worker,

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
-use rowlock_embedded::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
+use rowlock_commands::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_embedded::{Explorer, Limits, Session, Threads, Verdict, Worker};
 
 const QUEUE: &str = r#"

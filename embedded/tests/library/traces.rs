@@ -3,20 +3,18 @@
 use std::fs;
 use std::ops::ControlFlow;
 
-use rowlock_embedded::internals::engine::database::{Progress, Request, ServerEvent};
-use rowlock_embedded::internals::engine::setup;
-use rowlock_embedded::internals::model::inspection::{
-    DependencyKind, ServerState, Trace, VersionStatus,
-};
-use rowlock_embedded::internals::scenarios::replay::{ReplaySource, replay_with_trace};
-use rowlock_embedded::internals::sim::harness::SimHarness;
-use rowlock_embedded::run::{
+use rowlock_commands::run::{
     CaseOutcome, ExploreOptions, Scenario, SearchMode, Source, check_case, schedule_file,
 };
 use rowlock_embedded::{
     BoxedEngine, Choice, Control, Exploration, Guarantee, Random, Session, Verdict, Verify,
     Violation,
 };
+use rowlock_engine::database::{Progress, Request, ServerEvent};
+use rowlock_engine::setup;
+use rowlock_model::inspection::{DependencyKind, ServerState, Trace, VersionStatus};
+use rowlock_scenarios::replay::{ReplaySource, replay_with_trace};
+use rowlock_sim::harness::SimHarness;
 
 use super::{broken, panic_text};
 

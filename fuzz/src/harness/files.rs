@@ -3,19 +3,19 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_embedded::internals::engine::pooler::Pooler;
-use rowlock_embedded::internals::model::DefaultVersions;
-use rowlock_embedded::internals::model::verdict::Limits;
-use rowlock_embedded::internals::reports::{Diagnostic, Palette, RenderOptions, terminal};
-use rowlock_embedded::internals::scenarios::replay::{ReplaySource, replay_with_trace};
-use rowlock_embedded::internals::scenarios::spec::{self, Spec};
-use rowlock_embedded::internals::sim::harness::SimHarness;
-use rowlock_embedded::internals::sim::spec_harness::SimSpecHarness;
-use rowlock_embedded::run::{
+use rowlock_commands::run::{
     CaseOutcome, ExploreOptions, FileError, Scenario, ScheduleFile, SearchMode, Source, check_case,
     schedule_file,
 };
 use rowlock_embedded::{Isolation, PostgresVersion, Random, ServerVersion};
+use rowlock_engine::pooler::Pooler;
+use rowlock_model::DefaultVersions;
+use rowlock_model::verdict::Limits;
+use rowlock_reports::{Diagnostic, Palette, RenderOptions, terminal};
+use rowlock_scenarios::replay::{ReplaySource, replay_with_trace};
+use rowlock_scenarios::spec::{self, Spec};
+use rowlock_sim::harness::SimHarness;
+use rowlock_sim::spec_harness::SimSpecHarness;
 
 use super::limit_work;
 

@@ -1,7 +1,7 @@
 //! The functions under test, one per fuzz target. Each must return, without a panic, on any input.
 //!
-//! The `library` tests of `rowlock` include this module to run the files in `fuzz/regressions`, so
-//! it may depend on no other crate.
+//! The `library` tests of `rowlock-embedded` include this module to run the files in
+//! `fuzz/regressions`, so it may use only the crates that those tests depend on.
 
 mod files;
 mod sql;
@@ -11,8 +11,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use rowlock_embedded::ServerVersion;
-use rowlock_embedded::internals::engine::database::BoxedEngine;
-use rowlock_embedded::internals::engine::interrupt::{self, WatchGuard, Watcher};
+use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::interrupt::{self, WatchGuard, Watcher};
 
 pub use files::{scenario, schedule, spec};
 pub use sql::{mysql, postgres, sqlite};

@@ -13,10 +13,10 @@
 //! A line for a busy session only lets it continue, if it is paused. The table `sample` has columns
 //! of many types. To save time, it exists only if the input mentions it.
 
-use rowlock_embedded::internals::engine::database::{BoxedEngine, Request, ServerEvent};
-use rowlock_embedded::internals::engine::interrupt;
-use rowlock_embedded::internals::model::preemption::PauseAt;
 use rowlock_embedded::{Dialect, ServerVersion};
+use rowlock_engine::database::{BoxedEngine, Request, ServerEvent};
+use rowlock_engine::interrupt;
+use rowlock_model::preemption::PauseAt;
 
 use super::{limit_work, simulator};
 

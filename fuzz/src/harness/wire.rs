@@ -10,11 +10,11 @@
 //!
 //! A connection whose first line has another type starts with a valid startup packet.
 
-use rowlock_embedded::internals::engine::database::{BoxedEngine, Progress, ServerEvent};
-use rowlock_embedded::internals::engine::interrupt;
-use rowlock_embedded::internals::engine::protocol::{ClientReply, Protocol};
-use rowlock_embedded::internals::wire::{Connection, Demand, Greeting};
 use rowlock_embedded::{PostgresVersion, ServerVersion, SessionId};
+use rowlock_engine::database::{BoxedEngine, Progress, ServerEvent};
+use rowlock_engine::interrupt;
+use rowlock_engine::protocol::{ClientReply, Protocol};
+use rowlock_wire::{Connection, Demand, Greeting};
 
 use super::sql::{POSTGRES_SCHEMA, create_sample, next_event};
 use super::{limit_work, simulator};

@@ -9,8 +9,7 @@ use rowlock_real::server::{Flavor, Installed};
 use rowlock_real::{Journal, LiveHarness, Target};
 use rowlock_testing::anomaly::{self, Anomaly, Cell};
 use rowlock_testing::long;
-
-use crate::needs::{needs, needs_version};
+use rowlock_testing::needs::{needs, needs_version};
 
 /// The idle harnesses, each with the name of its server.
 type HarnessPool = Arc<Mutex<Vec<(String, LiveHarness)>>>;

@@ -12,8 +12,7 @@ use rowlock_scenarios::replay::{Conclusion, Replay, ReplaySource, StepVerdict, r
 use rowlock_scenarios::scenario::{Case, Scenario};
 use rowlock_scenarios::source::Source;
 use rowlock_testing::long;
-
-use crate::needs::{needs, needs_pooler, needs_version};
+use rowlock_testing::needs::{needs_pooler, needs_version};
 
 /// The number of attempts for a schedule on which the server may choose another permitted outcome.
 const ATTEMPTS: usize = 20;
@@ -43,12 +42,7 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
                 let harnesses = Arc::clone(&harnesses);
                 let trial = Trial::test(title, move || confirm(&harnesses, &pinned, index));
                 let pooled = case.pooler > 0;
-                let trial = match case.version {
-                    ServerVersion::MySql | ServerVersion::Sqlite => {
-                        needs(trial, case.database, found)
-                    }
-                    version => needs_version(trial, version, found),
-                };
+                let trial = needs_version(trial, case.version, found);
                 trials.push(long(needs_pooler(trial, pooled)));
             }
         }

@@ -7,7 +7,6 @@ mod anomalies;
 mod corpus;
 mod live;
 mod mysqltest;
-mod needs;
 
 use libtest_mimic::Arguments;
 

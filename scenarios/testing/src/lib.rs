@@ -3,6 +3,8 @@
 
 pub mod anomaly;
 pub mod mysqltest;
+#[cfg(feature = "servers")]
+pub mod needs;
 pub mod portable;
 
 use std::fmt::Display;

@@ -1,10 +1,10 @@
-//! Checks what the command compiles, and what a user of the `rowlock` library compiles with each
-//! Cargo feature.
+//! Checks what the command compiles, and what a user of `rowlock` or `rowlock-embedded` compiles.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::process::Command;
 
-use crate::root;
+use crate::{read, root};
 
 /// Returns the name of each crate that Cargo compiles for the arguments in `selection`, and
 /// `CRATE/FEATURE` for each of their features.
@@ -35,17 +35,15 @@ fn a_feature_compiles_only_what_it_provides() {
     // Each of these must be compiled with exactly the features that follow it.
     let expected = [
         ("rowlock-sql-postgres", "postgres"),
-        ("rowlock-wire/postgres", "postgres"),
-        ("pgwire", "postgres"),
-        ("rowlock-sql-mysql-sqlite", "mysql sqlite"),
-        ("rowlock-wire/mysql", "mysql"),
-        ("mysql_common", "mysql"),
-        ("rowlock-embedded/_programs", "postgres mysql"),
-        ("rowlock-claims/mutations", "actors"),
-        ("rowlock-lnd", "actors"),
-        ("rowlock-claims", "actors claims"),
+        ("rowlock-sql-mysql-sqlite", "mysql sqlite live-sqlite"),
         ("rowlock-reports/html", "html"),
         ("maud", "html"),
+        ("rowlock-real", "live live-sqlite"),
+        ("rowlock-program", "live live-sqlite"),
+        ("tokio", "live live-sqlite"),
+        ("libsqlite3-sys", "live-sqlite"),
+        ("rowlock-wire", ""),
+        ("rowlock-claims", ""),
         ("rowlock-commands", ""),
         ("rowlock-reports/scan", ""),
         ("quick-junit", ""),
@@ -54,9 +52,9 @@ fn a_feature_compiles_only_what_it_provides() {
         ("rustls", ""),
         ("sqlx", ""),
     ];
-    for feature in ["postgres", "mysql", "sqlite", "actors", "claims", "html"] {
+    for feature in ["postgres", "mysql", "sqlite", "html", "live", "live-sqlite"] {
         let compiled = compiled_with(&[
-            "--package=rowlock",
+            "--package=rowlock-embedded",
             "--no-default-features",
             "--features",
             feature,
@@ -69,6 +67,40 @@ fn a_feature_compiles_only_what_it_provides() {
             );
         }
     }
+}
+
+/// Cargo resolves a dependency that a weak feature names even if nothing compiles it, and permits one
+/// version of SQLite in a project. `cargo tree` does not show such a dependency.
+#[test]
+fn only_one_feature_makes_cargo_resolve_sqlite() {
+    let manifest: toml::Table = read(Path::new("embedded/Cargo.toml")).parse().unwrap();
+    for (feature, enabled) in manifest["features"].as_table().unwrap() {
+        let mut enabled = enabled
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(toml::Value::as_str);
+        let names_sqlite = enabled.any(|name| {
+            ["rowlock-real/sqlite", "rowlock-real?/sqlite", "live-sqlite"].contains(&name)
+        });
+        assert_eq!(
+            names_sqlite,
+            feature == "live-sqlite",
+            "the feature `{feature}`"
+        );
+    }
+}
+
+/// A test tool must not choose the version of a project's driver, and this one must compile in seconds.
+#[test]
+fn the_crate_for_closures_compiles_no_driver_and_no_simulator() {
+    let compiled = compiled_with(&["--package=rowlock", "--all-features"]);
+    assert!(compiled.contains("tokio"));
+    let is_forbidden = |name: &&String| {
+        name.starts_with("sqlx") || name.contains("sqlite") || name.starts_with("rowlock-")
+    };
+    let forbidden: Vec<_> = compiled.iter().filter(is_forbidden).collect();
+    assert!(forbidden.is_empty(), "`rowlock` depends on {forbidden:?}");
 }
 
 /// Building the command is the first thing that a newcomer waits for.

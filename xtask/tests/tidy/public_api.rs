@@ -1,4 +1,4 @@
-//! Keeps the list of the `rowlock` library's exports in a golden file, so that every change to the
+//! Keeps the list of the exports of `rowlock-embedded` in a golden file, so that every change to its
 //! public API shows up in review. `UPDATE_EXPECT=1` rewrites the file.
 
 use std::path::Path;

@@ -14,7 +14,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("lnd", "model claims"),
     ("oracle", "model"),
     ("scenarios", "model"),
-    ("testing", "model claims scenarios"),
+    ("testing", "model claims scenarios real"),
     ("engine", "model"),
     ("sql-postgres", "model engine"),
     ("sql-mysql-sqlite", "model engine"),
@@ -37,17 +37,22 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("reports", "model scenarios"),
     (
         "embedded",
-        "model claims scenarios engine explorer postgres mysql sqlite sim program wire real reports",
+        "model scenarios engine explorer postgres mysql sqlite sim real reports",
     ),
     (
         "commands",
         "model oracle scenarios engine explorer sim program wire real reports embedded",
     ),
-    ("cli", "embedded commands"),
-    ("examples", "embedded"),
+    ("throughput", "model claims real"),
+    ("cli", "commands throughput engine real scenarios sim"),
+    ("examples", "embedded rowlock"),
     ("worker-example", "claims"),
     ("benches", "embedded"),
-    ("fuzz", "embedded"),
+    (
+        "fuzz",
+        "model scenarios engine sim wire reports embedded commands",
+    ),
+    ("rowlock", ""),
     ("xtask", ""),
 ];
 
@@ -92,6 +97,10 @@ fn crates_depend_only_on_lower_layers() {
         let Some(package) = manifest.get("package") else {
             continue;
         };
+        // A project with its own workspace, such as a case study, uses Rowlock as any user would.
+        if manifest.contains_key("workspace") {
+            continue;
+        }
         let name = short(package["name"].as_str().unwrap());
         let Some((_, allowed)) = ALLOWED_DEPENDENCIES.iter().find(|(n, _)| *n == name) else {
             problems.push(format!("{}: not in the crate graph", file.display()));
@@ -272,22 +281,52 @@ fn the_claim_library_does_not_pull_in_the_checker() {
     assert_eq!(reached, BTreeSet::from(["claims", "codec", "model"]));
 }
 
-/// The command translates between the library's public API and the terminal. Only `rowlock spec`,
-/// which tests the simulators themselves, may reach behind that API.
+/// The command translates between `rowlock-commands` and the terminal. Only `rowlock spec`, which
+/// tests the simulators themselves, may reach behind that crate.
 #[test]
-fn the_command_uses_only_the_public_api() {
-    let is_tool = |file: &Path| file == Path::new("cli/src/command/spec.rs");
+fn the_command_does_not_reach_behind_its_subcommands() {
+    let lower_crates = [
+        "rowlock_engine",
+        "rowlock_real",
+        "rowlock_scenarios",
+        "rowlock_sim",
+    ];
     let mut problems = Vec::new();
     for file in with_extension("rs") {
-        // The bare name also finds a grouped or renamed import.
-        if file.starts_with("cli/src") && !is_tool(&file) && read(&file).contains("internals") {
-            problems.push(format!(
-                "{}: uses `rowlock_embedded::internals`",
-                file.display()
-            ));
+        if !file.starts_with("cli/src") || file == Path::new("cli/src/command/spec.rs") {
+            continue;
+        }
+        let text = read(&file);
+        for name in lower_crates.iter().filter(|name| text.contains(**name)) {
+            problems.push(format!("{}: uses `{name}`", file.display()));
         }
     }
     report(&problems);
+}
+
+/// The lints of the workspace forbid `unsafe`, so every other crate must inherit them. The fuzz targets,
+/// which are not published, are exempt.
+#[test]
+fn only_two_published_crates_may_have_unsafe_code() {
+    let workspace: toml::Table = read(Path::new("Cargo.toml")).parse().unwrap();
+    let workspace = &workspace["workspace"];
+    assert_eq!(
+        workspace["lints"]["rust"]["unsafe_code"].as_str(),
+        Some("forbid")
+    );
+    let has_own_lints = |member: &&str| {
+        let manifest: toml::Table = read(&Path::new(member).join("Cargo.toml")).parse().unwrap();
+        manifest
+            .get("lints")
+            .and_then(|lints| lints.get("workspace"))
+            .is_none()
+    };
+    let members = workspace["members"].as_array().unwrap().iter();
+    let members = members.map(|member| member.as_str().unwrap());
+    assert_eq!(
+        BTreeSet::from_iter(members.filter(has_own_lints)),
+        BTreeSet::from(["fuzz", "rowlock", "wire/supervisor"])
+    );
 }
 
 /// A package contains only its `src` directory, its README and the licenses.

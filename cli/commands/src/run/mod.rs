@@ -1,6 +1,6 @@
 //! Checks the cases of scenario files, as `rowlock check` and `rowlock run` do.
 //!
-//! [`rowlock_embedded::run::check_case`] runs the search of one case on a simulator. [`check()`] also compares
+//! [`check_case`] runs the search of one case on a simulator. [`check()`] also compares
 //! the verdict with the file's expectation, confirms a counterexample on a real server, tries fixes
 //! and runs the pinned schedules. A [`Suite`] does all that for several files.
 
@@ -14,20 +14,29 @@ mod locations;
 mod options;
 mod origin;
 pub(crate) mod real;
+mod servers;
 pub(crate) mod suite;
 pub(crate) mod tasks;
 
-pub(crate) use rowlock_embedded::internals::run::{
+pub use rowlock_embedded::internals::{schedule_file, schedule_file_name};
+pub use rowlock_model::program::Supervision;
+pub use rowlock_reports::check::CaseReport;
+pub use rowlock_scenarios::files::allow_outside_files;
+pub use rowlock_scenarios::scenario::json_schema;
+pub use rowlock_scenarios::scenario::{
+    HttpRequest, ProgramProperty, ProgramScenario, ServiceAddress, Services, parse_duration,
+};
+pub use rowlock_scenarios::schedule::ScheduleFile;
+pub use rowlock_scenarios::setup::Setup;
+pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
+pub use rowlock_wire::explore::ProgramLimits;
+
+pub use crate::failure::Failure;
+pub(crate) use crate::search::attempt::{
     Attempt, Outlines, Rejected, attempt, cross_check_obstacle,
 };
-pub(crate) use rowlock_embedded::run::{
-    Case, CaseOutcome, ExploreOptions, Failure, FileError, HttpRequest, ProgramScenario, Scenario,
-    ScheduleFile, SearchMode, ServiceAddress, Services, Setup, Source, Supervision, parse_duration,
-    schedule_file, schedule_file_name,
-};
-pub use rowlock_reports::check::CaseReport;
-pub use rowlock_scenarios::scenario::json_schema;
-
+pub use crate::search::debugging::Debugging;
+pub use crate::search::{CaseOutcome, ExploreOptions, SearchMode, check_case};
 pub use check::check;
 pub use options::{CheckOptions, Observer, RealServer, ReplayHints, TryFixes};
 pub use origin::Origin;

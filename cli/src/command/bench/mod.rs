@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use rowlock_commands::bench::{self, BenchDatabase, Load, Measurement, Workload};
-use rowlock_embedded::Dialect;
-use rowlock_embedded::run::Failure;
+use rowlock_commands::Dialect;
+use rowlock_commands::run::Failure;
+use rowlock_throughput::{BenchDatabase, Load, Measurement, Workload, median};
 
 use crate::exit::Exit;
 use crate::output::Output;
@@ -99,19 +99,11 @@ impl BenchResult {
     }
 }
 
-/// Returns the median, or the lower of the two middle values for an even count.
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    let middle = values.len().saturating_sub(1) / 2;
-    values.get(middle).copied().unwrap_or_default()
-}
-
 /// Measures every configuration on every selected database.
 pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> {
     let mut handlers = Vec::new();
     for text in &args.handler {
-        let pause = rowlock_embedded::run::parse_duration(text);
+        let pause = rowlock_commands::run::parse_duration(text);
         handlers
             .push(pause.map_err(|reason| Failure::Usage(format!("--handler {text}: {reason}")))?);
     }
@@ -175,7 +167,7 @@ async fn measure(server: &BenchDatabase, load: Load, repeat: u32) -> Result<Benc
         .collect();
     for _ in 0..repeat {
         for (strategy, runs) in &mut strategies {
-            runs.push(bench::measure(server, *strategy, load).await?);
+            runs.push(rowlock_throughput::measure(server, *strategy, load).await?);
         }
     }
     Ok(BenchResult {
@@ -262,16 +254,4 @@ fn json(result: &BenchResult, strategy: Workload, runs: &[Measurement]) -> Strin
         runs.iter().map(|run| run.connections).max().unwrap_or(0),
     );
     line
-}
-
-#[cfg(test)]
-mod tests {
-    use super::median;
-
-    #[test]
-    fn the_median_is_one_of_the_values() {
-        assert_eq!(median([3.0, 1.0, 2.0].into_iter()), 2.0);
-        assert_eq!(median([4.0, 1.0].into_iter()), 1.0);
-        assert_eq!(median(std::iter::empty()), 0.0);
-    }
 }

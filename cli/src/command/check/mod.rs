@@ -9,8 +9,7 @@ use std::path::PathBuf;
 use rowlock_commands::baseline::Baseline;
 use rowlock_commands::input;
 use rowlock_commands::report::{CaseReport, ProblemKind, RunReport, Status};
-use rowlock_commands::run::{Suite, SuiteEvent};
-use rowlock_embedded::run::Failure;
+use rowlock_commands::run::{Failure, Suite, SuiteEvent};
 
 use crate::exit::Exit;
 use crate::output::Output;
@@ -39,6 +38,10 @@ pub(crate) struct Args {
     /// files that you trust
     #[arg(long)]
     allow_programs: bool,
+    /// Make a check of programs inconclusive if it finds nothing on a system that cannot control
+    /// their clocks, unless ROWLOCK_SUPERVISOR=off accepts real clocks
+    #[arg(long, conflicts_with = "shard")]
+    require_supervisor: bool,
     #[command(flatten)]
     options: args::CheckOptions,
     #[command(flatten)]
@@ -50,7 +53,8 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     if args.shard.is_requested() {
         return shard::run(args, output);
     }
-    let config = config::Check::from_args(args.options, args.allow_programs)?;
+    let mut config = config::Check::from_args(args.options, args.allow_programs)?;
+    config.options.requires_supervisor = args.require_supervisor;
     output.with_html(&config.options.html, config.is_human(), || {
         let files = input::load_each_scenario(&args.paths, &config.options.filter)?;
         report(Suite::select(&files, &config.options), &config, output)
@@ -112,7 +116,20 @@ pub(super) fn report(
     if let Some(count) = added {
         output.baseline_update(&config.baseline, count, config.is_human())?;
     }
+    serve_debugger(&report, config, output)?;
     Ok(exit)
+}
+
+/// Serves the first counterexample of programs to the process that `ROWLOCK_DEBUG` names, if it is set.
+fn serve_debugger(run: &RunReport, config: &config::Check, output: &Output) -> Result<(), Failure> {
+    let cases = run.files.iter().flat_map(|file| &file.cases);
+    let explorations = cases.filter_map(CaseReport::exploration);
+    let mut of_programs = explorations.filter(|found| found.scope.has_programs);
+    let violation = of_programs.find_map(|found| found.verdict.violation());
+    match config.options.explore.debugging.as_ref().zip(violation) {
+        Some((debugging, violation)) => debugging.serve(violation, &|line| output.error_line(line)),
+        None => Ok(()),
+    }
 }
 
 fn exit_status(run: &RunReport) -> Exit {

@@ -3,12 +3,10 @@
 use std::path::PathBuf;
 use std::{env, io, process, thread};
 
-use rowlock_commands::input;
 use rowlock_commands::report::text::pluralize;
-use rowlock_commands::run::Suite;
+use rowlock_commands::run::{Failure, Suite};
 use rowlock_commands::shard::{self, Job, Shard};
-use rowlock_embedded::run::Failure;
-use rowlock_embedded::supervise;
+use rowlock_commands::{input, supervise};
 use serde_json::{Map, Value};
 
 use crate::args::{self, CheckFormat};

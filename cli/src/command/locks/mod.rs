@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use rowlock_commands::input::{default_versions, read_setup_files};
 use rowlock_commands::locks::{self, LockOptions};
-use rowlock_embedded::run::{Failure, Source};
-use rowlock_embedded::{DatabaseName, Dialect, Isolation, ServerVersion};
+use rowlock_commands::run::{Failure, Source};
+use rowlock_commands::{DatabaseName, Dialect, Isolation, ServerVersion};
 
 use crate::exit::Exit;
 use crate::output::Output;

@@ -3,7 +3,7 @@
 use rowlock_commands::locks::{Findings, Lock};
 use rowlock_commands::report::RenderOptions;
 use rowlock_commands::report::text::{padding, paint, truncate, width};
-use rowlock_embedded::{Isolation, ServerVersion};
+use rowlock_commands::{Isolation, ServerVersion};
 use serde_json::json;
 
 /// The number of locks with the same type, table and mode that are shown without `--verbose`.

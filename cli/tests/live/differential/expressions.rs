@@ -1,7 +1,7 @@
 //! Differential test of random expressions. Compares types, values and error codes.
 
 use libtest_mimic::Failed;
-use rowlock_embedded::internals::model::Dialect;
+use rowlock_model::Dialect;
 
 use super::Server;
 use super::grammar::{self, Tree};

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use libtest_mimic::Failed;
 use rowlock_embedded::Value;
-use rowlock_embedded::internals::model::schedule::{SessionId, Statement};
-use rowlock_embedded::internals::scenarios::harness::{Completion, StatementResult};
+use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_scenarios::harness::{Completion, StatementResult};
 
 use super::Server;
 use super::pair::Side;

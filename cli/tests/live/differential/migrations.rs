@@ -8,9 +8,9 @@
 use std::fmt::Write as _;
 
 use libtest_mimic::Failed;
-use rowlock_embedded::internals::model::Dialect;
-use rowlock_embedded::internals::model::schedule::{SessionId, Statement};
-use rowlock_embedded::internals::scenarios::harness::{Harness, StatementResult};
+use rowlock_model::Dialect;
+use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_scenarios::harness::{Harness, StatementResult};
 
 use super::Server;
 use super::pair::format_result;

@@ -37,17 +37,17 @@ mod shapes;
 mod statements;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_embedded::internals::model::Dialect;
-use rowlock_embedded::internals::mysql::{MySql, flavor};
-use rowlock_embedded::internals::postgres::Postgres;
-use rowlock_embedded::internals::real::server::{Flavor, Installed};
-use rowlock_embedded::internals::real::{Journal, LiveHarness, Sandbox, Target};
-use rowlock_embedded::internals::sim::harness::SimHarness;
-use rowlock_embedded::internals::sqlite::Sqlite;
 use rowlock_embedded::{MariaDbVersion, PostgresVersion, ServerVersion};
+use rowlock_model::Dialect;
+use rowlock_mysql::{MySql, flavor};
+use rowlock_postgres::Postgres;
+use rowlock_real::server::{Flavor, Installed};
+use rowlock_real::{Journal, LiveHarness, Sandbox, Target};
+use rowlock_sim::harness::SimHarness;
+use rowlock_sqlite::Sqlite;
+use rowlock_testing::needs::needs_version;
 use rowlock_testing::{deep, long, long_if};
 
-use crate::needs::needs_version;
 use pair::{Pair, Side};
 use report::{Bounds, Report};
 

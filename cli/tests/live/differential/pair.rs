@@ -1,9 +1,9 @@
 //! Runs the same statements on a real database and on the simulator.
 
 use libtest_mimic::Failed;
-use rowlock_embedded::internals::model::schedule::{SessionId, Statement};
-use rowlock_embedded::internals::model::{DbError, ErrorClass, QueryResult};
-use rowlock_embedded::internals::scenarios::harness::{Harness, StatementResult};
+use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_model::{DbError, ErrorClass, QueryResult};
+use rowlock_scenarios::harness::{Harness, StatementResult};
 
 use super::report::Difference;
 

@@ -2,11 +2,11 @@
 //! tables and single-table statements typical of claim code.
 
 use libtest_mimic::Failed;
-use rowlock_embedded::internals::engine::database::{Database, Progress, Request, Response};
-use rowlock_embedded::internals::postgres::Postgres;
-use rowlock_embedded::internals::real::server::PostgresServer;
-use rowlock_embedded::internals::real::{LiveHost, LiveSession};
 use rowlock_embedded::{Host, ServerVersion, Session, Value};
+use rowlock_engine::database::{Database, Progress, Request, Response};
+use rowlock_postgres::Postgres;
+use rowlock_real::server::PostgresServer;
+use rowlock_real::{LiveHost, LiveSession};
 
 use super::Server;
 use super::report::{Difference, Report};
@@ -185,7 +185,7 @@ pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, F
         return Err("only the plans of PostgreSQL can be compared".into());
     };
     let number = server.version().number();
-    let server = PostgresServer::start_with(Some(number), rowlock_embedded::live::Sandbox::Off)?;
+    let server = PostgresServer::start_with(Some(number), rowlock_real::Sandbox::Off)?;
     let host = LiveHost::new("plans", server.target("postgres"));
     let runtime = tokio::runtime::Runtime::new()?;
     let mut live = runtime.block_on(host.connect())?;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use libtest_mimic::Failed;
-use rowlock_embedded::internals::model::schedule::{SessionId, Statement};
-use rowlock_embedded::internals::model::{DbError, Value};
-use rowlock_embedded::internals::real::LiveHarness;
-use rowlock_embedded::internals::scenarios::harness::{Harness, StatementResult};
-use rowlock_embedded::internals::sim::harness::SimHarness;
+use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_model::{DbError, Value};
+use rowlock_real::LiveHarness;
+use rowlock_scenarios::harness::{Harness, StatementResult};
+use rowlock_sim::harness::SimHarness;
 
 use super::Server;
 use super::pair::{Outcome, format_result};

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use libtest_mimic::Failed;
-use rowlock_embedded::internals::model::schedule::{SessionId, Statement};
-use rowlock_embedded::internals::model::{DbError, ErrorClass, QueryResult};
-use rowlock_embedded::internals::scenarios::harness::{Harness, StatementResult};
+use rowlock_model::schedule::{SessionId, Statement};
+use rowlock_model::{DbError, ErrorClass, QueryResult};
+use rowlock_scenarios::harness::{Harness, StatementResult};
 
 use super::Server;
 use super::report::{Difference, Report};
@@ -106,9 +106,7 @@ fn format_result(result: Result<QueryResult, DbError>) -> Option<String> {
             Some(format!("{} affected", query_result.affected))
         }
         Ok(query_result) => {
-            let column = |c: &rowlock_embedded::internals::model::Column| {
-                format!("{} {}", c.name, c.type_name)
-            };
+            let column = |c: &rowlock_model::Column| format!("{} {}", c.name, c.type_name);
             let columns: Vec<_> = query_result.columns.iter().map(column).collect();
             Some(format!("{columns:?} {:?}", query_result.rows))
         }

@@ -10,7 +10,7 @@ mod rules;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use libtest_mimic::Failed;
-use rowlock_embedded::internals::model::{Dialect, ErrorClass};
+use rowlock_model::{Dialect, ErrorClass};
 
 use super::Server;
 use super::pair::{Pair, Side};

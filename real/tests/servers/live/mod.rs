@@ -29,9 +29,8 @@ use libtest_mimic::{Failed, Trial};
 use rowlock_model::{Dialect, Host, PostgresVersion, QueryResult, ServerVersion, Session, Value};
 use rowlock_real::server::{Flavor, Installed, PostgresServer};
 use rowlock_real::{DeadlockTimeouts, LiveHarness, LiveHost, LiveSession};
+use rowlock_testing::needs::{needs, needs_pooler, needs_version};
 use rowlock_testing::{deep, long, long_if};
-
-use crate::needs::{needs, needs_pooler, needs_version};
 
 /// The result of a test.
 type TestResult = Result<(), Failed>;

@@ -13,10 +13,10 @@ use rowlock_real::search::{SearchLimits, SearchOptions};
 use rowlock_real::server::{Flavor, Installed};
 use rowlock_real::{Sandbox, Target};
 use rowlock_scenarios::{Case, Scenario, Source};
+use rowlock_testing::needs::needs;
 use rowlock_testing::{deep, long, long_if};
 
 use super::{NO_TIMEOUT, TestResult};
-use crate::needs::needs;
 
 type Test = fn() -> TestResult;
 

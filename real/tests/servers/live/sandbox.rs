@@ -18,10 +18,10 @@ use rowlock_real::{
     Sandbox, Target,
 };
 use rowlock_scenarios::harness::{Harness, StatementResult};
+use rowlock_testing::needs::needs;
 use rowlock_testing::{long, long_if};
 
 use super::{TestResult, block_on, run};
-use crate::needs::{needs, needs_version};
 
 /// Database comments that must not mark a database as disposable.
 pub(super) const INEXACT_MARKERS: [&str; 4] = [
@@ -48,7 +48,11 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
             Dialect::MySql => mysql(Flavor::MySql, number),
             _ => mysql(Flavor::MariaDb, number),
         });
-        let trial = needs_version(trial, version, found);
+        // The test starts this very release, so no other release of MySQL can stand for it.
+        let is_installed = found
+            .iter()
+            .any(|server| server.server_version() == Some(version));
+        let trial = rowlock_testing::needs_version(trial, version, is_installed);
         trials.push(long_if(dialect == Dialect::MariaDb, trial));
     }
     let marker = Trial::test("live::mariadb::marker_is_exact", mariadb_marker);

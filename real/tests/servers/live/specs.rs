@@ -9,9 +9,9 @@ use rowlock_real::server::Installed;
 use rowlock_real::{LiveSpecHarness, Sandbox};
 use rowlock_scenarios::Source;
 use rowlock_scenarios::spec::{self, Expected, PermutationStatus, Spec};
+use rowlock_testing::needs::needs_version;
 
 use super::{RECORDED_POSTGRES, TestResult};
-use crate::needs::needs_version;
 
 /// The number of times that a permutation may run until it gives the expected output.
 ///

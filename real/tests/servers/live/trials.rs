@@ -13,9 +13,9 @@ use rowlock_real::server::Installed;
 use rowlock_real::{Sandbox, Target};
 use rowlock_scenarios::{Scenario, Source};
 use rowlock_testing::long;
+use rowlock_testing::needs::needs;
 
 use super::{NO_TIMEOUT, TestResult};
-use crate::needs::needs;
 
 /// The interval that each process adds to a time.
 const EXTENSION: Duration = Duration::from_secs(30);

@@ -12,9 +12,8 @@ use libtest_mimic::{Failed, Trial};
 use rowlock_model::{MariaDbVersion, ServerVersion};
 use rowlock_real::server::{self, Flavor, Installed, MySqlServer};
 use rowlock_real::{LiveHarness, Sandbox};
+use rowlock_testing::needs::{needs, needs_version};
 use rowlock_testing::{long, mysqltest, needs_program};
-
-use crate::needs::{needs, needs_version};
 
 const EQUAL: &str = include_str!("equal.txt");
 

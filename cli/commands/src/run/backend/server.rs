@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_embedded::internals::run::vacuous_hint;
 use rowlock_model::Row;
 use rowlock_model::finding::Finding;
 use rowlock_oracle::SerialOutcomes;
@@ -19,6 +18,7 @@ use super::{Backend, Orders, SearchOptions, Subject, Trial, TrialLimits, Trials}
 use crate::report::Diagnostic;
 use crate::run::real::{self, Servers};
 use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
+use crate::search::coverage::vacuous_hint;
 use crate::{Counts, Exploration, Granularity, Note, Progress, Verdict, Violation, supervise};
 
 /// The number of runs that the search of one change may have: a constant, and a multiple of the runs

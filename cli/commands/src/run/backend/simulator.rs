@@ -7,10 +7,8 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use rowlock_embedded::internals::confirm::{TimeLimit, clock_advance};
-use rowlock_embedded::internals::run::{
-    Programs, load_programs, resume, simulator, with_default_mode,
-};
+use rowlock_embedded::internals::confirm::clock_advance;
+use rowlock_embedded::internals::with_default_mode;
 use rowlock_engine::limits;
 use rowlock_explorer::{
     CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind, ProcessSpec,
@@ -25,10 +23,12 @@ use rowlock_scenarios::scenario::Process;
 use rowlock_wire::explore::Seeds;
 
 use super::{Backend, ErrorRules, SearchOptions, Subject, Trial, TrialLimits, Trials};
+use crate::database::simulator;
 use crate::report::Diagnostic;
-use crate::run::real::Servers;
+use crate::run::servers::{Servers, TimeLimit};
 use crate::run::suite::{self, SelectedCase};
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt};
+use crate::search::programs::{Programs, load as load_programs, resume};
 use crate::{
     BoxedEngine, DbError, ErrorClass, Exploration, IncompleteReason, Limits, Progress,
     VacuousReason, Value, Verdict, Violation, supervise,
@@ -370,7 +370,7 @@ impl<'a> SimulatorTrials<'a> {
             // A history that was cut off would make every later search incomplete.
             if self.loaded.is_none() || self.seeds.is_cut_off() {
                 let path = &self.selected.scenario.source.path;
-                let mut db = simulator(case)?;
+                let mut db = simulator(case);
                 let is_imported = self.selected.is_imported;
                 let seeds = &mut self.seeds;
                 let loaded = load_programs(path, case, is_imported, &self.options, &mut db, seeds);
@@ -381,7 +381,7 @@ impl<'a> SimulatorTrials<'a> {
             let (db, (_, specs)) = self.loaded.as_ref()?;
             return Some((db.clone(), specs.clone()));
         }
-        Some((simulator(case)?, Vec::new()))
+        Some((simulator(case), Vec::new()))
     }
 
     /// Returns the explorer of a trial, which adds the new errors to `found`.

@@ -3,7 +3,7 @@
 use rowlock_commands::report::{
     CaseReport, FileReport, Palette, RenderOptions, RunReport, github, junit, overview, sarif,
 };
-use rowlock_embedded::run::Failure;
+use rowlock_commands::run::Failure;
 
 use super::human::Human;
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};

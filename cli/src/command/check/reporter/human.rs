@@ -3,8 +3,7 @@
 use rowlock_commands::report::detail::{self, Drawing};
 use rowlock_commands::report::text::width;
 use rowlock_commands::report::{CaseReport, FileReport, RunReport, overview};
-use rowlock_commands::run::Origin;
-use rowlock_embedded::run::Failure;
+use rowlock_commands::run::{Failure, Origin};
 
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
 use crate::config;

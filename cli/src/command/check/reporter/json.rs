@@ -1,10 +1,10 @@
 //! `--format json`: one JSON object per line.
 
+use rowlock_commands::Verdict;
 use rowlock_commands::report::{
     CaseReport, FileReport, ProblemKind, RunReport, Tally, json, replay,
 };
-use rowlock_embedded::Verdict;
-use rowlock_embedded::run::Failure;
+use rowlock_commands::run::Failure;
 
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
 use crate::config;

@@ -5,8 +5,7 @@ mod human;
 mod json;
 
 use rowlock_commands::report::{CaseReport, Diagnostic, FileReport, RunReport};
-use rowlock_commands::run::SelectedFile;
-use rowlock_embedded::run::Failure;
+use rowlock_commands::run::{Failure, SelectedFile};
 
 use crate::args::CheckFormat;
 use crate::config;

@@ -14,20 +14,18 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_embedded::internals::model::schedule::Loss;
-use rowlock_embedded::internals::real::LiveHarness;
-use rowlock_embedded::internals::real::server::Installed;
-use rowlock_embedded::internals::scenarios::harness::Harness;
-use rowlock_embedded::internals::scenarios::replay::free::{
-    Client, Cue, FreeHarness, Round, RoundEnd, Timing,
-};
-use rowlock_embedded::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
+use rowlock_commands::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_embedded::{Isolation, Value, Verdict};
+use rowlock_model::schedule::Loss;
+use rowlock_real::LiveHarness;
+use rowlock_real::server::Installed;
+use rowlock_scenarios::harness::Harness;
+use rowlock_scenarios::replay::free::{Client, Cue, FreeHarness, Round, RoundEnd, Timing};
+use rowlock_testing::needs::needs_version;
 use rowlock_testing::{deep, long};
 
 use super::rng::Rng;
 use super::{DEFAULT_SEED, Server, env_number};
-use crate::needs::needs_version;
 use generator::{Program, TABLES};
 
 /// The number of programs and of rounds per program, in the short and in the deep run.

@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_embedded::internals::real::server::PostgresServer;
-use rowlock_embedded::internals::real::{Sandbox, private_directory};
+use rowlock_real::server::PostgresServer;
+use rowlock_real::{Sandbox, private_directory};
 
 use super::report::Difference;
 use client::{Client, Reply, Status};

@@ -4,10 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use rowlock_embedded::internals::model::Dialect;
-use rowlock_embedded::internals::model::sql_text::{
-    follows_word, skip_quoted_or_comment, statements,
-};
+use rowlock_model::Dialect;
+use rowlock_model::sql_text::{follows_word, skip_quoted_or_comment, statements};
 
 use super::client::Reply;
 

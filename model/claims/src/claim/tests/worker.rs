@@ -1,5 +1,5 @@
 //! Tests of the worker loop's pauses, errors and `tracing` output. Shutdown at every point is
-//! model-checked in the tests of the `rowlock` crate.
+//! model-checked in the tests of `rowlock-embedded`.
 
 use std::io;
 use std::sync::Arc;

@@ -12,18 +12,16 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_embedded::internals::model::Dialect;
-use rowlock_embedded::internals::model::guarantee::Guarantee;
-use rowlock_embedded::internals::real::server::Flavor;
-use rowlock_embedded::internals::real::{LiveHarness, Sandbox, Target};
-use rowlock_embedded::internals::scenarios::replay::free::{
+use rowlock_commands::run::{CaseOutcome, ExploreOptions, check_case, schedule_file};
+use rowlock_embedded::{Isolation, Verdict, Violation};
+use rowlock_model::Dialect;
+use rowlock_model::guarantee::Guarantee;
+use rowlock_real::server::Flavor;
+use rowlock_real::{LiveHarness, Sandbox, Target};
+use rowlock_scenarios::replay::free::{
     Client, Cue, FreeHarness, Patience, Round, RoundEnd, Timing, reproduce,
 };
-use rowlock_embedded::internals::scenarios::replay::{
-    Conclusion, ReplayError, ReplaySource, replay,
-};
-use rowlock_embedded::run::{CaseOutcome, ExploreOptions, check_case, schedule_file};
-use rowlock_embedded::{Isolation, Verdict, Violation};
+use rowlock_scenarios::replay::{Conclusion, ReplayError, ReplaySource, replay};
 use rowlock_testing::deep;
 
 use super::parse;

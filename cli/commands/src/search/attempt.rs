@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::panics;
 use rowlock_explorer::OnProgress;
 use rowlock_model::verdict::SqlOwner;
@@ -11,11 +10,11 @@ use rowlock_reports::Diagnostic;
 use rowlock_scenarios::{Case, Scenario};
 
 use super::{CaseOutcome, ExploreOptions, check_on, permission};
-use crate::database;
+use crate::database::simulator;
 
 /// The SQL on which a search without a verdict has failed. A real server may accept it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum Rejected {
+pub(crate) enum Rejected {
     /// There is a verdict, or the error is not about SQL.
     Nothing,
     /// The setup script or the setup command.
@@ -25,10 +24,10 @@ pub enum Rejected {
 }
 
 /// For each group of programs, the sets of statements that one of them can send from start to end.
-pub type Outlines = BTreeMap<String, BTreeSet<BTreeSet<Arc<str>>>>;
+pub(crate) type Outlines = BTreeMap<String, BTreeSet<BTreeSet<Arc<str>>>>;
 
 /// Returns why a case that holds within `scope` cannot be cross-checked, whatever the options.
-pub fn cross_check_obstacle(case: &Case, scope: &crate::Scope) -> Option<&'static str> {
+pub(crate) fn cross_check_obstacle(case: &Case, scope: &crate::Scope) -> Option<&'static str> {
     if case.database == rowlock_model::Dialect::Sqlite {
         Some("only violations are replayed on a real SQLite")
     } else if case.pooler > 0 {
@@ -42,18 +41,18 @@ pub fn cross_check_obstacle(case: &Case, scope: &crate::Scope) -> Option<&'stati
 
 /// The outcome of a search on the simulator, and what it failed on.
 #[derive(Debug)]
-pub struct Attempt {
+pub(crate) struct Attempt {
     /// The result of the search.
-    pub outcome: CaseOutcome,
+    pub(crate) outcome: CaseOutcome,
     /// What the simulator has rejected, if there is no verdict.
-    pub rejected: Rejected,
+    pub(crate) rejected: Rejected,
     /// What the programs have sent, if the case holds and may be cross-checked.
-    pub outlines: Outlines,
+    pub(crate) outlines: Outlines,
 }
 
 impl Rejected {
     /// Returns the attempt with this `outcome`. One that has a verdict has rejected nothing.
-    pub fn with(self, outcome: CaseOutcome) -> Attempt {
+    pub(crate) fn with(self, outcome: CaseOutcome) -> Attempt {
         let rejected = match outcome {
             CaseOutcome::Done(..) => Rejected::Nothing,
             _ => self,
@@ -84,7 +83,7 @@ impl From<CaseOutcome> for Attempt {
 
 /// Like [`check_case`](super::check_case). If the setup `is_imported` from a real server, it may contain the current
 /// time, so the simulator's clock starts there.
-pub fn attempt(
+pub(crate) fn attempt(
     scenario: &Scenario,
     case: &Case,
     is_imported: bool,
@@ -100,7 +99,6 @@ pub(super) fn internal_error(path: &str, cause: &dyn std::fmt::Display) -> CaseO
     CaseOutcome::Internal(Diagnostic::file(path, format!("internal error: {cause}")))
 }
 
-#[cfg_attr(not(feature = "_programs"), expect(unused_variables))]
 fn check_on_simulator(
     scenario: &Scenario,
     case: &Case,
@@ -111,24 +109,9 @@ fn check_on_simulator(
     if let Some(refusal) = permission::refuse_programs(scenario, case, options.allow_programs) {
         return CaseOutcome::Invalid(refusal).into();
     }
-    let Some(db) = simulator(case) else {
-        return CaseOutcome::Unsupported(disabled(scenario, case)).into();
-    };
-    #[cfg(feature = "_programs")]
+    let db = simulator(case);
     if case.has_programs() || is_imported {
         return super::programs::check_case(scenario, case, is_imported, options, db, on_progress);
     }
     check_on(scenario, case, options, db, &|_| None, on_progress)
-}
-
-/// Returns the error for a case whose simulator is not compiled in.
-fn disabled(scenario: &Scenario, case: &Case) -> Diagnostic {
-    let database = case.database;
-    let message = format!("{database} is not enabled in the Cargo features of `rowlock`");
-    Diagnostic::file(&*scenario.source.path, message)
-}
-
-/// Returns an empty simulated server for a case, or `None` if its Cargo feature is disabled.
-pub fn simulator(case: &Case) -> Option<BoxedEngine> {
-    database::simulator(case.version, (case.pooler > 0).then_some(case.pooler))
 }

@@ -126,7 +126,7 @@ impl Coverage {
 }
 
 /// Returns a hint for a `vacuous` verdict that step coverage does not explain.
-pub fn vacuous_hint(case: &Case, reason: &VacuousReason) -> Option<Note> {
+pub(crate) fn vacuous_hint(case: &Case, reason: &VacuousReason) -> Option<Note> {
     let is_endless = |process: &&Process| match &process.body {
         Body::Steps(program) => program.repeat && program.until.is_none() && program.rounds == 0,
         Body::Actor { .. } | Body::External(_) => false,

@@ -5,7 +5,7 @@ use rowlock_scenarios::scenario::{Body, Launch, Process};
 use rowlock_scenarios::{Case, Scenario};
 
 /// Returns the error for a case whose programs may not run, before even its setup command does.
-pub fn refuse_programs(
+pub(crate) fn refuse_programs(
     scenario: &Scenario,
     case: &Case,
     allows_programs: bool,
@@ -17,24 +17,12 @@ pub fn refuse_programs(
     if !case.processes.iter().any(is_program) {
         return None;
     }
+    let error = rowlock_program::is_confined().err()?;
     let help = "see \"What a program can change\" in the reference";
     Some(Diagnostic {
         help: Some(help.to_owned()),
-        ..Diagnostic::file(&*scenario.source.path, confinement_error()?)
+        ..Diagnostic::file(&*scenario.source.path, error.to_string())
     })
-}
-
-#[cfg(any(feature = "_programs", feature = "live"))]
-fn confinement_error() -> Option<String> {
-    rowlock_program::is_confined()
-        .err()
-        .map(|error| error.to_string())
-}
-
-/// Without these features, no program can start.
-#[cfg(not(any(feature = "_programs", feature = "live")))]
-fn confinement_error() -> Option<String> {
-    None
 }
 
 /// Returns the error for a case that runs programs, for a caller that does not allow them. It
@@ -63,8 +51,7 @@ fn ask_for_permission(scenario: &Scenario, case: &Case) -> Option<Diagnostic> {
         source: scenario.source.text.to_string(),
         span: Some(span.clone()),
         help: Some(format!(
-            "if you trust the file, pass `--allow-programs` (in Rust, set \
-             `ExploreOptions::allow_programs`) to run:{list}"
+            "if you trust the file, pass `--allow-programs` to run:{list}"
         )),
         ..Diagnostic::file(
             &*scenario.source.path,

@@ -6,22 +6,23 @@ use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, limits, panics};
 use rowlock_explorer::{OnProgress, ProcessSpec, output_tail};
 use rowlock_model::Guarantee;
-use rowlock_model::inconclusive::IncompleteReason;
+use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
-use rowlock_model::verdict::{Exploration, Verdict};
-use rowlock_program::Program;
+use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_program::{Program, START_UP_ADVICE};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Body, Launch, Process};
 use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 
-use super::attempt::{Attempt, Rejected, cross_check_obstacle, internal_error, simulator};
+use super::attempt::{Attempt, Rejected, cross_check_obstacle, internal_error};
 use super::{CaseOutcome, ExploreOptions, check_on, live};
+use crate::database::simulator;
 
 /// The programs of a case, which remember their runs, and the time at which they start.
-pub type Programs = (StartTime, Vec<ProcessSpec>);
+pub(crate) type Programs = (StartTime, Vec<ProcessSpec>);
 
 /// Checks a case that has external programs or an imported setup on `db`, which is empty.
 pub(super) fn check_case(
@@ -39,7 +40,7 @@ pub(super) fn check_case(
 
 /// Checks a case from the server, the programs and the seeds that [`load`] has prepared. The runs that
 /// the programs have had since then are not repeated.
-pub fn resume(
+pub(crate) fn resume(
     scenario: &Scenario,
     case: &Case,
     is_imported: bool,
@@ -88,7 +89,7 @@ fn search_with_seeds(
         if let Some((name, error)) = seeds.command_error() {
             return CaseOutcome::Invalid(invalid_command(scenario, case, &name, error)).into();
         }
-        let CaseOutcome::Done(exploration, _) = &mut attempt.outcome else {
+        let CaseOutcome::Done(exploration, notes) = &mut attempt.outcome else {
             return attempt;
         };
         if let Verdict::Incomplete(reason) = &exploration.verdict
@@ -117,6 +118,17 @@ fn search_with_seeds(
             _ => seeds.separate() || seeds.widen(&options.programs),
         };
         if !is_repeated {
+            if matches!(exploration.verdict, Verdict::Holds | Verdict::Vacuous(_)) {
+                if let Some(reason) = seeds.work_hidden_by_stop() {
+                    exploration.verdict = Verdict::Vacuous(VacuousReason::NotExercised(reason));
+                    *notes = vec![Note::hint(START_UP_ADVICE)];
+                    exploration.notes.clone_from(notes);
+                } else if exploration.scope.stops_when_idle && options.programs.must_stop() {
+                    exploration.verdict = Verdict::stopped(
+                        "stopped before it was known whether the workers stop too early",
+                    );
+                }
+            }
             exploration.counts.program_runs = seeds.runs();
             if exploration.verdict == Verdict::Holds && seeds.is_sweep_unfinished() {
                 exploration.verdict = Verdict::stopped(
@@ -131,7 +143,7 @@ fn search_with_seeds(
             }
             return attempt;
         }
-        db = simulator(case).expect("the case has had a simulator before");
+        db = simulator(case);
     }
 }
 
@@ -193,8 +205,22 @@ fn search(
     if let CaseOutcome::Done(exploration, notes) = &mut attempt.outcome {
         exploration.scope.deployment = case.deployment();
         exploration.scope.ignored_services = case.ignored_services();
-        if let Some(violation) = exploration.verdict.violation_mut() {
+        let stops_when_idle = seeds.stops_when_idle();
+        exploration.scope.stops_when_idle = stops_when_idle;
+        let complete = |violation: &mut Violation| {
             start.make_relative(violation);
+            if let Some(trace) = &mut violation.trace {
+                trace.stops_when_idle = stops_when_idle;
+            }
+        };
+        if let Some(violation) = exploration.verdict.violation_mut() {
+            complete(violation);
+            if stops_when_idle {
+                notes.extend(
+                    case.note_on_stopped_workers(&violation.property)
+                        .map(Note::hint),
+                );
+            }
             // A violation is reported without its scope.
             notes.extend(
                 case.deployment()
@@ -207,14 +233,17 @@ fn search(
             .iter_mut()
             .chain(&mut exploration.plans.warnings)
         {
-            start.make_relative(other);
+            complete(other);
+        }
+        if let Some(debugging) = &options.debugging {
+            debugging.keep(case, exploration, |name, step| seeds.transcript(name, step));
         }
     }
     attempt
 }
 
 /// Runs the setup command on `db` and starts its clock. Returns that time, and the programs.
-pub fn load(
+pub(crate) fn load(
     path: &str,
     case: &Case,
     is_imported: bool,

@@ -1,7 +1,7 @@
 //! Runs work on the simulator so that it ends at a limit or on an interrupt, and so that a panic
 //! affects nothing else.
 //!
-//! The library installs no signal handler. A program calls [`interrupt()`] from its own.
+//! This crate installs no signal handler. A program calls [`interrupt()`] from its own.
 
 use std::fmt::Display;
 use std::rc::Rc;

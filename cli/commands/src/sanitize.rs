@@ -1,9 +1,14 @@
 //! Makes output safe to print. Each function masks the secrets that this process has seen in its
 //! arguments, its environment, its input files and the runs that it has checked, and neutralizes control characters.
 
+use std::path::Path;
+
 use rowlock_model::redact;
 use rowlock_reports::check::github::{self, Annotation};
 use rowlock_reports::sanitize;
+
+use crate::output::file::{self, Access};
+use crate::run::Failure;
 
 /// Sanitizes text for a terminal. With `has_color`, the escape sequences of styles are kept.
 pub fn text(text: &str, has_color: bool) -> String {
@@ -37,4 +42,13 @@ pub fn mask(text: &str) -> String {
 /// Returns whether `text` contains a secret.
 pub fn has_password(text: &str) -> bool {
     !redact::known().find(text).is_empty()
+}
+
+/// Writes text that a function of this module has returned to `path`.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub fn write_sanitized(path: &Path, text: &str) -> Result<(), Failure> {
+    file::replace(path, text.as_bytes(), Access::Default)
+        .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))
 }

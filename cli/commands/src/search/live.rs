@@ -26,8 +26,9 @@ use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::live::{SeriesSeed, run_setup, start_micros};
 use rowlock_wire::explore::{Client, Seeds};
 
-use super::attempt::{Attempt, Rejected, simulator};
+use super::attempt::{Attempt, Rejected};
 use super::{CaseOutcome, ExploreOptions, programs};
+use crate::database::simulator;
 
 /// The number of episodes for workers without a property, which can only show an unhandled error.
 const EPISODES_WITHOUT_PROPERTY: u32 = 3;
@@ -129,7 +130,7 @@ impl<'a> Runner<'a> {
         let db = match repeatable {
             Some(db) => db,
             None => {
-                let mut db = simulator(case).expect("the case has had a simulator before");
+                let mut db = simulator(case);
                 let path = &scenario.source.path;
                 let seeds = &mut Seeds::default();
                 programs::load(path, case, is_imported, options, &mut db, seeds)?;
@@ -181,8 +182,10 @@ impl<'a> Runner<'a> {
             }
         });
         let actors = |process: &Process| {
-            let spec = workers.iter().find(|spec| *spec.name == *process.group);
-            spec.cloned().map(Ok)
+            let spec = workers
+                .iter()
+                .find(|(spec, _)| *spec.name == *process.group);
+            spec.map(|(spec, _)| Ok(spec.clone()))
         };
         let mut explorer = match rowlock_sim::scenario::explorer(case, db, &actors) {
             Ok(explorer) => explorer,
@@ -228,6 +231,12 @@ impl<'a> Runner<'a> {
         }
         super::complete_scope(&mut found, case);
         found.scope.ignored_services = case.ignored_services();
+        if let Some(debugging) = &options.debugging {
+            debugging.keep(case, &found, |name, step| {
+                let (_, runs) = workers.iter().find(|(spec, _)| spec.name == name)?;
+                runs.transcript(step)
+            });
+        }
         if !self.is_repeatable {
             found.notes.push(Note::assumption(
                 "the setup ran on the real clock, so another check with this seed may differ",
@@ -257,7 +266,7 @@ fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
 
 /// Returns a server whose clock and setup command have run under virtual time, if that is possible.
 fn load_repeatably(case: &Case, options: &ExploreOptions) -> Option<BoxedEngine> {
-    let mut db = simulator(case)?;
+    let mut db = simulator(case);
     db.protocol()?.start_clock(start_micros());
     if let Some(command) = &case.setup_command {
         let program = Program::from(command).using(&case.setup_services());

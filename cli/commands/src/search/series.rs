@@ -107,7 +107,6 @@ pub(super) fn run(
     let queue = Queue::new(series_numbers(case, options));
     let queue = Shared(Arc::new(Mutex::new(queue)));
     let work = || {
-        #[cfg(feature = "live")]
         let _ctrl_c = crate::supervise::watch_ctrl_c();
         // A simulator cannot move between threads, so each runs the setup for itself.
         let mut loaded = None;

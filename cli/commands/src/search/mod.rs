@@ -1,54 +1,27 @@
-//! Model-checks the cases of a scenario file, as `rowlock check` does.
+//! Searches the schedules of one case on a simulator.
 //!
-//! [`check_case`] runs the search of one case. In the crate `rowlock-commands`, `run::check` also
-//! compares the verdict with the file's expectation, confirms a counterexample on a real server and
-//! runs the pinned schedules, and a `Suite` does all that for several files.
-//!
-//! ```
-//! use std::ops::ControlFlow;
-//!
-//! use rowlock_embedded::Verdict;
-//! use rowlock_embedded::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
-//!
-//! let text = r#"
-//! title = "Two sessions increment a counter"
-//! databases = ["postgres"]
-//! setup = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)"
-//!
-//! [[process]]
-//! name = "worker"
-//! count = 2
-//! step = [{ name = "add", sql = "UPDATE counter SET n = n + 1" }]
-//!
-//! [[at_end]]
-//! name = "no increment is lost"
-//! sql = "SELECT n FROM counter WHERE n <> 2"
-//! "#;
-//! let scenario = Scenario::parse(Source::new("counter.toml", text)).unwrap();
-//! let mut keep_going = |_: &_| ControlFlow::Continue(());
-//! match check_case(&scenario, &scenario.cases[0], &ExploreOptions::default(), &mut keep_going) {
-//!     CaseOutcome::Done(exploration, _notes) => assert_eq!(exploration.verdict, Verdict::Holds),
-//!     other => panic!("{other:?}"),
-//! }
-//! ```
+//! [`check_case`] runs only that search. The module [`run`](crate::run) builds the rest of
+//! `rowlock check` on it.
 
 pub(crate) mod attempt;
 pub(crate) mod coverage;
-mod failure;
+pub(crate) mod debugging;
 mod hints;
-#[cfg(feature = "_programs")]
 mod live;
 pub(crate) mod permission;
-#[cfg(feature = "_programs")]
 pub(crate) mod programs;
-mod schedule;
-#[cfg(feature = "_programs")]
 mod series;
 
 use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
 
+use rowlock_embedded::internals::with_default_mode;
+use rowlock_engine::database::{BoxedEngine, Response};
+use rowlock_explorer::{
+    CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
+    OnProgress, Random, Reductions,
+};
 use rowlock_model::note::Note;
 use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::Granularity;
@@ -58,30 +31,14 @@ use rowlock_model::verdict::{Exploration, Limits, SqlOwner, Unsupported, Verdict
 use rowlock_model::{DbError, Dialect, Guarantee};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Body, Process, Step, StepAction, Test};
-
-use crate::Threads;
-
-pub use failure::Failure;
-use rowlock_engine::database::{BoxedEngine, Response};
-use rowlock_explorer::{
-    CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
-    OnProgress, Random, Reductions,
-};
-pub use rowlock_model::program::Supervision;
-pub use rowlock_scenarios::files::allow_outside_files;
-pub use rowlock_scenarios::scenario::{
-    HttpRequest, ProgramProperty, ProgramScenario, ServiceAddress, Services, parse_duration,
-};
-pub use rowlock_scenarios::schedule::ScheduleFile;
-pub use rowlock_scenarios::setup::Setup;
-pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
+use rowlock_scenarios::{Case, Scenario, Source};
 use rowlock_sim::scenario::Actors;
-#[cfg(feature = "_programs")]
-pub use rowlock_wire::explore::ProgramLimits;
-pub use schedule::{schedule_file, schedule_file_name};
+use rowlock_wire::explore::ProgramLimits;
 
-use crate::run::attempt::{Attempt, Rejected, attempt, internal_error, simulator};
-use crate::run::coverage::{Coverage, CoverageMonitor};
+use self::attempt::{Attempt, Rejected, attempt, internal_error};
+use self::coverage::{Coverage, CoverageMonitor};
+use crate::Threads;
+use crate::database::simulator;
 
 /// The way in which a search chooses its schedules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -113,10 +70,8 @@ pub struct ExploreOptions {
     /// the environment variable `ROWLOCK_PLANS`, and finally [`PlanMode::Warn`].
     pub plans: Option<PlanMode>,
     /// The alternative plans to explore, if `rowlock check --shard` has divided them.
-    #[doc(hidden)]
     pub plan_share: Option<rowlock_explorer::PlanShare>,
     /// Whether a case that holds may be cross-checked, which needs the outlines of its programs.
-    #[doc(hidden)]
     pub may_cross_check: bool,
     /// Whether to go on after a violation that has a finding. See [`Explorer::keep_going`].
     pub goes_on: bool,
@@ -133,8 +88,9 @@ pub struct ExploreOptions {
     /// The only series of episodes to run for workers that never exit, counted from 1.
     pub series: Option<u32>,
     /// When to stop following an external program.
-    #[cfg(feature = "_programs")]
     pub programs: ProgramLimits,
+    /// The process whose part in each counterexample is kept for a debugger.
+    pub debugging: Option<debugging::Debugging>,
 }
 
 impl ExploreOptions {
@@ -212,8 +168,7 @@ fn replicas(case: &Case, options: &ExploreOptions) -> impl Fn() -> Explorer + Sy
             guarantees: guarantees.clone(),
             ..ExploreOptions::default()
         };
-        let explorer = simulator(&case)
-            .and_then(|db| rowlock_sim::scenario::explorer(&case, db, &|_| None).ok())
+        let explorer = rowlock_sim::scenario::explorer(&case, simulator(&case), &|_| None)
             .expect("the case has had an explorer before");
         let record = Rc::new(RefCell::new(Coverage::new(&case)));
         configure(explorer, &case, &options, Rc::default(), record)
@@ -241,7 +196,7 @@ fn check_on(
     };
     let explorer = match options.plans {
         Some(mode) => explorer.plans(mode),
-        None => match crate::plans::with_default_mode(explorer) {
+        None => match with_default_mode(explorer) {
             Ok(explorer) => explorer,
             Err(message) => {
                 return CaseOutcome::Invalid(Diagnostic::file(&*scenario.source.path, message))

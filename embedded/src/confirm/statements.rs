@@ -1,0 +1,188 @@
+//! Confirms a counterexample that has no programs, by replaying its statements on a real server.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rowlock_model::verdict::Violation;
+use rowlock_model::{Dialect, Guarantee, Property};
+use rowlock_real::LiveHarness;
+use rowlock_real::search::ConfirmationRun;
+use rowlock_reports::replay::{ReplayReport, Summary};
+use rowlock_scenarios::Case;
+use rowlock_scenarios::harness::{Harness, HarnessError};
+use rowlock_scenarios::replay::free::{Evidence, reproduce};
+use rowlock_scenarios::replay::{
+    Confirmation, ObservedOutcome, ReplayError, ReplaySource, StepVerdict,
+};
+use rowlock_scenarios::scenario::{Test, When};
+
+use super::replay::replay_with_retries;
+use super::selected::SelectedCase;
+use crate::database;
+use crate::schedule::schedule_file;
+
+/// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
+const MAX_TRIES: u32 = 200;
+
+/// What a real server has made of the statements of a counterexample.
+#[derive(Debug)]
+pub struct ReplayedStatements {
+    /// The name and version of the server, such as `PostgreSQL 18.1`.
+    pub server: String,
+    /// The conclusion, and the outcome of each event that ran.
+    pub run: ConfirmationRun,
+    /// Whether every statement had the same result, but that alone does not show the violation.
+    /// For example, a race also needs the serial orders.
+    pub lacks_evidence: bool,
+}
+
+/// Replays the statements of a counterexample. It tries only as often as the clock advances of the
+/// counterexample fit into `time_left`.
+///
+/// # Errors
+/// Fails if the server cannot be used.
+pub fn confirm_statements(
+    harness: &mut LiveHarness,
+    selected: &SelectedCase<'_>,
+    violation: &Violation,
+    time_left: Duration,
+) -> Result<ReplayedStatements, HarnessError> {
+    let mut run = match replay_violation(harness, selected, violation, time_left) {
+        Ok(run) => run,
+        Err(ReplayError::Harness(error)) => return Err(error),
+        Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
+    };
+    let has_same_results = matches!(
+        run.confirmation,
+        Confirmation::Confirmed(_)
+            | Confirmation::Unforced {
+                reproduced: 1..,
+                ..
+            }
+    );
+    let gap = missing_evidence(selected.case, violation).filter(|_| has_same_results);
+    if let Some(gap) = gap {
+        let reason = format!("every statement had the same result, but {gap}");
+        run.confirmation = Confirmation::Unobservable(reason);
+    }
+    Ok(ReplayedStatements {
+        server: harness.version()?,
+        run,
+        lacks_evidence: gap.is_some(),
+    })
+}
+
+/// Returns how far a counterexample advances the clock. A real server has to wait for that long.
+pub fn clock_advance(violation: &Violation) -> Duration {
+    let events = violation.schedule.events.iter();
+    let waits = events.filter_map(|event| match event.choice {
+        rowlock_model::schedule::Choice::Advance(micros) => u64::try_from(micros).ok(),
+        _ => None,
+    });
+    Duration::from_micros(waits.fold(0, u64::saturating_add))
+}
+
+/// Returns the query of the violated event property, if a replay runs it after its last step. Only on
+/// SQLite, where the processes cannot run through a proxy, and only if the last event alone is the
+/// violation.
+fn event_query(case: &Case, violation: &Violation) -> Option<Arc<str>> {
+    let mut properties = case.properties.iter();
+    let index = properties.position(|p| violation.property.is_stated_as(&p.name))?;
+    let property = &case.properties[index];
+    let is_forbidden = property.when == When::Never
+        && matches!(&property.test, Test::Event(test) if test.at_most == Some(0) && !test.has_end);
+    let mut events = case.processes.iter().flat_map(|p| p.events.iter());
+    let query = events
+        .find(|event| event.property == index)?
+        .query
+        .as_ref()?;
+    (case.database == Dialect::Sqlite && is_forbidden && !query.has_bindings())
+        .then(|| Arc::clone(&query.sql))
+}
+
+/// Says what a replay of the statements leaves open, if it does not show the violation itself.
+fn missing_evidence(case: &Case, violation: &Violation) -> Option<&'static str> {
+    if let Some(property) = case
+        .properties
+        .iter()
+        .find(|p| violation.property.is_stated_as(&p.name))
+    {
+        let has_query = matches!(&property.test, Test::Event(test) if test.query.is_some());
+        let is_run = event_query(case, violation).is_some();
+        return (has_query && !is_run).then_some("the query of the property was not run");
+    }
+    match violation.property.guarantee() {
+        Some(Guarantee::NoRace | Guarantee::Serializable) => Some("the serial orders were not run"),
+        Some(Guarantee::NoLeak) => Some("the locks of the sessions were not examined"),
+        Some(Guarantee::CanFinish | Guarantee::NoStarvation) => {
+            Some("one run cannot show that a process never makes progress")
+        }
+        None if violation.property == Property::Stuck => Some("no timer was given time to expire"),
+        Some(_) | None => None,
+    }
+}
+
+/// Replays the statements of a counterexample, as `rowlock replay` does.
+fn replay_violation(
+    harness: &mut LiveHarness,
+    selected: &SelectedCase<'_>,
+    violation: &Violation,
+    time_left: Duration,
+) -> Result<ConfirmationRun, ReplayError> {
+    // A replay cannot be interrupted, and each try waits for the clock again.
+    let fitting = time_left
+        .as_micros()
+        .checked_div(clock_advance(violation).as_micros());
+    let max_tries = fitting.map_or(MAX_TRIES, |tries| tries.min(MAX_TRIES.into()) as u32);
+    let mut file = schedule_file(selected.scenario, selected.case, violation);
+    file.check = file.check.or_else(|| event_query(selected.case, violation));
+    let script = ReplaySource::File(&file);
+    let simulated = Some(database::harness(selected.case.version));
+    let (replay, tries) = match replay_with_retries(harness, simulated, script, max_tries) {
+        Err(error @ (ReplayError::CannotForce(_) | ReplayError::OtherOrder(_))) => {
+            let result = reproduce(harness, script, Some(selected.case), max_tries)?;
+            let reproduced = result.reproduced;
+            let rounds = result.rounds;
+            return Ok(Confirmation::Unforced {
+                reproduced,
+                rounds,
+                difference: Some(error.to_string()),
+                lacks_means: matches!(error, ReplayError::CannotForce(_)),
+            }
+            .into());
+        }
+        Err(ReplayError::CannotDelay(reason)) => {
+            return Ok(Confirmation::Unobservable(reason).into());
+        }
+        result => result?,
+    };
+    let report = ReplayReport {
+        is_for_review: false,
+        case: selected.named.clone(),
+        schedule: "schedule".to_owned(),
+        replay,
+        tries,
+    };
+    let summary = report.summary();
+    let description = match report.difference() {
+        Some((expected, actual)) => format!("expected {expected}, but got {actual}"),
+        None => summary.name().to_owned(),
+    };
+    let outcomes = report.replay.steps.iter().map(|step| {
+        Some(ObservedOutcome {
+            outcome: step.events.first()?.outcome.clone()?,
+            matches: step.verdict == StepVerdict::Same,
+        })
+    });
+    let confirmation = match summary {
+        Summary::Confirmed => Confirmation::Confirmed(Evidence::Property),
+        Summary::Refuted | Summary::Differs => Confirmation::Refuted(description),
+        Summary::OtherBranch | Summary::PlanNotForced => {
+            Confirmation::Inconclusive(format!("{}: {description}", summary.name()))
+        }
+    };
+    Ok(ConfirmationRun {
+        outcomes: outcomes.collect(),
+        ..confirmation.into()
+    })
+}
