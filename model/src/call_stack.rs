@@ -78,6 +78,10 @@ pub enum Orm {
     MikroOrm,
     /// Prisma.
     Prisma,
+    /// SeaORM.
+    SeaOrm,
+    /// Diesel.
+    Diesel,
 }
 
 impl std::fmt::Display for StackFrame {

@@ -103,6 +103,26 @@ fn spelling(orm: Orm) -> Spelling {
             order: "ORDER BY COLUMN in $queryRaw",
             unique: "@@unique([...])",
         },
+        Orm::SeaOrm => Spelling {
+            name: "SeaORM",
+            lock: Some((
+                ".lock_exclusive()",
+                "QueryTrait::query(&mut select).lock_with_tables(LockType::Update, [Entity])",
+            )),
+            parent: "Entity::find().filter(Expr::col(\"COLUMN\").eq(...)).lock_exclusive()\
+                     .one(&txn).await?",
+            transaction: "db.begin(), through its transaction",
+            order: ".order_by_asc(Expr::col(\"COLUMN\"))",
+            unique: "manager.create_index(Index::create().unique()...) in a migration",
+        },
+        Orm::Diesel => Spelling {
+            name: "Diesel",
+            lock: Some((".for_update()", "FOR UPDATE OF in sql_query()")),
+            parent: "TABLE::table.filter(TABLE::COLUMN.eq(...)).for_update().execute(conn)?",
+            transaction: "conn.transaction()",
+            order: ".order(COLUMN)",
+            unique: "CREATE UNIQUE INDEX in the up.sql of a migration",
+        },
     }
 }
 
@@ -123,6 +143,11 @@ fn isolation(orm: Orm, level: Isolation) -> String {
             format!("transactional(..., {{ isolationLevel: IsolationLevel.{constant} }})")
         }
         Orm::Prisma => format!("$transaction(..., {{ isolationLevel: '{level:?}' }})"),
+        Orm::SeaOrm => format!("db.begin_with_config(Some(IsolationLevel::{level:?}), None)"),
+        Orm::Diesel => format!(
+            "conn.build_transaction().{}().run(...), or on MySQL, SET TRANSACTION in sql_query()",
+            constant.to_lowercase()
+        ),
     }
 }
 
@@ -137,6 +162,8 @@ pub(super) fn duplicate(orm: Orm) -> String {
         Orm::Knex => "use .onConflict().ignore(), and test the result",
         Orm::MikroOrm => "catch UniqueConstraintViolationException",
         Orm::Prisma => "catch the error with the code P2002",
+        Orm::SeaOrm => "match SqlErr::UniqueConstraintViolation in the error's sql_err()",
+        Orm::Diesel => "match DatabaseErrorKind::UniqueViolation, or use .on_conflict_do_nothing()",
     };
     format!("{}: {text}", spelling(orm).name)
 }
