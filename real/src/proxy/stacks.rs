@@ -24,6 +24,8 @@ pub(crate) struct Origin {
     peer: ConnectionId,
     /// The number of inputs that the program had got.
     inputs: usize,
+    /// Whether it had sent no later request on that connection.
+    is_last: bool,
     /// Its call stack, if it has had a stack logger in the run itself.
     stack: CallStack,
 }
@@ -44,6 +46,7 @@ impl Execution<'_> {
     pub(crate) fn note_origin(&mut self, event: usize, at: usize) {
         let process = self.connections[at].process;
         let peer = self.connections[at].peer;
+        let is_last = self.connections[at].frontend.buffer.is_empty();
         let dialect = self.dialect();
         if let Some(runner) = self.members[process].runner_mut() {
             let statement = self.events[event].statement.as_ref();
@@ -55,7 +58,8 @@ impl Execution<'_> {
                 process,
                 peer,
                 inputs: runner.history.len(),
-                stack: sql.map_or(CallStack::new(), |sql| runner.stack(peer, &sql)),
+                is_last,
+                stack: sql.map_or(CallStack::new(), |sql| runner.stack(peer, &sql, is_last)),
             });
         }
     }
@@ -134,7 +138,7 @@ impl Execution<'_> {
                 .is_some_and(|sent| parts.all(|part| sent.contains(&part)));
             stacks.push(if is_sent {
                 let sql = self.policy.swap(process).original_sql(sql, self.dialect());
-                runner.stack(origin.peer, &sql)
+                runner.stack(origin.peer, &sql, origin.is_last)
             } else {
                 CallStack::new()
             });

@@ -136,6 +136,26 @@ pub(super) fn is_relay(source: &str, line: u32) -> bool {
         && (has_rest || items.all(|item| item.is_empty() || parameters.contains(item)))
 }
 
+/// Returns the name and the first line of the Rust function around `line`. Lines are numbered from 1.
+///
+/// The debug information may not have the name, because the body of an `async fn` is a closure.
+pub(super) fn rust_function(source: &str, line: u32) -> Option<(&str, u32)> {
+    let lines = Vec::from_iter(source.lines().take(line as usize));
+    let indentation = |line: &str| line.len() - line.trim_start().len();
+    let depth = indentation(lines.last()?);
+    let mut headers = lines.iter().enumerate().rev().filter_map(|(at, text)| {
+        let (modifiers, rest) = text.split_once("fn ")?;
+        let is_header = !modifiers.contains(['/', '"', '=', ':']);
+        let name = identifiers(rest).next().filter(|_| is_header)?;
+        (at + 1 == lines.len() || indentation(text) < depth).then_some((name, at))
+    });
+    // A nested function may have ended before the line.
+    headers.find_map(|(name, at)| {
+        let ends = |text: &&str| text.trim() == "}" && indentation(text) == indentation(lines[at]);
+        (!lines[at..].iter().any(ends)).then_some((name, at as u32 + 1))
+    })
+}
+
 /// Returns the lines that open the blocks around a line, such as that of its class, innermost first.
 fn enclosing_lines<'a>(lines: &[&'a str], at: usize) -> Vec<&'a str> {
     let indentation = |line: &str| line.len() - line.trim_start().len();
@@ -309,6 +329,14 @@ mod tests {
             mention(UPDATE, &of("GiftCardForm(ModelForm[BaseModel])")),
             Mention::Statement
         );
+    }
+
+    #[test]
+    fn a_rust_function_is_found_around_closures_and_nested_functions() {
+        let source = "pub async fn outer(\n) {\n    fn inner() {\n        a()\n    }\n    \
+                      // fn comment\n    spawn(async {\n        b().await\n    })\n}";
+        assert_eq!(rust_function(source, 4), Some(("inner", 3)));
+        assert_eq!(rust_function(source, 8), Some(("outer", 1)));
     }
 
     #[test]

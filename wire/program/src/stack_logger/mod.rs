@@ -7,9 +7,14 @@
 //!
 //! A line has the `id` of a call, and replaces the previous line with that `id`. It has no other key
 //! if the call has ended. See [`Call`] for the others.
+//!
+//! Rust has no way to wrap the calls of a driver. The stack logger in the crate `rowlock` therefore logs
+//! backtraces in the file `rust-log`, and [`rust`] works out the calls.
 
+mod backtrace;
 mod comment;
 mod mention;
+mod rust;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -22,10 +27,12 @@ use rowlock_model::Dialect;
 use rowlock_model::call_stack::{CallStack, Mention, Orm, StackFrame};
 use rowlock_scenarios::source::file_frame;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
 pub(crate) use self::comment::stack_in_comment;
 use self::mention::{Names, is_relay};
+use self::rust::Senders;
 use crate::Endpoint;
 
 /// The absolute path, the line, the function, and the line on which that function starts.
@@ -122,17 +129,47 @@ pub(crate) fn node_preload(script: &Path) -> (&'static str, OsString) {
     )
 }
 
+/// A file to which a program appends lines of JSON.
+#[derive(Debug)]
+struct Log {
+    file: BufReader<File>,
+    /// The part of the next line that has been written.
+    line: Vec<u8>,
+    /// Whether a line could not be read, so that the calls in progress are unknown.
+    is_damaged: bool,
+}
+
+impl Log {
+    fn create(path: &Path) -> io::Result<Log> {
+        fs::write(path, "")?;
+        Ok(Log {
+            file: BufReader::new(File::open(path)?),
+            line: Vec::new(),
+            is_damaged: false,
+        })
+    }
+
+    /// Returns the next line, if it is complete and the log is intact.
+    fn next<T: DeserializeOwned>(&mut self) -> Option<T> {
+        self.is_damaged |= self.file.read_until(b'\n', &mut self.line).is_err();
+        if self.is_damaged || !self.line.ends_with(b"\n") {
+            return None;
+        }
+        let value = serde_json::from_slice(&std::mem::take(&mut self.line)).ok();
+        self.is_damaged = value.is_none();
+        value
+    }
+}
+
 /// The stack loggers of one run, and what they have logged.
 #[derive(Debug)]
 pub(crate) struct StackLogger {
     directory: TempDir,
     dialect: Dialect,
-    log: BufReader<File>,
-    /// The part of the next line that has been written.
-    line: Vec<u8>,
+    log: Log,
     calls: BTreeMap<String, Call>,
-    /// Whether a line could not be read, so that the calls in progress are unknown.
-    is_damaged: bool,
+    rust_log: Log,
+    senders: Senders,
 }
 
 impl StackLogger {
@@ -147,18 +184,17 @@ impl StackLogger {
         let files = [
             ("sitecustomize.py", include_str!("sitecustomize.py")),
             ("stack_logger.cjs", include_str!("stack_logger.cjs")),
-            ("log", ""),
         ];
         for (name, text) in files {
             fs::write(directory.path().join(name), text)?;
         }
         Ok(StackLogger {
-            log: BufReader::new(File::open(directory.path().join("log"))?),
+            log: Log::create(&directory.path().join("log"))?,
+            rust_log: Log::create(&directory.path().join("rust-log"))?,
             directory,
             dialect,
-            line: Vec::new(),
             calls: BTreeMap::new(),
-            is_damaged: false,
+            senders: Senders::default(),
         })
     }
 
@@ -178,14 +214,22 @@ impl StackLogger {
     }
 
     /// Returns the stack of the call that waits for the reply to `sql` on the connection from `port`.
-    pub(crate) fn stack(&mut self, port: Option<u16>, sql: &str) -> CallStack {
-        self.read_log();
+    /// `is_last` tells whether the program has sent no later request on that connection.
+    pub(crate) fn stack(&mut self, port: Option<u16>, sql: &str, is_last: bool) -> CallStack {
+        self.read_logs();
+        if self.log.is_damaged || self.rust_log.is_damaged {
+            return CallStack::new();
+        }
+        let names = Names::of(sql, self.dialect);
+        let caller = port.and_then(|port| self.senders.caller(port, sql, self.dialect));
+        if let Some(caller) = caller.filter(|_| is_last) {
+            return caller.call_stack(&names);
+        }
         let calls = self.calls.values().filter(|call| call.fits(port, sql));
         let stacks = calls.clone().filter_map(|call| call.stack.as_deref());
         let common =
             stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
-        let frames = common.filter(|_| !self.is_damaged).unwrap_or_default();
-        let names = Names::of(sql, self.dialect);
+        let frames = common.unwrap_or_default();
         let mut stack = CallStack::new();
         for (path, line, function, first) in frames {
             let Some(mut frame) = file_frame(Path::new(path), *line, function.clone()) else {
@@ -210,22 +254,20 @@ impl StackLogger {
         }
         let views = calls.map(|call| call.view.as_ref());
         let view = views.reduce(|a, b| a.filter(|_| a == b)).flatten();
-        let view = view.filter(|view| !self.is_damaged && (stack.is_empty() || view.is_bypassed));
+        let view = view.filter(|view| stack.is_empty() || view.is_bypassed);
         stack.extend(view.and_then(View::frame));
         stack
     }
 
-    fn read_log(&mut self) {
-        loop {
-            self.is_damaged |= self.log.read_until(b'\n', &mut self.line).is_err();
-            if !self.line.ends_with(b"\n") {
-                return;
-            }
-            match serde_json::from_slice::<Call>(&std::mem::take(&mut self.line)) {
-                Ok(call) if call.stack.is_none() => drop(self.calls.remove(&call.id)),
-                Ok(call) => drop(self.calls.insert(call.id.clone(), call)),
-                Err(_) => self.is_damaged = true,
-            }
+    fn read_logs(&mut self) {
+        while let Some(call) = self.log.next::<Call>() {
+            match call.stack {
+                Some(_) => self.calls.insert(call.id.clone(), call),
+                None => self.calls.remove(&call.id),
+            };
+        }
+        while let Some(event) = self.rust_log.next() {
+            self.senders.add(event);
         }
     }
 }
