@@ -3,7 +3,7 @@
 //! * `filter` selects the system calls at which a program stops.
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity`, `network`, `files` and `ipc` answer the calls.
-//! * `turns` runs the threads of an interpreter one at a time.
+//! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
 //! * `ports` moves the fixed ports of a server.
 //! * `listeners` finds out who listens at an address.
 //! * `view` keeps changes from the real files, with the mounts of `overlay`, which `layout` chooses.
@@ -20,6 +20,7 @@ mod memory;
 mod network;
 mod overlay;
 mod ports;
+mod runtimes;
 mod time;
 mod timerfd;
 mod tracer;
@@ -185,7 +186,7 @@ impl Supervisor {
     }
 
     /// Returns the real IDs of the threads that are stopped until it is their turn. In a virtual
-    /// environment, the threads of Python and Ruby run one at a time.
+    /// environment, threads run one at a time, except those of a managed runtime such as the JVM.
     pub fn held_threads(&self) -> Vec<i32> {
         let state = lock(&self.state);
         state.held().map(|(_, tid, _)| tid.as_raw()).collect()

@@ -1,32 +1,33 @@
-//! Makes the threads of an interpreter take turns, so that they run in the same order every time.
+//! Makes the threads of a program take turns, so that they run in the same order every time.
 //!
 //! Otherwise the operating system decides which thread connects first, gets a pooled connection or
 //! takes a task from a queue. Only the thread whose turn it is runs. Any other one is held when its
 //! system call returns. Once the program is idle apart from those, the caller passes the turn on,
 //! in the order in which the threads were created.
 //!
-//! This is limited to Python and Ruby, whose threads are those of the application and share a global
-//! lock anyway. The runtimes of Node.js, Go and Java switch between threads of their own so often
-//! that each run would take much longer.
-
-use std::fs;
+//! That suits a program whose threads are those of the application, as in Rust, C, Python or Ruby: they
+//! switch rarely, and one that waits for another sleeps in the kernel. It does not suit a *managed
+//! runtime*, such as the JVM or that of Go or Node.js. Its compilers, garbage collectors and scheduler are
+//! threads that wake each other all the time, and each turn costs a test for idleness. They also wait for
+//! each other by spinning, which never ends while the other thread is held. So the threads of a process
+//! take turns unless it has loaded such a runtime.
 
 use nix::libc;
 use nix::sys::ptrace;
 use nix::unistd::Pid;
 
+use super::runtimes::has_managed_runtime;
 use super::tracer::State;
 use crate::sys;
-
-/// The beginnings of the names of the interpreters' executables, in lowercase.
-const INTERPRETERS: [&str; 3] = ["python", "pypy", "ruby"];
 
 /// How a thread is scheduled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Scheduling {
-    /// By the operating system alone.
+    /// By the operating system alone, at least until it creates a thread.
     #[default]
     Free,
+    /// By the operating system alone, because its process has a managed runtime.
+    Managed,
     /// It takes turns, and is running or in a system call.
     Resumed,
     /// It is stopped until its turn, and then gets this signal unless that is 0.
@@ -44,28 +45,26 @@ pub(super) struct Turn {
     pub(super) is_over: bool,
 }
 
-fn is_interpreter(process: Pid) -> bool {
-    let path = fs::read_link(format!("/proc/{process}/exe")).unwrap_or_default();
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let name = name.to_lowercase();
-    INTERPRETERS.iter().any(|start| name.starts_with(start))
-}
-
 impl State {
-    /// Decides how a new thread and its creator are scheduled.
+    /// Decides how a new thread and its creator are scheduled. The second thread of a process decides
+    /// for all later ones.
     pub(super) fn schedule_new_thread(&mut self, creator: Pid, child: Pid) {
-        let takes_turns = self.threads[&creator].scheduling != Scheduling::Free
-            || (self.config.environment.is_some() && is_interpreter(creator));
-        if takes_turns {
-            self.thread(creator).scheduling = Scheduling::Resumed;
-            self.thread(child).scheduling = Scheduling::Resumed;
+        if self.config.environment.is_none() {
+            return;
         }
+        let scheduling = match self.threads[&creator].scheduling {
+            Scheduling::Free if has_managed_runtime(creator) => Scheduling::Managed,
+            Scheduling::Managed => Scheduling::Managed,
+            Scheduling::Free | Scheduling::Resumed | Scheduling::Held(_) => Scheduling::Resumed,
+        };
+        self.thread(creator).scheduling = scheduling;
+        self.thread(child).scheduling = scheduling;
     }
 
     /// Resumes a stopped thread with a signal or 0, or holds it if it must wait for its turn.
     pub(super) fn resume(&mut self, tid: Pid, signal: i32) {
         let thread = &self.threads[&tid];
-        if thread.scheduling == Scheduling::Free {
+        if matches!(thread.scheduling, Scheduling::Free | Scheduling::Managed) {
             return sys::resume(tid, thread.pending.is_some(), signal);
         }
         let is_own_turn = thread.number == self.turn.number;
@@ -86,7 +85,7 @@ impl State {
             .iter()
             .filter_map(|(tid, thread)| match thread.scheduling {
                 Scheduling::Held(signal) => Some((thread.number, *tid, signal)),
-                Scheduling::Free | Scheduling::Resumed => None,
+                Scheduling::Free | Scheduling::Managed | Scheduling::Resumed => None,
             })
     }
 

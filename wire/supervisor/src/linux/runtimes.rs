@@ -1,0 +1,183 @@
+//! Recognizes the managed runtimes, whose threads do not take [turns](super::turns).
+//!
+//! A runtime is recognized by the code that a process has loaded, so it makes no difference what its
+//! executable is called, or whether another program embeds it. See elf(5) for the format.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+
+use nix::unistd::Pid;
+
+/// A function of the native interface that each runtime exports: the JVM; Node.js, Deno and Bun; .NET;
+/// and Erlang.
+const INTERFACES: [&str; 4] = [
+    "JNI_CreateJavaVM",
+    "napi_create_object",
+    "coreclr_initialize",
+    "enif_alloc",
+];
+
+/// The name of a section in every program that contains Go's runtime, with its terminator.
+const GO_SECTION: &[u8] = b".go.buildinfo\0";
+
+/// The start of a 64-bit ELF file in little-endian order.
+const MAGIC: [u8; 6] = *b"\x7fELF\x02\x01";
+
+/// The size of `Elf64_Shdr`.
+const SECTION_HEADER_BYTES: usize = 64;
+
+/// The type of the section with the hash table of the exported symbols.
+const SHT_GNU_HASH: u64 = 0x6fff_fff6;
+
+/// Returns whether a process has loaded a runtime that runs threads of its own beside those of the
+/// application.
+pub(super) fn has_managed_runtime(process: Pid) -> bool {
+    let maps = fs::read_to_string(format!("/proc/{process}/maps")).unwrap_or_default();
+    let mut paths = maps.lines().filter_map(path_of_code);
+    paths.any(|path| {
+        let file = File::open(format!("/proc/{process}/root{path}"));
+        file.and_then(|file| contains_runtime(&file))
+            .unwrap_or(false)
+    })
+}
+
+/// Returns the file in a line of `/proc/PID/maps`, if the line maps executable code from one.
+fn path_of_code(line: &str) -> Option<&str> {
+    let permissions = line.split(' ').nth(1)?;
+    let path = &line[line.find('/')?..];
+    permissions.contains('x').then_some(path)
+}
+
+/// Decodes a little-endian number of up to eight bytes.
+fn number(bytes: &[u8]) -> u64 {
+    let digits = bytes.iter().rev();
+    digits.fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+fn read(file: &File, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; length];
+    file.read_exact_at(&mut bytes, offset)?;
+    Ok(bytes)
+}
+
+/// The fields of a section's header that are needed here.
+struct Section {
+    /// The offset of its name in the section that has the names.
+    name: u64,
+    kind: u64,
+    offset: u64,
+}
+
+fn contains_runtime(file: &File) -> io::Result<bool> {
+    let header = read(file, 0, 64)?;
+    if !header.starts_with(&MAGIC) {
+        return Ok(false);
+    }
+    let count = number(&header[60..62]) as usize;
+    let table = read(file, number(&header[40..48]), count * SECTION_HEADER_BYTES)?;
+    let sections = table.chunks(SECTION_HEADER_BYTES).map(|header| Section {
+        name: number(&header[0..4]),
+        kind: number(&header[4..8]),
+        offset: number(&header[24..32]),
+    });
+    let sections = Vec::from_iter(sections);
+    for hash_table in sections.iter().filter(|s| s.kind == SHT_GNU_HASH) {
+        for symbol in INTERFACES {
+            if exports(file, hash_table.offset, symbol)? {
+                return Ok(true);
+            }
+        }
+    }
+    let Some(names) = sections.get(number(&header[62..64]) as usize) else {
+        return Ok(false);
+    };
+    Ok(sections.iter().any(|section| {
+        let offset = names.offset.saturating_add(section.name);
+        read(file, offset, GO_SECTION.len()).is_ok_and(|name| name == GO_SECTION)
+    }))
+}
+
+/// Returns whether the hash table at the offset `table` has the hash of a symbol. Comparing the name too would
+/// rule out only one symbol in two billion.
+fn exports(file: &File, table: u64, symbol: &str) -> io::Result<bool> {
+    let word =
+        |index: u64| Ok::<_, io::Error>(number(&read(file, table.saturating_add(4 * index), 4)?));
+    let hash = symbol.bytes().fold(5_381_u32, |hash, byte| {
+        hash.wrapping_mul(33).wrapping_add(byte.into())
+    });
+    let hash = u64::from(hash);
+    // A header of four words is followed by a Bloom filter, the buckets and their chains.
+    let bucket_count = word(0)?;
+    let first_symbol = word(1)?;
+    let buckets = 4 + 2 * word(2)?;
+    let Some(bucket) = hash.checked_rem(bucket_count) else {
+        return Ok(false);
+    };
+    let first_in_bucket = word(buckets + bucket)?;
+    if first_in_bucket == 0 || first_in_bucket < first_symbol {
+        return Ok(false);
+    }
+    let mut link = buckets + bucket_count + first_in_bucket - first_symbol;
+    loop {
+        // The lowest bit marks the end of a chain.
+        let entry = word(link)?;
+        if entry | 1 == hash | 1 {
+            return Ok(true);
+        }
+        if entry & 1 == 1 {
+            return Ok(false);
+        }
+        link += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns an ELF file with a section of this name, and a hash table of one bucket with these hashes.
+    fn elf(section: &str, hashes: &[u32]) -> File {
+        let mut bytes = vec![0; 192];
+        let mut put = |at: usize, value: &[u8]| bytes[at..at + value.len()].copy_from_slice(value);
+        put(0, &MAGIC);
+        put(40, &[64]);
+        put(60, &[2, 0, 1]);
+        put(64 + 4, &SHT_GNU_HASH.to_le_bytes()[..4]);
+        put(64 + 24, &[224]);
+        put(128 + 24, &[192]);
+        bytes.extend(section.bytes());
+        bytes.resize(224, 0);
+        let header = [1, 1, 0, 0, 1];
+        bytes.extend(header.iter().chain(hashes).flat_map(|w| w.to_le_bytes()));
+        let path = std::env::temp_dir().join(format!("rowlock-elf-{}", Pid::this()));
+        fs::write(&path, bytes).unwrap();
+        let file = File::open(&path).unwrap();
+        fs::remove_file(path).unwrap();
+        file
+    }
+
+    #[test]
+    fn a_runtime_is_recognized_by_its_interface_or_its_section() {
+        // The hash of `JNI_CreateJavaVM`.
+        let jvm = 0x6d16_e59e;
+        let has_runtime = |section, hashes| contains_runtime(&elf(section, hashes)).unwrap();
+        let [exported, after_the_chain] = [[2, jvm | 1], [3, jvm | 1]];
+        assert!(has_runtime(".text", &exported));
+        assert!(!has_runtime(".text", &after_the_chain));
+        assert!(has_runtime(".go.buildinfo", &[3]));
+    }
+
+    #[test]
+    fn a_rust_program_has_no_managed_runtime() {
+        assert!(!has_managed_runtime(Pid::this()));
+    }
+
+    #[test]
+    fn only_files_with_code_are_examined() {
+        let line = |permissions: &str| format!("7f00-7f01 {permissions} 0 08:01 12    /opt/a b.so");
+        assert_eq!(path_of_code(&line("r-xp")), Some("/opt/a b.so"));
+        assert_eq!(path_of_code(&line("r--p")), None);
+        assert_eq!(path_of_code("7f00-7f01 r-xp 0 00:00 0    [vdso]"), None);
+    }
+}
