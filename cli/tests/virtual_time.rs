@@ -67,6 +67,26 @@ fn a_program_that_waits_for_a_paused_one_is_not_taken_to_poll_forever() {
 }
 
 #[test]
+fn a_pool_that_replaces_a_connection_needs_a_pause_only_if_that_loses_something() {
+    let replace = "after 600 reconnect; after 600 SET lock_timeout = 0; \
+        after 600 SELECT oid FROM pg_catalog.pg_type WHERE typname = 'int4'; \
+        after 600 prepare SELECT n FROM counter";
+    let harmless = format!("SELECT n FROM counter; {replace}; SELECT n FROM counter");
+    let checked = check_alone(&shell_command(&harmless), "lost", &[]);
+    assert_reports(&checked, 0, &["pauses only for deadlines and timeouts"]);
+    let locks = "SELECT pg_advisory_lock(1); after 600 reconnect; \
+        SELECT 1 WHERE NOT pg_advisory_unlock(1); exit-unless-row; report lost";
+    let checked = check_alone(&shell_command(locks), "lost", &[]);
+    assert_reports(&checked, 1, &["`sh` pauses for"]);
+}
+
+#[test]
+fn the_threads_of_a_rust_program_take_turns() {
+    let worker = shell_command("SELECT 1; race; report order :last");
+    assert_reports(&check_alone(&worker, "order *", &[]), 1, &["order 12"]);
+}
+
+#[test]
 fn a_job_that_repeats_a_statement_is_followed_to_its_end() {
     let job = "SELECT n FROM counter; sleep 60; ".repeat(15) + "report end";
     let found = check_alone(&shell_command(&job), "end", &[]);

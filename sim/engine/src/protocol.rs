@@ -92,6 +92,13 @@ pub struct SessionReport {
     pub notifications: Vec<Notification>,
     /// MySQL's metadata, which replaces descriptions, settings and notifications.
     pub mysql: MySqlReport,
+    /// Whether the request has changed a setting or a variable of the session beyond its transaction,
+    /// in whichever way: with `SET`, for example, or in a function. The client is not told this.
+    pub changes_session: bool,
+    /// Whether the session has something that outlasts its transactions and ends with it: a
+    /// session-level lock, a `LISTEN`, a temporary table, a cursor, a statement of SQL's `PREPARE`, or
+    /// the modes for its next transaction. The client is not told this.
+    pub has_session_objects: bool,
 }
 
 /// The parameter and result types of a statement.

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::Engine;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::inconclusive::IncompleteReason;
@@ -183,7 +184,9 @@ pub trait ExternalProgram {
 
     /// Adds to that knowledge by repeating new kinds of histories with pauses of up to this length,
     /// which starts the program again. Returns whether a search must be repeated.
-    fn examine_time_use(&self, max_delay_micros: i64) -> bool;
+    ///
+    /// `server` is in the initial state of the search, and must be left in it.
+    fn examine_time_use(&self, max_delay_micros: i64, server: &mut dyn Engine) -> bool;
 
     /// Lets it be started only until [`runs`](Self::runs) reaches this number, and returns the
     /// previous limit. A history that needs another run is cut off, but not remembered as such.

@@ -16,7 +16,7 @@ use rowlock_sql_mysql_sqlite::parse::ast::Statement;
 
 use crate::exec::functions::connection_id;
 use crate::session::columns;
-use crate::session::state::SessionState;
+use crate::session::state::{NextTransaction, SessionState};
 use crate::session::statement::PlannedStatement;
 use crate::{MySql, errors};
 
@@ -38,6 +38,15 @@ pub struct Attachment {
     described: Vec<Described>,
     /// The metadata that has not been sent to the client.
     report: MySqlReport,
+    /// The [`settings_digest`] of the session at the last report.
+    settings_digest: u128,
+}
+
+/// Returns a digest of the settings and the variables of a session.
+fn settings_digest(state: &SessionState) -> u128 {
+    let mut digest = Digest::new(0);
+    (&state.settings, &state.variables, &state.schema).hash(&mut digest);
+    digest.finish128()
 }
 
 impl Attachment {
@@ -57,6 +66,19 @@ impl MySql {
         self.store.session(session).attachment.as_ref()?;
         let attachment = &mut self.store.session_mut(session).attachment;
         attachment.as_mut().map(Rc::make_mut)
+    }
+
+    /// See [`SessionReport::has_session_objects`].
+    fn has_session_objects(&self, session: SessionId) -> bool {
+        // An open transaction is the first of the resources.
+        let has_locks =
+            self.resources_held_by(session).len() > usize::from(self.is_in_transaction(session));
+        let mut temporary_tables = self.store.schema().temporary_tables(session);
+        let state = self.store.session(session);
+        has_locks
+            || temporary_tables.next().is_some()
+            || !state.prepared.is_empty()
+            || state.next != NextTransaction::default()
     }
 
     fn session_status(&self, session: SessionId) -> SessionStatus {
@@ -208,26 +230,32 @@ impl Protocol for MySql {
 
     fn attach(&mut self, session: SessionId) {
         let state = self.store.session_mut(session);
-        state.attachment.get_or_insert_with(|| {
-            Rc::new(Attachment {
+        if state.attachment.is_none() {
+            state.attachment = Some(Rc::new(Attachment {
                 isolation: state.settings.isolation,
                 described: Vec::new(),
                 report: MySqlReport::default(),
-            })
-        });
+                settings_digest: settings_digest(state),
+            }));
+        }
     }
 
     fn take_report(&mut self, session: SessionId) -> SessionReport {
         let mut mysql = MySqlReport::default();
+        let mut changes_session = false;
+        let digest = settings_digest(self.store.session(session));
         if let Some(attachment) = self.attachment_mut(session) {
             attachment.described.clear();
             mysql = std::mem::take(&mut attachment.report);
+            changes_session = std::mem::replace(&mut attachment.settings_digest, digest) != digest;
         }
         mysql.status = self.session_status(session);
         mysql.database = Arc::clone(&self.store.session(session).schema);
         SessionReport {
             status: self.store.session(session).status(),
             mysql,
+            changes_session,
+            has_session_objects: self.has_session_objects(session),
             ..SessionReport::default()
         }
     }

@@ -126,11 +126,15 @@ impl ActiveExploration {
 
     /// Finds out which pauses the programs notice in the histories so far. Returns whether the last
     /// search has not known that.
-    fn examine_time_use(&self) -> bool {
+    fn examine_time_use(&mut self) -> bool {
         let max_delay = self.global.max_delay_micros();
         let mut is_new = false;
-        for program in self.programs() {
-            is_new |= program.examine_time_use(max_delay);
+        for program in self
+            .specs
+            .iter()
+            .filter_map(|spec| spec.external.as_deref())
+        {
+            is_new |= program.examine_time_use(max_delay, &mut *self.global.db);
         }
         is_new
     }

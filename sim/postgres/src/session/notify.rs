@@ -90,6 +90,11 @@ fn queue_end(end: u64, channel: &str, payload: &str) -> u64 {
 }
 
 impl NotifyState {
+    /// Returns whether the session is a registered listener.
+    pub(super) fn is_listener(&self) -> bool {
+        self.is_listener
+    }
+
     /// Returns whether the open transaction has pending notifications or listen actions.
     pub(crate) fn is_pending(&self) -> bool {
         !self.actions.is_empty() || !self.pending_notifications.is_empty()

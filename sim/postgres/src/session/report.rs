@@ -34,6 +34,8 @@ pub(crate) struct Unreported {
     pub(super) notifications: Vec<Message>,
     /// The values that the client knows for the reported settings that can change.
     known_settings: SettingValues,
+    /// The [digest](super::settings::SettingStack::lasting_digest) of all settings at the last report.
+    settings_digest: u128,
 }
 
 impl Unreported {
@@ -152,6 +154,7 @@ impl Postgres {
                 descriptions: Vec::new(),
                 notifications: Vec::new(),
                 known_settings: self.reported_settings(session),
+                settings_digest: self.store.session(session).settings.lasting_digest(),
             };
             self.store.session_mut(session).unreported = Some(Rc::new(unreported));
         }
@@ -223,10 +226,21 @@ impl Postgres {
         unreported.is_some_and(|unreported| !unreported.notifications.is_empty())
     }
 
+    /// See [`SessionReport::has_session_objects`].
+    fn has_session_objects(&self, session: SessionId) -> bool {
+        let state = self.store.session(session);
+        !self.store.xact(session).session_locks.is_empty()
+            || state.notify.is_listener()
+            || !state.cursors.is_empty()
+            || !state.prepared.is_empty()
+            || !self.store.temporary_tables(session).is_empty()
+    }
+
     /// Returns and clears what has been collected for a session.
     pub(crate) fn drain_report(&mut self, session: SessionId) -> SessionReport {
         let mut report = SessionReport {
             status: self.store.session(session).status(),
+            has_session_objects: self.has_session_objects(session),
             ..SessionReport::default()
         };
         self.store.record_listening(session);
@@ -234,9 +248,12 @@ impl Postgres {
             self.store.world.footprint.write(name::NOTIFICATIONS);
         }
         let current = self.reported_settings(session);
+        let digest = self.store.session(session).settings.lasting_digest();
         let Some(unreported) = self.unreported_mut(session) else {
             return report;
         };
+        report.changes_session =
+            std::mem::replace(&mut unreported.settings_digest, digest) != digest;
         let known = &unreported.known_settings;
         let changed = current.iter().filter(|setting| !known.contains(setting));
         report.changed_settings = changed.cloned().collect();

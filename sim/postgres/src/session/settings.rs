@@ -647,6 +647,11 @@ impl SettingStack {
         &self.current.values
     }
 
+    /// Returns a digest of the values that remain in effect if the transaction commits now.
+    pub(crate) fn lasting_digest(&self) -> u128 {
+        self.after_commit.digest()
+    }
+
     /// Returns whether no role, search path, timeout, interval style or time zone is set. Every
     /// statement checks all of them, and they are usually unset.
     #[inline]

@@ -12,7 +12,7 @@ use crate::{Store, Tag};
 
 impl Store {
     /// Returns the temporary tables of a session.
-    fn temporary_tables(&self, session: SessionId) -> Vec<Arc<Table>> {
+    pub(crate) fn temporary_tables(&self, session: SessionId) -> Vec<Arc<Table>> {
         let (schema, _) = self.catalog_unrecorded().view(Some(session));
         if schema.schemas.is_empty() {
             return Vec::new();

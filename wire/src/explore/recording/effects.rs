@@ -74,13 +74,16 @@ fn values(request: &ClientRequest, dialect: Dialect) -> u64 {
     hasher.finish()
 }
 
+/// Hashes the effect of a request.
+pub(super) fn effect_of(request: &ClientRequest, dialect: Dialect, compares_values: bool) -> u64 {
+    let values = compares_values.then(|| values(request, dialect));
+    hash_of((kind_of(request, dialect), values))
+}
+
 /// Hashes each effect of a behavior, on whichever connection.
 pub(super) fn effects(behavior: &Behavior, compares_values: bool) -> Vec<u64> {
     let requests = behavior.requests.iter().map(|(_, request)| request);
-    let requests = requests.map(|request| {
-        let values = compares_values.then(|| values(request, behavior.dialect));
-        hash_of((kind_of(request, behavior.dialect), values))
-    });
+    let requests = requests.map(|request| effect_of(request, behavior.dialect, compares_values));
     let events = behavior.events.iter().map(|line| hash_of(line.masked()));
     let calls = behavior.calls.iter().map(|call| hash_of(call.form()));
     let statuses = http::statuses(&behavior.responses).into_iter().map(hash_of);
@@ -90,7 +93,7 @@ pub(super) fn effects(behavior: &Behavior, compares_values: bool) -> Vec<u64> {
 }
 
 /// Returns whether an input is a notification, or the reply to a statement that changed rows.
-fn shows_change(input: &Input) -> bool {
+pub(super) fn shows_change(input: &Input) -> bool {
     let results = match input {
         Input::Notification(..) => return true,
         Input::Reply(_, reply) => results(&reply.response),

@@ -3,16 +3,17 @@
 //! A reading of the clock or a timer does not show whether it matters, and most belong to a logger
 //! or a pool. So each kind of step that has one is repeated once in a *late run*: a run that gets the
 //! recorded inputs, each after the longest pause. If the program does the same, apart from the
-//! timestamps that it sends, the recording already has the history that a pause would add.
+//! timestamps that it sends and the upkeep of its pool, the recording already has the history that a pause would add.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 
+use rowlock_engine::database::Engine;
 use rowlock_engine::protocol::ClientRequest;
 use rowlock_explorer::TimeUse;
 use rowlock_program::unix_time::UnixTime;
 
 use super::effects::{effects, hash_of, kind_of};
-use super::seed_sweep::bind_symbols;
+use super::late_run::{LateRun, Reaction};
 use super::{Input, NodeId, ROOT, Recording, Sharing, describe_request, tokens_of};
 use crate::explore::Stop;
 use crate::explore::run::Behavior;
@@ -129,8 +130,13 @@ impl Recording {
     }
 
     /// Makes the late runs that the new histories need, with pauses of up to `max_delay` microseconds.
-    /// Returns whether anything is known now that was not after the last call.
-    pub(in crate::explore) fn examine_time_use(&mut self, max_delay: i64) -> bool {
+    /// Returns whether anything is known now that was not after the last call. `server` is in the initial
+    /// state of the search, and stays in it.
+    pub(in crate::explore) fn examine_time_use(
+        &mut self,
+        max_delay: i64,
+        server: &mut dyn Engine,
+    ) -> bool {
         let known = |recording: &Recording| {
             let time = &recording.time;
             let flags = [time.measures_time, time.has_more, recording.has_timed_out];
@@ -152,11 +158,11 @@ impl Recording {
         }
         self.time.measures_time |= self.has_sharing(|s| matches!(s, Sharing::Concrete(_)));
         while let Some(path) = self.next_history_to_delay() {
-            self.delay_every_input(&path, max_delay);
+            self.delay_every_input(server, &path, max_delay);
         }
         if self.time.measures_time {
             for (path, late) in self.paused_histories() {
-                self.time.has_more |= self.vary(&path, late, max_delay / SECOND).is_none();
+                self.time.has_more |= self.vary(server, &path, late, max_delay / SECOND).is_none();
             }
         }
         // A limit may have ended a late run.
@@ -255,7 +261,7 @@ impl Recording {
 
     /// Repeats a history with the longest pause before each input. A run ends at its first departure,
     /// so the next one avoids that and goes on.
-    fn delay_every_input(&mut self, path: &[NodeId], max_delay: i64) {
+    fn delay_every_input(&mut self, server: &mut dyn Engine, path: &[NodeId], max_delay: i64) {
         // The extra second tells the time from the start of its minute.
         let pause = (max_delay / SECOND + 1) * SECOND;
         while !self.time.measures_time || path.iter().any(|id| self.has_unknown_timer(*id)) {
@@ -267,10 +273,12 @@ impl Recording {
             let is_late = |id: &&NodeId| !self.time.punctual.contains(&self.wait_before(**id));
             let shift = |at: usize| pause * path[..=at].iter().filter(is_late).count() as i64;
             let shifts = Vec::from_iter((0..path.len()).map(shift));
-            let has_learned = match self.departure(trial, |at| shifts[at]) {
+            let has_learned = match self.departure(server, trial, |at| shifts[at]) {
                 Departure::None => return,
                 Departure::Timeout(at) => self.learn_timeout(path[at]),
-                Departure::GivesUp(at) if self.goes_on_if_only_late_at(trial, &shifts[..=at]) => {
+                Departure::GivesUp(at)
+                    if self.goes_on_if_only_late_at(server, trial, &shifts[..=at]) =>
+                {
                     self.learn_timeout(path[at])
                 }
                 // That is like a crash, so the search need not fire the timer.
@@ -305,7 +313,12 @@ impl Recording {
 
     /// Returns whether a program that has given up in the last step of a run with these `shifts` does not
     /// if only that step is late. The earlier pauses may have used up the time that it has for retries.
-    fn goes_on_if_only_late_at(&self, trial: Trial<'_>, shifts: &[i64]) -> bool {
+    fn goes_on_if_only_late_at(
+        &self,
+        server: &mut dyn Engine,
+        trial: Trial<'_>,
+        shifts: &[i64],
+    ) -> bool {
         let [first, .., previous, last] = *shifts else {
             return false;
         };
@@ -321,29 +334,31 @@ impl Recording {
                 first + last - previous
             }
         };
-        previous != first && self.departure(trial, shift) != Departure::GivesUp(late)
+        previous != first && self.departure(server, trial, shift) != Departure::GivesUp(late)
     }
 
     /// Makes a late run, in which the time of each step is shifted by what `shift` returns for its index.
-    fn departure(&self, trial: Trial<'_>, shift: impl Fn(usize) -> i64) -> Departure {
+    fn departure(
+        &self,
+        server: &mut dyn Engine,
+        trial: Trial<'_>,
+        shift: impl Fn(usize) -> i64,
+    ) -> Departure {
         let path = trial.path;
         let shifts = Vec::from_iter((0..path.len()).map(shift));
-        let follow = || {
-            let mut run = self.start_apart(&self.program, path, shifts[0])?;
-            // A pool replaces the connections that it has not used for long.
-            let mut sessions = HashMap::new();
+        let mut follow = || {
+            let mut run = LateRun::start(self, path, server, trial.compares_values, shifts[0])?;
             for (at, id) in path.iter().enumerate() {
                 let node = &self.nodes[*id];
                 let step = self.recorded(*id);
-                let mut input = node.parent.as_ref()?.1.clone();
-                if let Input::Reply(session, _) | Input::Notification(session, _) = &mut input {
-                    *session = *sessions.get(session)?;
-                }
+                let (_, input) = node.parent.as_ref()?;
                 let time = node.time.checked_add(shifts[at])?;
-                let has_timer = self.has_timer_before(*id);
                 if trial.has_slow_replies && self.has_unknown_timer(*id) {
-                    let has_effect = |reaction: &Behavior| !effects(reaction, false).is_empty();
-                    match run.expire_until(time, &self.limits, has_effect) {
+                    // This run cannot show that the timer is harmless during a wait that it does not have.
+                    if run.omits(input) {
+                        return Some(Departure::Timeout(at));
+                    }
+                    match run.expire_until(time) {
                         Ok(None) => {}
                         Ok(Some(reaction)) if only_fails(&reaction) => {
                             return Some(Departure::GivesUp(at));
@@ -351,35 +366,44 @@ impl Recording {
                         _ => return Some(Departure::Timeout(at)),
                     }
                 }
-                let behavior = match self.driver().deliver(&mut run, &input, time) {
+                let reaction = match run.take(input, time, step) {
                     Err(Stop::Cancels) => return Some(Departure::Timeout(at)),
                     result => result.ok()?,
                 };
-                let actual = effects(&behavior, trial.compares_values);
-                let recorded = effects(&step.behavior, trial.compares_values);
-                if actual != recorded
-                    || (trial.compares_values
-                        && has_derived_time(&step.behavior, &behavior, &shifts[..=at]))
-                {
-                    // Overdue timers add to a reaction, or make the program give up.
-                    let adds = !self.time.timeouts.is_empty()
-                        && actual.len() > recorded.len()
-                        && recorded.iter().all(|effect| actual.contains(effect));
-                    return Some(if has_timer && only_fails(&behavior) {
-                        Departure::GivesUp(at)
-                    } else if adds && self.has_timer_at(*id) {
-                        Departure::Timeout(at)
-                    } else {
-                        Departure::At(at, actual)
-                    });
+                let is_derived = |behavior: &Behavior| {
+                    trial.compares_values
+                        && has_derived_time(&step.behavior, behavior, &shifts[..=at])
+                };
+                match reaction {
+                    Reaction::Same(behavior) if !is_derived(&behavior) => {
+                        run.bind_symbols(&behavior, step).then_some(())?;
+                    }
+                    Reaction::Same(behavior) | Reaction::Other(behavior) => {
+                        return Some(self.explain_departure(trial, at, &behavior));
+                    }
                 }
-                let pairs = step.behavior.requests.iter().zip(&behavior.requests);
-                sessions.extend(pairs.map(|((recorded, _), (own, _))| (*recorded, *own)));
-                bind_symbols(&mut run, &behavior, step).then_some(())?;
             }
-            Some(Departure::None)
+            (!run.is_ahead()).then_some(Departure::None)
         };
         follow().unwrap_or(Departure::Lost)
+    }
+
+    /// Returns the departure of a late run that reacts with `behavior` in the step with the index `at`.
+    fn explain_departure(&self, trial: Trial<'_>, at: usize, behavior: &Behavior) -> Departure {
+        let id = trial.path[at];
+        let actual = effects(behavior, trial.compares_values);
+        let recorded = effects(&self.recorded(id).behavior, trial.compares_values);
+        // Overdue timers add to a reaction, or make the program give up.
+        let adds = !self.time.timeouts.is_empty()
+            && actual.len() > recorded.len()
+            && recorded.iter().all(|effect| actual.contains(effect));
+        if self.has_timer_before(id) && only_fails(behavior) {
+            Departure::GivesUp(at)
+        } else if adds && self.has_timer_at(id) {
+            Departure::Timeout(at)
+        } else {
+            Departure::At(at, actual)
+        }
     }
 
     /// Returns how much later than possible a node got its input.
@@ -417,39 +441,51 @@ impl Recording {
 
     /// Makes a late run whose step `late` follows a pause of half a second less than `seconds`, which is
     /// no round limit.
-    fn sample(&mut self, trial: Trial<'_>, late: usize, seconds: i64) -> Option<Departure> {
+    fn sample(
+        &mut self,
+        server: &mut dyn Engine,
+        trial: Trial<'_>,
+        late: usize,
+        seconds: i64,
+    ) -> Option<Departure> {
         self.time.bisection_runs += 1;
         if self.time.bisection_runs > BISECTION_RUNS_MAX || self.limits.must_stop() {
             return None;
         }
         let change = (seconds * SECOND - SECOND / 2).max(0) - self.lateness(trial.path[late]);
-        Some(self.departure(trial, |at| if at < late { 0 } else { change }))
+        Some(self.departure(server, trial, |at| if at < late { 0 } else { change }))
     }
 
     /// Bisects between the pauses of up to `longest` seconds before the step `late` after which a history
     /// goes on differently. Returns `None` if it has to give up.
-    fn vary(&mut self, path: &[NodeId], late: usize, longest: i64) -> Option<()> {
+    fn vary(
+        &mut self,
+        server: &mut dyn Engine,
+        path: &[NodeId],
+        late: usize,
+        longest: i64,
+    ) -> Option<()> {
         let mut trial = Trial {
             path,
             compares_values: path.iter().all(|id| self.has_timeless_values(*id)),
             has_slow_replies: false,
         };
-        let mut low = (0, self.sample(trial, late, 0)?);
+        let mut low = (0, self.sample(server, trial, late, 0)?);
         if low.1 == Departure::None {
             return Some(());
         }
-        let mut last = self.sample(trial, late, longest)?;
+        let mut last = self.sample(server, trial, late, longest)?;
         // It sends the time that it has taken, which the database may compare with anything.
-        if trial.compares_values && last != self.sample(trial, late, longest * 99 / 100)? {
+        if trial.compares_values && last != self.sample(server, trial, late, longest * 99 / 100)? {
             trial.compares_values = false;
             self.time.has_more = true;
-            low.1 = self.sample(trial, late, 0)?;
-            last = self.sample(trial, late, longest)?;
+            low.1 = self.sample(server, trial, late, 0)?;
+            last = self.sample(server, trial, late, longest)?;
         }
         // The samples that are still ahead, the longest first.
         let mut ahead = vec![(longest, last)];
         for seconds in LADDER.into_iter().rev().filter(|at| *at < longest) {
-            ahead.push((seconds, self.sample(trial, late, seconds)?));
+            ahead.push((seconds, self.sample(server, trial, late, seconds)?));
         }
         while let Some(high) = ahead.pop() {
             let limits = &mut self.time.seconds;
@@ -457,7 +493,7 @@ impl Recording {
                 let middle = pivot(limits.iter().copied(), low.0, high.0)
                     .or_else(|| pivot(ROUND_LIMITS.into_iter(), low.0, high.0))
                     .unwrap_or(low.0.midpoint(high.0));
-                ahead.extend([high, (middle, self.sample(trial, late, middle)?)]);
+                ahead.extend([high, (middle, self.sample(server, trial, late, middle)?)]);
                 continue;
             }
             if low.1 != high.1 {

@@ -125,8 +125,8 @@ impl Run {
         self.look_ahead(behavior, limits)
     }
 
-    /// Expires the timers that are due until the time `end` on the grid, each at its own time, and returns
-    /// the first reaction that `matters`.
+    /// Expires the timers that are due until the time `end` on the grid, each at its own time, and passes
+    /// each reaction to `matters`. Stops and returns `true` as soon as that does.
     ///
     /// Once many have had no effect, the clock moves by at least a quarter of the time so far, so that a
     /// timer that ticks does not have to fire thousands of times.
@@ -134,10 +134,10 @@ impl Run {
         &mut self,
         end: i64,
         limits: &ProgramLimits,
-        matters: impl Fn(&Behavior) -> bool,
-    ) -> Result<Option<Behavior>, Stop> {
+        mut matters: impl FnMut(&mut Run, Behavior) -> Result<bool, Stop>,
+    ) -> Result<bool, Stop> {
         let Some(start) = self.clock.as_ref().map(|clock| clock.time) else {
-            return Ok(None);
+            return Ok(false);
         };
         let mut now = start;
         for expired in 0..SILENT_TIMERS.0 {
@@ -157,11 +157,11 @@ impl Run {
                 exit: self.exit.clone(),
                 ..self.take_behavior(Duration::ZERO)
             };
-            if matters(&reaction) {
-                return Ok(Some(reaction));
+            if matters(self, reaction)? {
+                return Ok(true);
             }
         }
-        Ok(None)
+        Ok(false)
     }
 
     /// Expires timers until the program does something.

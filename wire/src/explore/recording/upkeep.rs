@@ -1,0 +1,225 @@
+//! Recognizes the requests with which a driver or a pool makes a new connection ready for work.
+//!
+//! Such *upkeep* is invisible to other sessions, and its reply does not depend on what they do to the
+//! data. A request that is not known to be upkeep counts as work, which can only add pauses to a search.
+
+use rowlock_engine::protocol::{ClientRequest, ExtendedAction};
+use rowlock_model::Dialect;
+use rowlock_model::sql_text::{Statement, Verb};
+
+use crate::explore::sql_of;
+
+/// The catalogs in which drivers look up the types of parameters and columns.
+const TYPE_CATALOGS: [&str; 5] = [
+    "pg_attribute",
+    "pg_enum",
+    "pg_namespace",
+    "pg_range",
+    "pg_type",
+];
+
+/// The functions whose results depend only on their arguments, the types and the session's settings.
+const STABLE_FUNCTIONS: [&str; 12] = [
+    "array_agg",
+    "cast",
+    "coalesce",
+    "concat",
+    "current_database",
+    "current_schema",
+    "current_setting",
+    "database",
+    "format_type",
+    "nullif",
+    "to_regtype",
+    "version",
+];
+
+/// The keywords that a parenthesis can follow, as it follows the name of a function.
+const BEFORE_PARENTHESES: [&str; 16] = [
+    "and", "any", "array", "as", "by", "from", "in", "join", "not", "on", "operator", "or", "row",
+    "select", "values", "where",
+];
+
+/// The keywords with which a statement reads the clock, takes a lock, changes something outside its
+/// session or contains another command.
+const OUTWARD_KEYWORDS: [&str; 17] = [
+    "current_date",
+    "current_time",
+    "current_timestamp",
+    "for",
+    "global",
+    "into",
+    "localtime",
+    "localtimestamp",
+    "lock",
+    "password",
+    "persist",
+    "persist_only",
+    "table",
+    "utc_date",
+    "utc_time",
+    "utc_timestamp",
+    "with",
+];
+
+/// The functions that tell a session from any other, or return something of its earlier statements.
+const SESSION_FUNCTIONS: [&str; 7] = [
+    "connection_id",
+    "currval",
+    "found_rows",
+    "last_insert_id",
+    "lastval",
+    "pg_backend_pid",
+    "row_count",
+];
+
+/// A kind of request that is no part of a program's work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Upkeep {
+    /// It changes nothing: it prepares a statement, looks up a type, or is a ping such as `SELECT 1`.
+    Lookup,
+    /// It changes at most the settings of its session.
+    Setting,
+}
+
+impl Upkeep {
+    /// Returns the kind of upkeep that a request is, or `None` if it may be work.
+    pub(super) fn of(request: &ClientRequest, dialect: Dialect) -> Option<Upkeep> {
+        if let ClientRequest::Extended(statement, _) = request {
+            match statement.action {
+                // Without a `Sync`, the request leaves an implicit transaction open.
+                _ if !statement.syncs => return None,
+                ExtendedAction::Describe => return Some(Upkeep::Lookup),
+                ExtendedAction::Initialize { resets: false, .. } => return Some(Upkeep::Setting),
+                ExtendedAction::Initialize { .. } | ExtendedAction::Sync => return None,
+                ExtendedAction::Execute => {}
+            }
+        }
+        let statements = Statement::batch(sql_of(request), dialect);
+        let kinds: Option<Vec<Upkeep>> = statements.map(|s| Upkeep::of_statement(&s)).collect();
+        kinds?.into_iter().max()
+    }
+
+    fn of_statement(statement: &Statement<'_>) -> Option<Upkeep> {
+        let kind = if statement.is(0, &["set", "use"]) {
+            Upkeep::Setting
+        } else if statement.verb() == Verb::Select {
+            Upkeep::Lookup
+        } else {
+            return None;
+        };
+        let is_constant = (0..statement.tokens().len()).all(|at| {
+            if statement.is(at, &["from", "join"]) {
+                return reads_only_types(statement, at + 1);
+            }
+            !statement.is(at, &OUTWARD_KEYWORDS)
+        });
+        let is_stable = |(name, first_argument): (&str, usize)| {
+            // In `(VALUES ...) input(a, b)`, the parenthesis has the names of columns.
+            let is_alias = first_argument > 2 && statement.is_symbol(first_argument - 3, ')');
+            let is_alias = is_alias && is_in_from_clause(statement, first_argument - 2);
+            is_alias || STABLE_FUNCTIONS.contains(&name) || BEFORE_PARENTHESES.contains(&name)
+        };
+        (is_constant && statement.functions().all(is_stable)).then_some(kind)
+    }
+}
+
+/// The keywords that end a `FROM` clause.
+const AFTER_FROM: [&str; 6] = ["where", "group", "having", "order", "limit", "union"];
+
+/// Returns whether the token at `at` is directly inside a `FROM` clause.
+fn is_in_from_clause(statement: &Statement<'_>, at: usize) -> bool {
+    (0..at).any(|from| {
+        statement.is(from, &["from"])
+            && statement.depth(from) == statement.depth(at)
+            && at < statement.clause_end(from, &AFTER_FROM)
+    })
+}
+
+/// Returns whether each item of the list of tables that starts at `start` begins with a catalog of types
+/// or a subquery.
+fn reads_only_types(statement: &Statement<'_>, start: usize) -> bool {
+    let end = statement.clause_end(start, &AFTER_FROM);
+    let mut items = statement.list(start).into_iter();
+    items.all(|item| {
+        let is_subquery = statement.is_symbol(item.start, '(')
+            && statement.is(item.start + 1, &["select", "values"]);
+        let is_catalog = statement.table_at(item.start).is_some_and(|table| {
+            table.schema.is_none_or(|schema| schema == "pg_catalog")
+                && TYPE_CATALOGS.contains(&table.name.as_str())
+        });
+        item.start >= end || is_subquery || is_catalog
+    })
+}
+
+/// Returns whether the result of a request may depend on which session executes it, even among sessions
+/// with the same settings, as that of `SELECT lastval()` does.
+pub(super) fn needs_own_session(request: &ClientRequest, dialect: Dialect) -> bool {
+    let mut statements = Statement::batch(sql_of(request), dialect);
+    statements.any(|statement| SESSION_FUNCTIONS.iter().any(|name| statement.calls(name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn upkeep_of(sql: &str, dialect: Dialect) -> Option<Upkeep> {
+        Upkeep::of(&ClientRequest::Query(sql.into()), dialect)
+    }
+
+    #[test]
+    fn pings_and_lookups_of_types_change_nothing() {
+        for sql in [
+            "SELECT 1",
+            "SELECT $1::regtype::oid",
+            "SELECT enumlabel FROM pg_catalog.pg_enum WHERE enumtypid = $1 ORDER BY a, b",
+            "SELECT t.typname FROM pg_catalog.pg_type t LEFT JOIN pg_range r ON r.rngtypid \
+             OPERATOR(pg_catalog.=) t.oid, pg_namespace",
+            "SELECT COALESCE((SELECT array_agg((attname, atttypid)) FROM pg_attribute), '{}') \
+             FROM (SELECT DISTINCT ON(id) id FROM (VALUES (to_regtype('a'))) input(id)) i",
+        ] {
+            let found = upkeep_of(sql, Dialect::Postgres);
+            assert_eq!(found, Some(Upkeep::Lookup), "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_new_connection_may_get_its_settings() {
+        for (dialect, sql) in [
+            (Dialect::Postgres, "SET TIME ZONE 'UTC'; SELECT 1"),
+            (
+                Dialect::MySql,
+                "SET sql_mode=(SELECT CONCAT(@@sql_mode, ',A')),time_zone='+00:00',NAMES utf8mb4;",
+            ),
+        ] {
+            assert_eq!(upkeep_of(sql, dialect), Some(Upkeep::Setting), "{sql}");
+        }
+    }
+
+    #[test]
+    fn whatever_touches_data_locks_or_the_clock_is_work() {
+        for sql in [
+            "BEGIN",
+            "TABLE job",
+            "SELECT 1; DELETE FROM job",
+            "SELECT 1 FROM job",
+            "SELECT 1 FROM app.pg_type",
+            "SELECT 1 FROM pg_locks",
+            "SELECT 1 FROM pg_type, job",
+            "SELECT 1 FROM pg_type JOIN pg_enum ON true, job",
+            "SELECT 1 FROM (job JOIN pg_type ON true)",
+            "SELECT (SELECT count FROM job)",
+            "SELECT pg_try_advisory_lock(1)",
+            "SELECT DISTINCT ON (a) claim(1) FROM pg_type",
+            "SELECT now()",
+            "SELECT current_timestamp",
+            "WITH gone AS (DELETE FROM pg_type) SELECT 1",
+            "SET GLOBAL autocommit = 0",
+            "SET @owner = (SELECT owner FROM job)",
+            "SET @has_lock = GET_LOCK('a', 0)",
+            "SET STATEMENT sql_mode = '' FOR UPDATE job SET n = 1",
+        ] {
+            assert_eq!(upkeep_of(sql, Dialect::MariaDb), None, "{sql}");
+        }
+    }
+}
