@@ -218,7 +218,8 @@ impl MySqlServer {
         Ok(())
     }
 
-    fn socket(&self) -> PathBuf {
+    /// Returns the path of the Unix socket on which the server listens.
+    pub fn socket(&self) -> PathBuf {
         self.process.directory.path().join("s")
     }
 

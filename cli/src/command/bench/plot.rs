@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use rowlock_commands::bench::Workload;
+use rowlock_throughput::Workload;
 
 use super::BenchResult;
 

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use rowlock_real::private_directory;
+use rowlock_model::{Dialect, Host, QueryResult, Session, Value};
 use rowlock_real::server::{Flavor, MySqlServer, PostgresServer};
+use rowlock_real::{LiveHost, LiveSession, SqliteTarget, private_directory};
 use tempfile::TempDir;
-
-use crate::live::{LiveHost, LiveSession, SqliteTarget};
-use crate::{Dialect, Host, QueryResult, Session, Value};
 
 /// The number of rows inserted per `INSERT` statement.
 const ROWS_PER_INSERT: u32 = 500;
@@ -105,8 +103,25 @@ impl BenchDatabase {
         &self.version
     }
 
+    /// Returns the URL with which sqlx connects to the database.
+    pub fn url(&self) -> String {
+        match &self.server {
+            Server::Postgres(server) => {
+                let directory = server.directory().display();
+                format!("postgres:///postgres?user=postgres&port=5432&host={directory}")
+            }
+            Server::MySql(server) => {
+                let socket = server.socket();
+                format!("mysql://root@localhost/bench?socket={}", socket.display())
+            }
+            Server::Sqlite(directory) => {
+                format!("sqlite:{}", directory.path().join("bench.db").display())
+            }
+        }
+    }
+
     /// Creates a host with the given name. Each worker uses its own.
-    pub(super) fn host(&self, name: &str) -> LiveHost {
+    pub(crate) fn host(&self, name: &str) -> LiveHost {
         match &self.server {
             Server::Postgres(server) => LiveHost::new(name, server.target("postgres")),
             Server::MySql(server) => LiveHost::new(name, server.target().with_database("bench")),
@@ -118,7 +133,7 @@ impl BenchDatabase {
     }
 
     /// Recreates the table `job` with `rows` rows, indexed in claim order.
-    pub(super) async fn fill(&self, rows: u32) -> Result<(), String> {
+    pub(crate) async fn fill(&self, rows: u32) -> Result<(), String> {
         let mut admin = connect(&self.host("bench")).await?;
         let timestamp_type = match self.dialect {
             Dialect::Postgres => "timestamptz",
@@ -148,7 +163,7 @@ impl BenchDatabase {
     }
 
     /// Returns the number of rows remaining in `job`.
-    pub(super) async fn remaining_rows(&self) -> Result<i64, String> {
+    pub(crate) async fn remaining_rows(&self) -> Result<i64, String> {
         let mut admin = connect(&self.host("bench")).await?;
         let result = run(&mut admin, "SELECT count(*) FROM job").await?;
         Ok(result.scalar().and_then(Value::as_int).unwrap_or(-1))
@@ -156,12 +171,12 @@ impl BenchDatabase {
 }
 
 /// Opens a session on `host`.
-pub(super) async fn connect(host: &LiveHost) -> Result<LiveSession, String> {
+pub(crate) async fn connect(host: &LiveHost) -> Result<LiveSession, String> {
     host.connect().await.map_err(|error| error.to_string())
 }
 
 /// Executes a statement, and includes its SQL in the error message if it fails.
-pub(super) async fn run(session: &mut LiveSession, sql: &str) -> Result<QueryResult, String> {
+pub(crate) async fn run(session: &mut LiveSession, sql: &str) -> Result<QueryResult, String> {
     let result = session.execute(sql, &[]).await;
     result.map_err(|error| format!("{sql}: {error}"))
 }

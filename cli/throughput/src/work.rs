@@ -3,13 +3,15 @@
 
 use std::time::{Duration, Instant};
 
-use super::database::{BenchDatabase, connect, run};
-use crate::claims::{
-    Advisory, AdvisoryOptions, ClaimError, KeyTable, Lease, LeaseDelivery, LeaseOptions, Pool,
+use rowlock_claims::claim::{
+    Advisory, AdvisoryOptions, ClaimError, Job, KeyTable, Lease, LeaseDelivery, LeaseOptions, Pool,
     Recovery, RowLock, RowLockOptions, Settlement, Table,
 };
-use crate::live::{LiveHost, LiveSession};
-use crate::{Dialect, Session, Value};
+use rowlock_model::{Dialect, Host, QueryResult, Session, Value};
+use rowlock_real::{LiveHost, LiveSession};
+
+use crate::Handler;
+use crate::database::{BenchDatabase, connect, run};
 
 /// A method of claiming and acknowledging rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,64 +154,98 @@ impl Measurement {
 }
 
 /// The measurements of one worker.
-#[derive(Default)]
-struct WorkerStats {
+#[derive(Debug, Default)]
+pub struct WorkerStats {
     claim_latencies: Vec<Duration>,
     connections: usize,
     /// When the worker acknowledged its last row. Polling after that point is not measured.
     finished_at: Option<Instant>,
 }
 
+/// Fills the table, and runs [`Load::workers`] tasks until all have returned. `worker` makes each
+/// task from its number, counted from 0, and from the handler that it must call for each job.
+/// Returns that handler and the result of each task.
+///
+/// # Errors
+/// Fails if a task fails, if a job was not handled exactly once, or if rows remain.
+pub async fn drain<T, Task>(
+    database: &BenchDatabase,
+    load: Load,
+    mut worker: impl FnMut(u32, Handler) -> Task,
+) -> Result<(Handler, Vec<T>), String>
+where
+    T: Send + 'static,
+    Task: Future<Output = Result<T, String>> + Send + 'static,
+{
+    database.fill(load.rows).await?;
+    let handler = Handler::new(load);
+    let tasks: Vec<_> = (0..load.workers)
+        .map(|number| tokio::spawn(worker(number, handler.clone())))
+        .collect();
+    let mut results = Vec::new();
+    for task in tasks {
+        results.push(task.await.map_err(|error| error.to_string())??);
+    }
+    handler.check_exactly_once()?;
+    match database.remaining_rows().await? {
+        0 => Ok((handler, results)),
+        left => Err(format!("{left} rows were not acknowledged")),
+    }
+}
+
 /// Fills the table and measures how long the workload takes to drain it.
 ///
 /// # Errors
-/// Fails if a statement fails or rows remain.
+/// Fails if a statement fails, if a job was not handled exactly once, or if rows remain.
 pub async fn measure(
     database: &BenchDatabase,
     workload: Workload,
     load: Load,
 ) -> Result<Measurement, String> {
-    database.fill(load.rows).await?;
     let keys = KeyTable::new();
-    let mut tasks = Vec::new();
-    let begun = Instant::now();
-    for worker in 0..load.workers {
+    let dialect = database.dialect;
+    let mut begun = None;
+    let drained = drain(database, load, |worker, handler| {
+        begun.get_or_insert_with(Instant::now);
         let host = database.host(&format!("bench-{worker}"));
-        let dialect = database.dialect;
         let keys = keys.clone();
-        tasks.push(tokio::spawn(async move {
+        async move {
             match workload {
                 Workload::RowLock | Workload::Lease | Workload::LeaseBatch | Workload::Advisory => {
-                    claim_all(host, dialect, workload, load, keys).await
+                    let connections = match workload {
+                        Workload::Advisory => load.batch as usize,
+                        _ => 1,
+                    };
+                    let pool = Pool::new(host, connections);
+                    claim_all(pool, dialect, workload, load, keys, handler).await
                 }
                 Workload::RawTransaction | Workload::RawStatements | Workload::RawBatch => {
-                    run_baseline(host, dialect, workload, load, worker).await
+                    run_baseline(host, dialect, workload, load, worker, handler).await
                 }
-                Workload::Pop => pop(host, dialect, load).await,
+                Workload::Pop => pop(host, dialect, load, handler).await,
             }
-        }));
-    }
+        }
+    });
+    let (_, workers) = drained
+        .await
+        .map_err(|reason| format!("{}: {reason}", workload.name()))?;
     let mut measurement = Measurement {
         rows: load.rows,
         elapsed: Duration::ZERO,
         claim_latencies: Vec::new(),
         connections: 0,
     };
-    for task in tasks {
-        let stats = task.await.map_err(|error| error.to_string())??;
+    for stats in workers {
         measurement.claim_latencies.extend(stats.claim_latencies);
         measurement.connections += stats.connections;
-        let elapsed = stats.finished_at.map(|done| done - begun);
-        measurement.elapsed = measurement.elapsed.max(elapsed.unwrap_or_default());
+        if let Some(begun) = begun
+            && let Some(finished_at) = stats.finished_at
+        {
+            measurement.elapsed = measurement.elapsed.max(finished_at - begun);
+        }
     }
     measurement.claim_latencies.sort();
-    match database.remaining_rows().await? {
-        0 => Ok(measurement),
-        left => Err(format!(
-            "{}: {left} rows were not processed",
-            workload.name()
-        )),
-    }
+    Ok(measurement)
 }
 
 /// Returns `Ok` if a worker can continue after `error`.
@@ -225,36 +261,37 @@ fn check_recoverable(error: &ClaimError) -> Result<(), String> {
 const MAX_EMPTY_CLAIMS: u32 = 20;
 
 /// A queue that uses one of the claim strategies.
-enum Queue {
-    RowLock(RowLock<LiveHost>),
-    Lease(Lease<LiveHost>),
-    Advisory(Advisory<LiveHost>),
+enum Queue<H: Host> {
+    RowLock(RowLock<H>),
+    Lease(Lease<H>),
+    Advisory(Advisory<H>),
 }
 
-async fn claim_all(
-    host: LiveHost,
+/// Runs one worker of the claim library on `pool` until the queue stays empty. `workload` must be a
+/// [strategy](Workload::is_strategy). On SQLite, all workers must share `keys`.
+///
+/// # Errors
+/// Fails if the library reports an error that a worker cannot recover from.
+pub async fn claim_all<H: Host>(
+    pool: Pool<H>,
     dialect: Dialect,
     workload: Workload,
     load: Load,
     keys: KeyTable,
+    handler: Handler,
 ) -> Result<WorkerStats, String> {
     let table = Table::new("job", "id").attempt("attempt").payload(["body"]);
-    let connections = match workload {
-        Workload::Advisory => load.batch as usize,
-        _ => 1,
-    };
-    let pool = Pool::new(host, connections);
     let queue = open(&pool, dialect, table, workload, keys).map_err(|error| error.to_string())?;
     let mut stats = WorkerStats::default();
     let mut empty = 0;
     while empty < MAX_EMPTY_CLAIMS {
         let found = match &queue {
-            Queue::RowLock(queue) => row_lock(queue, load, &mut stats).await,
+            Queue::RowLock(queue) => row_lock(queue, load, &handler, &mut stats).await,
             Queue::Lease(queue) if workload == Workload::LeaseBatch => {
-                lease_batch(queue, load, &mut stats).await
+                lease_batch(queue, load, &handler, &mut stats).await
             }
-            Queue::Lease(queue) => lease(queue, load, &mut stats).await,
-            Queue::Advisory(queue) => advisory(queue, load, &mut stats).await,
+            Queue::Lease(queue) => lease(queue, load, &handler, &mut stats).await,
+            Queue::Advisory(queue) => advisory(queue, load, &handler, &mut stats).await,
         };
         match found {
             Ok(true) => {
@@ -272,13 +309,13 @@ async fn claim_all(
     Ok(stats)
 }
 
-fn open(
-    pool: &Pool<LiveHost>,
+fn open<H: Host>(
+    pool: &Pool<H>,
     dialect: Dialect,
     table: Table,
     workload: Workload,
     keys: KeyTable,
-) -> Result<Queue, ClaimError> {
+) -> Result<Queue<H>, ClaimError> {
     let pool = pool.clone();
     Ok(match workload {
         Workload::Lease | Workload::LeaseBatch => {
@@ -302,15 +339,15 @@ fn open(
     })
 }
 
-async fn simulate_handler(load: Load) {
-    if !load.handler.is_zero() {
-        tokio::time::sleep(load.handler).await;
-    }
+/// Returns the ID of a job. The column is a BIGINT, and the handler rejects the ID 0.
+fn id(job: &Job) -> i64 {
+    job.id().as_int().unwrap_or_default()
 }
 
-async fn row_lock(
-    queue: &RowLock<LiveHost>,
+async fn row_lock<H: Host>(
+    queue: &RowLock<H>,
     load: Load,
+    handler: &Handler,
     stats: &mut WorkerStats,
 ) -> Result<bool, ClaimError> {
     let begun = Instant::now();
@@ -318,16 +355,17 @@ async fn row_lock(
         return Ok(false);
     };
     stats.claim_latencies.push(begun.elapsed());
-    for _ in batch.jobs() {
-        simulate_handler(load).await;
+    for job in batch.jobs() {
+        handler.handle(id(job)).await;
     }
     batch.settle_all(Settlement::Ack).await?;
     Ok(true)
 }
 
-async fn lease(
-    queue: &Lease<LiveHost>,
+async fn lease<H: Host>(
+    queue: &Lease<H>,
     load: Load,
+    handler: &Handler,
     stats: &mut WorkerStats,
 ) -> Result<bool, ClaimError> {
     let begun = Instant::now();
@@ -337,15 +375,16 @@ async fn lease(
     }
     stats.claim_latencies.push(begun.elapsed());
     for mut delivery in deliveries {
-        simulate_handler(load).await;
+        handler.handle(id(delivery.job())).await;
         delivery.ack().await?;
     }
     Ok(true)
 }
 
-async fn lease_batch(
-    queue: &Lease<LiveHost>,
+async fn lease_batch<H: Host>(
+    queue: &Lease<H>,
     load: Load,
+    handler: &Handler,
     stats: &mut WorkerStats,
 ) -> Result<bool, ClaimError> {
     let begun = Instant::now();
@@ -354,8 +393,8 @@ async fn lease_batch(
         return Ok(false);
     }
     stats.claim_latencies.push(begun.elapsed());
-    for _ in &deliveries {
-        simulate_handler(load).await;
+    for delivery in &deliveries {
+        handler.handle(id(delivery.job())).await;
     }
     for result in LeaseDelivery::ack_batch(&mut deliveries).await {
         result?;
@@ -363,9 +402,10 @@ async fn lease_batch(
     Ok(true)
 }
 
-async fn advisory(
-    queue: &Advisory<LiveHost>,
+async fn advisory<H: Host>(
+    queue: &Advisory<H>,
     load: Load,
+    handler: &Handler,
     stats: &mut WorkerStats,
 ) -> Result<bool, ClaimError> {
     let begun = Instant::now();
@@ -375,7 +415,7 @@ async fn advisory(
     }
     stats.claim_latencies.push(begun.elapsed());
     for mut delivery in deliveries {
-        simulate_handler(load).await;
+        handler.handle(id(delivery.job())).await;
         delivery.settle(Settlement::Ack).await?;
     }
     Ok(true)
@@ -413,6 +453,7 @@ async fn run_baseline(
     workload: Workload,
     load: Load,
     worker: u32,
+    handler: Handler,
 ) -> Result<WorkerStats, String> {
     let placeholder = |n: usize| match dialect {
         Dialect::Postgres => format!("${n}"),
@@ -449,7 +490,7 @@ async fn run_baseline(
         stats.claim_latencies.push(begun.elapsed());
         let deletes_together = workload == Workload::RawBatch && end > next;
         for id in next..=end {
-            simulate_handler(load).await;
+            handler.handle(id).await;
             if !deletes_together {
                 exec(&mut session, &delete, &[id]).await?;
             }
@@ -471,7 +512,12 @@ async fn run_baseline(
 }
 
 /// Runs a worker that dequeues by deleting. Jobs are lost if the worker crashes.
-async fn pop(host: LiveHost, dialect: Dialect, load: Load) -> Result<WorkerStats, String> {
+async fn pop(
+    host: LiveHost,
+    dialect: Dialect,
+    load: Load,
+    handler: Handler,
+) -> Result<WorkerStats, String> {
     let mut session = connect(&host).await?;
     let mut stats = WorkerStats {
         connections: 1,
@@ -480,31 +526,31 @@ async fn pop(host: LiveHost, dialect: Dialect, load: Load) -> Result<WorkerStats
     let mut empty = 0;
     while empty < MAX_EMPTY_CLAIMS {
         let begun = Instant::now();
-        let rows = match dialect {
+        let ids = match dialect {
             Dialect::MySql | Dialect::MariaDb => pop_with_select(&mut session, load.batch).await?,
             _ => pop_with_returning(&mut session, dialect, load.batch).await?,
         };
-        if rows == 0 {
+        if ids.is_empty() {
             empty += 1;
             tokio::time::sleep(Duration::from_millis(1)).await;
             continue;
         }
         empty = 0;
         stats.claim_latencies.push(begun.elapsed());
-        for _ in 0..rows {
-            simulate_handler(load).await;
+        for id in ids {
+            handler.handle(id.as_int().unwrap_or_default()).await;
         }
         stats.finished_at = Some(Instant::now());
     }
     Ok(stats)
 }
 
-/// Dequeues with a single `DELETE ... RETURNING` and returns the number of rows.
+/// Dequeues with a single `DELETE ... RETURNING` and returns the IDs.
 async fn pop_with_returning(
     session: &mut LiveSession,
     dialect: Dialect,
     batch: u32,
-) -> Result<usize, String> {
+) -> Result<Vec<Value>, String> {
     let sql = match dialect {
         Dialect::Sqlite => {
             "DELETE FROM job WHERE id IN (SELECT id FROM job ORDER BY id LIMIT ?) RETURNING id, body"
@@ -516,22 +562,18 @@ async fn pop_with_returning(
     };
     let result = session.execute(sql, &[Value::Int(i64::from(batch))]).await;
     result
-        .map(|result| result.rows.len())
+        .map(|result| first_column(&result))
         .map_err(|error| error.to_string())
 }
 
 /// Dequeues with `SELECT`, `DELETE` and `COMMIT`, for servers without `DELETE ... RETURNING`.
-/// Returns the number of rows.
-async fn pop_with_select(session: &mut LiveSession, batch: u32) -> Result<usize, String> {
+/// Returns the IDs.
+async fn pop_with_select(session: &mut LiveSession, batch: u32) -> Result<Vec<Value>, String> {
     begin(session).await?;
     let sql = "SELECT id, body FROM job ORDER BY id LIMIT ? FOR UPDATE SKIP LOCKED";
     let chosen = session.execute(sql, &[Value::Int(i64::from(batch))]).await;
     let chosen = chosen.map_err(|error| error.to_string())?;
-    let ids: Vec<Value> = chosen
-        .rows
-        .iter()
-        .filter_map(|row| row.first().cloned())
-        .collect();
+    let ids = first_column(&chosen);
     if !ids.is_empty() {
         let marks = vec!["?"; ids.len()].join(", ");
         let sql = format!("DELETE FROM job WHERE id IN ({marks})");
@@ -539,5 +581,10 @@ async fn pop_with_select(session: &mut LiveSession, batch: u32) -> Result<usize,
         deleted.map_err(|error| error.to_string())?;
     }
     run(session, "COMMIT").await?;
-    Ok(ids.len())
+    Ok(ids)
+}
+
+fn first_column(result: &QueryResult) -> Vec<Value> {
+    let values = result.rows.iter().filter_map(|row| row.first());
+    values.cloned().collect()
 }
