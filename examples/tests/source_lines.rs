@@ -1,74 +1,130 @@
 //! The source lines of the statements that clients send through their drivers.
 //! The tests are in this package because it has debug information in every profile.
 //!
-//! Each statement ends with a number. If it must have a location, a comment on its line repeats that.
+//! Each statement inserts a number, and the last one inserts 0. If a statement must have a location, a
+//! comment on its line repeats its number.
 
-use rowlock_embedded::{Clients, Explorer, Verdict};
-use sqlx::PgPool;
+use std::time::Duration;
+
+use rowlock::{Database, Explorer};
+use sqlx::{Connection, Executor, MySqlPool, PgConnection, PgPool};
 use tokio_postgres::{Client, NoTls};
 
 /// Asserts that exactly the statements with these numbers have a location, and that it is their own.
-fn assert_located<Fut>(main: fn(String) -> Fut, expected: &str)
-where
-    Fut: Future<Output = ()> + 'static,
-{
-    let explorer = Explorer::new(rowlock_embedded::postgres())
-        .setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)")
-        .client("worker", main)
-        .never("written", "SELECT n FROM counter WHERE n > 0");
-    let Verdict::Violated(violation) = explorer.record_traces().run().unwrap().verdict else {
-        panic!("the counter was not written");
-    };
-    let mut located = String::new();
-    for (at, stack) in &violation.stacks {
-        let statement = violation.schedule.events[*at].statement.as_ref();
-        let last = statement.and_then(|statement| statement.sql.chars().last());
-        if let Some(number) = last.filter(char::is_ascii_digit) {
-            let mut lines = include_str!("source_lines.rs").lines();
-            let line = lines.nth(stack[0].line as usize - 1).unwrap();
+/// The rollback of a dropped transaction has no line of its own, so it must have no location.
+#[track_caller]
+fn assert_located(explorer: Explorer, expected: &str) {
+    let outcome = explorer
+        .setup("CREATE TABLE t (n int)")
+        .never("finished", "SELECT count(*) FROM t HAVING min(n) = 0")
+        .assert_violated("finished");
+    let source = Vec::from_iter(include_str!("source_lines.rs").lines());
+    let mut located = Vec::new();
+    for step in outcome.to_string().lines() {
+        let Some((_, rest)) = step.split_once("source_lines.rs:") else {
+            continue;
+        };
+        assert!(!step.contains("ROLLBACK"), "{step}");
+        if let Some((_, values)) = rest.split_once("VALUES (") {
+            let number = values.chars().next().unwrap();
+            let line = rest.split(|c: char| !c.is_ascii_digit()).next().unwrap();
+            let line = source[line.parse::<usize>().unwrap() - 1];
             assert!(line.ends_with(&format!("// {number}")), "{number}: {line}");
             located.push(number);
         }
     }
-    assert_eq!(located, expected);
+    located.sort_unstable();
+    assert_eq!(String::from_iter(located), expected);
 }
 
 #[test]
-fn sqlx_statements_outside_spawned_tasks() {
-    async fn main(url: String) {
-        let pool = PgPool::connect(&url).await.unwrap();
-        sqlx::query("SELECT 1").execute(&pool).await.unwrap(); // 1
+fn sqlx_statements_in_any_task_or_thread() {
+    async fn main(db: Database) -> Result<(), Box<dyn std::error::Error>> {
+        let pool = PgPool::connect(db.url()).await?;
+        pool.execute("INSERT INTO t VALUES (1)").await?; // 1
+
         let shared = pool.clone();
-        let task = tokio::spawn(async move { sqlx::query("SELECT 2").execute(&shared).await });
-        task.await.unwrap().unwrap();
-        let write = sqlx::query("UPDATE counter SET n = 3");
-        write.execute(&pool).await.unwrap(); // 3
+        let task = tokio::spawn(async move {
+            shared.execute("INSERT INTO t VALUES (2)").await // 2
+        });
+        task.await??;
+
+        let first = async { pool.execute("INSERT INTO t VALUES (3)").await }; // 3
+        let second = async { pool.execute("INSERT INTO t VALUES (4)").await }; // 4
+        tokio::try_join!(first, second)?;
+
+        let query = sqlx::query("INSERT INTO t VALUES (5)").execute(&pool);
+        tokio::time::timeout(Duration::from_secs(3600), query).await??; // 5
+
+        let shared = pool.clone();
+        let thread = tokio::task::spawn_blocking(move || {
+            let runtime = tokio::runtime::Handle::current();
+            runtime.block_on(shared.execute("INSERT INTO t VALUES (6)")) // 6
+        });
+        thread.await??;
+
+        // This task runs none of our code.
+        tokio::spawn(pool.execute("INSERT INTO t VALUES (7)")).await??;
+
+        let mut connection = PgConnection::connect(db.url()).await?;
+        drop(connection.begin().await?);
+        connection.execute("INSERT INTO t VALUES (0)").await?; // 0
+        Ok(())
     }
-    assert_located(main, "13");
+    assert_located(rowlock::postgres().client("worker", main), "0123456");
+}
+
+#[test]
+fn sqlx_statements_on_mysql() {
+    let explorer = rowlock::mysql().client("worker", |db| async move {
+        let pool = MySqlPool::connect(db.url()).await?;
+        let query = sqlx::query("INSERT INTO t VALUES (0)");
+        query.execute(&pool).await // 0
+    });
+    assert_located(explorer, "0");
 }
 
 async fn connect(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
-    tokio::spawn(connection);
+    // The connection writes from this line, which is never the line of a statement.
+    tokio::spawn(async move { connection.await.unwrap() });
     client
 }
 
+async fn with_tokio_postgres(db: Database) -> Result<(), Box<dyn std::error::Error>> {
+    let mut client = connect(db.url()).await;
+    let other = connect(db.url()).await;
+    client.query("INSERT INTO t VALUES (1)", &[]).await?; // 1
+
+    // Only the last statement of a pipeline has a location.
+    let first = async { client.batch_execute("INSERT INTO t VALUES (2)").await };
+    let second = async { client.batch_execute("INSERT INTO t VALUES (3)").await }; // 3
+    tokio::try_join!(biased; first, second)?;
+
+    let first = async { client.batch_execute("INSERT INTO t VALUES (4)").await }; // 4
+    let second = async { other.batch_execute("INSERT INTO t VALUES (5)").await }; // 5
+    tokio::try_join!(first, second)?;
+
+    let task = tokio::spawn(async move {
+        other.execute("INSERT INTO t VALUES (6)", &[]).await?; // 6
+        other.batch_execute("INSERT INTO t VALUES (7)").await // 7
+    });
+    task.await??;
+
+    drop(client.transaction().await?);
+    client.batch_execute("INSERT INTO t VALUES (0)").await?; // 0
+    Ok(())
+}
+
 #[test]
-fn tokio_postgres_statements_that_wait_alone() {
-    async fn main(url: String) {
-        let client = connect(&url).await;
-        let other = connect(&url).await;
-        client.query("SELECT 4", &[]).await.unwrap(); // 4
-        let first = async { client.batch_execute("SELECT 5").await };
-        let second = async { client.batch_execute("SELECT 6").await }; // 6
-        tokio::try_join!(biased; first, second).unwrap();
-        let concurrent = tokio::try_join!(
-            client.batch_execute("SELECT 7"),
-            other.batch_execute("SELECT 8"),
-        );
-        concurrent.unwrap();
-        let write = "UPDATE counter SET n = 9";
-        client.execute(write, &[]).await.unwrap(); // 9
-    }
-    assert_located(main, "469");
+fn tokio_postgres_statements_in_any_task() {
+    let explorer = rowlock::postgres().client("worker", with_tokio_postgres);
+    assert_located(explorer, "0134567");
+}
+
+#[test]
+#[ignore = "long"]
+fn tokio_postgres_statements_on_a_real_server() {
+    let explorer = rowlock::postgres().client("worker", with_tokio_postgres);
+    assert_located(explorer.on("postgres"), "0134567");
 }
