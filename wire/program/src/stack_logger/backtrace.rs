@@ -185,11 +185,11 @@ mod tests {
         let text = "\
    0: 0x10 - rowlock::stack_logger::send::h01
    1: 0x20 - {async_fn#0}
-                at /home/src/index/sqlx-postgres-0.9.0-rc.1/src/connection/mod.rs:96:39
+                at /cargo/src/index/sqlx-postgres-0.9.0-rc.1/src/connection/mod.rs:96:39
    2: 0x30 - <&mut sqlx_core::pool::Pool<DB> as sqlx_postgres::Executor>::fetch::h02
    3: 0x40 - r2d2[3f]::get<tokio_postgres::Client>
    4: 0x50 - poll<sqlx_postgres::PgConnection>
-                at /home/src/index/r2d2-0.8.10/src/lib.rs:5:1";
+                at /cargo/src/index/r2d2-0.8.10/src/lib.rs:5:1";
         assert_eq!(
             modules(text),
             [
