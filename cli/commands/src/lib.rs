@@ -24,8 +24,7 @@ pub mod supervise;
 use rowlock_embedded::internals::output;
 use rowlock_embedded::{
     BoxedEngine, Counts, DbError, DefaultVersions, ErrorClass, Event, Exploration,
-    IncompleteReason, Note, Scope, SessionId, Setting, VacuousReason, Value,
-    Violation,
+    IncompleteReason, Note, Scope, SessionId, Setting, VacuousReason, Value, Violation,
 };
 // The types that options and results consist of.
 pub use rowlock_embedded::{
