@@ -9,12 +9,16 @@ mod cmd;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod confinement;
 mod confirm;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+mod debugging;
 mod fixes;
 mod formats;
 mod guarantees;
 mod help;
 mod hostile;
 mod html_option;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+mod idle;
 mod installation;
 mod locations;
 mod mistakes;

@@ -35,6 +35,8 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 ///   `retry-after SECONDS SQL`, which then sends it again on another connection, but fails if the program has
 ///   run for 30 seconds;
 /// * `await`, which waits for a notification, and `reconnect`, which replaces the connection;
+/// * `idle`, which waits until the program is told that it is idle, and `stop-when-idle`, which makes it
+///   exit then;
 /// * `prepare SQL`, which only prepares a statement;
 /// * `race`, which starts a slow thread 1 and a fast thread 2, and receives the order in which they end;
 /// * `again`, which starts over, and `poll SECONDS`, which sleeps and starts over unless the last
@@ -133,6 +135,11 @@ async fn program() {
             }
             "reconnect" => (client, notified) = connect().await,
             "prepare" => drop(client.prepare(rest).await.unwrap()),
+            "idle" => await_idle_signal(),
+            "stop-when-idle" => drop(std::thread::spawn(|| {
+                await_idle_signal();
+                process::exit(0);
+            })),
             "race" => last = race(),
             "await" => drop(notified.recv().await),
             "connect" => drop(std::net::TcpStream::connect(rest).unwrap()),
@@ -158,6 +165,10 @@ async fn program() {
     }
     // The test harness would print the elapsed time.
     process::exit(0);
+}
+
+fn await_idle_signal() {
+    fs::read(env::var("ROWLOCK_IDLE_FILE").unwrap()).unwrap();
 }
 
 /// Opens a connection, and returns it with its notices and notifications.

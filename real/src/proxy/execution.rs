@@ -135,6 +135,8 @@ pub(crate) struct Policy {
     pub(crate) timeouts: Vec<Timeouts>,
     /// Whether the timers of programs expire only on demand.
     pub(crate) controls_timers: bool,
+    /// Whether a program that asks to be told when it is idle is never told, as in the live mode.
+    pub(crate) withholds_idle_signal: bool,
     /// The programs that start only when they are told to.
     pub(crate) late_starts: Vec<usize>,
     /// The seed of each process. Without one, a program has real randomness and real timers.

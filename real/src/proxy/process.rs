@@ -18,7 +18,7 @@ use super::http::Server;
 use super::mysql::script_request;
 use super::reports::Reports;
 use super::request::Incoming;
-use super::runner::{Histories, Input, Reaction, Reuse, Runner};
+use super::runner::{Histories, Input, Reaction, Reuse, Runner, WhenIdle};
 use super::{Halt, Interrupt, ProxyError, check_interrupt};
 use crate::client::Backend;
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
@@ -245,6 +245,7 @@ impl Execution<'_> {
                     program = program
                         .serving(&external.requests)
                         .using(&external.services)
+                        .with_idle_signal()
                         .speaking(self.database.protocol());
                     if self.policy.logs_stacks {
                         program = program.with_stack_logger();
@@ -424,7 +425,11 @@ impl Execution<'_> {
             // A program's reaction to a timer does not follow from its history.
             runner.leave_trie(self.histories, self.interrupt)?;
         }
-        let mut reaction = runner.feed(input, patience, self.histories, self.interrupt)?;
+        let when_idle = WhenIdle {
+            is_told: !has_outstanding && !self.policy.withholds_idle_signal,
+            patience,
+        };
+        let mut reaction = runner.feed(input, when_idle, self.histories, self.interrupt)?;
         let may_call = runner.allows_network || !reaction.events.is_empty();
         for listener in self.listeners.iter_mut() {
             listener.on_reaction(process, may_call);

@@ -66,6 +66,8 @@ pub(crate) struct Reaction {
     pub(super) stdout: Arc<str>,
     /// The lines that it reported and the calls that it made, with `None` for a `GET`.
     pub(crate) events: Vec<Option<Report>>,
+    /// Whether it was told that it is idle, as it had asked.
+    is_told_idle: bool,
     /// The HTTP responses that it completed, in sorted order.
     pub(crate) responses: Vec<Response>,
     /// Its state afterward, if it is an HTTP server.
@@ -91,6 +93,7 @@ impl Reaction {
             exit,
             stdout: _,
             events,
+            is_told_idle,
             responses,
             server,
         } = self;
@@ -98,6 +101,7 @@ impl Reaction {
             && *closed == other.closed
             && *exit == other.exit
             && *events == other.events
+            && *is_told_idle == other.is_told_idle
             && *server == other.server
             && responses
                 .iter()
@@ -142,8 +146,17 @@ enum Agreement {
     Varies,
 }
 
-/// An input, and the time to wait for a request if the program becomes idle without sending one.
-type Edge = (Input, Duration);
+/// What happens to a program that becomes idle without sending a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WhenIdle {
+    /// Whether it is told so, if it has asked for that.
+    pub(crate) is_told: bool,
+    /// The time to wait for a request.
+    pub(crate) patience: Duration,
+}
+
+/// An input, and how the reaction to it ends.
+type Edge = (Input, WhenIdle);
 
 #[derive(Debug)]
 struct Node {
@@ -183,6 +196,8 @@ pub(crate) struct Histories {
     doubt: Option<String>,
     /// The database that the programs under test have used in all runs.
     database: DatabaseUse,
+    /// The labels of the programs that have been told that they are idle in some run.
+    pub(crate) told_idle: BTreeSet<Arc<str>>,
 }
 
 impl Histories {
@@ -361,17 +376,19 @@ impl Runner {
         self.environment.is_some_and(|e| e.has_virtual_time)
     }
 
-    /// Passes an input to the program and returns its reaction. If the program becomes idle without
-    /// awaiting a reply, it is given up to `patience` to wake up.
+    /// Passes an input to the program and returns its reaction.
     pub(crate) fn feed(
         &mut self,
         input: Input,
-        patience: Duration,
+        when_idle: WhenIdle,
         histories: &mut Histories,
         interrupt: Interrupt<'_>,
     ) -> Result<Reaction, Halt> {
-        let edge = (input, patience);
+        let edge = (input, when_idle);
         let reaction = self.follow(edge.clone(), histories, interrupt)?;
+        if reaction.is_told_idle {
+            histories.told_idle.insert(Arc::clone(&self.label));
+        }
         if self.is_free {
             return Ok(reaction);
         }
@@ -406,9 +423,9 @@ impl Runner {
     }
 
     /// See [`Instance::stack`].
-    pub(crate) fn stack(&mut self, connection: ConnectionId, sql: &str) -> CallStack {
+    pub(crate) fn stack(&mut self, connection: ConnectionId, sql: &str, is_last: bool) -> CallStack {
         let instance = self.instance.as_mut();
-        instance.map_or(CallStack::new(), |i| i.stack(connection, sql, false))
+        instance.map_or(CallStack::new(), |i| i.stack(connection, sql, is_last))
     }
 
     /// Returns the reaction to an edge, from the trie if possible.
@@ -528,7 +545,7 @@ impl Runner {
 
     fn react(
         &mut self,
-        (input, patience): &Edge,
+        (input, WhenIdle { is_told, patience }): &Edge,
         expected: Option<&Reaction>,
         interrupt: Interrupt<'_>,
     ) -> Result<Reaction, Halt> {
@@ -601,6 +618,16 @@ impl Runner {
             let next_timeout = (timeout * 2).min(Duration::from_millis(10));
             if instance.is_idle().map_err(program_error)? {
                 if collect_events(&self.label, instance, &mut reaction)? {
+                    first_idle = None;
+                    timeout = Duration::from_micros(100);
+                    continue;
+                }
+                if *is_told
+                    && !reaction.awaits_reply()
+                    && start.elapsed() <= BUSY_TIMEOUT
+                    && instance.offer_idle_signal().map_err(program_error)?
+                {
+                    reaction.is_told_idle |= instance.take_idle_signal();
                     first_idle = None;
                     timeout = Duration::from_micros(100);
                     continue;

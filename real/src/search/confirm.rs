@@ -375,6 +375,7 @@ fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
         Mode::Forced(timeout) => timeout,
         Mode::Racing(_) => VICTIM_TIMEOUTS[0],
     };
+    let stops_when_idle = violation.trace.as_ref().is_some_and(|t| t.stops_when_idle);
     Policy {
         deadlock_timeouts: case
             .processes
@@ -386,7 +387,9 @@ fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
         controls_timers: events
             .iter()
             .any(|e| is_wake(e) || matches!(e.choice, Choice::Advance(_)))
-            || violation.property == Property::Stuck,
+            || violation.property == Property::Stuck
+            || stops_when_idle,
+        withholds_idle_signal: !stops_when_idle,
         seeds: counterexample.seeds(),
         ..Policy::default()
     }

@@ -8,6 +8,7 @@
 mod driver;
 mod findings;
 mod pauses;
+mod stopping;
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -152,6 +153,8 @@ struct Progress {
     invalid_sql: Option<String>,
     steps: StepResults,
     errors: Errors,
+    /// The texts of the statements in all runs, once a program has been told that it is idle.
+    statements: BTreeSet<Arc<str>>,
     /// The moves of the last run.
     moves: Vec<(usize, Move)>,
     /// The index of the first event of each of them.
@@ -739,6 +742,10 @@ impl<'a> Explorer<'a> {
         let progress = &mut self.progress;
         if let Some(outcomes) = &mut self.outcomes {
             outcomes.push(describe_outcome(run)?);
+        }
+        if !run.histories.told_idle.is_empty() {
+            let sent = run.events.iter().filter_map(|e| e.statement.as_ref());
+            progress.statements.extend(sent.map(|s| Arc::clone(&s.sql)));
         }
         let activity = std::mem::take(&mut run.activity);
         progress.errors.extend(activity.errors);

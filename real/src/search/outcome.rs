@@ -191,7 +191,7 @@ impl Execution<'_> {
 
     /// Runs only `process` until it has nothing to do and satisfies `is_done`. Returns false if it
     /// waits for another process.
-    fn run_alone(
+    pub(super) fn run_alone(
         &mut self,
         process: usize,
         is_done: impl Fn(&Execution<'_>) -> bool,

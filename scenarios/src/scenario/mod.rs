@@ -49,6 +49,7 @@ pub use live::{Enqueue, Live};
 pub(crate) use process::{LABEL_HELP, is_label, unknown_name};
 pub use reader::parse_duration;
 pub use service::{ServiceAddress, Services};
+pub use setup::SetupStep;
 
 /// A parsed scenario file.
 #[derive(Clone, Debug)]
@@ -125,8 +126,8 @@ pub struct Case {
     pub isolation: Isolation,
     /// The script that creates the initial state: the files of `setup_file`, then `setup`.
     pub setup: Option<Setup>,
-    /// A program that runs once before `setup`, such as an application's migrations.
-    pub setup_command: Option<Launch>,
+    /// What runs once before `setup`: `setup_command`, or the `setup_step` tables up to the last program.
+    pub setup_steps: Vec<SetupStep>,
     /// The settings for workers that never exit.
     pub live: Live,
     /// The faults that an exploration may inject.
@@ -162,6 +163,19 @@ pub struct Case {
 }
 
 impl Case {
+    /// Returns the remark on a violation of `property` by workers that stop when they are idle, if that
+    /// property is about the end of a run. In production, they would go on polling.
+    pub fn note_on_stopped_workers(
+        &self,
+        property: &rowlock_model::Property,
+    ) -> Option<&'static str> {
+        let mut at_end = self.properties.iter().filter(|p| p.when == When::AtEnd);
+        at_end.any(|stated| property.is_stated_as(&stated.name)).then_some(
+            "the workers stopped when they were idle, so work that only a later poll would do stays \
+             undone; to check that every job is done in the end, enqueue the jobs in the live mode",
+        )
+    }
+
     /// Creates a case without processes or properties, in which every option has its default.
     pub fn new(version: ServerVersion, isolation: Isolation) -> Case {
         Case {
@@ -172,7 +186,7 @@ impl Case {
             names_version: false,
             isolation,
             setup: None,
-            setup_command: None,
+            setup_steps: Vec::new(),
             live: Live::default(),
             bounds: Bounds::default(),
             crash_only: Vec::new(),
@@ -191,10 +205,16 @@ impl Case {
         }
     }
 
+    /// Iterates over all SQL scripts of the setup, in order.
+    pub fn setup_scripts(&self) -> impl Iterator<Item = &Setup> {
+        let early = self.setup_steps.iter().filter_map(SetupStep::script);
+        early.chain(&self.setup)
+    }
+
     /// Returns whether the case runs external programs.
     pub fn has_programs(&self) -> bool {
         let is_external = |process: &Process| matches!(process.body, Body::External(_));
-        self.setup_command.is_some() || self.processes.iter().any(is_external)
+        !self.setup_steps.is_empty() || self.processes.iter().any(is_external)
     }
 
     /// Returns whether the setup command may use the network, which it may if one of the programs may.

@@ -22,7 +22,7 @@ use crate::{ProgramError, procfs};
 pub(crate) const PATH_VARIABLE: &str = "ROWLOCK_EVENT_FILE";
 
 /// The variable that holds the number of the descriptor, and that number.
-const DESCRIPTOR: (&str, i32) = ("ROWLOCK_EVENT_FD", 3);
+pub(crate) const DESCRIPTOR: (&str, i32) = ("ROWLOCK_EVENT_FD", 3);
 
 /// The longest line that is reported in one piece.
 const LINE_BYTES_MAX: usize = 4_096;

@@ -113,12 +113,12 @@ pub(crate) fn has_consent() -> bool {
     std::env::var_os(CONSENT_VARIABLE).is_some_and(|value| value == "1")
 }
 
-/// The directory in which confined programs make real changes. It exists while a view needs it.
+/// The directory in which confined programs make real changes. It exists while a view or a pipe needs it.
 #[derive(Debug)]
-struct OwnDirectory(TempDir);
+pub(crate) struct OwnDirectory(TempDir);
 
 impl OwnDirectory {
-    fn get() -> io::Result<Arc<OwnDirectory>> {
+    pub(crate) fn get() -> io::Result<Arc<OwnDirectory>> {
         static CURRENT: Mutex<Weak<OwnDirectory>> = Mutex::new(Weak::new());
         let mut current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(directory) = current.upgrade() {
@@ -130,8 +130,12 @@ impl OwnDirectory {
         Ok(directory)
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        self.0.path()
+    }
+
     fn mount_point(&self) -> PathBuf {
-        self.0.path().join("layers")
+        self.path().join("layers")
     }
 }
 
@@ -156,9 +160,9 @@ pub(crate) struct PrivateView {
 impl PrivateView {
     fn create(working_directory: Option<&Path>, is_recording: bool) -> io::Result<PrivateView> {
         let own = OwnDirectory::get()?;
-        let directory = TempDir::with_prefix_in("", own.0.path())?;
+        let directory = TempDir::with_prefix_in("", own.path())?;
         let bytecode = bytecode_directory();
-        let mut own_directories = vec![own.0.path().to_owned()];
+        let mut own_directories = vec![own.path().to_owned()];
         own_directories.extend(bytecode.clone());
         let scanning = Scanning::current();
         let base = scanning.as_ref().and_then(|scan| scan.changes.get());

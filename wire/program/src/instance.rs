@@ -18,6 +18,7 @@ use crate::database_use::{DatabaseUse, SqliteFile, is_sqlite};
 use crate::files::PrivateView;
 use crate::http::{Client, ServerState};
 use crate::idle::{Change, Detector, QUIET_PERIOD, SHORT_GRACE};
+use crate::idle_signal::{self, IdleSignal};
 use crate::output::Log;
 use crate::process::{Addresses, Process};
 use crate::procfs::{self, Wait};
@@ -41,6 +42,9 @@ const SHORT_TIMERS: Duration = Duration::from_micros(6_500);
 /// How long a thread may compute while others wait for their turn. It may be spinning on a lock.
 const LONGEST_TURN: Duration = Duration::from_secs(5);
 
+/// How long a program that uses the network may be waiting for a response, although it seems idle.
+const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
+
 /// One run of a [`Program`].
 ///
 /// Dropping it kills the program with all its descendants, and reaps it.
@@ -51,6 +55,11 @@ pub struct Instance {
     sockets: Sockets,
     relay: Relay,
     stack_logger: Option<StackLogger>,
+    idle_signal: Option<IdleSignal>,
+    /// Since when it has waited for that signal without any traffic.
+    awaits_idle_signal_since: Option<Instant>,
+    /// Whether it has got the signal since [`take_idle_signal`](Self::take_idle_signal) was last called.
+    has_got_idle_signal: bool,
     /// The client of the program, if it is an HTTP server.
     http: Option<Client>,
     detector: Detector,
@@ -72,11 +81,18 @@ pub struct Instance {
 impl Instance {
     /// Starts a program, whose use of the network is not even observed if `allows_network` is `None`.
     pub(crate) fn start(
-        Program(kind, protocol, services, stack_logging): &Program,
+        program: &Program,
         environment: Option<Environment>,
         allows_network: Option<bool>,
         files: &Files,
     ) -> Result<Instance, ProgramError> {
+        let Program {
+            kind,
+            protocol,
+            services,
+            stack_logging,
+            has_idle_signal,
+        } = program;
         if let Some(scanning) = Scanning::current().filter(|_| !services.is_empty()) {
             scanning.examine(services);
             if let Some(refusal) = scanning.refusal() {
@@ -98,9 +114,15 @@ impl Instance {
         let stack_logger = (*stack_logging == StackLogging::On)
             .then(|| StackLogger::create(shared, protocol.dialect()))
             .transpose()?;
-        let variables = stack_logger
+        let mut variables = stack_logger
             .as_ref()
             .map_or(Vec::new(), |p| p.variables(endpoint));
+        let idle_signal = (*has_idle_signal && http.is_none())
+            .then(IdleSignal::create)
+            .transpose()?;
+        if let Some(signal) = &idle_signal {
+            variables.push((idle_signal::PATH_VARIABLE, signal.path.clone().into()));
+        }
         let has_virtual_timers = matches!(
             kind,
             Kind::Command {
@@ -134,6 +156,9 @@ impl Instance {
             sockets,
             relay,
             stack_logger,
+            idle_signal,
+            awaits_idle_signal_since: None,
+            has_got_idle_signal: false,
             http,
             detector: Detector::default(),
             activities: Vec::new(),
@@ -168,9 +193,13 @@ impl Instance {
     /// Returns the place from which the idle program sent `sql` on a connection, where it still waits
     /// for the reply. Empty unless the program has a [stack logger](Program::with_stack_logger) and
     /// the place is certain.
-    pub fn stack(&mut self, connection: ConnectionId, sql: &str, _is_alone: bool) -> CallStack {
+    ///
+    /// `is_last` tells whether the program has sent no later request on the connection. For a Rust
+    /// program, only the place of that last request is known.
+    pub fn stack(&mut self, connection: ConnectionId, sql: &str, is_last: bool) -> CallStack {
+        let port = self.sockets.client_port(connection);
         match &mut self.stack_logger {
-            Some(stack_logger) => stack_logger.stack(self.sockets.client_port(connection), sql),
+            Some(stack_logger) => stack_logger.stack(port, sql, is_last),
             None => CallStack::new(),
         }
     }
@@ -390,6 +419,53 @@ impl Instance {
         Ok(is_idle)
     }
 
+    /// Tells the program that it is idle, if it has [asked for that](Program::with_idle_signal). It must be
+    /// [idle](Self::is_idle) and have no request outstanding. Returns whether it has asked, in which case
+    /// the caller must wait until it is idle again, and repeat the call.
+    ///
+    /// The signal is held back while the program may go on by itself: for the length of a short timer if
+    /// its clocks are real, and for a second if it [has peers](Self::has_peers).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system is out of resources.
+    pub fn offer_idle_signal(&mut self) -> Result<bool, ProgramError> {
+        if self.has_exited
+            || self.awaits_file_lock()
+            || !self
+                .idle_signal
+                .as_mut()
+                .is_some_and(IdleSignal::is_awaited)
+        {
+            return Ok(false);
+        }
+        let patience = if self.has_peers() {
+            RESPONSE_PATIENCE
+        } else if self.has_virtual_time {
+            Duration::ZERO
+        } else {
+            SHORT_TIMERS
+        };
+        let since = self
+            .awaits_idle_signal_since
+            .get_or_insert_with(Instant::now);
+        let remaining = patience.saturating_sub(since.elapsed());
+        if !remaining.is_zero() {
+            self.wait(remaining)?;
+        } else if let Some(signal) = &mut self.idle_signal {
+            self.process.output.end_section();
+            signal.send()?;
+            self.has_got_idle_signal = true;
+            self.note_traffic();
+        }
+        Ok(true)
+    }
+
+    /// Returns whether the program has been told that it is idle since the last call.
+    pub fn take_idle_signal(&mut self) -> bool {
+        std::mem::take(&mut self.has_got_idle_signal)
+    }
+
     /// Sends bytes, buffering what the socket does not accept. Does nothing if either side has
     /// closed the connection.
     pub fn send(&mut self, connection: ConnectionId, bytes: &[u8]) {
@@ -522,6 +598,7 @@ impl Instance {
 
     fn note_traffic(&mut self) {
         self.is_settled = false;
+        self.awaits_idle_signal_since = None;
         self.last_traffic = Instant::now();
         self.detector.reset();
         if let Some(supervisor) = self.supervisor() {

@@ -14,14 +14,16 @@
 //! says when one begins to wait; otherwise they are found in `/proc`, by polling. Other systems
 //! wait for a quiet period instead; see [`has_exact_idle_detection`].
 //!
-//! The threads of a supervised Python or Ruby program take turns. Whenever the others sleep,
-//! [`Instance::is_idle`] lets the next one run, so such a program advances only while it is called.
+//! The threads of a supervised program take turns, unless it has a managed runtime such as the JVM.
+//! Whenever the others sleep, [`Instance::is_idle`] lets the next one run, so a program with threads
+//! advances only while that is called.
 //!
 //! A program that waits for a timer is idle too. So an idle program without an outstanding request
 //! has not necessarily finished; only [`Activity::Exited`] means that.
 
 mod content;
 mod database_use;
+mod debugged;
 mod endpoint;
 mod events;
 mod files;
@@ -29,6 +31,7 @@ mod fork;
 mod http;
 mod identify;
 mod idle;
+mod idle_signal;
 mod instance;
 mod listener;
 mod network;
@@ -61,6 +64,7 @@ use rustix::io::Errno;
 use crate::service::Service;
 
 pub use database_use::{DatabaseUse, SqliteFile};
+pub use debugged::Debugged;
 pub use endpoint::{Endpoint, WireProtocol};
 pub use files::{Files, is_confined};
 pub use http::ServerState;
@@ -68,6 +72,7 @@ pub use http::call::{Call, CallResponse};
 pub use http::credential::Credential;
 pub use http::journal::{Entry as JournalEntry, Worker};
 pub use http::proxy::{Exchange, HttpProxy, Reply};
+pub use idle_signal::{START_UP_ADVICE, describe_early_stop};
 pub use instance::Instance;
 pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;
@@ -80,7 +85,14 @@ pub use watchdog::kill_all;
 
 /// Describes how to start a program. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Program(Kind, WireProtocol, Vec<Arc<Service>>, StackLogging);
+pub struct Program {
+    kind: Kind,
+    protocol: WireProtocol,
+    services: Vec<Arc<Service>>,
+    stack_logging: StackLogging,
+    /// See [`Program::with_idle_signal`].
+    has_idle_signal: bool,
+}
 
 /// Whether the instances of a program load a stack logger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,7 +147,7 @@ impl Program {
     /// Adds a variable to the environment of a [command](Self::command).
     #[must_use]
     pub fn with_variable(mut self, name: &'static str, value: impl Into<OsString>) -> Program {
-        if let Kind::Command { variables, .. } = &mut self.0 {
+        if let Kind::Command { variables, .. } = &mut self.kind {
             variables.push((name, value.into()));
         }
         self
@@ -145,7 +157,7 @@ impl Program {
     /// `port`. See [`Instance::moved_ports`].
     #[must_use]
     pub fn listening_at(mut self, port: u16) -> Program {
-        if let Kind::Command { ports, .. } = &mut self.0 {
+        if let Kind::Command { ports, .. } = &mut self.kind {
             ports.reserved = Some(port);
         }
         self
@@ -155,7 +167,7 @@ impl Program {
     /// instead, at which this process must listen.
     #[must_use]
     pub fn with_alias(mut self, alias: u16, port: u16) -> Program {
-        if let Kind::Command { ports, .. } = &mut self.0 {
+        if let Kind::Command { ports, .. } = &mut self.kind {
             ports.aliases.push((alias, port));
         }
         self
@@ -168,7 +180,7 @@ impl Program {
     pub fn with_virtual_timers(mut self) -> Program {
         if let Kind::Command {
             has_virtual_timers, ..
-        } = &mut self.0
+        } = &mut self.kind
         {
             *has_virtual_timers = is_supervision_available();
         }
@@ -182,32 +194,46 @@ impl Program {
     }
 
     fn new(kind: Kind) -> Program {
-        Program(kind, WireProtocol::default(), Vec::new(), StackLogging::Off)
+        Program {
+            kind,
+            protocol: WireProtocol::default(),
+            services: Vec::new(),
+            stack_logging: StackLogging::Off,
+            has_idle_signal: false,
+        }
     }
 
     /// Lets the program connect to `services`, whose names are resolved now. See
     /// [`Instance::take_calls`] and [`Instance::unscheduled_services`].
     #[must_use]
     pub fn using(mut self, services: &Services) -> Program {
-        self.2 = Service::resolve(services);
+        self.services = Service::resolve(services);
+        self
+    }
+
+    /// Lets the program ask to be told when it is idle, through the pipe in `ROWLOCK_IDLE_FILE`. It is told
+    /// only by [`Instance::offer_idle_signal`]. An HTTP server gets no such pipe, because Rowlock stops it.
+    #[must_use]
+    pub fn with_idle_signal(mut self) -> Program {
+        self.has_idle_signal = true;
         self
     }
 
     /// Returns whether the program has been given a service.
     pub fn has_services(&self) -> bool {
-        !self.2.is_empty()
+        !self.services.is_empty()
     }
 
     /// Selects the protocol that the program's URL and environment name. The default is PostgreSQL's.
     #[must_use]
     pub fn speaking(mut self, protocol: WireProtocol) -> Program {
-        self.1 = protocol;
+        self.protocol = protocol;
         self
     }
 
     /// Returns the protocol that the program is told to speak.
     pub fn protocol(&self) -> WireProtocol {
-        self.1
+        self.protocol
     }
 
     /// Makes a command or a forked function an HTTP server for `requests`, unless there are none.
@@ -218,20 +244,18 @@ impl Program {
     pub fn serving(self, requests: &[Request]) -> Program {
         match requests {
             [] => self,
-            _ => Program(
-                Kind::Server(Box::new(self.0), requests.to_vec()),
-                self.1,
-                self.2,
-                self.3,
-            ),
+            _ => Program {
+                kind: Kind::Server(Box::new(self.kind), requests.to_vec()),
+                ..self
+            },
         }
     }
 
-    /// Makes Python and Node.js report their call stacks to [`Instance::stack`]. This slows a
-    /// program down and may change its behavior, so no verdict may rest on such a run.
+    /// Makes Python, Node.js and the closures of the crate `rowlock` report their call stacks to
+    /// [`Instance::stack`]. This slows a program down and may change its behavior, so no verdict may rest on such a run.
     #[must_use]
     pub fn with_stack_logger(mut self) -> Program {
-        self.3 = StackLogging::On;
+        self.stack_logging = StackLogging::On;
         self
     }
 
@@ -241,13 +265,13 @@ impl Program {
             Kind::Command { directory, .. } => directory.as_deref(),
             _ => None,
         };
-        let dialect = self.1.dialect();
+        let dialect = self.protocol.dialect();
         stack_logger::stack_in_comment(sql, dialect, directory.unwrap_or(Path::new("")))
     }
 
     /// Returns how the program is started, whether or not it is an HTTP server.
     fn launch(&self) -> &Kind {
-        match &self.0 {
+        match &self.kind {
             Kind::Server(kind, _) => kind,
             kind => kind,
         }
@@ -255,7 +279,7 @@ impl Program {
 
     /// Returns whether the program is an HTTP server.
     pub fn is_server(&self) -> bool {
-        matches!(self.0, Kind::Server(..))
+        matches!(self.kind, Kind::Server(..))
     }
 
     /// Starts an instance with a listening socket of its own. Does not wait for it to connect.
@@ -447,7 +471,10 @@ pub fn has_exact_idle_detection() -> bool {
 /// Returns whether commands and forked functions can run under a [`Supervisor`]. Setting the variable
 /// `ROWLOCK_SUPERVISOR` to `off` rules that out.
 pub fn is_supervision_available() -> bool {
-    std::env::var_os("ROWLOCK_SUPERVISOR").is_none_or(|value| value != "off")
-        && procfs::is_available()
-        && rowlock_supervisor::is_available()
+    !is_supervision_off() && procfs::is_available() && rowlock_supervisor::is_available()
+}
+
+/// Returns whether the user has chosen real clocks, by setting `ROWLOCK_SUPERVISOR` to `off`.
+pub fn is_supervision_off() -> bool {
+    std::env::var_os("ROWLOCK_SUPERVISOR").is_some_and(|value| value == "off")
 }

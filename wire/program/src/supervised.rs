@@ -27,8 +27,17 @@ impl Supervised {
         endpoint: Endpoint,
         allows_network: bool,
     ) -> Result<Supervised, ProgramError> {
-        let routes = program.2.iter().flat_map(|s| s.routes(None)).collect();
-        let network = network::restriction(endpoint.address(), &program.2, routes, allows_network);
+        let routes = program
+            .services
+            .iter()
+            .flat_map(|s| s.routes(None))
+            .collect();
+        let network = network::restriction(
+            endpoint.address(),
+            &program.services,
+            routes,
+            allows_network,
+        );
         let config = Config {
             network: network.filter(|_| !allows_network),
             ..Config::default()
@@ -37,7 +46,7 @@ impl Supervised {
             database: endpoint,
             http_port: None,
         };
-        Process::start(&program.0, addresses, config, None, &[]).map(Supervised)
+        Process::start(&program.kind, addresses, config, None, &[]).map(Supervised)
     }
 
     /// Starts `command` without changing its process group or its output, so that it can use the

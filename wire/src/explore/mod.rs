@@ -13,6 +13,7 @@
 //!   supervised program, and state the assumptions about them.
 //! * `seeds` selects the seeds of a program that makes random choices.
 //! * [`live`] runs workers that never exit, once each and without a recording.
+//! * `playback` serves one history to a program that runs under a debugger.
 //! * `outline` summarizes the statements of each history.
 //! * `clock` aligns the simulated clock with the programs' clock.
 
@@ -21,6 +22,7 @@ mod clock;
 mod http;
 pub mod live;
 mod outline;
+mod playback;
 mod process;
 mod recording;
 mod run;
@@ -36,6 +38,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rowlock_engine::database::Engine;
 use rowlock_engine::limits;
 use rowlock_engine::protocol::{ClientRequest, Protocol};
 use rowlock_explorer::runtime::RequestOrigin;
@@ -45,11 +48,13 @@ use rowlock_model::note::Note;
 use rowlock_model::program::Supervision;
 use rowlock_model::{DbError, Dialect, sql_text};
 use rowlock_oracle::{Answer, AnswerKind};
-use rowlock_program::{Denial, Exit, Program, ServerState};
+use rowlock_program::{Denial, Exit, Program, START_UP_ADVICE, ServerState};
 
 pub use self::clock::StartTime;
 pub use self::outline::Outline;
+pub use self::playback::{Notice, Transcript};
 use self::recording::{Recording, Step};
+pub use self::run::START_WORK;
 pub use self::seeds::Seeds;
 use crate::{Greeting, protocol_of};
 
@@ -223,8 +228,10 @@ impl Client {
         let is_server = self.program.is_server();
         let greeting = Greeting::anonymous(server);
         let program = self.program.speaking(protocol_of(greeting.dialect));
-        let recording =
+        let program = program.with_idle_signal();
+        let mut recording =
             Recording::new(&self.name, program, greeting, self.limits, self.supervision);
+        recording.time.may_fail = self.may_fail;
         let shared = Rc::new(SharedRecording {
             name: self.name.clone(),
             is_server,
@@ -275,9 +282,9 @@ impl ExternalProgram for SharedRecording {
         self.recording.borrow().time_use()
     }
 
-    fn examine_time_use(&self, max_delay_micros: i64) -> bool {
+    fn examine_time_use(&self, max_delay_micros: i64, server: &mut dyn Engine) -> bool {
         let mut recording = self.recording.borrow_mut();
-        recording.examine_time_use(max_delay_micros)
+        recording.examine_time_use(max_delay_micros, server)
     }
 
     fn limit_runs(&self, limit: u64) -> u64 {
@@ -346,6 +353,7 @@ impl ExternalProgram for SharedRecording {
         applicable
             .map(|(_, text)| Note::assumption(format!("`{name}` {text}")))
             .chain(supervision::notes(name, &recording))
+            .chain(recording.note_on_early_stop())
             .chain(http::notes(name, &recording))
             .collect()
     }
@@ -354,6 +362,10 @@ impl ExternalProgram for SharedRecording {
 /// Explains the verdict on a program that never sent a statement.
 fn describe_silence(name: &str, recording: &Recording) -> Cutoff {
     let behaviors = || recording.steps().map(|step| &step.behavior);
+    if recording.stops_when_idle() {
+        let reason = format!("`{name}` was told that it is idle before it had sent a statement");
+        return Cutoff::new(&reason).hint(START_UP_ADVICE);
+    }
     let ending = if behaviors().any(|behavior| behavior.exit.is_some()) {
         "exited"
     } else {

@@ -74,6 +74,7 @@ pub(super) async fn act(
             return waiting::cut_off(host).await;
         };
         time += step.behavior.waking.micros();
+        host.note_recorded_step(node);
         host.set_repeating(step.is_repeated);
         bind_symbols(&step, &mut bindings, host).await;
         // Giving up after a timeout is like a crash, which is explored only on request.

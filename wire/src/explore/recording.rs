@@ -8,12 +8,16 @@
 //! differ in more than symbols can express, the trie branches by instance; see [`Sharing`]. Where
 //! the program reads a clock or has a timer, it branches by the time.
 
+mod alignment;
 mod branches;
 pub(super) mod effects;
+mod late_run;
 mod pair;
 mod seed_sweep;
 mod stacks;
+mod stopping;
 mod time_use;
+mod upkeep;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
@@ -30,9 +34,11 @@ use rowlock_model::program::Supervision;
 use rowlock_program::{Exit, Program};
 
 pub(super) use self::seed_sweep::SeedSweep;
+pub(super) use self::stopping::are_interchangeable;
 use self::time_use::TimeFindings;
 use super::calls::{Exchange, Exchanges, RecordedCall};
 use super::outline::{self, Outline};
+use super::playback::Transcript;
 use super::run::{Behavior, Run, Waking};
 use super::seeds::ProgramSeeds;
 use super::supervision::Denials;
@@ -275,6 +281,22 @@ impl Recording {
         outline::collect(&Vec::from_iter(nodes), self.greeting.dialect)
     }
 
+    /// Returns what the program has sent and received in the history that ends at `node`.
+    pub(super) fn transcript(&self, node: NodeId) -> Transcript {
+        let mut transcript = Transcript::new(self.program.clone(), self.greeting.clone());
+        for id in self.path_to(node) {
+            match self.nodes[id].parent.as_ref().map(|(_, input)| input) {
+                Some(Input::Reply(session, reply)) => transcript.add_reply(*session, reply),
+                Some(Input::Notification(session, reply)) => {
+                    transcript.add_notification(*session, reply);
+                }
+                _ => {}
+            }
+            transcript.add_behavior(&self.recorded(id).behavior);
+        }
+        transcript
+    }
+
     pub(super) fn is_server(&self) -> bool {
         self.program.is_server()
     }
@@ -403,7 +425,15 @@ impl Recording {
     /// they get some more time, unless the program's behavior cannot be relied on.
     pub(super) fn cut_off(&mut self, stop: &Stop) {
         if self.cutoff.is_none() {
-            self.cutoff = Some(stop.describe(&self.name, &self.limits));
+            let mut cutoff = stop.describe(&self.name, &self.limits);
+            if matches!(stop, Stop::Polls(_)) && self.stops_when_idle() {
+                cutoff = cutoff.hint(
+                    "a worker that makes up for the polls that it has missed in a pause, as Tokio's \
+                     `interval` does by default, is not idle for a long time; let it skip them, or \
+                     lower the longest delay to a few poll intervals",
+                );
+            }
+            self.cutoff = Some(cutoff);
             self.is_nondeterministic = matches!(stop, Stop::Differs(..));
             if let Stop::InvalidCommand(error) = stop {
                 self.command_error = Some(error.clone());
@@ -625,6 +655,7 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
     let mut sides = pair.each_mut().map(|run| Side {
         bindings: &mut run.bindings,
         active: &run.active,
+        clock: run.clock.as_ref(),
     });
     let mut behavior = first.clone();
     for ((_, request), (_, other)) in behavior.requests.iter_mut().zip(&second.requests) {
@@ -738,7 +769,7 @@ fn describe(behavior: &Behavior) -> String {
     }
 }
 
-fn describe_request(request: &ClientRequest) -> String {
+pub(super) fn describe_request(request: &ClientRequest) -> String {
     match request {
         ClientRequest::Query(sql) => sql.to_string(),
         ClientRequest::Extended(statement, args) => match statement.action {

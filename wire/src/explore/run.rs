@@ -44,7 +44,7 @@ const ANNOUNCEMENT_PATIENCE: Duration = Duration::from_millis(1);
 const BUSY_FACTOR: u32 = 6;
 
 /// The time that the start of a program takes on the clock of the tests. See [`count_work`].
-const START_WORK: Duration = Duration::from_millis(20);
+pub const START_WORK: Duration = Duration::from_millis(20);
 
 /// How long a program may wait for a file lock, which a process outside the check may hold briefly.
 const FILE_LOCK_PATIENCE: Duration = Duration::from_millis(500);
@@ -75,6 +75,8 @@ pub(super) struct Behavior {
     pub(super) is_between_requests: bool,
     /// Whether it is a server that is stopped although a timer has more work for it.
     pub(super) drops_work: bool,
+    /// Whether it was told that it is idle, as it had asked. The rest includes its reaction to that.
+    pub(super) is_told_idle: bool,
     /// What it printed to either stream, for reports.
     pub(super) output: String,
     /// Everything that it has printed to standard output since its start, if it has exited. Only then
@@ -110,6 +112,7 @@ impl Behavior {
             has_received_request: false,
             is_between_requests: false,
             drops_work: false,
+            is_told_idle: false,
             output: String::new(),
             stdout: Arc::default(),
             events: Vec::new(),
@@ -144,6 +147,18 @@ struct Link {
     is_ending: bool,
 }
 
+/// What a run does once its program has no request outstanding and would sleep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WhenIdle {
+    /// It tells the program, if that has asked. This belongs to the step that has left the program idle,
+    /// so it takes no time, and no pause can come between the two.
+    Tell,
+    /// It lets the program sleep.
+    Sleep,
+    /// It ends the step, even if the program has nothing to wait for but being told.
+    Return,
+}
+
 /// A running program with its connections.
 pub(super) struct Run {
     instance: Instance,
@@ -172,11 +187,12 @@ pub(super) struct Run {
     /// Whether it has sent `LISTEN`.
     listens: bool,
     /// `None` if the program has the real clocks.
-    clock: Option<VirtualClock>,
+    pub(super) clock: Option<VirtualClock>,
     has_read_clock: bool,
     deferred: Deferred,
     /// Whether a `CancelRequest` has no effect, as if it came too late. Otherwise it stops the run.
     pub(super) ignores_cancels: bool,
+    pub(super) when_idle: WhenIdle,
     active_since: i64,
     /// The periods in which the program could run, in microseconds since 1970.
     pub(super) active: Vec<RangeInclusive<i64>>,
@@ -245,6 +261,7 @@ impl Run {
             has_read_clock: false,
             deferred: Deferred::default(),
             ignores_cancels: false,
+            when_idle: WhenIdle::Tell,
             active_since,
             active: Vec::new(),
             bindings: Bindings::default(),
@@ -351,6 +368,14 @@ impl Run {
                 && (self.exit.is_some() || self.awaits_reply() || !self.arrivals().is_empty())
             {
                 break;
+            }
+            match self.when_idle {
+                WhenIdle::Tell if is_idle && self.instance.offer_idle_signal()? => {
+                    interval = first_interval;
+                    continue;
+                }
+                WhenIdle::Return if is_idle => break,
+                _ => {}
             }
             if is_idle && self.instance.awaits_file_lock() {
                 if slept >= FILE_LOCK_PATIENCE {
@@ -490,26 +515,23 @@ impl Run {
             None => self.active.push(self.active_since..=real_time_micros()),
         }
         let exit = self.exit.clone().filter(|_| !self.awaits_reply());
-        let waiting = self.links.values().filter(|link| link.awaits_reply);
-        let is_alone = waiting
-            .map(|link| link.connection.is_pipelining())
-            .eq([false]);
         let links = self.links.iter_mut();
         let mut new: Vec<_> = links
-            .filter_map(|(id, link)| Some((link.new_request.take()?, &mut link.session, *id)))
+            .filter_map(|(id, link)| Some((link.new_request.take()?, link, *id)))
             .collect();
         // Threads open their connections in any order, so new sessions are ordered by content.
-        new.sort_by_cached_key(|(request, session, _)| match **session {
+        new.sort_by_cached_key(|(request, link, _)| match link.session {
             Some(session) => (session, String::new()),
             None => (usize::MAX, format!("{:?}", request.masked())),
         });
         let mut requests = Vec::new();
         let mut stacks = Vec::new();
-        for (request, session, id) in new {
-            let session = *session.get_or_insert(self.sessions);
+        for (request, link, id) in new {
+            let session = *link.session.get_or_insert(self.sessions);
             self.sessions = self.sessions.max(session + 1);
             self.listens |= listens(&request);
-            let stack = self.instance.stack(id, sql_of(&request), is_alone);
+            let is_last = !link.connection.is_pipelining();
+            let stack = self.instance.stack(id, sql_of(&request), is_last);
             stacks.extend((!stack.is_empty()).then_some((session, stack)));
             requests.push((
                 session,
@@ -537,6 +559,7 @@ impl Run {
             has_received_request: server.sent > 0,
             is_between_requests: server.is_unoccupied() && !server.has_responded(),
             drops_work: false,
+            is_told_idle: self.instance.take_idle_signal(),
             output: hide_port(output, self.instance.endpoint().port),
             stdout: stdout.unwrap_or_default(),
             events: std::mem::take(&mut self.events),

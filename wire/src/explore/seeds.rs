@@ -17,7 +17,7 @@ use rowlock_model::Host;
 use rowlock_program::seed;
 
 use super::recording::{Recording, SeedSweep};
-use super::{Outline, ProgramLimits, SharedRecording};
+use super::{Outline, ProgramLimits, SharedRecording, Transcript};
 
 /// The largest number of seeds among which an instance chooses. The states of a search grow with
 /// this number to the power of the number of instances.
@@ -111,6 +111,26 @@ impl Seeds {
                 && behaviors().all(|behavior| behavior.exit.is_none())
         };
         Some(self.programs.values().find(is_worker)?.name.clone())
+    }
+
+    /// Returns the history of the program `name` that ends at a step of the latest search. A trace has the
+    /// [numbers](rowlock_model::inspection::Trace::last_recorded_steps) of such steps.
+    pub fn transcript(&self, name: &str, step: usize) -> Option<Transcript> {
+        let program = self.programs.values().find(|p| p.name == name)?;
+        Some(program.recording.borrow().transcript(step))
+    }
+
+    /// Returns whether a program has been told that it is idle in the latest search.
+    pub fn stops_when_idle(&self) -> bool {
+        let mut programs = self.programs.values();
+        programs.any(|p| p.recording.borrow().stops_when_idle())
+    }
+
+    /// Describes the work that such a program has never done because it stops too early, as in a
+    /// sleep at its start. This starts the programs again, which adds nothing to their recordings.
+    pub fn work_hidden_by_stop(&self) -> Option<String> {
+        let mut programs = self.programs.values();
+        programs.find_map(|p| p.recording.borrow().work_hidden_by_stop())
     }
 
     /// Passes the statements of the programs through `rewriter` in the following searches.

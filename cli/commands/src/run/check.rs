@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rowlock_engine::{interrupt, limits};
+use rowlock_model::inconclusive::IncompleteReason;
+use rowlock_model::note::Note;
 use rowlock_reports::check::{CaseReport, Problem, ProblemKind};
 use rowlock_reports::policy::FailOn;
 use rowlock_reports::replay::ReplayReport;
@@ -249,7 +251,14 @@ impl<'a> Checker<'a> {
                     add_problem(report, ProblemKind::Unsupported, diagnostic);
                 }
             }
-            CaseOutcome::Done(mut exploration, notes) => {
+            CaseOutcome::Done(mut exploration, mut notes) => {
+                if self.config.requires_supervisor
+                    && selected.case.has_programs()
+                    && !rowlock_program::is_supervision_off()
+                    && !rowlock_program::is_supervision_available()
+                {
+                    notes.extend(withhold_pass(&mut exploration));
+                }
                 remember_secrets(selected, &exploration);
                 result.accepted = self.config.take_accepted(selected.case, &mut exploration);
                 result.found = exploration.verdict.to_string();
@@ -268,7 +277,7 @@ impl<'a> Checker<'a> {
                     add_failure(report, failure);
                 }
                 if let Some(violation) = exploration.verdict.violation_mut()
-                    && self.config.origin == Origin::Files
+                    && self.config.origin != Origin::CommandLine
                 {
                     locations::add_step_lines(selected, violation);
                     report.line = locations::property_line(selected, violation);
@@ -365,6 +374,26 @@ impl<'a> Checker<'a> {
     }
 }
 
+/// Makes a search of programs with real clocks incomplete where it would hold. Its violations stand.
+/// Returns the advice that goes with a new verdict.
+fn withhold_pass(found: &mut Exploration) -> Option<Note> {
+    if found.verdict_without_violations() != Verdict::Holds {
+        return None;
+    }
+    let violations = found.take_violations();
+    found.verdict = Verdict::Incomplete(IncompleteReason::NoSupervisor);
+    let advice = violations.is_empty().then(|| {
+        Note::hint(
+            "controlling them needs Linux on x86-64 with ptrace, which a container or a debugger can \
+             forbid; if the code has no timer that matters, set ROWLOCK_SUPERVISOR=off to accept real \
+             clocks",
+        )
+    });
+    found.notes.extend(advice.clone());
+    found.add_violations(violations);
+    advice
+}
+
 /// Has the secrets in the counterexamples of a case, and in its setup, masked in all output.
 fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
     let mut violations = Vec::from_iter(&exploration.plans.warnings);
@@ -374,7 +403,7 @@ fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
     }
     let case = selected.case;
     rowlock_model::redact::remember(|secrets| {
-        if let Some(setup) = &case.setup {
+        for setup in case.setup_scripts() {
             secrets.add_sql(&setup.text, &[], case.database);
         }
         for violation in violations {
@@ -475,4 +504,26 @@ fn save(
     write_schedule(path, &schedule, still_replays)
         .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))?;
     Ok(path.display().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::scope::Scope;
+
+    use super::*;
+
+    #[test]
+    fn only_a_pass_needs_a_supervisor() {
+        let mut passed = Exploration::new(Verdict::Holds, Scope::default());
+        let advice = withhold_pass(&mut passed).unwrap();
+        assert_eq!(
+            passed.verdict,
+            Verdict::Incomplete(IncompleteReason::NoSupervisor)
+        );
+        assert!(advice.to_string().contains("ROWLOCK_SUPERVISOR=off"));
+
+        let mut stopped = Exploration::new(Verdict::stopped("time limit"), Scope::default());
+        assert_eq!(withhold_pass(&mut stopped), None);
+        assert_eq!(stopped.verdict, Verdict::stopped("time limit"));
+    }
 }

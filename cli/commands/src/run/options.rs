@@ -25,6 +25,9 @@ pub struct CheckOptions {
     /// Whether to rerun the simulator's counterexamples on a real server: the built-in SQLite, a
     /// temporary server of the case's database, or `ROWLOCK_POSTGRES_URL` if that is set.
     pub confirm: bool,
+    /// Whether a case with programs is `incomplete` instead of `holds` if this system cannot supervise
+    /// them, unless the user has turned the supervisor off.
+    pub requires_supervisor: bool,
     /// The findings for which fixes are tried.
     pub fixes: TryFixes,
     /// Which findings are accepted, and which of the others fail.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::setup;
 use rowlock_explorer::{OnProgress, ProcessResult, ProcessSpec, Reductions, Series, Worker};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::{
@@ -20,7 +21,7 @@ use rowlock_model::{ErrorClass, Guarantee, Session};
 use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{
-    Body, CommandLine, Enqueue, Launch, Process, Property, Test, When,
+    Body, CommandLine, Enqueue, Launch, Process, Property, SetupStep, Test, When,
 };
 use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::live::{SeriesSeed, run_setup, start_micros};
@@ -268,7 +269,14 @@ fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
 fn load_repeatably(case: &Case, options: &ExploreOptions) -> Option<BoxedEngine> {
     let mut db = simulator(case);
     db.protocol()?.start_clock(start_micros());
-    if let Some(command) = &case.setup_command {
+    for step in &case.setup_steps {
+        let command = match step {
+            SetupStep::Program(command) => command,
+            SetupStep::Script(script) => {
+                setup::run(&mut db, &script.text, &[script.text.to_string()]).ok()?;
+                continue;
+            }
+        };
         let program = Program::from(command).using(&case.setup_services());
         let supervision = Supervision {
             allow_network: case.setup_allows_network(),

@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use rowlock_engine::database::BoxedEngine;
-use rowlock_engine::{interrupt, limits, panics};
+use rowlock_engine::{interrupt, limits, panics, setup};
 use rowlock_explorer::{OnProgress, ProcessSpec, output_tail};
-use rowlock_model::Guarantee;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_model::{ErrorClass, Guarantee};
 use rowlock_program::{Program, START_UP_ADVICE};
 use rowlock_reports::Diagnostic;
-use rowlock_scenarios::scenario::{Body, Launch, Process};
+use rowlock_scenarios::scenario::{Body, Launch, Process, SetupStep};
+use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
@@ -242,7 +243,7 @@ fn search(
     attempt
 }
 
-/// Runs the setup command on `db` and starts its clock. Returns that time, and the programs.
+/// Runs the steps of the setup on `db` and starts its clock. Returns that time, and the programs.
 pub(crate) fn load(
     path: &str,
     case: &Case,
@@ -252,13 +253,19 @@ pub(crate) fn load(
     seeds: &mut Seeds,
 ) -> Result<Programs, Box<Attempt>> {
     let mut start = StartTime::now();
-    if let Some(command) = &case.setup_command {
-        match run_setup_command(path, command, case, &options.programs, db) {
-            Ok(readings) => start = start.after_setup(readings),
-            Err(outcome) => return Err(Box::new(Rejected::Setup.with(*outcome))),
-        }
-    } else if is_imported {
-        start = start.after_setup(Vec::new());
+    let mut readings = Vec::new();
+    for step in &case.setup_steps {
+        let result = match step {
+            SetupStep::Program(command) => {
+                let result = run_setup_command(path, command, case, &options.programs, db);
+                result.map(|of_command| readings.extend(of_command))
+            }
+            SetupStep::Script(script) => run_setup_script(path, script, db),
+        };
+        result.map_err(|outcome| Box::new(Rejected::Setup.with(*outcome)))?;
+    }
+    if is_imported || !case.setup_steps.is_empty() {
+        start = start.after_setup(readings);
     }
     let Some(server) = db.protocol() else {
         let message = "external programs need PostgreSQL without a pooler, or MySQL".to_owned();
@@ -289,6 +296,29 @@ pub(super) fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<It
             }),
             Body::Steps(_) | Body::Actor { .. } => None,
         })
+}
+
+/// Runs a script that precedes a program of the setup.
+fn run_setup_script(
+    path: &str,
+    script: &Setup,
+    db: &mut BoxedEngine,
+) -> Result<(), Box<CaseOutcome>> {
+    let Err(error) = setup::run(db, &script.text, &[script.text.to_string()]) else {
+        return Ok(());
+    };
+    if interrupt::is_pending() {
+        let verdict = Verdict::stopped("the setup was stopped before it had finished");
+        let exploration = Exploration::new(verdict, Scope::default());
+        return Err(Box::new(CaseOutcome::Done(exploration, Vec::new())));
+    }
+    let mut diagnostic = Diagnostic::file(path, format!("the setup failed: {error}"));
+    let (source, span) = script.locate(error.position);
+    super::point_at(&mut diagnostic, source, span);
+    Err(Box::new(match error.class {
+        ErrorClass::Unsupported => CaseOutcome::Unsupported(diagnostic),
+        _ => CaseOutcome::Invalid(diagnostic),
+    }))
 }
 
 fn run_setup_command(

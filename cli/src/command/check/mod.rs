@@ -9,12 +9,17 @@ use std::path::PathBuf;
 use rowlock_commands::baseline::Baseline;
 use rowlock_commands::input;
 use rowlock_commands::report::{CaseReport, ProblemKind, RunReport, Status};
-use rowlock_commands::run::{Failure, Suite, SuiteEvent};
+use rowlock_commands::run::{Failure, Origin, Suite, SuiteEvent};
 
 use crate::exit::Exit;
 use crate::output::Output;
 use crate::progress::ProgressBar;
 use crate::{args, config, interrupt};
+
+/// The version, and the revision of the keys, options and variables that the crate `rowlock` relies on.
+/// Raise the revision, here and in `rowlock/src/command.rs`, when an older command would misunderstand
+/// the crate.
+const RUST_INTERFACE: &str = concat!(env!("CARGO_PKG_VERSION"), "/1");
 
 /// Find race conditions in scenario files
 ///
@@ -31,13 +36,16 @@ Examples:
   rowlock check job.toml --on sim:postgres --isolation 'repeatable read'
   rowlock check job.toml --html report.html")]
 pub(crate) struct Args {
-    /// Scenario files, PostgreSQL isolation specs (`*.spec`), or directories
+    /// Scenario files, PostgreSQL isolation specs (`*.spec`), or directories; `-` is standard input
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Run the programs that the files name with `command` or `setup_command`; use this only for
     /// files that you trust
     #[arg(long)]
     allow_programs: bool,
+    /// Name the methods of the crate `rowlock` in advice, which must have this interface
+    #[arg(long, hide = true, value_name = "INTERFACE", value_parser = [RUST_INTERFACE])]
+    rust_test: Option<String>,
     /// Make a check of programs inconclusive if it finds nothing on a system that cannot control
     /// their clocks, unless ROWLOCK_SUPERVISOR=off accepts real clocks
     #[arg(long, conflicts_with = "shard")]
@@ -55,6 +63,9 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     }
     let mut config = config::Check::from_args(args.options, args.allow_programs)?;
     config.options.requires_supervisor = args.require_supervisor;
+    if args.rust_test.is_some() {
+        config.options.origin = Origin::RustTest;
+    }
     output.with_html(&config.options.html, config.is_human(), || {
         let files = input::load_each_scenario(&args.paths, &config.options.filter)?;
         report(Suite::select(&files, &config.options), &config, output)

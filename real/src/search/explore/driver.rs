@@ -45,7 +45,13 @@ impl Explorer<'_> {
             Err(Halt::Limit(reason)) => self.stopped(reason, histories.doubt().is_some()),
             Err(halt) => return Err(halt.into_error()),
         };
-        let exploration = self.conclude_search(database, baseline, verdict);
+        let mut exploration = self.conclude_search(database, baseline, verdict);
+        if !histories.told_idle.is_empty() {
+            exploration.scope.stops_when_idle = true;
+            let violation = exploration.verdict.violation();
+            let note = violation.and_then(|v| self.case.note_on_stopped_workers(&v.property));
+            exploration.notes.extend(note.map(Note::hint));
+        }
         let has_failed = exploration
             .violations()
             .any(|found| found.property == Property::Failed);
@@ -125,6 +131,12 @@ impl Explorer<'_> {
                 *is_exchanged = true;
             }
             serial.repeat_unchanged(baseline)?;
+        }
+        // The finding that a fix is to remove has shown that the programs do their work.
+        if trial.is_none()
+            && let Some(reason) = self.work_hidden_by_stop(database, histories)?
+        {
+            return Ok(Verdict::Vacuous(VacuousReason::NotExercised(reason)));
         }
         let doubt = histories.doubt().map(IncompleteReason::Program);
         let shortfall = doubt.map(Verdict::Incomplete).or_else(|| self.shortfall());

@@ -18,10 +18,10 @@ use rowlock_program::{Files, Program, seed};
 use super::SeriesSeed;
 use crate::explore::calls::{Exchange, RecordedCall};
 use crate::explore::recording::effects::kind_of;
-use crate::explore::run::{Behavior, Run};
+use crate::explore::run::{Behavior, Run, WhenIdle};
 use crate::explore::supervision::Denials;
 use crate::explore::virtual_clock::VirtualClock;
-use crate::explore::{Client, ProgramLimits, Stop, sql_of};
+use crate::explore::{Client, ProgramLimits, Stop, Transcript, sql_of};
 use crate::{Greeting, protocol_of};
 
 /// For how long a program may be run for its call stacks once the time limit has been reached.
@@ -62,6 +62,8 @@ struct History {
     /// The number of its instance, and the time of its start.
     key: (u64, i64),
     steps: Vec<StepId>,
+    /// The value of [`Histories::ends_by_itself`] at its start, which a replay must see again.
+    ends_by_itself: bool,
     /// `None` once it has ended, or its instance has started again.
     run: Option<Run>,
 }
@@ -76,6 +78,8 @@ pub(super) struct Histories {
     steps: Vec<(Rc<Step>, usize, usize)>,
     /// The number of times that the program was started.
     pub(super) runs: u64,
+    /// Whether a run has exited successfully without a timeout or a lost connection to make it stop.
+    pub(super) ends_by_itself: bool,
     /// The first reason why a run could not go on.
     pub(super) cutoff: Option<Cutoff>,
     pub(super) denials: Denials,
@@ -121,6 +125,7 @@ impl Histories {
             histories: Vec::new(),
             steps: Vec::new(),
             runs: 0,
+            ends_by_itself: false,
             cutoff: None,
             denials: Denials::default(),
         }
@@ -132,8 +137,34 @@ impl Histories {
         self.steps.clear();
     }
 
+    /// Returns whether the program was known to end by itself when the run with this step started.
+    pub(super) fn was_known_to_end(&self, id: StepId) -> bool {
+        self.histories[self.steps[id].1].ends_by_itself
+    }
+
     pub(super) fn step(&self, id: StepId) -> Rc<Step> {
         Rc::clone(&self.steps[id].0)
+    }
+
+    /// Returns what a run has sent and received up to and including the step `last`.
+    pub(super) fn transcript(&self, last: StepId) -> Option<Transcript> {
+        let &(_, history, position) = self.steps.get(last)?;
+        let history = &self.histories[history];
+        let program = history
+            .program
+            .clone()
+            .speaking(protocol_of(self.greeting.dialect));
+        let mut transcript = Transcript::new(program, self.greeting.clone());
+        for id in &history.steps[..=position] {
+            let step = &self.steps[*id].0;
+            match &step.input {
+                Input::Reply(session, reply) => transcript.add_reply(*session, reply),
+                Input::Notification(session, reply) => transcript.add_notification(*session, reply),
+                Input::Start | Input::Timer | Input::Response(_) => {}
+            }
+            transcript.add_behavior(&step.behavior);
+        }
+        Some(transcript)
     }
 
     /// Starts a run with a seed of its own. Two runs that shared one would generate the same UUIDs.
@@ -151,6 +182,8 @@ impl Histories {
             denials,
         )?;
         run.ignores_cancels = true;
+        // A worker that stopped would not get the jobs of later episodes.
+        run.when_idle = WhenIdle::Sleep;
         Ok(run)
     }
 
@@ -171,6 +204,7 @@ impl Histories {
             program,
             key,
             steps: Vec::new(),
+            ends_by_itself: self.ends_by_itself,
             run: Some(run),
         });
         self.extend(self.histories.len() - 1, Input::Start, None, time)

@@ -22,7 +22,7 @@ use rowlock_program::Program;
 
 use self::history::Histories;
 pub use self::setup::{run_setup, start_micros};
-use super::Client;
+use super::{Client, Transcript};
 use crate::Greeting;
 
 /// The inputs from which the seeds of the runs in one series are derived.
@@ -38,7 +38,11 @@ pub struct SeriesSeed {
 
 impl Client {
     /// Returns a process whose instances the live mode starts, and starts again after a crash.
-    pub fn into_worker(self, server: &dyn Protocol, seed: SeriesSeed) -> ProcessSpec {
+    ///
+    /// A worker may ask to be told when it is idle, so that the same program serves both modes. Here it is
+    /// never told.
+    pub fn into_worker(mut self, server: &dyn Protocol, seed: SeriesSeed) -> (ProcessSpec, Runs) {
+        self.program = self.program.with_idle_signal();
         let may_fail = self.may_fail;
         let (name, shared) = self.into_histories(server, seed);
         let program = Rc::clone(&shared);
@@ -46,7 +50,8 @@ impl Client {
             let shared = Rc::clone(&shared);
             async move { process::work(&shared.0, worker, may_fail).await }
         };
-        ProcessSpec::new(name, main).live(program)
+        let runs = Runs(Rc::clone(&program));
+        (ProcessSpec::new(name, main).live(program), runs)
     }
 
     /// Returns a process that adds each job by running the program that `program_for` returns for
@@ -72,6 +77,23 @@ impl Client {
         let name = self.name.clone();
         let histories = Histories::new(self, Greeting::anonymous(server), seed);
         (name, Rc::new(Shared(RefCell::new(histories))))
+    }
+}
+
+/// The runs of the instances of one worker.
+pub struct Runs(Rc<Shared>);
+
+impl Runs {
+    /// Returns the run that leads to a step. A trace has the
+    /// [numbers](rowlock_model::inspection::Trace::last_recorded_steps) of such steps.
+    pub fn transcript(&self, step: usize) -> Option<Transcript> {
+        self.0.0.borrow().transcript(step)
+    }
+}
+
+impl std::fmt::Debug for Runs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Runs").finish_non_exhaustive()
     }
 }
 

@@ -51,6 +51,14 @@ struct Ending {
     output: String,
 }
 
+impl Ending {
+    /// Returns whether a process manager would start the program again. A worker may shut down in good
+    /// order after a fault, but a program that `ends_by_itself` has simply finished its work.
+    fn needs_restart(&self, ends_by_itself: bool) -> bool {
+        self.exit != Exit::Success || (self.is_excused && !ends_by_itself)
+    }
+}
+
 /// Runs one instance of a worker, from the moment at which the scheduler starts it.
 pub(super) async fn work(
     histories: &RefCell<Histories>,
@@ -66,7 +74,9 @@ pub(super) async fn work(
         .borrow_mut()
         .start(client.program, instance, host.tick(0));
     let ending = follow(histories, host, first, BTreeMap::from([(0, session)])).await;
-    if ending.is_excused || ending.exit != Exit::Success {
+    let was_known_to_end = first.is_some_and(|id| histories.borrow().was_known_to_end(id));
+    histories.borrow_mut().ends_by_itself |= ending.exit == Exit::Success && !ending.is_excused;
+    if ending.needs_restart(was_known_to_end) {
         host.request_restart();
     }
     let is_accepted = may_fail || ending.is_excused;
@@ -133,6 +143,7 @@ async fn follow(
             return cut_off(host).await;
         };
         let step = histories.borrow().step(id);
+        host.note_recorded_step(id);
         let behavior = &step.behavior;
         let since = host.tick(u32::from(behavior.has_read_clock) * READING_MICROS);
         host.print(&behavior.output);
@@ -226,5 +237,21 @@ async fn follow(
         next = histories
             .borrow_mut()
             .follow(id, (input, call.as_ref()), host.tick(0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_that_ends_by_itself_is_not_started_again_after_a_slow_reply() {
+        let after_slow_reply = Ending {
+            exit: Exit::Success,
+            is_excused: true,
+            output: String::new(),
+        };
+        assert!(after_slow_reply.needs_restart(false));
+        assert!(!after_slow_reply.needs_restart(true));
     }
 }

@@ -1,0 +1,51 @@
+//! Tests workers that stop when they are told that they are idle.
+
+use crate::programs::{assert_reports, directory, run, shell_command};
+
+const CLAIM: &str = "UPDATE counter SET n = 1 WHERE n = 0 RETURNING n";
+
+/// Checks two workers without delays, and returns the exit code with the output on one line.
+fn check(property: &str, worker: &str) -> (i32, String) {
+    let options = [property, "--delays=0"];
+    let (code, text) = run(directory().path(), &options, &shell_command(worker));
+    (code, Vec::from_iter(text.split_whitespace()).join(" "))
+}
+
+#[test]
+fn a_worker_that_polls_is_searched_until_it_is_idle() {
+    let worker = format!("stop-when-idle; {CLAIM}; sleep 5; again");
+    let checked = check("--never=SELECT n FROM counter WHERE n > 1", &worker);
+    assert_reports(&checked, 0, &[" holds ", "workers stop when idle"]);
+    let undone = check("--at-end=SELECT n FROM counter WHERE n < 2", &worker);
+    assert_reports(&undone, 1, &["only a later poll would do"]);
+}
+
+#[test]
+fn a_program_can_wait_for_the_signal_more_than_once() {
+    let worker = format!("{CLAIM}; idle; SELECT 1; idle; report done");
+    assert_reports(
+        &check("--at-most-once=done", &worker),
+        1,
+        &["(report done)"],
+    );
+}
+
+#[test]
+fn a_worker_that_stops_before_its_first_poll_does_not_pass() {
+    let register = "UPDATE counter SET due = now()";
+    let worker =
+        format!("stop-when-idle; {register}; sleep 5; {register}; {CLAIM}; report claimed");
+    let checked = check("--never=SELECT n FROM counter WHERE n = 1", &worker);
+    assert_reports(
+        &checked,
+        3,
+        &["vacuous", &format!("before it had sent: {CLAIM}")],
+    );
+}
+
+#[test]
+fn a_worker_that_stops_before_its_first_notification_does_not_pass() {
+    let worker = format!("stop-when-idle; LISTEN job; await; {CLAIM}");
+    let checked = check("--never=SELECT n FROM counter WHERE n = 1", &worker);
+    assert_reports(&checked, 3, &["before it had got a notification"]);
+}

@@ -1,0 +1,172 @@
+//! Finds out whether a program that stops when it is idle has stopped too early.
+//!
+//! Rowlock cannot tell the sleep between two polls from one before the first poll, or from one in a
+//! handler that the program abandons when it stops. In those cases, a search would pass without having
+//! seen the work. So a history is repeated without the signal, and the program wakes up once. If it then
+//! sends a statement that it has sent in no history, it was not idle.
+
+use std::collections::{HashSet, VecDeque};
+
+use rowlock_engine::protocol::{ClientReply, ClientRequest};
+use rowlock_model::note::Note;
+use rowlock_program::describe_early_stop;
+
+use super::effects::{hash_of, kind_of, shows_change};
+use super::seed_sweep::bind_symbols;
+use super::{Input, NodeId, Recording};
+use crate::explore::run::{Run, Waking, WhenIdle};
+use crate::explore::tokens::Tokens;
+use crate::explore::{listens, sql_of};
+
+/// The number of inputs for which a program is followed beyond the point at which it was idle. One that
+/// always gets the same replies may never sleep again.
+const INPUTS_MAX: usize = 64;
+
+/// Returns whether two requests differ at most in their parameters, timestamps and UUIDs, so that the
+/// reply to one fits the other.
+pub(in crate::explore) fn are_interchangeable(a: &ClientRequest, b: &ClientRequest) -> bool {
+    match (a.masked(), b.masked()) {
+        (ClientRequest::Extended(a, _), ClientRequest::Extended(b, _)) => a == b,
+        (a, b) => a == b,
+    }
+}
+
+impl Recording {
+    /// Returns whether the program was told that it is idle in some history.
+    pub(in crate::explore) fn stops_when_idle(&self) -> bool {
+        self.steps().any(|step| step.behavior.is_told_idle)
+    }
+
+    fn is_told_idle(&self, id: NodeId) -> bool {
+        let step = self.nodes[id].step.as_ref();
+        step.is_some_and(|step| step.behavior.is_told_idle)
+    }
+
+    /// Returns a note if the program has woken up to do more after it was told that it is idle.
+    pub(in crate::explore) fn note_on_early_stop(&self) -> Option<Note> {
+        let wakes_after_signal = |id: NodeId| {
+            let node = &self.nodes[id];
+            let Some((parent, Input::Timer)) = node.parent else {
+                return false;
+            };
+            node.step.as_ref().is_some_and(|step| !step.is_silent())
+                && self.path_to(parent).iter().any(|id| self.is_told_idle(*id))
+        };
+        let applies = self.stops_when_idle() && (0..self.nodes.len()).any(wakes_after_signal);
+        applies.then(|| {
+            Note::assumption(format!(
+                "`{}` counted as idle while it slept in the middle of its work; it finished that \
+                 work, but may have left further jobs in the queue",
+                self.name
+            ))
+        })
+    }
+
+    /// Describes the work that the program has done in no history only because it stops when it is idle.
+    /// This starts the program once for each set of statements after which it has stopped.
+    pub(in crate::explore) fn work_hidden_by_stop(&self) -> Option<String> {
+        if !self.stops_when_idle() {
+            return None;
+        }
+        if self.has_only_listened() {
+            return Some(format!(
+                "`{}` always stopped as idle before it had got a notification or done any work",
+                self.name
+            ));
+        }
+        let known = self.kinds_sent(0..self.nodes.len());
+        let mut examined = HashSet::new();
+        for id in (0..self.nodes.len()).filter(|id| self.is_told_idle(*id)) {
+            let path = self.path_to(id).split_off(1);
+            let is_first = path.iter().find(|id| self.is_told_idle(**id)) == Some(&id);
+            let mut kinds = Vec::from_iter(self.kinds_sent(path[..path.len() - 1].iter().copied()));
+            kinds.sort_unstable();
+            if is_first
+                && examined.insert(hash_of(kinds))
+                && let Some(request) = self.new_request_after_sleep(&path, &known)
+            {
+                return Some(describe_early_stop(&self.name, sql_of(&request)));
+            }
+        }
+        None
+    }
+
+    /// Returns whether the program waits for notifications, but has never got one or had an effect.
+    fn has_only_listened(&self) -> bool {
+        let behaviors = || self.steps().map(|step| &step.behavior);
+        let mut requests = behaviors().flat_map(|behavior| &behavior.requests);
+        let mut edges = self.nodes.iter().filter_map(|node| node.parent.as_ref());
+        requests.any(|(_, request)| listens(request))
+            && !edges.any(|(_, input)| shows_change(input))
+            && behaviors().all(|behavior| behavior.events.is_empty() && behavior.calls.is_empty())
+    }
+
+    /// Returns the [kinds](kind_of) of the requests in the steps of these nodes.
+    fn kinds_sent(&self, nodes: impl Iterator<Item = NodeId>) -> HashSet<u64> {
+        let steps = nodes.filter_map(|id| self.nodes[id].step.as_ref());
+        let requests = steps.flat_map(|step| &step.behavior.requests);
+        let dialect = self.greeting.dialect;
+        requests.map(|(_, sent)| kind_of(sent, dialect)).collect()
+    }
+
+    /// Returns the latest reply to such a request in the history `path`, or else one from another history.
+    fn reply_to(&self, request: &ClientRequest, path: &[NodeId]) -> Option<&ClientReply> {
+        let mut candidates = path.iter().rev().copied().chain(0..self.nodes.len());
+        candidates.find_map(|id| match &self.nodes[id].parent {
+            Some((parent, Input::Reply(session, reply))) => {
+                are_interchangeable(self.request_of(*parent, *session), request).then_some(reply)
+            }
+            _ => None,
+        })
+    }
+
+    /// Lets the program sleep at the end of `path` instead of telling it that it is idle, and follows it
+    /// until it has sent statements and sleeps again. Returns its first request whose kind is not `known`.
+    fn new_request_after_sleep(
+        &self,
+        path: &[NodeId],
+        known: &HashSet<u64>,
+    ) -> Option<ClientRequest> {
+        let mut run = self.start_apart(&self.program, path, 0)?;
+        let (last, earlier) = path.split_last()?;
+        let repeat = |run: &mut Run, id: NodeId| {
+            let node = &self.nodes[id];
+            let (_, input) = node.parent.as_ref()?;
+            self.driver().deliver(run, input, node.time).ok()
+        };
+        for id in earlier {
+            let behavior = repeat(&mut run, *id)?;
+            bind_symbols(&mut run, &behavior, self.recorded(*id)).then_some(())?;
+        }
+        run.when_idle = WhenIdle::Return;
+        let mut behavior = repeat(&mut run, *last)?;
+        let mut time = self.nodes[*last].time;
+        let mut outstanding = VecDeque::new();
+        let mut has_sent_statement = false;
+        for _ in 0..INPUTS_MAX {
+            if behavior.exit.is_some() || matches!(behavior.waking, Waking::Never | Waking::NotSoon)
+            {
+                break;
+            }
+            time += behavior.waking.micros();
+            for (session, request) in behavior.requests {
+                // A pool tests a connection with a request that has no statement.
+                let is_statement = !sql_of(&request).trim().is_empty();
+                if is_statement && !known.contains(&kind_of(&request, behavior.dialect)) {
+                    return Some(request);
+                }
+                has_sent_statement |= is_statement;
+                outstanding.push_back((session, request));
+            }
+            let input = match outstanding.pop_front() {
+                Some((session, request)) => {
+                    Input::Reply(session, self.reply_to(&request, path)?.clone())
+                }
+                None if has_sent_statement || behavior.next_timer.is_none() => break,
+                None => Input::Timer,
+            };
+            behavior = self.driver().deliver(&mut run, &input, time).ok()?;
+        }
+        None
+    }
+}
