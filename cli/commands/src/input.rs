@@ -66,7 +66,8 @@ pub struct BrokenFile {
 /// The result of loading one scenario file.
 pub type LoadedScenario = Result<Scenario, BrokenFile>;
 
-/// Reads the scenarios in `paths`. Directories are searched for `*.toml` and `*.spec` files.
+/// Reads the scenarios in `paths`. Directories are searched for `*.toml` and `*.spec` files, and
+/// `-` stands for standard input.
 /// Isolation specs do not state an isolation level, so they use the levels of `filter`, or the
 /// server's default if it has none. A case that names no version gets those that `filter` names.
 ///
@@ -85,7 +86,7 @@ pub fn load_each_scenario(
             if file.extension().is_none_or(|e| e != "spec") {
                 let scenario = Scenario::parse_with(source.clone(), defaults)?;
                 // A setup can come from other files. Consecutive cases usually share it.
-                let setups = scenario.cases.iter().filter_map(|case| case.setup.as_ref());
+                let setups = scenario.cases.iter().flat_map(Case::setup_scripts);
                 let mut texts: Vec<&str> = setups.map(|setup| &*setup.text).collect();
                 texts.dedup();
                 redact::remember(|secrets| texts.iter().for_each(|text| secrets.add_text(text)));
@@ -103,7 +104,12 @@ pub fn load_each_scenario(
         errors,
     };
     let load = |file: &PathBuf| {
-        let source = read_input(file).map_err(|problem| broken(file, vec![*problem]))?;
+        let source = if file.as_os_str() == "-" {
+            read_standard_input()
+        } else {
+            read_input(file)
+        };
+        let source = source.map_err(|problem| broken(file, vec![*problem]))?;
         read(file, source).map_err(|error| broken(file, scenario_diagnostics(&error)))
     };
     let mut loaded = Vec::new();
@@ -115,6 +121,13 @@ pub fn load_each_scenario(
         }
     }
     Ok(loaded)
+}
+
+/// Reads a scenario from standard input. Its name has no directory, so its paths start at the working
+/// directory, and its programs run there.
+fn read_standard_input() -> Result<Source, Box<Diagnostic>> {
+    let source = read_source(Path::new("/dev/stdin"))?;
+    Ok(Source::new("<scenario>", &*source.text))
 }
 
 /// Reads a scenario or a schedule. Any other file gets one error instead of one per line.

@@ -88,7 +88,7 @@ fn parsed<T>(result: Result<T, FileError>) -> Option<T> {
 fn check(scenario: &Scenario) -> Option<String> {
     let selector = scenario.source.text.len();
     let case = &scenario.cases[selector.checked_rem(scenario.cases.len())?];
-    if case.has_programs() || case.setup_command.is_some() {
+    if case.has_programs() {
         return None;
     }
     if let Some(index) = selector.checked_rem(case.pinned.len()) {

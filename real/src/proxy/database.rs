@@ -10,12 +10,13 @@ use rowlock_model::{DbError, Dialect, ErrorClass, psql_script};
 use rowlock_mysql_packets::Login;
 use rowlock_program::WireProtocol;
 use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::SetupStep;
 use tokio::runtime::Runtime;
 
 use super::dump::global_variables;
 use super::execution::Execution;
 use super::others::{Others, mysql_target};
-use super::recording::Recording;
+use super::recording::{Recording, now_micros};
 use super::restore::{SavedRows, insert_rows, rewrite_tables};
 use super::warm::WarmServers;
 use super::{Halt, Interrupt, ProxyError, Totals};
@@ -360,16 +361,7 @@ impl Database {
             self.runtime.block_on(harness.borrow_mut().reset(&[]))?;
             self.initial_variables
                 .get_or_init(|| global_variables(self).unwrap_or_default());
-            if let Some(command) = &case.setup_command {
-                Execution::run_setup_command(self, command, case, interrupt)?;
-            }
-            let setup: Vec<String> = case
-                .setup
-                .iter()
-                .map(|setup| setup.text.to_string())
-                .collect();
-            let result = self.runtime.block_on(harness.borrow().run_setup(&setup));
-            return result.map_err(|error| Halt::invalid(error.message));
+            return self.run_setup(case, interrupt);
         }
         let name = self.postgres().target().database().to_owned();
         // Dropping the database fails if a run left a prepared transaction, which the harness ends.
@@ -435,28 +427,55 @@ impl Database {
         if let Harness::Postgres(harness) = &mut self.harness {
             self.runtime.block_on(harness.reset(&[]))?;
         }
-        if let Some(command) = &case.setup_command {
-            Execution::run_setup_command(self, command, case, interrupt)?;
+        self.run_setup(case, interrupt)
+    }
+
+    /// Runs the programs and the scripts of the setup on the empty database.
+    fn run_setup(&self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+        for step in &case.setup_steps {
+            match step {
+                SetupStep::Program(command) => {
+                    Execution::run_setup_command(self, command, case, interrupt)?;
+                }
+                SetupStep::Script(script) => {
+                    let start = now_micros();
+                    self.run_script(Some(&script.text))?;
+                    if let Some(recording) = self.recording.borrow_mut().as_mut() {
+                        recording.add_setup_step(Arc::clone(&script.text), start);
+                    }
+                }
+            }
         }
-        if let Some(setup) = &case.setup {
-            let target = self.postgres().target();
-            let session = Backend::connect(target, "setup");
-            let mut session = session.map_err(Halt::server("cannot connect for the setup"))?;
-            let script = psql_script::translate(&setup.text, &[setup.text.to_string()]);
-            let result = match script.problems.first() {
-                Some(problem) => Err(problem.clone()),
-                None => script
-                    .messages()
-                    .into_iter()
-                    .map(|message| target.adapt(&script.sql[message]))
-                    .try_for_each(|sql| session.query(&sql, &[]).map(drop)),
-            };
-            result.map_err(|error| match error.class {
-                ErrorClass::ConnectionLost => Halt::server("the setup failed")(error),
-                _ => Halt::invalid(format!("the setup failed: {error}")),
-            })?;
-            session.close(Duration::from_secs(1));
+        self.run_script(case.setup.as_ref().map(|setup| &*setup.text))
+    }
+
+    /// Runs a script of the setup in a session of its own.
+    fn run_script(&self, text: Option<&str>) -> Result<(), Halt> {
+        let scripts = Vec::from_iter(text.map(str::to_owned));
+        if let Some(harness) = self.mysql() {
+            let result = self.runtime.block_on(harness.borrow().run_setup(&scripts));
+            return result.map_err(|error| Halt::invalid(error.message));
         }
+        let Some(text) = text else {
+            return Ok(());
+        };
+        let target = self.postgres().target();
+        let session = Backend::connect(target, "setup");
+        let mut session = session.map_err(Halt::server("cannot connect for the setup"))?;
+        let script = psql_script::translate(text, &scripts);
+        let result = match script.problems.first() {
+            Some(problem) => Err(problem.clone()),
+            None => script
+                .messages()
+                .into_iter()
+                .map(|message| target.adapt(&script.sql[message]))
+                .try_for_each(|sql| session.query(&sql, &[]).map(drop)),
+        };
+        result.map_err(|error| match error.class {
+            ErrorClass::ConnectionLost => Halt::server("the setup failed")(error),
+            _ => Halt::invalid(format!("the setup failed: {error}")),
+        })?;
+        session.close(Duration::from_secs(1));
         Ok(())
     }
 }

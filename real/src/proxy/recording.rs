@@ -49,6 +49,8 @@ pub enum Entry {
     Request(Exchange),
     /// The connection with this number closes.
     Close(usize),
+    /// This script runs, before a program of the setup.
+    SetupStep(Arc<str>),
     /// The setup script of the case runs.
     SetupScript,
     /// The query of a property has this result.
@@ -72,6 +74,14 @@ pub(crate) struct Recording {
     entries: Vec<TimedEntry>,
     /// For each open connection, the IDs that MySQL has given to its prepared statements.
     statement_ids: BTreeMap<usize, Vec<[u8; 4]>>,
+}
+
+impl Recording {
+    /// Records that a script, which began at `start_micros`, has run before a program of the setup.
+    pub(super) fn add_setup_step(&mut self, script: Arc<str>, start_micros: i64) {
+        let period = start_micros..=now_micros();
+        self.entries.push((Entry::SetupStep(script), period));
+    }
 }
 
 /// Lets the server infer the types of parameters that are declared with the OID of a user's type.

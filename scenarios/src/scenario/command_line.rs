@@ -13,7 +13,7 @@ use super::property::{self, Groups};
 use super::reader::Reader;
 use super::{
     Body, Case, CommandLine, Enqueue, EventTest, External, Launch, Live, Process, Property,
-    Scenario, Services, Test, When, default_isolation, external, http,
+    Scenario, Services, SetupStep, Test, When, default_isolation, external, http,
 };
 use crate::setup::Setup;
 use crate::source::{FileError, Source, Text};
@@ -220,8 +220,9 @@ impl ProgramScenario {
         Case {
             setup,
             live,
-            setup_command: has_setup_command
-                .then(|| Launch::Command(command_line(&self.setup_command, texts))),
+            setup_steps: Vec::from_iter(has_setup_command.then(|| {
+                SetupStep::Program(Launch::Command(command_line(&self.setup_command, texts)))
+            })),
             bounds: self.bounds.clone(),
             // The requests of a single server conflict within one process.
             needs_contention: processes.len() > 1,

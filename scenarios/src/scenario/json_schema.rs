@@ -89,6 +89,8 @@ struct CaseKeys {
     setup: Option<Sql>,
     /// A program, with its arguments, that runs once before `setup_file` and `setup`.
     setup_command: Option<SetupCommand>,
+    /// In place of `setup_command`, `setup_file` and `setup`: programs, files and scripts in any order.
+    setup_step: Option<Vec<SetupStep>>,
     /// For workers that never exit, a script that adds a job. `{n}` stands for its number.
     enqueue: Option<Sql>,
     /// A program, with its arguments, that adds a job instead. `{n}` stands for its number.
@@ -428,6 +430,18 @@ enum Sql {
 enum SetupCommand {
     Command(Vec<String>),
     Fork(Fork),
+}
+
+/// A step of the setup, which has exactly one key.
+#[derive(JsonSchema)]
+#[schemars(deny_unknown_fields)]
+struct SetupStep {
+    /// A script.
+    sql: Option<Sql>,
+    /// An SQL file or a migrations directory, relative to this file.
+    file: Option<SetupFile>,
+    /// A program, with its arguments.
+    command: Option<Vec<String>>,
 }
 
 #[derive(JsonSchema)]

@@ -13,7 +13,6 @@ use rowlock_model::{DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation
 use toml::de::{DeTable, DeValue};
 
 use super::coordination;
-use super::external::setup_command;
 use super::levels::{databases, overlap};
 use super::process::{Context, check_results, processes};
 use super::property::{Groups, add_property, property};
@@ -23,12 +22,13 @@ use crate::SESSIONS_MAX;
 use crate::source::{FileError, Problem, Source, Text};
 
 /// The keys that a variant may override.
-const VARIANT_KEYS: [&str; 27] = [
+const VARIANT_KEYS: [&str; 28] = [
     "databases",
     "isolation",
     "setup",
     "setup_file",
     "setup_command",
+    "setup_step",
     "enqueue",
     "enqueue_command",
     "episodes",
@@ -211,8 +211,7 @@ fn case(
 ) -> Option<Case> {
     let database = name.dialect();
     table.ignore(&["databases", "isolation"]);
-    let setup = super::setup::setup(&mut table, database, reader);
-    let setup_command = setup_command(&mut table, database, reader);
+    let (setup_steps, setup) = super::setup::read(&mut table, database, reader);
     let live = Live::read(&mut table, database, reader);
     let (bounds, crash_only) = bounds(&mut table, reader);
     let granularity = granularity(&mut table, reader).unwrap_or_default();
@@ -253,7 +252,7 @@ fn case(
         table.ignore(&["never", "always", "sometimes", "at_end"]);
         Vec::new()
     };
-    check_external(&table, &processes, setup_command.is_some(), reader);
+    check_external(&table, &processes, !setup_steps.is_empty(), reader);
     check_time_bounds(&table, &bounds, &processes, reader);
     live.check(&processes, &properties, table.span.clone(), reader);
     let pinned = if processes_are_valid {
@@ -275,7 +274,7 @@ fn case(
         names_version: name.version().is_some(),
         isolation,
         setup,
-        setup_command,
+        setup_steps,
         live,
         bounds,
         crash_only,

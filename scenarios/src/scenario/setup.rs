@@ -1,23 +1,105 @@
-//! Parses the keys `setup_file` and `setup`.
+//! Parses the keys that create the initial state: `setup_command`, `setup_file`, `setup` and
+//! `setup_step`.
 
 use std::path::Path;
 
 use rowlock_model::Dialect;
 
+use super::Launch;
+use super::external::{command_line, setup_command};
 use super::reader::{Reader, Table};
 use crate::files::Project;
-use crate::setup::{self, Setup};
+use crate::setup::{self, Piece, Setup};
 use crate::source::Source;
 
 /// The maximum size of the setup files of all cases together, in bytes.
 const SETUP_BYTES_MAX: usize = 256 << 20;
 
-/// Reads the files that `setup_file` names, and appends `setup`.
-pub(super) fn setup(
+/// A part of the setup that runs before [`Case::setup`](super::Case::setup).
+#[derive(Clone, Debug)]
+pub enum SetupStep {
+    /// A program, such as an application's migrations.
+    Program(Launch),
+    /// A script that a later program depends on.
+    Script(Setup),
+}
+
+impl SetupStep {
+    /// Returns how to start the step, if it is a program.
+    pub fn program(&self) -> Option<&Launch> {
+        match self {
+            SetupStep::Program(launch) => Some(launch),
+            SetupStep::Script(_) => None,
+        }
+    }
+
+    /// Returns the SQL of the step, if it is a script.
+    pub fn script(&self) -> Option<&Setup> {
+        match self {
+            SetupStep::Program(_) => None,
+            SetupStep::Script(script) => Some(script),
+        }
+    }
+}
+
+/// Reads the whole setup. Returns its steps up to the last program, and the script that follows them.
+pub(super) fn read(
     table: &mut Table<'_>,
     database: Dialect,
     reader: &mut Reader,
-) -> Option<Setup> {
+) -> (Vec<SetupStep>, Option<Setup>) {
+    let has_steps = table.has("setup_step");
+    for key in ["setup_command", "setup_file", "setup"] {
+        if has_steps && table.has(key) {
+            let message = format!("`{key}` cannot be combined with `setup_step`; make it a step");
+            reader.problem(table.key_span(key), message);
+        }
+    }
+    let script = script(table, database, reader);
+    let program = setup_command(table, database, reader);
+    let tables = table.tables(reader, "setup_step", "a step of the setup");
+    if has_steps {
+        steps(tables, database, reader)
+    } else {
+        (Vec::from_iter(program.map(SetupStep::Program)), script)
+    }
+}
+
+/// Reads the `[[setup_step]]` tables. Consecutive scripts and files become one script.
+fn steps(
+    tables: Vec<Table<'_>>,
+    database: Dialect,
+    reader: &mut Reader,
+) -> (Vec<SetupStep>, Option<Setup>) {
+    let source = reader.source.clone();
+    let mut steps = Vec::new();
+    let mut pieces = Vec::new();
+    for mut table in tables {
+        let keys = ["sql", "file", "command"].into_iter();
+        if keys.filter(|key| table.has(key)).count() != 1 {
+            let message = "a step of the setup needs exactly one of `sql`, `file` and `command`";
+            reader.problem(table.span.clone(), message);
+        }
+        let sql = table.text_for_database(reader, "sql", database);
+        pieces.extend(sql.map(|sql| Piece::inline(&source, sql)));
+        let files = read_files(&mut table, "file", database, reader).unwrap_or_default();
+        pieces.extend(
+            files
+                .iter()
+                .map(|file| Piece::file(file, directory(&source))),
+        );
+        if let Some(line) = command_line(&mut table, "command", database, reader) {
+            let script = Setup::join(std::mem::take(&mut pieces), database);
+            steps.extend(script.map(SetupStep::Script));
+            steps.push(SetupStep::Program(Launch::Command(line)));
+        }
+        table.finish(reader);
+    }
+    (steps, Setup::join(pieces, database))
+}
+
+/// Reads the files that `setup_file` names, and appends `setup`.
+fn script(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Option<Setup> {
     let sources = read_files(table, "setup_file", database, reader)?;
     let source = reader.source.clone();
     let inline = table.text_for_database(reader, "setup", database);

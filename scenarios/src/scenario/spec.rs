@@ -141,7 +141,7 @@ fn case(
             .map(|text| Setup::inline(&reader.source, text)),
         // Allow one clock advance so that a timeout set by the spec can expire. It has no effect
         // otherwise.
-        setup_command: None,
+        setup_steps: Vec::new(),
         bounds: Bounds {
             clock: 1,
             ..Bounds::default()

@@ -30,6 +30,40 @@ struct Part {
     text: Text,
 }
 
+/// A file or a string that is to become a part of a [`Setup`].
+pub(crate) struct Piece {
+    /// What the script calls it.
+    name: String,
+    source: Source,
+    text: Text,
+}
+
+impl Piece {
+    /// Creates a piece from a whole file, which is named relative to `base`.
+    pub(crate) fn file(file: &Source, base: &Path) -> Piece {
+        let path = Path::new(&*file.path);
+        let name = path.strip_prefix(base).unwrap_or(path).to_string_lossy();
+        Piece {
+            name: name.into_owned(),
+            source: file.clone(),
+            text: Text {
+                text: file.text.clone(),
+                span: 0..0,
+                verbatim: Some(0),
+            },
+        }
+    }
+
+    /// Creates a piece from a string in `source`.
+    pub(crate) fn inline(source: &Source, text: Text) -> Piece {
+        Piece {
+            name: "the setup".to_owned(),
+            source: source.clone(),
+            text,
+        }
+    }
+}
+
 /// The error for a setup file or a migrations directory that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {message}", path.display())]
@@ -116,10 +150,18 @@ impl Setup {
         if files.is_empty() {
             return inline;
         }
+        let files = files.iter().map(|file| Piece::file(file, base));
+        let parts = inline.iter().flat_map(|setup| setup.parts.iter());
+        let inline = parts.map(|part| Piece::inline(&part.source, part.text.clone()));
+        Setup::join(files.chain(inline).collect(), dialect)
+    }
+
+    /// Creates a setup that runs `pieces` in order. Returns `None` if there are none.
+    pub(crate) fn join(pieces: Vec<Piece>, dialect: Dialect) -> Option<Setup> {
         let mut script = String::new();
         let mut parts = Vec::new();
-        let mut append = |name: &str, source: &Source, text: Text| {
-            script.push_str(&setup_script::heading(name));
+        for Piece { name, source, text } in pieces {
+            script.push_str(&setup_script::heading(&name));
             let start = script.len();
             script.push_str(&text.text);
             if !script.ends_with('\n') {
@@ -128,24 +170,11 @@ impl Setup {
             script.push_str(&terminator(&script[start..], dialect));
             parts.push(Part {
                 start,
-                source: source.clone(),
+                source,
                 text,
             });
-        };
-        for file in files {
-            let path = Path::new(&*file.path);
-            let name = path.strip_prefix(base).unwrap_or(path).to_string_lossy();
-            let text = Text {
-                text: file.text.clone(),
-                span: 0..0,
-                verbatim: Some(0),
-            };
-            append(&name, file, text);
         }
-        for part in inline.iter().flat_map(|setup| setup.parts.iter()) {
-            append("the setup", &part.source, part.text.clone());
-        }
-        Some(Setup {
+        (!parts.is_empty()).then(|| Setup {
             text: script.into(),
             parts: parts.into(),
         })

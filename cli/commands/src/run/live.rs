@@ -100,7 +100,7 @@ pub(super) fn repeating_command(
     let named = &selected.named;
     let arguments = match config.origin {
         Origin::CommandLine => with_selection(&config.arguments, &selection),
-        Origin::Files => {
+        Origin::Files | Origin::RustTest => {
             let mut arguments = vec!["check".to_owned(), "--allow-programs".to_owned()];
             arguments.extend(selection);
             if selected.scenario.cases.len() > 1 {

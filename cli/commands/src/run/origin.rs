@@ -1,10 +1,10 @@
-//! Hints that depend on whether a scenario comes from a file or from the flags of `rowlock run`.
+//! Hints that depend on whether a scenario comes from a file, the flags of `rowlock run` or a Rust test.
 
 use super::Case;
 use crate::report::Diagnostic;
 use crate::{Note, Setting};
 
-/// Where the scenarios come from. Hints name the keys of a file or the flags of `rowlock run`.
+/// Where the scenarios come from. Hints name the keys, flags or methods that the user can change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Origin {
     /// Scenario files.
@@ -12,6 +12,8 @@ pub enum Origin {
     Files,
     /// The command line of `rowlock run`.
     CommandLine,
+    /// The methods of the crate `rowlock`.
+    RustTest,
 }
 
 /// Returns the phrase for a user of `rowlock run`, who has no scenario file.
@@ -33,21 +35,43 @@ fn flag_phrase(setting: Setting) -> &'static str {
     }
 }
 
-/// Returns the sentences of `notes`, which name the keys of a file or the flags of `rowlock run`.
+/// Returns the phrase for a user of the crate `rowlock`.
+fn method_phrase(setting: Setting) -> &'static str {
+    match setting {
+        Setting::DelayBound => "`.delays(N)`",
+        Setting::MaxDelay => "`.max_delay(DURATION)`",
+        Setting::NoContention => "if this is intended, add `.allow_no_contention()`",
+        // These concern the steps of a file.
+        Setting::OneClockAdvance | Setting::SleepBound | Setting::ClockBound => {
+            setting.file_phrase()
+        }
+        Setting::AllowService => "add `.allow_services([ADDRESS])` after the client",
+        Setting::IgnoreService => "add `.ignore_services([ADDRESS])` after the client",
+        Setting::Enqueue => "add `.enqueue(\"INSERT INTO job (id) VALUES ({n})\")`",
+        Setting::WorkerProperty => {
+            "add `.never(NAME, \"SELECT id FROM job WHERE runs > 1\")` or \
+             `.at_most_once(NAME, \"job * handled\")`"
+        }
+    }
+}
+
+/// Returns the sentences of `notes`, which name the settings in the way of `origin`.
 pub(super) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
     let phrase = match origin {
         Origin::Files => Setting::file_phrase,
         Origin::CommandLine => flag_phrase,
+        Origin::RustTest => method_phrase,
     };
     notes.iter().map(|note| note.render(phrase)).collect()
 }
 
 /// Adds to the error of a case with programs that it has no setup, unless there is better advice.
 pub(super) fn suggest_setup(mut error: Diagnostic, case: &Case, origin: Origin) -> Diagnostic {
-    if case.has_programs() && case.setup.is_none() && case.setup_command.is_none() {
+    if case.has_programs() && case.setup.is_none() && case.setup_steps.is_empty() {
         let means = match origin {
             Origin::Files => "`setup`, `setup_file` or `setup_command`",
             Origin::CommandLine => "`--setup FILE` or `--setup-command COMMAND` before the program",
+            Origin::RustTest => "`.setup(SQL)`, `.setup_file(PATH)` or `.setup_with(CLOSURE)`",
         };
         let help = format!("the database starts empty; to create tables, add {means}");
         error.help.get_or_insert(help);
@@ -60,6 +84,7 @@ pub(crate) fn no_case(origin: Origin) -> String {
     let advice = match origin {
         Origin::Files => "run `rowlock list` to see the available cases",
         Origin::CommandLine => "a program has no variants",
+        Origin::RustTest => "`.on(SERVER)` must name the database with which the check begins",
     };
     format!("no case matches the given filters; {advice}")
 }

@@ -1,7 +1,7 @@
 //! Keeps a scenario file from running programs without the user's permission.
 
 use rowlock_reports::Diagnostic;
-use rowlock_scenarios::scenario::{Body, Launch, Process};
+use rowlock_scenarios::scenario::{Body, Launch, Process, SetupStep};
 use rowlock_scenarios::{Case, Scenario};
 
 /// Returns the error for a case whose programs may not run, before even its setup command does.
@@ -42,7 +42,8 @@ fn ask_for_permission(scenario: &Scenario, case: &Case) -> Option<Diagnostic> {
             Body::External(external) => Some(&external.launch),
             Body::Steps(_) | Body::Actor { .. } => None,
         });
-    let launches = case.setup_command.iter().chain(processes);
+    let setup = case.setup_steps.iter().filter_map(SetupStep::program);
+    let launches = setup.chain(processes);
     let mut programs: Vec<_> = launches.map(describe).collect();
     programs.dedup();
     let (span, _) = programs.first()?;

@@ -76,6 +76,8 @@ pub(super) fn digests(cases: &[&SelectedCase<'_>]) -> Vec<(String, String)> {
             add(&named.label());
             add(&case.version.to_string());
             add(case.setup.as_ref().map_or("", |setup| &setup.text));
+            let early = case.setup_steps.iter().filter_map(|step| step.script());
+            early.for_each(|script| add(&script.text));
             sql_files(case).for_each(|file| add(&file.text));
         }
         let digest = format!("{:032x}", hasher.digest128());
@@ -93,7 +95,10 @@ fn sql_files(case: &Case) -> impl Iterator<Item = &Source> {
 /// Returns the files that `cases` were read from.
 pub(super) fn input_paths<'a>(cases: &[&SelectedCase<'a>]) -> BTreeSet<&'a str> {
     let sources = cases.iter().flat_map(|selected| {
-        let setup = selected.case.setup.iter().flat_map(|setup| setup.sources());
+        let setup = selected
+            .case
+            .setup_scripts()
+            .flat_map(|setup| setup.sources());
         let files = sql_files(selected.case);
         setup.chain(files).chain([&selected.scenario.source])
     });

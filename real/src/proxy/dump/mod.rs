@@ -40,7 +40,7 @@ pub(crate) fn import(
     let script = Source::new("the imported setup", dump(database)?);
     let imported = Case {
         setup: Setup::from_files(&[script], case.database),
-        setup_command: None,
+        setup_steps: Vec::new(),
         ..case.clone()
     };
     // Loading a dump computes materialized views and generated columns again. The cross-check and a

@@ -293,14 +293,13 @@ impl<'a> Twins<'a> {
                 })?,
                 Entry::Close(number) => self.all.iter_mut().for_each(|twin| twin.close(*number)),
                 Entry::Request(exchange) => self.follow_request(exchange)?,
+                Entry::SetupStep(script) => self
+                    .run_script(script)
+                    .map_err(|error| failed("the setup fails", &error))?,
                 Entry::SetupScript => {
-                    let Some(script) = &self.case.setup else {
-                        continue;
-                    };
-                    for twin in &mut self.all {
-                        let all = [script.text.to_string()];
-                        let result = setup::run(&mut twin.engine, &script.text, &all);
-                        result.map_err(|error| failed("the setup fails", &error))?;
+                    if let Some(script) = &self.case.setup {
+                        self.run_script(&script.text)
+                            .map_err(|error| failed("the setup fails", &error))?;
                     }
                 }
                 Entry::Property(sql, real) => {
@@ -320,6 +319,13 @@ impl<'a> Twins<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Runs a script of the setup on every twin.
+    fn run_script(&mut self, script: &str) -> Result<(), DbError> {
+        let all = [script.to_owned()];
+        let mut twins = self.all.iter_mut();
+        twins.try_for_each(|twin| setup::run(&mut twin.engine, script, &all))
     }
 
     fn follow_request(&mut self, exchange: &Exchange) -> Result<(), Stop> {
