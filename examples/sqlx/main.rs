@@ -1,19 +1,23 @@
 //! A worker that delivers queued messages, written with sqlx and checked as it is.
 //!
-//! Run with `cargo test -p rowlock-examples --test sqlx`.
+//! Run with `cargo test -p rowlock-cli --test sqlx`.
 
-use rowlock_embedded::{Clients, Explorer, Verify};
-use sqlx::PgPool;
+#![cfg(target_os = "linux")]
+
+mod lease;
+
+use rowlock::Explorer;
+use sqlx::{AssertSqlSafe, PgPool};
 
 const UNLOCKED: &str = "SELECT id FROM job WHERE done_at IS NULL ORDER BY id LIMIT 1";
 const LOCKED: &str =
     "SELECT id FROM job WHERE done_at IS NULL ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED";
 
 /// Delivers jobs until the query `next_job` finds none.
-async fn drain(pool: &PgPool, next_job: &'static str) -> sqlx::Result<()> {
+async fn drain(pool: &PgPool, next_job: &str) -> sqlx::Result<()> {
     loop {
         let mut tx = pool.begin().await?;
-        let next = sqlx::query_scalar::<_, i64>(next_job);
+        let next = sqlx::query_scalar::<_, i64>(AssertSqlSafe(next_job));
         let Some(id) = next.fetch_optional(&mut *tx).await? else {
             return tx.commit().await;
         };
@@ -25,11 +29,11 @@ async fn drain(pool: &PgPool, next_job: &'static str) -> sqlx::Result<()> {
     }
 }
 
-fn two_workers(next_job: &'static str) -> Explorer {
-    Explorer::new(rowlock_embedded::postgres())
+fn two_workers(next_job: &str) -> Explorer {
+    rowlock::postgres()
         .setup(include_str!("schema.sql"))
-        .client("worker", move |url| async move {
-            drain(&PgPool::connect(&url).await?, next_job).await
+        .client_with("worker", next_job.to_owned(), |db, next_job| async move {
+            drain(&PgPool::connect(db.url()).await?, &next_job).await
         })
         .count(2)
         .never(
@@ -40,7 +44,8 @@ fn two_workers(next_job: &'static str) -> Explorer {
 
 #[test]
 fn unlocked_workers_deliver_a_job_twice() {
-    two_workers(UNLOCKED).assert_violated("one delivery per job");
+    let outcome = two_workers(UNLOCKED).assert_violated("one delivery per job");
+    assert!(outcome.check.is_some() && outcome.act.is_some());
 }
 
 #[test]

@@ -8,6 +8,7 @@
     reason = "tests write their own input files"
 )]
 
+mod closures;
 mod commands;
 mod cross_check;
 mod differential;
@@ -59,6 +60,7 @@ fn main() {
     trials.extend(races::trials(&installed));
     trials.extend(warm::trials(&installed));
     trials.extend(findings::trials(&installed));
+    trials.extend(closures::trials(&installed));
     trials.extend(mysql_proxy::trials(&installed));
     trials.extend(mysqltest::trials());
     libtest_mimic::run(&arguments, trials).exit();

@@ -1,5 +1,5 @@
-//! Keeps the list of the exports of `rowlock-embedded` in a golden file, so that every change to its
-//! public API shows up in review. `UPDATE_EXPECT=1` rewrites the file.
+//! Keeps the lists of the exports of `rowlock` and `rowlock-embedded` in golden files, so that every
+//! change to a public API shows up in review. `UPDATE_EXPECT=1` rewrites the files.
 
 use std::path::Path;
 
@@ -8,18 +8,16 @@ use syn::{Item, UseTree, Visibility};
 use crate::{read, root};
 
 #[test]
-fn exports_match_the_golden_file() {
-    let directory = Path::new("embedded/src");
-    let mut exports = Vec::new();
-    collect(
-        &parse(&directory.join("lib.rs")),
-        directory,
-        "rowlock_embedded",
-        &mut exports,
-    );
-    exports.sort();
-    let golden = root().join("embedded/public-api.txt");
-    expect_test::expect_file![golden].assert_eq(&(exports.join("\n") + "\n"));
+fn exports_match_the_golden_files() {
+    for (package, name) in [("rowlock", "rowlock"), ("embedded", "rowlock_embedded")] {
+        let directory = Path::new(package).join("src");
+        let items = parse(&directory.join("lib.rs"));
+        let mut exports = Vec::new();
+        collect(&items, &directory, name, &mut exports);
+        exports.sort();
+        let golden = root().join(package).join("public-api.txt");
+        expect_test::expect_file![golden].assert_eq(&(exports.join("\n") + "\n"));
+    }
 }
 
 fn parse(file: &Path) -> Vec<Item> {

@@ -1,5 +1,4 @@
 //! The source lines of the statements that clients send through their drivers.
-//! The tests are in this package because it has debug information in every profile.
 //!
 //! Each statement inserts a number, and the last one inserts 0. If a statement must have a location, a
 //! comment on its line repeats its number.

@@ -1,0 +1,60 @@
+//! Crashes, lost connections and errors of closures.
+
+use crate::{RUNS_ONCE, RUNS_TWICE, jobs, script, send};
+
+#[test]
+fn faults_apply_to_closures() {
+    let steps = [
+        "UPDATE job SET runs = 1 WHERE id = 1",
+        "UPDATE job SET runs = 1 WHERE id = 2",
+    ];
+    let worker = script(jobs(), "worker", &steps).allow_no_contention();
+    let worker = worker.at_end(
+        "both or neither",
+        "SELECT sum(runs) FROM job HAVING sum(runs) = 1",
+    );
+    worker.assert_holds();
+    worker.clone().crashes(1).assert_violated("both or neither");
+    worker
+        .clone()
+        .may_fail()
+        .kills(1)
+        .assert_violated("both or neither");
+    worker
+        .may_fail()
+        .drops(1)
+        .assert_violated("both or neither");
+}
+
+#[test]
+fn a_lost_reply_makes_a_retry_apply_twice() {
+    jobs()
+        .client("worker", |db| async move {
+            let add = || send(db.clone(), "UPDATE job SET runs = runs + 1");
+            match add().await {
+                Ok(()) => Ok(()),
+                Err(_) => add().await,
+            }
+        })
+        .drops(1)
+        .never(RUNS_ONCE, RUNS_TWICE)
+        .assert_violated(RUNS_ONCE);
+}
+
+#[test]
+fn exiting_releases_locks_but_counts_as_a_leak() {
+    let lockers = script(jobs(), "worker", &["SELECT pg_advisory_lock(7)"]).count(2);
+    lockers.assert_violated("no leak");
+    lockers.never(RUNS_ONCE, RUNS_TWICE).assert_holds();
+}
+
+#[test]
+fn an_error_of_a_closure_is_a_violation() {
+    let inserters = script(jobs(), "worker", &["INSERT INTO job (id) VALUES (4)"]).count(2);
+    let checked = inserters.clone().never(RUNS_ONCE, RUNS_TWICE);
+    let outcome = checked.assert_violated("failed");
+    assert!(outcome.to_string().contains("23505"), "{outcome}");
+    checked.may_fail().assert_holds();
+    // The second worker also fails when it runs after the first, so this is not a race.
+    inserters.assert_holds();
+}

@@ -1,0 +1,128 @@
+//! What Rowlock makes of the statements that closures send through sqlx.
+
+use rowlock::Verdict;
+use sqlx::postgres::PgPoolOptions;
+use sqlx::{Connection, PgConnection};
+
+use crate::{RUNS_ONCE, RUNS_TWICE, jobs, script, send_all};
+
+#[test]
+#[ignore = "long"]
+fn a_closure_runs_once_per_history() {
+    let outcome = jobs()
+        .client("worker", |db| async move {
+            let mut connection = PgConnection::connect(db.url()).await?;
+            let claim = "UPDATE job SET runs = runs + 1 WHERE id = (
+                SELECT id FROM job WHERE runs = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED
+                ) RETURNING id";
+            while !sqlx::raw_sql(claim)
+                .fetch_all(&mut connection)
+                .await?
+                .is_empty()
+            {}
+            Ok(())
+        })
+        .count(3)
+        .delays(0)
+        .never(RUNS_ONCE, RUNS_TWICE)
+        .at_end("all jobs run", "SELECT id FROM job WHERE runs = 0")
+        .assert_holds();
+    // A worker claims one of the 8 subsets of the jobs, and each history is run at most twice.
+    assert!((8..=16).contains(&outcome.program_runs), "{outcome}");
+}
+
+#[test]
+fn generated_savepoint_names_are_not_nondeterminism() {
+    jobs()
+        .client("worker", |db| {
+            let name = format!("\"s{}_x1\"", 140_000_000 + std::process::id());
+            let statements = [
+                "BEGIN".to_owned(),
+                format!("SAVEPOINT {name}"),
+                "UPDATE job SET runs = 1".to_owned(),
+                format!("ROLLBACK TO SAVEPOINT {name}"),
+                "COMMIT".to_owned(),
+            ];
+            send_all(db, statements.into())
+        })
+        .count(2)
+        .never("the update is undone", "SELECT id FROM job WHERE runs > 0")
+        .assert_holds();
+}
+
+#[test]
+fn every_use_of_a_generated_name_is_renamed() {
+    let steps = [
+        "BEGIN; SAVEPOINT sp_123456",
+        "RELEASE SP_123456",
+        "DECLARE c_123456 CURSOR FOR SELECT 1",
+        "FETCH c_123456",
+        "UPDATE job SET runs = runs + 1",
+        "COMMIT",
+    ];
+    let workers = script(jobs(), "worker", &steps).count(2);
+    workers
+        .never(RUNS_ONCE, RUNS_TWICE)
+        .assert_violated(RUNS_ONCE);
+}
+
+#[test]
+fn serializability_is_checked_beside_a_column_that_is_not_modeled() {
+    let counter = |steps: &[&str]| {
+        let setup = "CREATE TABLE page (views int, words tsvector);
+            INSERT INTO page (views) VALUES (0)";
+        script(rowlock::postgres().setup(setup), "reader", steps)
+            .count(2)
+            .never(
+                "views are counted",
+                "SELECT views FROM page WHERE views < 0",
+            )
+            .options(["--guarantee", "serializable"])
+    };
+    counter(&["UPDATE page SET views = views + 1"]).assert_holds();
+    let read_then_write = [
+        "BEGIN",
+        "SELECT views FROM page",
+        "UPDATE page SET views = 1",
+        "COMMIT",
+    ];
+    counter(&read_then_write).assert_violated("serializable");
+    let isolated = counter(&read_then_write)
+        .may_fail()
+        .isolation("repeatable read");
+    isolated.assert_holds();
+}
+
+#[test]
+#[ignore = "long"]
+fn endless_polling_does_not_hold_and_hides_no_violation() {
+    let poller = script(
+        jobs(),
+        "poller",
+        &["SELECT runs FROM job WHERE id = 1"; 500],
+    );
+    let poller = poller.never(RUNS_ONCE, RUNS_TWICE);
+    assert_ne!(poller.check().unwrap().verdict, Verdict::Holds);
+    script(poller, "writer", &["UPDATE job SET runs = 2 WHERE id = 1"]).assert_violated(RUNS_ONCE);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_pool_of_32_connections_works() {
+    jobs()
+        .client("worker", |db| async move {
+            let options = PgPoolOptions::new().min_connections(32).max_connections(32);
+            let pool = options.connect(db.url()).await?;
+            for _ in 0..2 {
+                let add = sqlx::raw_sql("UPDATE job SET runs = runs + 1 WHERE id = 1");
+                add.execute(&pool).await?;
+            }
+            Ok(())
+        })
+        .count(2)
+        .at_end(
+            "no update is lost",
+            "SELECT id FROM job WHERE id = 1 AND runs <> 4",
+        )
+        .assert_holds();
+}

@@ -1,0 +1,94 @@
+//! Runs the `rowlock` command.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use serde_json::Value;
+
+use crate::locate;
+use crate::outcome::{Error, Outcome};
+
+/// The command accepts only the version and the revision of the interface that it implements. See
+/// `RUST_INTERFACE` in `cli/src/command/check/mod.rs`.
+const INTERFACE: &str = concat!("--rust-test=", env!("CARGO_PKG_VERSION"), "/1");
+
+const OPTIONS: [&str; 5] = [
+    "--allow-programs",
+    // A test is code, which could read any file by itself.
+    "--allow-outside-files",
+    "--require-supervisor",
+    "--format=json",
+    "--draw",
+];
+
+/// The exit codes for passed, failed, inconclusive, and for review. After any other, a result that the
+/// command has printed cannot be relied on.
+const VERDICT_CODES: [i32; 4] = [0, 1, 3, 6];
+
+/// Checks a scenario with these options of `rowlock check`.
+pub(crate) fn check(scenario: &str, options: &[String]) -> Result<Outcome, Error> {
+    let found = locate::command().map_err(Error::new)?;
+    let output = run(&found.path, scenario, options).map_err(|error| {
+        let (path, cure) = (found.path.display(), &found.cure);
+        Error::new(format!("cannot run {path}: {error}. {cure}"))
+    })?;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let objects = stdout.lines().filter_map(|line| line.parse().ok());
+    let objects: Vec<Value> = objects.collect();
+    let is_case = |object: &&Value| object["type"] == "case";
+    if objects.iter().filter(is_case).count() > 1 {
+        let message = "the options select several cases, but a check has one result";
+        return Err(Error::new(message));
+    }
+    let code = output.status.code();
+    if code.is_some_and(|code| VERDICT_CODES.contains(&code))
+        && let Some(outcome) = Outcome::parse(&objects, &stderr)
+    {
+        return Ok(outcome);
+    }
+    Err(Error::new(if has_our_interface(&found.path) {
+        format!(
+            "rowlock could not run the check ({})\n\n{stderr}",
+            output.status
+        )
+    } else {
+        let (path, cure) = (found.path.display(), &found.cure);
+        format!("the command {path} does not match this version of the crate `rowlock`. {cure}")
+    }))
+}
+
+/// Passes the scenario on standard input, which leaves no file behind even if the test is killed.
+fn run(program: &Path, scenario: &str, options: &[String]) -> std::io::Result<Output> {
+    // While the command serves a debugger, the user needs its instructions at once.
+    let is_debugging = std::env::var_os("ROWLOCK_DEBUG").is_some_and(|name| !name.is_empty());
+    let mut child = Command::new(program)
+        .args(["check", "-", INTERFACE])
+        .args(OPTIONS)
+        .args(options)
+        // Clients inherit these. A report shows only the end of a client's output, from which a backtrace
+        // would push the message of the panic or the error.
+        .env_remove("RUST_BACKTRACE")
+        .env_remove("RUST_LIB_BACKTRACE")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(if is_debugging {
+            Stdio::inherit()
+        } else {
+            Stdio::piped()
+        })
+        .spawn()?;
+    if let Some(mut input) = child.stdin.take() {
+        // A command that rejects its options exits without reading, and its output says why.
+        let _ = input.write_all(scenario.as_bytes());
+    }
+    child.wait_with_output()
+}
+
+fn has_our_interface(program: &Path) -> bool {
+    let mut command = Command::new(program);
+    // Without a file, the command could not succeed. It validates the option before it prints help.
+    let output = command.args(["check", INTERFACE, "--help"]).output();
+    output.is_ok_and(|output| output.status.success())
+}

@@ -1,0 +1,506 @@
+//! The builder of a check, and its assertions.
+
+use std::ffi::OsStr;
+use std::panic::Location;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::outcome::{Error, Expectation, Outcome};
+use crate::scenario::{Scenario, Table, Value};
+use crate::{Database, Function, command, process};
+
+/// Begins a check on a simulated PostgreSQL.
+pub fn postgres() -> Explorer {
+    Explorer::new("postgres")
+}
+
+/// Begins a check on a simulated MySQL.
+pub fn mysql() -> Explorer {
+    Explorer::new("mysql")
+}
+
+/// Begins a check on a simulated MariaDB.
+pub fn mariadb() -> Explorer {
+    Explorer::new("mariadb")
+}
+
+/// A check: the initial state of a database, its clients, the permitted faults, and the properties.
+///
+/// [`postgres`], [`mysql`] and [`mariadb`] create one. Nothing runs until you call
+/// [`check`](Self::check) or an assertion, which also report any mistake in the earlier calls.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is checked until you call `assert_holds`, another assertion, or `check`"]
+pub struct Explorer {
+    scenario: Scenario,
+    server: Option<String>,
+    confirms: bool,
+    options: Vec<String>,
+    /// The first mistake in the calls so far.
+    mistake: Option<String>,
+}
+
+impl Explorer {
+    fn new(database: &str) -> Explorer {
+        let mut scenario = Scenario::default();
+        scenario
+            .keys
+            .set("title", test_name().as_deref().unwrap_or("test"));
+        scenario.keys.set("databases", vec![database.to_owned()]);
+        Explorer {
+            scenario,
+            server: None,
+            confirms: false,
+            options: Vec::new(),
+            mistake: None,
+        }
+    }
+
+    /// Selects a version of the simulator, or a real server, of the same database product.
+    ///
+    /// | `server` | Meaning |
+    /// | --- | --- |
+    /// | `"sim:postgres:16"` | The simulator of that version |
+    /// | `"postgres"`, `"mysql"`, `"mariadb"` | A temporary real server, which must be installed |
+    /// | A URL | A database that is marked as disposable, and **loses all its data** |
+    ///
+    /// A real server supports all SQL, but Rowlock cannot advance its clock or interrupt a statement.
+    pub fn on(mut self, server: impl Into<String>) -> Explorer {
+        self.server = Some(server.into());
+        self
+    }
+
+    /// Sets the default isolation level of the server, such as `"repeatable read"`.
+    pub fn isolation(mut self, level: &str) -> Explorer {
+        self.scenario
+            .keys
+            .set("isolation", vec![level.to_lowercase()]);
+        self
+    }
+
+    /// Adds an SQL script to the setup, which creates the initial state.
+    ///
+    /// The parts of the setup run in the order of the calls to this method,
+    /// [`setup_file`](Self::setup_file) and [`setup_with`](Self::setup_with).
+    pub fn setup(self, sql: impl AsRef<str>) -> Explorer {
+        self.add_setup(Table::default().with("sql", sql.as_ref()))
+    }
+
+    /// Adds an SQL file, or a directory of migrations such as sqlx's, to the setup.
+    ///
+    /// A relative path starts at the current directory, which under `cargo test` is the root of the
+    /// package.
+    pub fn setup_file(mut self, path: impl AsRef<Path>) -> Explorer {
+        let path = self.accept(text(path.as_ref().as_os_str()));
+        self.add_setup(Table::default().with("file", &*path))
+    }
+
+    /// Adds a closure to the setup, typically to run migrations. The check fails if the closure does.
+    ///
+    /// Like a [`client`](Self::client), the closure runs in a process of its own and cannot capture
+    /// variables.
+    ///
+    /// ```no_run
+    /// # async fn migrate(_: &str) -> std::io::Result<()> { Ok(()) }
+    /// # let _ =
+    /// rowlock::postgres()
+    ///     .setup_with(|db| async move { migrate(db.url()).await })
+    ///     .setup("INSERT INTO job (id) VALUES (1), (2)")
+    /// # ;
+    /// ```
+    pub fn setup_with<F, R, Kind>(mut self, function: F) -> Explorer
+    where
+        F: FnOnce(Database) -> R + Function<R, Kind>,
+    {
+        let command = self.accept(process::without_value(function));
+        self.add_setup(Table::default().with("command", command))
+    }
+
+    /// Adds a client, which runs the closure in a process of its own.
+    ///
+    /// `name` identifies the client in reports. It consists of letters, digits, `_` and `-`, and
+    /// begins with a letter. The closure may be asynchronous or blocking; see [`Function`].
+    ///
+    /// The closure cannot capture variables, because it does not share the memory of the test. To
+    /// pass a value, use [`client_with`](Self::client_with). To count what a mock does, use
+    /// [`report`](crate::report). This does not compile:
+    ///
+    /// ```compile_fail,E0080
+    /// use std::sync::Arc;
+    /// use std::sync::atomic::{AtomicU32, Ordering};
+    ///
+    /// let sent = Arc::new(AtomicU32::new(0));
+    /// let _ = rowlock::postgres().client("mailer", move |_| async move {
+    ///     sent.fetch_add(1, Ordering::SeqCst);
+    /// });
+    /// ```
+    pub fn client<F, R, Kind>(self, name: &str, function: F) -> Explorer
+    where
+        F: FnOnce(Database) -> R + Function<R, Kind>,
+    {
+        self.add_process(name, process::without_value(function))
+    }
+
+    /// Like [`client`](Self::client), but also passes a copy of `value` to the closure.
+    ///
+    /// The value travels as JSON on the command line of the process, so it must be smaller than
+    /// 128 KiB. Pass a `String` in place of a `&str`, and a tuple for several values.
+    ///
+    /// ```no_run
+    /// # async fn withdraw(_: &str, _: i64) -> std::io::Result<()> { Ok(()) }
+    /// let mut check = rowlock::postgres();
+    /// for (name, amount) in [("rent", 70), ("food", 50)] {
+    ///     check = check.client_with(name, amount, |db, amount| async move {
+    ///         withdraw(db.url(), amount).await
+    ///     });
+    /// }
+    /// ```
+    pub fn client_with<V, F, R, Kind>(self, name: &str, value: V, function: F) -> Explorer
+    where
+        V: Serialize + DeserializeOwned,
+        F: FnOnce(Database, V) -> R + Function<R, Kind>,
+    {
+        self.add_process(name, process::with_value(&value, function))
+    }
+
+    /// Adds a client that runs a program, in any language. `words` are the program and its arguments.
+    ///
+    /// The program finds the database in the environment variable `DATABASE_URL`. For a binary of
+    /// your own package, write `.command("worker", [env!("CARGO_BIN_EXE_worker")])`.
+    pub fn command(
+        self,
+        name: &str,
+        words: impl IntoIterator<Item = impl AsRef<OsStr>>,
+    ) -> Explorer {
+        let words = words.into_iter().map(|word| text(word.as_ref()));
+        self.add_process(name, words.collect())
+    }
+
+    /// Sets the number of identical processes of the client that was added last. The default is 1.
+    ///
+    /// With a count of 2, the processes of the client `worker` are `worker-1` and `worker-2`.
+    pub fn count(self, count: u32) -> Explorer {
+        self.change_last_client("count", |client| client.set("count", count))
+    }
+
+    /// Lets the client that was added last return an error, panic, or exit unsuccessfully.
+    ///
+    /// Without this, such a failure violates the built-in property `failed`.
+    pub fn may_fail(self) -> Explorer {
+        self.change_last_client("may_fail", |client| client.set("may_fail", true))
+    }
+
+    /// Lets the client that was added last connect to other services, each given as `HOST:PORT` or as
+    /// a URL. Plain HTTP calls to a loopback address are explored like statements.
+    ///
+    /// By default, a client can reach only the database of the check.
+    pub fn allow_services(
+        self,
+        addresses: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Explorer {
+        self.add_services("allow_services", addresses)
+    }
+
+    /// Like [`allow_services`](Self::allow_services), for services that do not affect the result, such
+    /// as a collector of metrics.
+    pub fn ignore_services(
+        self,
+        addresses: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Explorer {
+        self.add_services("ignore_services", addresses)
+    }
+
+    /// Selects the [live mode](crate#workers-that-never-exit), in which Rowlock adds jobs with this SQL
+    /// script. In the script, `{n}` stands for the number of the job, from 1.
+    pub fn enqueue(mut self, sql: impl AsRef<str>) -> Explorer {
+        self.require_no_enqueue();
+        self.scenario.keys.set("enqueue", sql.as_ref());
+        self
+    }
+
+    /// Like [`enqueue`](Self::enqueue), but adds each job with a closure, which gets the number of the
+    /// job, from 1. It runs in a new process for each job, and cannot capture variables.
+    pub fn enqueue_with<F, R, Kind>(mut self, function: F) -> Explorer
+    where
+        F: FnOnce(Database, i64) -> R + Function<R, Kind>,
+    {
+        self.require_no_enqueue();
+        // The command replaces the placeholder with a number, which is valid JSON.
+        let command = self.accept(process::with_json("{n}".to_owned(), function));
+        self.scenario.keys.set("enqueue_command", command);
+        self
+    }
+
+    /// Selects the [live mode](crate#workers-that-never-exit), and sets the number of its episodes. The
+    /// default is 200.
+    pub fn episodes(mut self, count: u32) -> Explorer {
+        self.scenario.keys.set("episodes", count);
+        self
+    }
+
+    /// Requires that the query returns no row in any committed state.
+    pub fn never(self, name: &str, sql: impl AsRef<str>) -> Explorer {
+        self.add_property("never", named(name).with("sql", sql.as_ref()))
+    }
+
+    /// Requires that the query returns no row once all clients have finished or crashed.
+    pub fn at_end(self, name: &str, sql: impl AsRef<str>) -> Explorer {
+        self.add_property("at_end", named(name).with("sql", sql.as_ref()))
+    }
+
+    /// Requires that the query returns a row in at least one state of one run. Otherwise the verdict
+    /// is [`Vacuous`](crate::Verdict::Vacuous).
+    ///
+    /// Use this to show that the check reaches the situation that it is meant to cover, such as a job
+    /// that is claimed a second time.
+    pub fn sometimes(self, name: &str, sql: impl AsRef<str>) -> Explorer {
+        self.add_property("sometimes", named(name).with("sql", sql.as_ref()))
+    }
+
+    /// Requires that no line that matches `pattern` is [reported](crate::report) twice in a run.
+    ///
+    /// In the pattern, `*` stands for any word. With `"mail * sent"`, a run may report `mail 1 sent` and
+    /// `mail 2 sent`, but not `mail 1 sent` twice.
+    pub fn at_most_once(self, name: &str, pattern: &str) -> Explorer {
+        let property = named(name).with("report", pattern);
+        self.add_property(
+            "never",
+            property.with("per", "report.line").with("at_most", 1),
+        )
+    }
+
+    /// Requires that a line that matches `pattern` has been [reported](crate::report) by the end of
+    /// each run. In the pattern, `*` stands for any word.
+    ///
+    /// With [`enqueue`](Self::enqueue), a pattern such as `"job {n} handled"` requires a line for each
+    /// job.
+    pub fn at_least_once(self, name: &str, pattern: &str) -> Explorer {
+        let property = named(name).with("report", pattern);
+        self.add_property("at_end", property.with("at_least", 1))
+    }
+
+    /// Accepts clients that never conflict, as in a check of one client under faults. Otherwise their
+    /// verdict is [`Vacuous`](crate::Verdict::Vacuous), since that usually means a mistake in the setup.
+    pub fn allow_no_contention(mut self) -> Explorer {
+        self.scenario.keys.set("allow_no_contention", true);
+        self
+    }
+
+    /// Lets up to `count` processes crash in each run. The default is 0.
+    pub fn crashes(mut self, count: u32) -> Explorer {
+        self.scenario.bounds.set("crashes", count);
+        self
+    }
+
+    /// Lets the server terminate up to `count` connections in each run. The default is 0.
+    pub fn kills(mut self, count: u32) -> Explorer {
+        self.scenario.bounds.set("kills", count);
+        self
+    }
+
+    /// Lets up to `count` connections be lost in each run while a statement is in flight, so that the
+    /// client cannot know whether it took effect. The default is 0.
+    pub fn drops(mut self, count: u32) -> Explorer {
+        self.scenario.bounds.set("drops", count);
+        self
+    }
+
+    /// Allows `count` delays in each run. A delay is a pause of a process, or a reply that is so slow
+    /// that a timer or another reply comes first.
+    ///
+    /// By default, Rowlock explores one delay, and more while that is cheap. With 0, time passes only
+    /// while every process is waiting, so no lease expires while its holder is at work.
+    pub fn delays(mut self, count: u32) -> Explorer {
+        self.scenario.bounds.set("delays", count);
+        self
+    }
+
+    /// Limits the length of a [delay](Self::delays), rounded up to a millisecond. The default is one
+    /// hour.
+    pub fn max_delay(mut self, duration: Duration) -> Explorer {
+        let text = format!("{}ms", duration.as_nanos().div_ceil(1_000_000));
+        self.scenario.bounds.set("max_delay", &*text);
+        self
+    }
+
+    /// Also runs a counterexample on a temporary real server, which must be installed.
+    ///
+    /// [`Outcome::confirmation`] has the answer, and [`assert_violated`](Self::assert_violated) fails
+    /// unless the server shows the violation too.
+    pub fn confirm(mut self) -> Explorer {
+        self.confirms = true;
+        self
+    }
+
+    /// Passes further options to `rowlock check`, such as `["--max-time", "5min"]` or `["--verbose"]`.
+    /// `rowlock check --help` lists them.
+    pub fn options(mut self, options: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Explorer {
+        for option in options {
+            let option = self.accept(text(option.as_ref()));
+            self.options.push(option);
+        }
+        self
+    }
+
+    /// Explores the runs, and returns the result, whatever its verdict.
+    ///
+    /// This blocks the calling thread, but needs no runtime, so an asynchronous test can call it too.
+    ///
+    /// # Errors
+    ///
+    /// If the check could not be run. For example, the `rowlock` command is missing or out of date,
+    /// the setup has failed, or a property has invalid SQL.
+    #[track_caller]
+    pub fn check(&self) -> Result<Outcome, Error> {
+        if let Some(mistake) = &self.mistake {
+            return Err(Error::new(mistake));
+        }
+        if self.scenario.processes.is_empty() {
+            return Err(Error::new("there is nothing to check; add a `client`"));
+        }
+        let mut options = self.options.clone();
+        options.extend(self.server.iter().map(|server| format!("--on={server}")));
+        options.extend(self.confirms.then(|| "--confirm".to_owned()));
+        let mut outcome = command::check(&self.scenario.to_string(), &options)?;
+        if outcome.lacks_lines() && !crate::stack_logger::has_debug_information(Location::caller())
+        {
+            outcome.explain_missing_lines();
+        }
+        Ok(outcome)
+    }
+
+    /// Checks, and asserts that every run within the bounds satisfies the properties. Prints the scope
+    /// of that verdict, and returns the result.
+    ///
+    /// # Panics
+    ///
+    /// With the report, unless the verdict is [`Holds`](crate::Verdict::Holds). An inconclusive result
+    /// fails, and so does a sample of the live mode.
+    #[track_caller]
+    pub fn assert_holds(&self) -> Outcome {
+        self.assert(Expectation::Holds)
+    }
+
+    /// Like [`assert_holds`](Self::assert_holds), but also accepts the weaker verdict of the
+    /// [live mode](crate#workers-that-never-exit).
+    ///
+    /// # Panics
+    ///
+    /// With the report, unless the verdict is [`Holds`](crate::Verdict::Holds) or
+    /// [`NoViolation`](crate::Verdict::NoViolation).
+    #[track_caller]
+    pub fn assert_no_violation(&self) -> Outcome {
+        self.assert(Expectation::NoViolation)
+    }
+
+    /// Checks, and asserts that some run violates the property `name`. Prints that run, and returns the
+    /// result.
+    ///
+    /// Use this on a version of the code that is known to be wrong, to show that the check can fail.
+    ///
+    /// # Panics
+    ///
+    /// With the report, if no violation is found, or if the one that is found is of another property.
+    /// After [`confirm`](Self::confirm), also if the real server does not show the violation.
+    #[track_caller]
+    pub fn assert_violated(&self, name: &str) -> Outcome {
+        self.assert(Expectation::Violated {
+            property: name,
+            must_be_confirmed: self.confirms,
+        })
+    }
+
+    #[track_caller]
+    fn assert(&self, expectation: Expectation<'_>) -> Outcome {
+        let outcome = match self.check() {
+            Ok(outcome) => outcome,
+            Err(error) => panic!("{error}"),
+        };
+        if let Some(complaint) = expectation.complaint(&outcome) {
+            let advice = outcome.advice(self.scenario.first_label(), test_name().as_deref());
+            panic!("{complaint}\n\n{outcome}\n{advice}");
+        }
+        println!("{outcome}");
+        outcome
+    }
+
+    /// Returns the value, or else remembers the mistake and returns a placeholder.
+    fn accept<T: Default>(&mut self, result: Result<T, String>) -> T {
+        result.unwrap_or_else(|mistake| {
+            self.mistake.get_or_insert(mistake);
+            T::default()
+        })
+    }
+
+    fn require_no_enqueue(&mut self) {
+        let keys = &self.scenario.keys;
+        if keys.has("enqueue") || keys.has("enqueue_command") {
+            let mistake = "a check can have only one call of `enqueue` or `enqueue_with`";
+            self.mistake.get_or_insert(mistake.to_owned());
+        }
+    }
+
+    fn add_setup(mut self, step: Table) -> Explorer {
+        self.scenario.setup_steps.push(step);
+        self
+    }
+
+    fn add_process(mut self, name: &str, command: Result<Vec<String>, String>) -> Explorer {
+        let process = named(name).with("command", self.accept(command));
+        self.scenario.processes.push(process);
+        self
+    }
+
+    fn add_services(
+        self,
+        key: &'static str,
+        addresses: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Explorer {
+        self.change_last_client(key, |client| {
+            let mut list = match client.get(key) {
+                Some(Value::List(earlier)) => earlier.clone(),
+                _ => Vec::new(),
+            };
+            list.extend(
+                addresses
+                    .into_iter()
+                    .map(|address| Value::Text(address.into())),
+            );
+            client.set(key, Value::List(list));
+        })
+    }
+
+    fn change_last_client(mut self, method: &str, change: impl FnOnce(&mut Table)) -> Explorer {
+        match self.scenario.processes.last_mut() {
+            Some(client) => change(client),
+            None => {
+                let mistake = format!("`{method}` must follow the client that it applies to");
+                self.mistake.get_or_insert(mistake);
+            }
+        }
+        self
+    }
+
+    fn add_property(mut self, kind: &'static str, property: Table) -> Explorer {
+        self.scenario.properties.push((kind, property));
+        self
+    }
+}
+
+/// Returns the name of the running test, if the harness has given it to the current thread.
+fn test_name() -> Option<String> {
+    let name = std::thread::current().name()?.to_owned();
+    // The threads of a runtime have names such as `tokio-rt-worker`.
+    (name != "main" && !name.contains(['-', ' '])).then_some(name)
+}
+
+fn named(name: &str) -> Table {
+    Table::default().with("name", name)
+}
+
+fn text(word: &OsStr) -> Result<String, String> {
+    let text = word.to_str().map(str::to_owned);
+    text.ok_or_else(|| format!("{word:?} is not UTF-8"))
+}

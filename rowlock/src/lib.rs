@@ -1,0 +1,142 @@
+//! Finds race conditions in Rust code that talks to PostgreSQL, MySQL or MariaDB.
+//!
+//! A test names some clients and a property. Rowlock runs the clients against a simulated server, in
+//! every order of their statements that can matter, and fails with a run that violates the property.
+//! The clients are your own code, with any driver, and with its pools, tasks and timers.
+//!
+//! ```no_run
+//! rowlock::postgres()
+//!     .setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)")
+//!     .client("worker", |db| async move {
+//!         let pool = sqlx::PgPool::connect(db.url()).await?;
+//!         let n: i32 = sqlx::query_scalar("SELECT n FROM counter").fetch_one(&pool).await?;
+//!         sqlx::query("UPDATE counter SET n = $1").bind(n + 1).execute(&pool).await?;
+//!         Ok(())
+//!     })
+//!     .count(2)
+//!     .at_end("both count", "SELECT n FROM counter WHERE n <> 2")
+//!     .assert_holds(); // Fails, because both workers can read 0.
+//! ```
+//!
+//! [`Explorer`] has all the methods. Without a property, Rowlock compares each run with running the
+//! clients one after another. For code that is written against Rowlock's own `Session` trait, or for
+//! SQLite, use the crate `rowlock-embedded` instead.
+//!
+//! # The command
+//!
+//! This crate is small, because the `rowlock` command does the work. It uses the first of these:
+//!
+//! 1. The executable that the environment variable `ROWLOCK_BIN` names.
+//! 2. If the crate is a path dependency, a build of the command in that clone, in any profile.
+//! 3. The `rowlock` in `PATH`.
+//!
+//! If the command is missing or out of date, the test fails at once with the line that builds or
+//! installs it. Closures need Linux, and virtual time needs Linux on x86-64. On another processor, a
+//! pass is inconclusive unless `ROWLOCK_SUPERVISOR=off` accepts real clocks.
+//!
+//! # A closure is a process
+//!
+//! Rowlock starts the test executable again for each run of a client, and calls the closure in place of
+//! `main`. The process has its own memory, and starts in the current directory of the test. Therefore:
+//!
+//! - A closure cannot capture variables. Pass a value with [`Explorer::client_with`].
+//! - Static variables have their initial values in each process, and the test never sees a change to
+//!   them. A mock must call [`report`] instead of counting its calls.
+//! - Whatever the test has initialized, such as a logger, must be initialized in the closure again.
+//! - The process exits when the closure returns, and does not wait for spawned tasks.
+//! - A client can connect only to the database of the check, unless you
+//!   [allow a service](Explorer::allow_services).
+//!
+//! A closure can be asynchronous or blocking, as for Diesel; see [`Function`]. An asynchronous one runs
+//! on a current-thread runtime. Code that needs a multi-thread runtime, such as `block_in_place`, creates
+//! one in a blocking closure:
+//!
+//! ```no_run
+//! # async fn work(_: &str) -> sqlx::Result<()> { Ok(()) }
+//! # let _ =
+//! rowlock::postgres().client("worker", |db| {
+//!     let runtime = tokio::runtime::Builder::new_multi_thread()
+//!         .worker_threads(1)
+//!         .enable_all()
+//!         .build()?;
+//!     runtime.block_on(work(db.url()))?;
+//!     Ok(())
+//! })
+//! # ;
+//! ```
+//!
+//! # Time and faults
+//!
+//! The clocks of the clients and of the server are virtual, so a sleep of an hour takes no time. By
+//! default, Rowlock also explores a [delay](Explorer::delays) anywhere in a run, which is how a lease
+//! expires or a timeout fires. [`crashes`](Explorer::crashes), [`kills`](Explorer::kills) and
+//! [`drops`](Explorer::drops) add other faults. The verdict `holds` covers only the runs within these
+//! bounds, which it prints as its scope.
+//!
+//! # Workers that never exit
+//!
+//! An exhaustive search needs clients that end. If a worker has a graceful shutdown, give it
+//! [`Database::idle`]. Each worker then drains the queue, finishes its handlers, and exits:
+//!
+//! ```no_run
+//! # async fn serve(_: &str, _: impl Future<Output = ()>) -> sqlx::Result<()> { Ok(()) }
+//! rowlock::postgres()
+//!     .setup_file("migrations")
+//!     .setup("INSERT INTO job (id) VALUES (1), (2)")
+//!     .client("worker", |db| async move { serve(db.url(), db.idle()).await })
+//!     .count(2)
+//!     .crashes(1)
+//!     .never("delivered once", "SELECT job_id FROM delivery GROUP BY 1 HAVING count(*) > 1")
+//!     .assert_holds();
+//! ```
+//!
+//! Such a check does not cover what needs a later poll, such as a retry or the recovery of a crashed
+//! worker's job. For that, and for a worker without a graceful shutdown, use the *live mode*, which
+//! [`enqueue`](Explorer::enqueue) selects. It keeps the workers running, and gives them many jobs under
+//! random orders and faults. The result is a sample, so it has an assertion of its own:
+//!
+//! ```no_run
+//! # async fn serve(_: &str, _: impl Future<Output = ()>) -> sqlx::Result<()> { Ok(()) }
+//! rowlock::postgres()
+//!     .setup_file("migrations")
+//!     .enqueue("INSERT INTO job (id) VALUES ({n})")
+//!     .client("worker", |db| async move { serve(db.url(), std::future::pending()).await })
+//!     .count(2)
+//!     .crashes(1)
+//!     .at_least_once("no mail is lost", "mail {n} sent")
+//!     .assert_no_violation();
+//! ```
+//!
+//! # Reading a failure
+//!
+//! A failed assertion prints the run and what the clients printed in it. For a race, it names the
+//! *check*, the statement whose result became stale, and the *act*, the statement that relied on it.
+//! Their source lines need debug information, which Cargo's default profile for tests has.
+//!
+//! A debugger cannot attach to a process that Rowlock supervises. Instead, run the test with a variable
+//! such as `ROWLOCK_DEBUG=worker-1`. Rowlock then prints the command line of that client, for you to
+//! start in a debugger, and gives it the replies that it got in the counterexample.
+//!
+//! To rule out a mistake of the simulator, add [`confirm`](Explorer::confirm). To examine a result in
+//! code, call [`check`](Explorer::check), which returns an [`Outcome`].
+
+mod command;
+mod explorer;
+mod function;
+mod idle;
+mod locate;
+mod outcome;
+mod process;
+mod scenario;
+mod stack_logger;
+mod start;
+
+pub use explorer::{Explorer, mariadb, mysql, postgres};
+pub use function::Function;
+pub use outcome::{Confirmation, Error, Location, Outcome, Verdict};
+pub use process::{Database, report};
+
+/// Runs the Rust example of the README as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+struct Readme;

@@ -1,0 +1,392 @@
+//! The result of a check, which is read from the JSON that the command prints.
+
+use std::fmt;
+
+use serde_json::Value;
+
+/// The reason why a check could not be run. It says nothing about the code under test.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Error(String);
+
+impl Error {
+    pub(crate) fn new(message: impl Into<String>) -> Error {
+        Error(message.into())
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Shows the message as it is, so that its lines are readable after `unwrap`.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// The answer of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// Every run within the [scope](Outcome::scope) satisfies the properties.
+    Holds,
+    /// The live mode has found no violation in its random sample of runs.
+    NoViolation,
+    /// A run violates the [property](Outcome::property).
+    Violated,
+    /// A run ends differently from running the clients one after another, which may be harmless. This
+    /// is the answer of a built-in check, such as the one that applies if you state no property.
+    Review,
+    /// Inconclusive: the runs could not have shown a violation, for example because no two clients
+    /// touched the same row.
+    Vacuous,
+    /// Inconclusive: the search has ended early, for example at a time limit.
+    Incomplete,
+    /// Inconclusive: the code uses something that Rowlock does not model.
+    Unsupported,
+}
+
+impl Verdict {
+    const ALL: [Verdict; 7] = [
+        Verdict::Holds,
+        Verdict::NoViolation,
+        Verdict::Violated,
+        Verdict::Review,
+        Verdict::Vacuous,
+        Verdict::Incomplete,
+        Verdict::Unsupported,
+    ];
+
+    /// Returns the name of the verdict in the JSON output.
+    fn name(self) -> &'static str {
+        match self {
+            Verdict::Holds => "holds",
+            Verdict::NoViolation => "no-violation",
+            Verdict::Violated => "violated",
+            Verdict::Review => "review",
+            Verdict::Vacuous => "vacuous",
+            Verdict::Incomplete => "incomplete",
+            Verdict::Unsupported => "unsupported",
+        }
+    }
+}
+
+/// Shows the name that reports use, such as `holds`.
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// What a real server did with a counterexample. See [`Explorer::confirm`](crate::Explorer::confirm).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Confirmation {
+    /// The server has shown the same violation.
+    Confirmed,
+    /// The server has run the same order of statements without the violation.
+    Refuted,
+    /// The order could not be forced on the server, or the violation cannot be observed there.
+    Inconclusive,
+}
+
+/// A line of source code.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Location {
+    /// The path of the file, as the report shows it.
+    pub file: String,
+    /// The number of the line, from 1.
+    pub line: u32,
+}
+
+/// Shows the location as `src/worker.rs:17`.
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.file, self.line)
+    }
+}
+
+/// The result of a check. Its `Display` form is the report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The answer.
+    pub verdict: Verdict,
+    /// The name of the violated property. Besides yours, there are built-in ones, such as `failed` for
+    /// a client that returns an error, and `stuck` for one that waits forever.
+    pub property: Option<String>,
+    /// How the property is violated, or why the result is inconclusive.
+    pub detail: Option<String>,
+    /// The line of the *check*: the statement whose result became stale. It is known only if the test
+    /// has [debug information](crate#reading-a-failure).
+    pub check: Option<Location>,
+    /// The line of the *act*: the statement that relied on the stale result.
+    pub act: Option<Location>,
+    /// The answer of the real server, if it was asked about a counterexample.
+    pub confirmation: Option<Confirmation>,
+    /// What the verdict covers: the server, the faults and the other bounds.
+    pub scope: Option<String>,
+    /// Remarks about what the check has not covered.
+    pub notes: Vec<String>,
+    /// The number of distinct states that the search has visited.
+    pub states: u64,
+    /// How many times a client was started. This is 0 on a real server, where it is not counted.
+    pub program_runs: u64,
+    report: String,
+    /// Whether the simulator has found a counterexample, whose replies it can serve to a debugger.
+    is_debuggable: bool,
+    /// The label of the process that has sent the act.
+    actor: Option<String>,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.report)
+    }
+}
+
+impl Outcome {
+    /// Returns whether there is a counterexample, but no line of its check or its act.
+    pub(crate) fn lacks_lines(&self) -> bool {
+        let has_counterexample = matches!(self.verdict, Verdict::Violated | Verdict::Review);
+        has_counterexample && self.check.is_none() && self.act.is_none()
+    }
+
+    /// Tells the reader of the report how to get source lines in a test without debug information.
+    pub(crate) fn explain_missing_lines(&mut self) {
+        self.report += "\n\nnote: this test has no debug information, so the report has no source \
+                        lines. To get them, set `debug = \"line-tables-only\"` in the profile of the \
+                        test in Cargo.toml, such as [profile.dev], and do not set `strip`.";
+    }
+
+    /// Says what the author of a failed test can do next. `label` names some process of the check.
+    pub(crate) fn advice(&self, label: Option<String>, test: Option<&str>) -> String {
+        let mut advice = String::new();
+        if let Some(label) = self.actor.clone().or(label).filter(|_| self.is_debuggable) {
+            let test = test.unwrap_or("NAME_OF_THIS_TEST");
+            advice += &format!(
+                "\nTo run one client of this counterexample in a debugger:\n    \
+                 ROWLOCK_DEBUG={label} cargo test {test}\n"
+            );
+        }
+        if !matches!(self.verdict, Verdict::Holds | Verdict::NoViolation) {
+            advice +=
+                "\nTo pass an option of the command, such as `-v`, add `.options([\"-v\"])`.\n";
+        }
+        advice
+    }
+
+    /// Reads the objects that the command has printed. `diagnostics` is its standard error. Returns
+    /// `None` unless there is a case with a known verdict.
+    pub(crate) fn parse(objects: &[Value], diagnostics: &str) -> Option<Outcome> {
+        let object = |kind: &str| objects.iter().find(|object| object["type"] == kind);
+        let text_of = |kind, key| object(kind).and_then(|object| text(&object[key]));
+        let case = object("case")?;
+        let mut verdicts = Verdict::ALL.into_iter();
+        let verdict = verdicts.find(|verdict| case["verdict"] == verdict.name())?;
+        let notes = Vec::from_iter(list(&case["notes"]).filter_map(text));
+        let mut body = text_of("counterexample", "text").unwrap_or_else(|| summary(case));
+        body.truncate(body.trim_end().len());
+        body.extend(notes.iter().map(|note| format!("\nnote: {note}")));
+        for property in list(&case["warnings"]).filter_map(|warning| text(&warning["property"])) {
+            body += &format!("\nwarning: with another query plan, violated: {property}");
+        }
+        let paragraphs = [
+            Some(diagnostics.to_owned()),
+            Some(body),
+            text_of("confirmation", "message"),
+            text_of("fixes", "text"),
+        ];
+        let paragraphs = paragraphs.iter().flatten().map(|text| text.trim());
+        let report = Vec::from_iter(paragraphs.filter(|text| !text.is_empty())).join("\n\n");
+        let blame = &case["blame"][0];
+        Some(Outcome {
+            verdict,
+            property: text(&case["property"]),
+            detail: text(&case["detail"]),
+            check: location(&blame["check"]["location"]),
+            act: location(&blame["act"]["location"]),
+            confirmation: text_of("confirmation", "verdict").map(|name| match &*name {
+                "confirmed" | "reproduced" | "same result" => Confirmation::Confirmed,
+                "refuted" | "different result" => Confirmation::Refuted,
+                _ => Confirmation::Inconclusive,
+            }),
+            scope: text(&case["scope"]),
+            notes,
+            states: case["counts"]["states"].as_u64().unwrap_or(0),
+            program_runs: case["program_runs"].as_u64().unwrap_or(0),
+            is_debuggable: object("counterexample").is_some() && case["server"].is_null(),
+            // A further session of `worker-1` is `worker-1/2`.
+            actor: text(&blame["act"]["session"])
+                .and_then(|session| session.split('/').next().map(str::to_owned)),
+            report: report.replace(is_terminal_command, "\u{fffd}"),
+        })
+    }
+}
+
+/// JSON keeps the control characters that a client has printed.
+fn is_terminal_command(c: char) -> bool {
+    c.is_control() && c != '\n' && c != '\t'
+}
+
+fn text(value: &Value) -> Option<String> {
+    value.as_str().map(str::to_owned)
+}
+
+fn list(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+fn location(frame: &Value) -> Option<Location> {
+    Some(Location {
+        file: text(&frame["file"])?,
+        line: frame["line"].as_u64()?.try_into().ok()?,
+    })
+}
+
+/// Describes a case that has no counterexample.
+fn summary(case: &Value) -> String {
+    let found = text(&case["found"]).unwrap_or_default();
+    let detail = text(&case["detail"]).filter(|detail| !found.contains(detail));
+    let size = if case["live"].is_object() {
+        let names = ["episodes", "jobs", "crashes", "pauses", "drops", "overlaps"];
+        let counts = names.map(|name| format!("{name}: {}", case["live"][name]));
+        Some(counts.join(", "))
+    } else {
+        let states = &case["counts"]["states"];
+        let runs = case["program_runs"].as_u64();
+        runs.map(|runs| format!("states: {states}, program runs: {runs}"))
+    };
+    let scope = text(&case["scope"]).map(|scope| format!("scope: {scope}"));
+    Vec::from_iter([Some(found), detail, size, scope].into_iter().flatten()).join("\n")
+}
+
+/// What an assertion requires of an outcome.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Expectation<'a> {
+    Holds,
+    NoViolation,
+    Violated {
+        property: &'a str,
+        must_be_confirmed: bool,
+    },
+}
+
+impl Expectation<'_> {
+    /// Says how the outcome falls short, if it does.
+    pub(crate) fn complaint(self, outcome: &Outcome) -> Option<String> {
+        let expected = match (self, outcome.verdict) {
+            (Expectation::Holds | Expectation::NoViolation, Verdict::Holds)
+            | (Expectation::NoViolation, Verdict::NoViolation) => return None,
+            (Expectation::Holds, _) => "holds".to_owned(),
+            (Expectation::NoViolation, _) => "no violation".to_owned(),
+            (
+                Expectation::Violated {
+                    property,
+                    must_be_confirmed,
+                },
+                Verdict::Violated,
+            ) if outcome.property.as_deref() == Some(property) => {
+                let is_unconfirmed = match outcome.confirmation {
+                    Some(answer) => answer != Confirmation::Confirmed,
+                    None => must_be_confirmed,
+                };
+                let complaint = "the real server has not confirmed the violation";
+                return is_unconfirmed.then(|| complaint.to_owned());
+            }
+            (Expectation::Violated { property, .. }, _) => format!("violated: {property}"),
+        };
+        let mut complaint = format!("expected {expected}, found {}", outcome.verdict);
+        complaint.extend(outcome.property.iter().map(|name| format!(": {name}")));
+        complaint += match (self, outcome.verdict) {
+            (Expectation::Holds, Verdict::NoViolation) => {
+                "\nA worker that never exits is checked on a random sample of runs, which cannot show \
+                 that a property holds. Use `assert_no_violation`, or stop the worker at `db.idle()`."
+            }
+            (_, Verdict::Review) => {
+                "\nA concurrent run ends differently from running the clients one after another. If \
+                 that is harmless, state what must hold instead, with `never` or `at_end`."
+            }
+            _ => "",
+        };
+        Some(complaint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn violation(confirmation: Option<&str>) -> Outcome {
+        let at =
+            |line| json!({ "session": "worker-2/2", "location": { "file": "a.rs", "line": line } });
+        let blame = json!([{ "check": at(3), "act": at(5) }]);
+        let mut objects = vec![
+            json!({ "type": "case", "verdict": "violated", "property": "once", "blame": blame }),
+            json!({ "type": "counterexample", "text": "steps\u{1b}[2J\n" }),
+        ];
+        objects.extend(confirmation.map(|name| json!({ "type": "confirmation", "verdict": name })));
+        Outcome::parse(&objects, "").unwrap()
+    }
+
+    fn violated(property: &str, must_be_confirmed: bool) -> Expectation<'_> {
+        Expectation::Violated {
+            property,
+            must_be_confirmed,
+        }
+    }
+
+    #[test]
+    fn each_assertion_accepts_only_its_verdicts() {
+        for verdict in Verdict::ALL {
+            let case = json!({ "type": "case", "verdict": verdict.name(), "property": "once" });
+            let outcome = Outcome::parse(&[case], "").unwrap();
+            let accepts = |expectation: Expectation<'_>| expectation.complaint(&outcome).is_none();
+            let is_pass = matches!(verdict, Verdict::Holds | Verdict::NoViolation);
+            assert_eq!(accepts(Expectation::Holds), verdict == Verdict::Holds);
+            assert_eq!(accepts(Expectation::NoViolation), is_pass);
+            assert_eq!(
+                accepts(violated("once", false)),
+                verdict == Verdict::Violated
+            );
+            assert!(!accepts(violated("another", false)));
+        }
+        let unknown = json!({ "type": "case", "verdict": "new" });
+        assert_eq!(Outcome::parse(&[unknown], ""), None);
+    }
+
+    #[test]
+    fn only_the_server_confirms_a_violation() {
+        let passes = |answer| {
+            violated("once", true)
+                .complaint(&violation(answer))
+                .is_none()
+        };
+        assert!(passes(Some("confirmed")) && passes(Some("reproduced")));
+        for answer in ["refuted", "not reproduced", "inconclusive", "unconfirmable"] {
+            assert!(!passes(Some(answer)), "{answer}");
+        }
+        assert!(!passes(None));
+    }
+
+    #[test]
+    fn a_counterexample_has_its_lines_and_a_way_to_debug_it() {
+        let outcome = violation(None);
+        assert_eq!(outcome.to_string(), "steps\u{fffd}[2J");
+        let advice = outcome.advice(None, Some("claims"));
+        assert!(
+            advice.contains("ROWLOCK_DEBUG=worker-2 cargo test claims\n"),
+            "{advice}"
+        );
+        assert_eq!(outcome.check.unwrap().to_string(), "a.rs:3");
+        assert_eq!(outcome.act.unwrap().to_string(), "a.rs:5");
+    }
+}

@@ -1,0 +1,137 @@
+//! The code that runs in the process of a closure.
+
+use std::fmt::Display;
+use std::io::Write;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::function::{Failure, Function};
+use crate::{idle, start};
+
+/// The exit status after a panic, which is also that of an ordinary Rust program.
+const PANICKED: i32 = 101;
+
+/// The database of a check, as one process sees it. Each closure gets one as its first argument.
+#[derive(Clone)]
+pub struct Database {
+    url: String,
+}
+
+/// Leaves out the URL, which can contain a password.
+impl std::fmt::Debug for Database {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Database").finish_non_exhaustive()
+    }
+}
+
+impl Database {
+    /// Returns the URL to connect to, which begins with `postgres://` or `mysql://`.
+    ///
+    /// The environment variable `DATABASE_URL` of the process has the same value.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Returns a future that completes when this client has no request outstanding, and would next
+    /// sleep.
+    ///
+    /// Give it to the graceful shutdown of a worker that would otherwise poll forever. The check then
+    /// means that each worker drains the queue, finishes its handlers, and exits. The future does not
+    /// borrow `self`, so it can be moved to another task.
+    ///
+    /// The future completes at the first idle moment after it was first polled, and stays ready.
+    /// Dropping it withdraws the request. Any sleep counts, also one in a handler, so the worker must
+    /// finish its handlers when it shuts down. In the live mode, the future never completes.
+    ///
+    /// # Panics
+    ///
+    /// The future panics in a closure of the setup or of `enqueue_with`, and outside a Tokio runtime
+    /// that has I/O enabled.
+    pub fn idle(&self) -> impl Future<Output = ()> + Send + Sync + Unpin + 'static + use<> {
+        idle::wait()
+    }
+}
+
+/// Reports an effect outside the database, such as `mail 7 sent`.
+///
+/// Call this in a mock, and state a property of the reported lines with
+/// [`at_most_once`](crate::Explorer::at_most_once) or
+/// [`at_least_once`](crate::Explorer::at_least_once). Unlike a row, a report is not undone by a
+/// rollback or a crash. Outside a check, this function does nothing.
+///
+/// ```
+/// fn send_mail(id: i64) {
+///     rowlock::report(format!("mail {id} sent"));
+/// }
+/// ```
+///
+/// # Panics
+///
+/// If the line cannot be passed to Rowlock, since a lost report could hide a violation.
+pub fn report(line: impl Display) {
+    let Some(path) = std::env::var_os("ROWLOCK_EVENT_FILE") else {
+        return;
+    };
+    // A single write keeps the lines of different threads apart.
+    let line = format!("{line}\n");
+    let pipe = std::fs::OpenOptions::new().append(true).open(path);
+    if let Err(error) = pipe.and_then(|mut pipe| pipe.write_all(line.as_bytes())) {
+        panic!("cannot report an effect to Rowlock: {error}");
+    }
+}
+
+/// Returns the command line of a process that calls `function`.
+pub(crate) fn without_value<F, R, Kind>(function: F) -> Result<Vec<String>, String>
+where
+    F: FnOnce(Database) -> R + Function<R, Kind>,
+{
+    let main = |_: &str| run(|database| F::run(|| function(database)));
+    start::command_line(main, "null".to_owned())
+}
+
+/// Returns the command line of a process that calls `function` with a copy of `value`.
+pub(crate) fn with_value<V, F, R, Kind>(value: &V, function: F) -> Result<Vec<String>, String>
+where
+    V: Serialize + DeserializeOwned,
+    F: FnOnce(Database, V) -> R + Function<R, Kind>,
+{
+    let unfit = |error| format!("the value of a closure cannot be passed as JSON: {error}");
+    let json = serde_json::to_string(value).map_err(unfit)?;
+    // For example, a float that is not a number is written as `null`, and cannot be read again.
+    serde_json::from_str::<V>(&json).map_err(unfit)?;
+    with_json(json, function)
+}
+
+/// Returns the command line of a process that calls `function` with the value that `json` encodes.
+pub(crate) fn with_json<V, F, R, Kind>(json: String, function: F) -> Result<Vec<String>, String>
+where
+    V: DeserializeOwned,
+    F: FnOnce(Database, V) -> R + Function<R, Kind>,
+{
+    let main = |json: &str| {
+        run(|database| {
+            let value = serde_json::from_str(json)?;
+            F::run(|| function(database, value))
+        })
+    };
+    start::command_line(main, json)
+}
+
+/// Runs the body of a process, and returns its exit status.
+fn run(body: impl FnOnce(Database) -> Result<(), Failure>) -> i32 {
+    let Ok(url) = std::env::var("DATABASE_URL") else {
+        eprintln!("Error: DATABASE_URL is not set");
+        return 1;
+    };
+    crate::stack_logger::watch_sockets();
+    match catch_unwind(AssertUnwindSafe(|| body(Database { url }))) {
+        Ok(Ok(())) => 0,
+        Ok(Err(Failure(error))) => {
+            eprintln!("Error: {error}");
+            1
+        }
+        Err(_) => PANICKED,
+    }
+}
