@@ -5,13 +5,14 @@
 //! inferred from the periods in which the program was running. Any other difference means that the
 //! program is not deterministic.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rowlock_oracle::varying;
 
 use super::tokens::{SECOND, Token, Tokens, uuid_version};
+use super::virtual_clock::VirtualClock;
 
 /// A value that the program generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +63,8 @@ pub(super) struct Bindings {
     numbers: HashMap<Token, usize>,
     /// The time of each reading of the clock, in microseconds since 1970.
     readings: Vec<i64>,
+    /// The timestamps that the run has sent or received as constants.
+    constant_times: HashSet<i64>,
 }
 
 impl Bindings {
@@ -95,6 +98,15 @@ impl Bindings {
         self.symbols.push((symbol, value));
     }
 
+    /// Notes a token that the run has sent or received, in the form in which it is recorded.
+    pub(super) fn note(&mut self, recorded: Token) {
+        if let Token::Timestamp(micros) = recorded
+            && symbol_index(recorded).is_none()
+        {
+            self.constant_times.insert(micros);
+        }
+    }
+
     /// Replaces a placeholder by its value. Other tokens are unchanged.
     pub(super) fn value_of(&self, token: Token) -> Token {
         let bound = symbol_index(token).and_then(|index| self.symbols.get(index));
@@ -122,6 +134,7 @@ impl Bindings {
         upcoming: &mut dyn Iterator<Item = Symbol>,
     ) -> bool {
         let Some(index) = symbol_index(recorded) else {
+            self.note(recorded);
             return actual == recorded;
         };
         match (self.symbols.get(index), actual) {
@@ -150,6 +163,20 @@ pub(super) struct Side<'a> {
     /// The periods in which the program could run, oldest first, in microseconds since 1970. Both
     /// sides have the same number.
     pub(super) active: &'a [RangeInclusive<i64>],
+    /// `None` if the program has the real clock.
+    pub(super) clock: Option<&'a VirtualClock>,
+}
+
+impl Side<'_> {
+    /// Returns whether a timestamp that both runs send is a constant even if it is the current second.
+    /// For example, a worker may pause until its lease expires, and then send that expiry as its token.
+    ///
+    /// This is known only with a virtual clock. With the real one, a reading can equal a constant by chance.
+    fn is_constant(&self, micros: i64) -> bool {
+        self.clock.is_some_and(|clock| {
+            self.bindings.constant_times.contains(&micros) || !clock.was_read_in_second(micros)
+        })
+    }
 }
 
 /// The granularities of the offsets that are recognized, in the order in which they are tried.
@@ -175,7 +202,13 @@ pub(super) fn unify(sides: &mut [Side<'_>; 2], tokens: [Token; 2]) -> Option<Tok
         }
         [Token::Timestamp(a), Token::Timestamp(b)] => match timestamp_symbol(sides, [a, b]) {
             Some(symbol) => symbol,
-            None => return (a == b).then_some(tokens[0]),
+            None if a == b => {
+                for side in sides {
+                    side.bindings.note(tokens[0]);
+                }
+                return Some(tokens[0]);
+            }
+            None => return None,
         },
         _ => return None,
     };
@@ -202,7 +235,7 @@ fn timestamp_symbol(sides: &[Side<'_>; 2], times: [i64; 2]) -> Option<Symbol> {
         .unwrap_or(1);
     // The runs are at least a millisecond apart, so only readings in whole seconds can be equal.
     let is_equal = times[0] == times[1];
-    if is_equal && precision != SECOND {
+    if is_equal && (precision != SECOND || sides[0].is_constant(times[0])) {
         return None;
     }
     let [first, second] = [0, 1].map(|side| &sides[side].bindings.readings);
@@ -290,10 +323,12 @@ mod tests {
             Side {
                 bindings: &mut first,
                 active: &active[0],
+                clock: None,
             },
             Side {
                 bindings: &mut second,
                 active: &active[1],
+                clock: None,
             },
         ];
         for pair in pairs {
@@ -330,6 +365,35 @@ mod tests {
     #[test]
     fn equal_timestamps_are_constants() {
         assert_eq!(symbols_of(&[[5 * SECOND; 2], [1_500; 2]]), Some(vec![]));
+    }
+
+    #[test]
+    fn an_expiry_does_not_become_a_reading_when_its_time_comes() {
+        let expiry = Token::Timestamp(START + 30 * SECOND);
+        // Each step is the second at which both runs send the expiry, and whether they read the clock.
+        let is_constant_after = |steps: &[(i64, bool)]| {
+            let mut clock = VirtualClock::new(START, 13_100);
+            clock.note_reading();
+            let mut bindings = [Bindings::default(), Bindings::default()];
+            let mut recorded = None;
+            for (second, reads_clock) in steps {
+                clock.set(START + second * SECOND);
+                if *reads_clock {
+                    clock.note_reading();
+                }
+                let active = clock.periods();
+                let mut sides = bindings.each_mut().map(|bindings| Side {
+                    bindings,
+                    active: &active,
+                    clock: Some(&clock),
+                });
+                recorded = unify(&mut sides, [expiry; 2]);
+            }
+            recorded.unwrap() == expiry
+        };
+        assert!(is_constant_after(&[(0, true), (30, true)]));
+        assert!(is_constant_after(&[(30, false)]));
+        assert!(!is_constant_after(&[(30, true)]));
     }
 
     #[test]

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use rowlock_model::program::TIME_GRID;
 
+use super::tokens::SECOND;
+
 /// The step that makes successive readings differ even on a clock that shows milliseconds.
 const MILLISECOND: i64 = 1_000;
 
@@ -65,6 +67,14 @@ impl VirtualClock {
 
     pub(super) fn note_reading(&mut self) {
         self.last_reading = Some((self.time, self.drift));
+    }
+
+    /// Returns whether the last reading was in the second that begins at `micros`.
+    pub(super) fn was_read_in_second(&self, micros: i64) -> bool {
+        let reading = self
+            .last_reading
+            .map(|(time, drift)| time + self.lead + drift);
+        reading.is_some_and(|reading| (micros..micros.saturating_add(SECOND)).contains(&reading))
     }
 
     /// Returns the range of all readings so far, had they been made at the current time, and the

@@ -29,6 +29,11 @@ impl Driver<'_> {
         let concrete = |run: &Run, reply: &ClientReply| {
             reply.map_tokens(&mut |token| run.bindings.value_of(token))
         };
+        if let Input::Reply(_, reply) | Input::Notification(_, reply) = input {
+            for token in reply.tokens() {
+                run.bindings.note(token);
+            }
+        }
         if *input != Input::Start {
             run.set_time(time);
         }
