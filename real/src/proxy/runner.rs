@@ -423,7 +423,12 @@ impl Runner {
     }
 
     /// See [`Instance::stack`].
-    pub(crate) fn stack(&mut self, connection: ConnectionId, sql: &str, is_last: bool) -> CallStack {
+    pub(crate) fn stack(
+        &mut self,
+        connection: ConnectionId,
+        sql: &str,
+        is_last: bool,
+    ) -> CallStack {
         let instance = self.instance.as_mut();
         instance.map_or(CallStack::new(), |i| i.stack(connection, sql, is_last))
     }
