@@ -16,8 +16,8 @@ pub(super) fn redirect() {
     unsafe { libc::dl_iterate_phdr(Some(redirect_sends), std::ptr::null_mut()) };
 }
 
-/// Replaces the pointers to `send`, `sendmsg` and `writev` in the data of the executable or of one
-/// shared library. The dynamic linker has put them there, and all calls go through them.
+/// Replaces the pointers to `send`, `sendmsg`, `write` and `writev` in the data of the executable or of
+/// one shared library. The dynamic linker has put them there, and all calls go through them.
 unsafe extern "C" fn redirect_sends(
     object: *mut libc::dl_phdr_info,
     _: usize,
@@ -26,6 +26,9 @@ unsafe extern "C" fn redirect_sends(
     let replacements = [
         (c"send", send as *const c_void),
         (c"sendmsg", sendmsg as *const c_void),
+        // MySQL's C library begins with `send`, and then OpenSSL uses `write`. Without this entry, each
+        // statement would get the line that has opened the connection.
+        (c"write", write as *const c_void),
         (c"writev", writev as *const c_void),
     ];
     // SAFETY: The dynamic linker describes segments that it has mapped. There is no other thread, and
@@ -89,6 +92,12 @@ unsafe extern "C" fn sendmsg(descriptor: c_int, message: *const c_void, flags: c
     log_send(descriptor, &[]);
     // SAFETY: The caller keeps the contract of `sendmsg`.
     unsafe { libc::syscall(libc::SYS_sendmsg, descriptor, message, flags) as isize }
+}
+
+unsafe extern "C" fn write(descriptor: c_int, bytes: *const c_void, length: usize) -> isize {
+    log_send(descriptor, &[]);
+    // SAFETY: The caller keeps the contract of `write`.
+    unsafe { libc::syscall(libc::SYS_write, descriptor, bytes, length) as isize }
 }
 
 unsafe extern "C" fn writev(descriptor: c_int, parts: *const c_void, count: c_int) -> isize {
