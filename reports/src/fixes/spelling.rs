@@ -109,8 +109,9 @@ fn spelling(orm: Orm) -> Spelling {
                 ".lock_exclusive()",
                 "QueryTrait::query(&mut select).lock_with_tables(LockType::Update, [Entity])",
             )),
-            parent: "Entity::find().filter(Expr::col(\"COLUMN\").eq(...)).lock_exclusive()\
-                     .one(&txn).await?",
+            // SeaORM's prelude lacks `ExprTrait`, so `.eq()` would be the method of `PartialEq`.
+            parent: "Entity::find().filter(ExprTrait::eq(Expr::col(\"COLUMN\"), ...))\
+                     .lock_exclusive().one(&txn).await?",
             transaction: "db.begin(), through its transaction",
             order: ".order_by_asc(Expr::col(\"COLUMN\"))",
             unique: "manager.create_index(Index::create().unique()...) in a migration",
@@ -145,7 +146,8 @@ fn isolation(orm: Orm, level: Isolation) -> String {
         Orm::Prisma => format!("$transaction(..., {{ isolationLevel: '{level:?}' }})"),
         Orm::SeaOrm => format!("db.begin_with_config(Some(IsolationLevel::{level:?}), None)"),
         Orm::Diesel => format!(
-            "conn.build_transaction().{}().run(...), or on MySQL, SET TRANSACTION in sql_query()",
+            "conn.build_transaction().{}().run(...), or on MySQL, \
+             sql_query(\"SET TRANSACTION ISOLATION LEVEL {upper}\") just before conn.transaction()",
             constant.to_lowercase()
         ),
     }
@@ -163,7 +165,10 @@ pub(super) fn duplicate(orm: Orm) -> String {
         Orm::MikroOrm => "catch UniqueConstraintViolationException",
         Orm::Prisma => "catch the error with the code P2002",
         Orm::SeaOrm => "match SqlErr::UniqueConstraintViolation in the error's sql_err()",
-        Orm::Diesel => "match DatabaseErrorKind::UniqueViolation, or use .on_conflict_do_nothing()",
+        Orm::Diesel => {
+            "match DatabaseErrorKind::UniqueViolation, or use .on_conflict_do_nothing() and test \
+             the result"
+        }
     };
     format!("{}: {text}", spelling(orm).name)
 }
