@@ -147,7 +147,8 @@ pub(super) fn rust_function(source: &str, line: u32) -> Option<(&str, u32)> {
         let (modifiers, rest) = text.split_once("fn ")?;
         let is_header = !modifiers.contains(['/', '"', '=', ':']);
         let name = identifiers(rest).next().filter(|_| is_header)?;
-        (at + 1 == lines.len() || indentation(text) < depth).then_some((name, at))
+        let encloses = indentation(text) < depth && !text.trim_end().ends_with(['}', ';']);
+        (at + 1 == lines.len() || encloses).then_some((name, at))
     });
     // A nested function may have ended before the line.
     headers.find_map(|(name, at)| {
@@ -337,6 +338,8 @@ mod tests {
                       // fn comment\n    spawn(async {\n        b().await\n    })\n}";
         assert_eq!(rust_function(source, 4), Some(("inner", 3)));
         assert_eq!(rust_function(source, 8), Some(("outer", 1)));
+        let source = "fn outer() {\n    fn short() {}\n    if a {\n        b()\n    }\n}";
+        assert_eq!(rust_function(source, 4), Some(("outer", 1)));
     }
 
     #[test]
