@@ -87,6 +87,14 @@ fn the_threads_of_a_rust_program_take_turns() {
 }
 
 #[test]
+fn a_program_that_may_fail_is_followed_when_it_fails_after_a_timeout() {
+    let worker = shell_command("within 5 UPDATE counter SET n = 1; UPDATE counter SET n = 2");
+    let options = ["--may-fail", "--at-end=SELECT n FROM counter WHERE n = 1"];
+    let checked = check_alone(&worker, "nothing", &options);
+    assert_reports(&checked, 1, &["its query returned 1 row: (1)"]);
+}
+
+#[test]
 fn a_job_that_repeats_a_statement_is_followed_to_its_end() {
     let job = "SELECT n FROM counter; sleep 60; ".repeat(15) + "report end";
     let found = check_alone(&shell_command(&job), "end", &[]);
@@ -152,6 +160,19 @@ fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
         1,
         &["  start\n", "`--max-delay` below 31 s"],
     );
+}
+
+/// Nothing can observe the first statement, but a program that has sent it cannot start late.
+#[test]
+fn an_instance_that_first_sets_up_its_session_can_start_late() {
+    let worker = shell_command(
+        "SELECT 1; UPDATE counter SET due = now() + interval '30 seconds' \
+         WHERE n = 0 AND (due IS NULL OR due < now()) RETURNING n; exit-unless-row; \
+         report leased; UPDATE counter SET n = 1",
+    );
+    let options = ["--at-most-once=leased", "--delays=1"];
+    let found = run(directory().path(), &options, &worker);
+    assert_reports(&found, 1, &["pauses for"]);
 }
 
 #[test]

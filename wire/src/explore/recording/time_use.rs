@@ -45,6 +45,8 @@ fn numeric_offsets(request: &ClientRequest, now: i64) -> Vec<f64> {
 /// The results of the late runs of a program.
 #[derive(Default)]
 pub(in crate::explore) struct TimeFindings {
+    /// Whether a failure is an ordinary end of the program, so that one after a timeout must be explored.
+    pub(in crate::explore) may_fail: bool,
     /// See [`TimeUse`].
     measures_time: bool,
     timeouts: BTreeSet<u64>,
@@ -89,14 +91,6 @@ struct Trial<'a> {
 
 fn is_time(token: &Token) -> bool {
     matches!(token, Token::Timestamp(_))
-}
-
-/// Returns whether a program fails without any other effect.
-fn only_fails(behavior: &Behavior) -> bool {
-    behavior.has_failed()
-        && behavior.requests.is_empty()
-        && behavior.events.is_empty()
-        && behavior.calls.is_empty()
 }
 
 /// Returns whether a late run has sent a timestamp that has neither stayed nor moved by one of the
@@ -360,7 +354,7 @@ impl Recording {
                     }
                     match run.expire_until(time) {
                         Ok(None) => {}
-                        Ok(Some(reaction)) if only_fails(&reaction) => {
+                        Ok(Some(reaction)) if self.gives_up(&reaction) => {
                             return Some(Departure::GivesUp(at));
                         }
                         _ => return Some(Departure::Timeout(at)),
@@ -378,6 +372,17 @@ impl Recording {
                     Reaction::Same(behavior) if !is_derived(&behavior) => {
                         run.bind_symbols(&behavior, step).then_some(())?;
                     }
+                    Reaction::Other(late)
+                        if self.only_polls_sooner(
+                            (path, at),
+                            &mut run.run,
+                            &late,
+                            time,
+                            trial.compares_values,
+                        ) =>
+                    {
+                        return Some(Departure::None);
+                    }
                     Reaction::Same(behavior) | Reaction::Other(behavior) => {
                         return Some(self.explain_departure(trial, at, &behavior));
                     }
@@ -386,6 +391,15 @@ impl Recording {
             (!run.is_ahead()).then_some(Departure::None)
         };
         follow().unwrap_or(Departure::Lost)
+    }
+
+    /// Returns whether the program fails without any other effect, and that is not an ordinary end for it.
+    fn gives_up(&self, behavior: &Behavior) -> bool {
+        behavior.has_failed()
+            && !self.time.may_fail
+            && behavior.requests.is_empty()
+            && behavior.events.is_empty()
+            && behavior.calls.is_empty()
     }
 
     /// Returns the departure of a late run that reacts with `behavior` in the step with the index `at`.
@@ -397,7 +411,7 @@ impl Recording {
         let adds = !self.time.timeouts.is_empty()
             && actual.len() > recorded.len()
             && recorded.iter().all(|effect| actual.contains(effect));
-        if self.has_timer_before(id) && only_fails(behavior) {
+        if self.has_timer_before(id) && self.gives_up(behavior) {
             Departure::GivesUp(at)
         } else if adds && self.has_timer_at(id) {
             Departure::Timeout(at)
