@@ -27,7 +27,7 @@ pub(super) enum Reaction {
 
 /// A run that gets the inputs of a recorded history.
 pub(super) struct LateRun<'a> {
-    run: Run,
+    pub(super) run: Run,
     follower: Follower<'a>,
 }
 

@@ -4,17 +4,21 @@
 //! handler that the program abandons when it stops. In those cases, a search would pass without having
 //! seen the work. So a history is repeated without the signal, and the program wakes up once. If it then
 //! sends a statement that it has sent in no history, it was not idle.
+//!
+//! That wake-up also shows what the program's next poll is. A pause can make this poll overdue, so that it
+//! precedes the signal. A search does not cover later polls, so it need not explore such a pause.
 
 use std::collections::{HashSet, VecDeque};
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_model::note::Note;
-use rowlock_program::describe_early_stop;
+use rowlock_program::{Exit, describe_early_stop};
 
-use super::effects::{hash_of, kind_of, shows_change};
+use super::effects::{effect_of, hash_of, kind_of, shows_change};
 use super::seed_sweep::bind_symbols;
+use super::upkeep::Upkeep;
 use super::{Input, NodeId, Recording};
-use crate::explore::run::{Run, Waking, WhenIdle};
+use crate::explore::run::{Behavior, Run, Waking, WhenIdle};
 use crate::explore::tokens::Tokens;
 use crate::explore::{listens, sql_of};
 
@@ -75,6 +79,7 @@ impl Recording {
             ));
         }
         let known = self.kinds_sent(0..self.nodes.len());
+        let is_new = |sent: &&ClientRequest| !known.contains(&kind_of(sent, self.greeting.dialect));
         let mut examined = HashSet::new();
         for id in (0..self.nodes.len()).filter(|id| self.is_told_idle(*id)) {
             let path = self.path_to(id).split_off(1);
@@ -83,9 +88,10 @@ impl Recording {
             kinds.sort_unstable();
             if is_first
                 && examined.insert(hash_of(kinds))
-                && let Some(request) = self.new_request_after_sleep(&path, &known)
+                && let Some(round) = self.round_after_sleep(&path)
+                && let Some(request) = round.iter().find(is_new)
             {
-                return Some(describe_early_stop(&self.name, sql_of(&request)));
+                return Some(describe_early_stop(&self.name, sql_of(request)));
             }
         }
         None
@@ -120,13 +126,53 @@ impl Recording {
         })
     }
 
-    /// Lets the program sleep at the end of `path` instead of telling it that it is idle, and follows it
-    /// until it has sent statements and sleeps again. Returns its first request whose kind is not `known`.
-    fn new_request_after_sleep(
+    /// Returns whether a late run has departed from `path` only because its next poll is overdue. That is so
+    /// if the history has nothing left to do but stop as idle, and the run sends the statements that the
+    /// program would have sent on waking up. `late` is its reaction at `time` in the step with the index `at`.
+    pub(super) fn only_polls_sooner(
         &self,
-        path: &[NodeId],
-        known: &HashSet<u64>,
-    ) -> Option<ClientRequest> {
+        (path, at): (&[NodeId], usize),
+        run: &mut Run,
+        late: &Behavior,
+        time: i64,
+        compares_values: bool,
+    ) -> bool {
+        let dialect = self.greeting.dialect;
+        let is_work = |request: &&ClientRequest| Upkeep::of(request, dialect).is_none();
+        let behavior = |id: &NodeId| &self.recorded(*id).behavior;
+        let is_quiet = |step: &Behavior| {
+            let mut requests = step.requests.iter().map(|(_, request)| request);
+            step.calls.is_empty() && !requests.any(|request| is_work(&request))
+        };
+        let events = |step: &Behavior| Vec::from_iter(step.events.iter().map(Tokens::masked));
+        let Some(told) = path.iter().position(|id| self.is_told_idle(*id)) else {
+            return false;
+        };
+        let only_stops = at <= told
+            && path[at..].iter().map(behavior).all(is_quiet)
+            && path[at + 1..]
+                .iter()
+                .all(|id| behavior(id).events.is_empty())
+            && path
+                .last()
+                .map(behavior)
+                .is_some_and(|last| last.exit == Some(Exit::Success));
+        if !only_stops || !late.calls.is_empty() || events(late) != events(behavior(&path[at])) {
+            return false;
+        }
+        let work = |round: &[ClientRequest]| {
+            let work = round.iter().filter(is_work);
+            Vec::from_iter(work.map(|request| effect_of(request, dialect, compares_values)))
+        };
+        let path = &path[..=told];
+        let poll = work(&self.round_after_sleep(path).unwrap_or_default());
+        !poll.is_empty()
+            && work(&self.finish_round(run, late.clone(), time, path)).starts_with(&poll)
+    }
+
+    /// Lets the program sleep at the end of `path` instead of telling it that it is idle, and returns the
+    /// statements that it sends when it wakes up. Returns `None` if the history cannot be repeated.
+    fn round_after_sleep(&self, path: &[NodeId]) -> Option<Vec<ClientRequest>> {
         let mut run = self.start_apart(&self.program, path, 0)?;
         let (last, earlier) = path.split_last()?;
         let repeat = |run: &mut Run, id: NodeId| {
@@ -139,10 +185,22 @@ impl Recording {
             bind_symbols(&mut run, &behavior, self.recorded(*id)).then_some(())?;
         }
         run.when_idle = WhenIdle::Return;
-        let mut behavior = repeat(&mut run, *last)?;
-        let mut time = self.nodes[*last].time;
+        let behavior = repeat(&mut run, *last)?;
+        Some(self.finish_round(&mut run, behavior, self.nodes[*last].time, path))
+    }
+
+    /// Follows a run from its `behavior` at `time` until it has sent statements and would sleep again, and
+    /// returns those statements. The run gets [recorded replies](Self::reply_to), and no idle signal.
+    fn finish_round(
+        &self,
+        run: &mut Run,
+        mut behavior: Behavior,
+        mut time: i64,
+        path: &[NodeId],
+    ) -> Vec<ClientRequest> {
+        run.when_idle = WhenIdle::Return;
         let mut outstanding = VecDeque::new();
-        let mut has_sent_statement = false;
+        let mut statements = Vec::new();
         for _ in 0..INPUTS_MAX {
             if behavior.exit.is_some() || matches!(behavior.waking, Waking::Never | Waking::NotSoon)
             {
@@ -151,22 +209,24 @@ impl Recording {
             time += behavior.waking.micros();
             for (session, request) in behavior.requests {
                 // A pool tests a connection with a request that has no statement.
-                let is_statement = !sql_of(&request).trim().is_empty();
-                if is_statement && !known.contains(&kind_of(&request, behavior.dialect)) {
-                    return Some(request);
+                if !sql_of(&request).trim().is_empty() {
+                    statements.push(request.clone());
                 }
-                has_sent_statement |= is_statement;
                 outstanding.push_back((session, request));
             }
             let input = match outstanding.pop_front() {
-                Some((session, request)) => {
-                    Input::Reply(session, self.reply_to(&request, path)?.clone())
-                }
-                None if has_sent_statement || behavior.next_timer.is_none() => break,
+                Some((session, request)) => match self.reply_to(&request, path) {
+                    Some(reply) => Input::Reply(session, reply.clone()),
+                    None => break,
+                },
+                None if !statements.is_empty() || behavior.next_timer.is_none() => break,
                 None => Input::Timer,
             };
-            behavior = self.driver().deliver(&mut run, &input, time).ok()?;
+            match self.driver().deliver(run, &input, time) {
+                Ok(next) => behavior = next,
+                Err(_) => break,
+            }
         }
-        None
+        statements
     }
 }
