@@ -30,7 +30,8 @@ const VERDICT_CODES: [i32; 4] = [0, 1, 3, 6];
 pub(crate) fn check(scenario: &str, options: &[String]) -> Result<Outcome, Error> {
     let found = locate::command().map_err(Error::new)?;
     let output = run(&found.path, scenario, options).map_err(|error| {
-        let (path, cure) = (found.path.display(), &found.cure);
+        let path = found.path.display();
+        let cure = &found.cure;
         Error::new(format!("cannot run {path}: {error}. {cure}"))
     })?;
     let stdout = String::from_utf8_lossy(&output.stdout);
@@ -54,7 +55,8 @@ pub(crate) fn check(scenario: &str, options: &[String]) -> Result<Outcome, Error
             output.status
         )
     } else {
-        let (path, cure) = (found.path.display(), &found.cure);
+        let path = found.path.display();
+        let cure = &found.cure;
         format!("the command {path} does not match this version of the crate `rowlock`. {cure}")
     }))
 }

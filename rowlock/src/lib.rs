@@ -136,7 +136,7 @@ pub use function::Function;
 pub use outcome::{Confirmation, Error, Location, Outcome, Verdict};
 pub use process::{Database, report};
 
-/// Runs the Rust example of the README as a doctest.
+/// Runs the examples in the README, which has a different path in the repository and in a package.
 #[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
+#[doc = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/", env!("CARGO_PKG_README")))]
 struct Readme;
