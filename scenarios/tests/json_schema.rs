@@ -12,6 +12,7 @@ const EVERY_TABLE: &str = r#"
 title = "t"
 databases = ["postgres"]
 bounds = {}
+setup_step = [{ sql = "SELECT 1" }]
 process = [{ name = "p", step = [{ name = "s", sql = "SELECT 1" }] }]
 never = [{ name = "n", event = "s.ran" }]
 sometimes = [{ name = "o", event = "s.ran" }]
