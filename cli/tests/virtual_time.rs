@@ -162,19 +162,6 @@ fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
     );
 }
 
-/// Nothing can observe the first statement, but a program that has sent it cannot start late.
-#[test]
-fn an_instance_that_first_sets_up_its_session_can_start_late() {
-    let worker = shell_command(
-        "SELECT 1; UPDATE counter SET due = now() + interval '30 seconds' \
-         WHERE n = 0 AND (due IS NULL OR due < now()) RETURNING n; exit-unless-row; \
-         report leased; UPDATE counter SET n = 1",
-    );
-    let options = ["--at-most-once=leased", "--delays=1"];
-    let found = run(directory().path(), &options, &worker);
-    assert_reports(&found, 1, &["pauses for"]);
-}
-
 #[test]
 #[ignore = "long"]
 fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {

@@ -96,3 +96,29 @@ fn values_survive_the_binary_and_the_text_protocol() {
         .allow_no_contention()
         .assert_holds();
 }
+
+/// sqlx begins with a `SET` that nothing can observe. A search that sends it at once cannot let the
+/// second worker start late, and so misses with one delay that it takes over the lease.
+#[test]
+fn a_worker_that_starts_late_takes_over_an_expired_lease() {
+    const LEASE: &str = "UPDATE job SET expiry = NOW() + INTERVAL 30 SECOND \
+        WHERE expiry IS NULL OR expiry <= NOW()";
+    let work = |db: Database| async move {
+        let mut connection = MySqlConnection::connect(db.url()).await?;
+        let leased = sqlx::query(LEASE).execute(&mut connection).await?;
+        if leased.rows_affected() == 1 {
+            rowlock::report("handled");
+            let acknowledge = sqlx::query("DELETE FROM job");
+            acknowledge.execute(&mut connection).await?;
+        }
+        sqlx::Result::Ok(())
+    };
+    rowlock::mysql()
+        .setup("CREATE TABLE job (id int PRIMARY KEY, expiry DATETIME)")
+        .setup("INSERT INTO job (id) VALUES (1)")
+        .client("worker", work)
+        .count(2)
+        .delays(1)
+        .at_most_once("handled once", "handled")
+        .assert_violated("handled once");
+}

@@ -512,6 +512,13 @@ impl Reducer {
         if ends && budget.clock > 0 && self.injected_bug != InjectedBug::LastSteps {
             return false;
         }
+        // A program that has not started may start late without a delay of its own. Its first step
+        // gives that up, even if it only sets up a session.
+        let is_first = global.config.actors[process].is_external
+            && node == global.config.initial_nodes[process];
+        if is_first && budget.delays > 0 {
+            return false;
+        }
         let footprint = self.footprints.get(footprint_id);
         let process_object = ExplorerObject::Process(process).id();
         let private = footprint.writes.iter().all(|name| *name == process_object)
