@@ -1,0 +1,144 @@
+//! Checks each way in which ruststream-sqlx claims a job, and a control for it that must be violated.
+
+use std::time::Duration;
+
+use rowlock::{Database, Explorer, Outcome};
+use ruststream_sqlx_case_study::{Service, mysql, postgres};
+
+/// A little longer than the crate's default lease of 30 seconds.
+const LONGEST_PAUSE: Duration = Duration::from_secs(35);
+
+const DELIVERED_ONCE: &str = "delivered once";
+const HANDLED_AT_MOST_ONCE: &str = "handled at most once";
+
+#[derive(Clone, Copy, serde::Deserialize, serde::Serialize)]
+enum Server {
+    Postgres,
+    MySql,
+}
+
+/// Runs a service until it finds no more jobs, and then shuts it down gracefully.
+async fn worker(db: Database, (server, kind): (Server, Service)) -> Result<(), String> {
+    let service = match server {
+        Server::Postgres => postgres::service(db.url(), kind),
+        Server::MySql => mysql::service(db.url(), kind),
+    };
+    let result = service.run_until(db.idle()).await;
+    result.map_err(|error| error.to_string())
+}
+
+/// Returns a check of a queue with the jobs 1 to `jobs`. At every moment, each job must be either in
+/// the queue or delivered once. Some run must deliver them all, so doing nothing does not pass.
+fn queue(server: Server, jobs: u32) -> Explorer {
+    let (explorer, timestamp) = match server {
+        Server::Postgres => (rowlock::postgres(), "timestamptz"),
+        Server::MySql => (rowlock::mysql(), "DATETIME"),
+    };
+    let rows: Vec<String> = (1..=jobs).map(|id| format!("({id})")).collect();
+    explorer
+        .setup(format!(
+            "CREATE TABLE job (id BIGINT PRIMARY KEY, locked_until {timestamp})"
+        ))
+        .setup("CREATE TABLE delivery (job_id BIGINT NOT NULL)")
+        .setup(format!("INSERT INTO job (id) VALUES {}", rows.join(", ")))
+        .never(
+            DELIVERED_ONCE,
+            "SELECT job_id FROM delivery GROUP BY job_id HAVING count(*) > 1",
+        )
+        .never(
+            "no job is lost",
+            format!(
+                "SELECT count(*) FROM (SELECT id FROM job UNION SELECT job_id FROM delivery) AS known \
+                 HAVING count(*) < {jobs}"
+            ),
+        )
+        .sometimes(
+            "all jobs are delivered",
+            format!("SELECT count(*) FROM delivery HAVING count(*) = {jobs}"),
+        )
+}
+
+/// Returns a check of two workers of the same kind.
+fn two_workers(server: Server, kind: Service, jobs: u32) -> Explorer {
+    let queue = queue(server, jobs);
+    queue.client_with("worker", (server, kind), worker).count(2)
+}
+
+/// The queue need not be drained: the other worker may have stopped before the crash released a row.
+fn row_lock(server: Server) -> Outcome {
+    two_workers(server, Service::RowLock, 2)
+        .crashes(1)
+        .assert_holds()
+}
+
+/// A crash after the delivery has committed releases the row, so the other worker delivers it again.
+fn row_lock_control(server: Server) -> Outcome {
+    two_workers(server, Service::RowLockWithoutTransaction, 1)
+        .crashes(1)
+        .confirm()
+        .assert_violated(DELIVERED_ONCE)
+}
+
+fn lease(server: Server) -> Outcome {
+    two_workers(server, Service::Lease, 1)
+        .max_delay(LONGEST_PAUSE)
+        .assert_holds()
+}
+
+/// A worker that pauses for longer than its lease runs its handler although another has taken the job.
+fn lease_control(server: Server) -> Outcome {
+    two_workers(server, Service::Lease, 1)
+        .max_delay(LONGEST_PAUSE)
+        .at_most_once(HANDLED_AT_MOST_ONCE, "job * handled")
+        .confirm()
+        .assert_violated(HANDLED_AT_MOST_ONCE)
+}
+
+fn advisory_lock(server: Server) -> Outcome {
+    two_workers(server, Service::AdvisoryLock, 2)
+        .at_most_once(HANDLED_AT_MOST_ONCE, "job * handled")
+        .at_end("the queue is drained", "SELECT id FROM job")
+        .assert_holds()
+}
+
+/// Two releases that name the lock differently do not exclude each other.
+fn advisory_lock_control(server: Server) -> Outcome {
+    queue(server, 1)
+        .client_with("old", (server, Service::AdvisoryLock), worker)
+        .client_with("new", (server, Service::RenamedAdvisoryLock), worker)
+        .confirm()
+        .assert_violated(DELIVERED_ONCE)
+}
+
+/// Makes a module of each check, with a test for each server. `--nocapture` shows what it cost.
+macro_rules! on_both_servers {
+    ($($check:ident),+) => {$(
+        mod $check {
+            #[test]
+            fn postgres() {
+                super::print_cost(&super::$check(super::Server::Postgres));
+            }
+
+            #[test]
+            fn mysql() {
+                super::print_cost(&super::$check(super::Server::MySql));
+            }
+        }
+    )+};
+}
+
+fn print_cost(outcome: &Outcome) {
+    println!(
+        "{} program runs, {} states",
+        outcome.program_runs, outcome.states
+    );
+}
+
+on_both_servers!(
+    row_lock,
+    row_lock_control,
+    lease,
+    lease_control,
+    advisory_lock,
+    advisory_lock_control
+);
