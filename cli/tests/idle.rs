@@ -49,3 +49,13 @@ fn a_worker_that_stops_before_its_first_notification_does_not_pass() {
     let checked = check("--never=SELECT n FROM counter WHERE n = 1", &worker);
     assert_reports(&checked, 3, &["before it had got a notification"]);
 }
+
+#[test]
+fn a_pause_is_explored_if_a_worker_then_does_more_than_poll() {
+    // The late statement differs from the poll only in a value.
+    let late = CLAIM.replace("n = 1", "n = 2").replace("n = 0", "n = 1");
+    let worker = format!("stop-when-idle; {CLAIM}; after 600 {late}; sleep 5; again");
+    let options = ["--never=SELECT n FROM counter WHERE n > 1"];
+    let checked = run(directory().path(), &options, &shell_command(&worker));
+    assert_reports(&checked, 1, &["violated"]);
+}

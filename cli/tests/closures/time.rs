@@ -239,3 +239,21 @@ fn timestamps_in_whole_seconds_may_be_equal_or_different() {
         .sometimes("equal", equal)
         .assert_holds();
 }
+
+/// After a pause, `interval` makes up for every tick that it has missed.
+#[test]
+fn a_worker_on_an_interval_stops_when_it_is_idle() {
+    one_mail()
+        .client("mailer", |db| async move {
+            let pool = PgPool::connect(db.url()).await?;
+            let mut interval = tokio::time::interval(Duration::from_secs(1));
+            loop {
+                tokio::select! {
+                    () = db.idle() => return Ok::<(), sqlx::Error>(()),
+                    _ = interval.tick() => send_next(&pool, Duration::ZERO).await?,
+                }
+            }
+        })
+        .count(2)
+        .assert_holds();
+}

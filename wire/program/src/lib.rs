@@ -252,7 +252,8 @@ impl Program {
     }
 
     /// Makes Python, Node.js and the closures of the crate `rowlock` report their call stacks to
-    /// [`Instance::stack`]. This slows a program down and may change its behavior, so no verdict may rest on such a run.
+    /// [`Instance::stack`]. This slows a program down and may change its behavior, so no verdict may
+    /// rest on such a run.
     #[must_use]
     pub fn with_stack_logger(mut self) -> Program {
         self.stack_logging = StackLogging::On;

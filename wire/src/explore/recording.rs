@@ -429,8 +429,8 @@ impl Recording {
             if matches!(stop, Stop::Polls(_)) && self.stops_when_idle() {
                 cutoff = cutoff.hint(
                     "a worker that makes up for the polls that it has missed in a pause, as Tokio's \
-                     `interval` does by default, is not idle for a long time; let it skip them, or \
-                     lower the longest delay to a few poll intervals",
+                     `interval` does by default, is not idle for a long time; let it poll only \
+                     once, as with `MissedTickBehavior::Delay`",
                 );
             }
             self.cutoff = Some(cutoff);
