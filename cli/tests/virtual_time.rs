@@ -141,6 +141,24 @@ fn a_pause_ends_at_the_deadline_of_a_lease() {
     assert!(!found.1.contains("pauses for 1 h"), "{}", found.1);
 }
 
+/// The deadline of this lease is found by running the statements of the worker at later times.
+#[test]
+fn the_search_for_a_deadline_adds_no_writes_to_the_explanation() {
+    let worker = shell_command(
+        "UPDATE counter SET due = now() WHERE n = 0 AND \
+         (due IS NULL OR extract(epoch FROM now() - due) > 30) RETURNING n; exit-unless-row; \
+         INSERT INTO counter VALUES (7); UPDATE counter SET n = 1 WHERE n = 0",
+    );
+    let never = "--never=SELECT FROM counter WHERE n = 7 HAVING count(*) > 1";
+    let (code, text) = run(directory().path(), &[never], &worker);
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    let expected = [
+        "Expired lease: sh-1 lost its claim",
+        "occurred after sh-1 inserted a row of `counter` in step 2 and sh-2 inserted a row",
+    ];
+    assert_reports(&(code, text), 1, &expected);
+}
+
 #[test]
 fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
     let worker = shell_command(

@@ -113,7 +113,10 @@ impl GlobalState {
     }
 
     fn apply_monitored(&mut self, choice: Choice) -> Result<(), PathAbort> {
+        // No process acts in an advance of the clock. The statements that it may run to find the next
+        // deadline are experiments, which are undone, so they must stay out of the trace.
         if self.is_tracing()
+            && !matches!(choice, Choice::Advance(_))
             && let Some(tracer) = self.db.tracer()
         {
             tracer.begin(self.config.trace_level);
