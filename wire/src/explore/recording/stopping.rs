@@ -35,6 +35,22 @@ pub(in crate::explore) fn are_interchangeable(a: &ClientRequest, b: &ClientReque
     }
 }
 
+/// What a program does from waking up until it would sleep again.
+#[derive(Default)]
+struct Round {
+    statements: Vec<ClientRequest>,
+    /// Whether it also reports an event, calls a service or fails.
+    has_other_effects: bool,
+}
+
+/// Returns whether `sent` is `poll`, one or more times. The last repetition may be cut off, because a
+/// program that catches up on many missed polls is not followed to their end.
+fn repeats<T: PartialEq>(sent: &[T], poll: &[T]) -> bool {
+    !poll.is_empty()
+        && sent.len() >= poll.len()
+        && sent.chunks(poll.len()).all(|part| poll.starts_with(part))
+}
+
 impl Recording {
     /// Returns whether the program was told that it is idle in some history.
     pub(in crate::explore) fn stops_when_idle(&self) -> bool {
@@ -89,7 +105,7 @@ impl Recording {
             if is_first
                 && examined.insert(hash_of(kinds))
                 && let Some(round) = self.round_after_sleep(&path)
-                && let Some(request) = round.iter().find(is_new)
+                && let Some(request) = round.statements.iter().find(is_new)
             {
                 return Some(describe_early_stop(&self.name, sql_of(request)));
             }
@@ -127,8 +143,10 @@ impl Recording {
     }
 
     /// Returns whether a late run has departed from `path` only because its next poll is overdue. That is so
-    /// if the history has nothing left to do but stop as idle, and the run sends the statements that the
-    /// program would have sent on waking up. `late` is its reaction at `time` in the step with the index `at`.
+    /// if the history has nothing left to do but stop as idle, and the run does nothing but send the statements
+    /// that the program would have sent on waking up.
+    ///
+    /// `late` is its reaction at `time` in the step with the index `at`.
     pub(super) fn only_polls_sooner(
         &self,
         (path, at): (&[NodeId], usize),
@@ -160,19 +178,22 @@ impl Recording {
         if !only_stops || !late.calls.is_empty() || events(late) != events(behavior(&path[at])) {
             return false;
         }
-        let work = |round: &[ClientRequest]| {
-            let work = round.iter().filter(is_work);
+        let work = |round: &Round| {
+            let work = round.statements.iter().filter(is_work);
             Vec::from_iter(work.map(|request| effect_of(request, dialect, compares_values)))
         };
         let path = &path[..=told];
         let poll = work(&self.round_after_sleep(path).unwrap_or_default());
-        !poll.is_empty()
-            && work(&self.finish_round(run, late.clone(), time, path)).starts_with(&poll)
+        // The events of this reaction are those of the history.
+        let mut late = late.clone();
+        late.events.clear();
+        let round = self.finish_round(run, late, time, path);
+        !round.has_other_effects && repeats(&work(&round), &poll)
     }
 
-    /// Lets the program sleep at the end of `path` instead of telling it that it is idle, and returns the
-    /// statements that it sends when it wakes up. Returns `None` if the history cannot be repeated.
-    fn round_after_sleep(&self, path: &[NodeId]) -> Option<Vec<ClientRequest>> {
+    /// Lets the program sleep at the end of `path` instead of telling it that it is idle, and returns what
+    /// it does when it wakes up. Returns `None` if the history cannot be repeated.
+    fn round_after_sleep(&self, path: &[NodeId]) -> Option<Round> {
         let mut run = self.start_apart(&self.program, path, 0)?;
         let (last, earlier) = path.split_last()?;
         let repeat = |run: &mut Run, id: NodeId| {
@@ -189,19 +210,22 @@ impl Recording {
         Some(self.finish_round(&mut run, behavior, self.nodes[*last].time, path))
     }
 
-    /// Follows a run from its `behavior` at `time` until it has sent statements and would sleep again, and
-    /// returns those statements. The run gets [recorded replies](Self::reply_to), and no idle signal.
+    /// Follows a run from its `behavior` at `time` until it has sent statements and would sleep again.
+    /// The run gets [recorded replies](Self::reply_to), and no idle signal.
     fn finish_round(
         &self,
         run: &mut Run,
         mut behavior: Behavior,
         mut time: i64,
         path: &[NodeId],
-    ) -> Vec<ClientRequest> {
+    ) -> Round {
         run.when_idle = WhenIdle::Return;
         let mut outstanding = VecDeque::new();
-        let mut statements = Vec::new();
+        let mut round = Round::default();
         for _ in 0..INPUTS_MAX {
+            round.has_other_effects |= !behavior.events.is_empty()
+                || !behavior.calls.is_empty()
+                || !matches!(behavior.exit, None | Some(Exit::Success));
             if behavior.exit.is_some() || matches!(behavior.waking, Waking::Never | Waking::NotSoon)
             {
                 break;
@@ -210,7 +234,7 @@ impl Recording {
             for (session, request) in behavior.requests {
                 // A pool tests a connection with a request that has no statement.
                 if !sql_of(&request).trim().is_empty() {
-                    statements.push(request.clone());
+                    round.statements.push(request.clone());
                 }
                 outstanding.push_back((session, request));
             }
@@ -219,7 +243,7 @@ impl Recording {
                     Some(reply) => Input::Reply(session, reply.clone()),
                     None => break,
                 },
-                None if !statements.is_empty() || behavior.next_timer.is_none() => break,
+                None if !round.statements.is_empty() || behavior.next_timer.is_none() => break,
                 None => Input::Timer,
             };
             match self.driver().deliver(run, &input, time) {
@@ -227,6 +251,21 @@ impl Recording {
                 Err(_) => break,
             }
         }
-        statements
+        round
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::repeats;
+
+    #[test]
+    fn a_late_run_may_send_nothing_but_its_poll() {
+        let poll = ["claim", "commit"];
+        assert!(repeats(&["claim", "commit"], &poll));
+        assert!(repeats(&["claim", "commit", "claim"], &poll));
+        assert!(!repeats(&["claim"], &poll));
+        assert!(!repeats(&["claim", "commit", "give up"], &poll));
+        assert!(!repeats(&["claim"], &[]));
     }
 }
