@@ -46,7 +46,7 @@ enum Input {
     /// The reply of the exchange with this index.
     Reply(usize),
     /// The notifications in the report of this reply, on an idle session.
-    Notification(usize, ClientReply),
+    Notification(usize, Box<ClientReply>),
     IdleSignal,
 }
 
@@ -157,7 +157,7 @@ impl Transcript {
 
     pub(super) fn add_notification(&mut self, session: usize, reply: &ClientReply) {
         self.inputs
-            .push_back(Input::Notification(session, reply.clone()));
+            .push_back(Input::Notification(session, Box::new(reply.clone())));
     }
 
     /// Adds the reaction to the last input.
@@ -399,7 +399,7 @@ impl Playback<'_> {
                 (self.tell)(Notice::Replied(sent));
             }
             Some(Input::Notification(session, recorded)) => {
-                let reply = self.translate(&recorded);
+                let reply = self.translate(&*recorded);
                 let id = self.sessions.get(&session);
                 if let Some(link) = id.and_then(|id| self.links.get_mut(id)) {
                     link.connection.notify(&reply.report.notifications);
