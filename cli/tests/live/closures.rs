@@ -1,7 +1,7 @@
 //! Checks closures of the crate `rowlock` with a real server.
 
 use libtest_mimic::{Failed, Trial};
-use rowlock::{Confirmation, Database, Explorer};
+use rowlock::{Confirmation, Database, Explorer, Verdict};
 use rowlock_model::Dialect;
 use rowlock_real::server::Installed;
 use rowlock_testing::needs::{needs, needs_supervisor};
@@ -17,6 +17,11 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     vec![
         trial("postgres_confirms", Dialect::Postgres, postgres_confirms),
         trial("mariadb_confirms", Dialect::MariaDb, mariadb_confirms),
+        trial(
+            "fallback_omits_delays",
+            Dialect::Postgres,
+            fallback_omits_delays,
+        ),
     ]
 }
 
@@ -86,5 +91,21 @@ fn mariadb_confirms() -> Result<(), Failed> {
         .count(2);
     let outcome = workers.confirm().assert_violated(NOT_LOST);
     assert_eq!(outcome.confirmation, Some(Confirmation::Confirmed));
+    Ok(())
+}
+
+/// A real server takes over if the simulator lacks a function, but no lease can expire there.
+fn fallback_omits_delays() -> Result<(), Failed> {
+    let workers = counters(rowlock::postgres())
+        .client("worker", async |db| {
+            let mut connection = PgConnection::connect(db.url()).await?;
+            let update = "UPDATE counter SET n = n + numnode(to_tsquery('simple', 'a'))";
+            connection.execute(update).await
+        })
+        .count(2)
+        .options(["--real-server=always"]);
+    let outcome = workers.check()?;
+    assert_eq!(outcome.verdict, Verdict::Incomplete, "{outcome}");
+    workers.delays(0).assert_holds();
     Ok(())
 }

@@ -239,13 +239,17 @@ fn leave_out(case: &mut Case, config: &CheckOptions) -> Vec<String> {
         names.extend((!is_kept && !names.contains(&name)).then_some(name));
         is_kept
     });
+    // Whoever requires virtual time relies on the default delay, for example to let a lease expire.
+    let needs_default_delay = config.requires_supervisor && case.has_programs();
+    let delays = case.bounds.delays;
+    let has_delays = delays.map_or(needs_default_delay, |count| count > 0);
     let bounds = &mut case.bounds;
     let options = &config.explore;
     let requested = [
         ("clock advances", std::mem::take(&mut bounds.clock) > 0),
         ("terminated sessions", std::mem::take(&mut bounds.kills) > 0),
         ("cancellations", std::mem::take(&mut bounds.cancels) > 0),
-        ("delays", bounds.delays.is_some_and(|count| count > 0)),
+        ("delays", has_delays),
         (
             "alternative query plans",
             options.plans.or(case.plans) == Some(PlanMode::All),
