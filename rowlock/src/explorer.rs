@@ -31,7 +31,7 @@ pub fn mariadb() -> Explorer {
 ///
 /// [`postgres`], [`mysql`] and [`mariadb`] create one. Nothing runs until you call
 /// [`check`](Self::check) or an assertion, which also report any mistake in the earlier calls.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[must_use = "nothing is checked until you call `assert_holds`, another assertion, or `check`"]
 pub struct Explorer {
     scenario: Scenario,
@@ -40,6 +40,13 @@ pub struct Explorer {
     options: Vec<String>,
     /// The first mistake in the calls so far.
     mistake: Option<String>,
+}
+
+/// Omits all fields, because a URL, an option or the value of a client can contain a password.
+impl std::fmt::Debug for Explorer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Explorer").finish_non_exhaustive()
+    }
 }
 
 impl Explorer {
@@ -66,7 +73,10 @@ impl Explorer {
     /// | `"postgres"`, `"mysql"`, `"mariadb"` | A temporary real server, which must be installed |
     /// | A URL | A database that is marked as disposable, and **loses all its data** |
     ///
+    /// If the variable `ROWLOCK_POSTGRES_URL` is set, `"postgres"` stands for that URL.
+    ///
     /// A real server supports all SQL, but Rowlock cannot advance its clock or interrupt a statement.
+    /// It explores no timeout or expiring lease there, so `holds` covers less than on the simulator.
     pub fn on(mut self, server: impl Into<String>) -> Explorer {
         self.server = Some(server.into());
         self
@@ -214,6 +224,9 @@ impl Explorer {
 
     /// Selects the [live mode](crate#workers-that-never-exit), in which Rowlock adds jobs with this SQL
     /// script. In the script, `{n}` stands for the number of the job, from 1.
+    ///
+    /// In the live mode, the count of a fault such as [`crashes`](Self::crashes) is not a limit. Any
+    /// count above 0 allows that fault.
     pub fn enqueue(mut self, sql: impl AsRef<str>) -> Explorer {
         self.require_no_enqueue();
         self.scenario.keys.set("enqueue", sql.as_ref());
@@ -325,10 +338,12 @@ impl Explorer {
         self
     }
 
-    /// Also runs a counterexample on a temporary real server, which must be installed.
+    /// Also runs a counterexample on a temporary real server, which must be installed. If the variable
+    /// `ROWLOCK_POSTGRES_URL` is set, a check on PostgreSQL uses that disposable database instead.
     ///
     /// [`Outcome::confirmation`] has the answer, and [`assert_violated`](Self::assert_violated) fails
-    /// unless the server shows the violation too.
+    /// unless the server shows the violation too. A violation that was found on a real server needs no
+    /// confirmation, and gets none.
     pub fn confirm(mut self) -> Explorer {
         self.confirms = true;
         self
@@ -336,6 +351,9 @@ impl Explorer {
 
     /// Passes further options to `rowlock check`, such as `["--max-time", "5min"]` or `["--verbose"]`.
     /// `rowlock check --help` lists them.
+    ///
+    /// With `--update-baseline`, the check writes the baseline and then returns an error, because it
+    /// has accepted whatever it found.
     pub fn options(mut self, options: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Explorer {
         for option in options {
             let option = self.accept(text(option.as_ref()));
@@ -364,6 +382,12 @@ impl Explorer {
         options.extend(self.server.iter().map(|server| format!("--on={server}")));
         options.extend(self.confirms.then(|| "--confirm".to_owned()));
         let mut outcome = command::check(&self.scenario.to_string(), &options)?;
+        if options.iter().any(|option| option == "--update-baseline") {
+            return Err(Error::new(format!(
+                "`--update-baseline` accepts every finding, so this check has no verdict; review \
+                 the baseline, and remove the option\n\n{outcome}"
+            )));
+        }
         if outcome.lacks_lines() && !crate::stack_logger::has_debug_information(Location::caller())
         {
             outcome.explain_missing_lines();

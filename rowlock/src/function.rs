@@ -19,6 +19,9 @@ use crate::stack_logger;
 /// The output of a future must also be `()` or a `Result`. The value of an `Ok` is ignored. An error
 /// can have any type that implements [`Debug`], such as `sqlx::Error` or `anyhow::Error`. If the
 /// closure ends in `Ok(())`, it can apply `?` to errors of different types, and needs no annotation.
+///
+/// Since the value of an `Ok` is ignored, so is an error inside it. Instead of ending a closure with
+/// `timeout(limit, work()).await`, write `timeout(limit, work()).await??; Ok(())`.
 #[diagnostic::on_unimplemented(
     message = "a closure that returns `{R}` cannot be a process",
     note = "it must return `()`, a `Result` whose error implements `Debug`, or a future of either"

@@ -30,9 +30,16 @@
 //! 2. If the crate is a path dependency, a build of the command in that clone, in any profile.
 //! 3. The `rowlock` in `PATH`.
 //!
-//! If the command is missing or out of date, the test fails at once with the line that builds or
-//! installs it. Closures need Linux, and virtual time needs Linux on x86-64. On another processor, a
-//! pass is inconclusive unless `ROWLOCK_SUPERVISOR=off` accepts real clocks.
+//! If the command is missing or of another version, or if every build in the clone is older than its
+//! sources, the test fails at once with the line that builds or installs it.
+//!
+//! Closures need Linux, and virtual time needs Linux on x86-64. On another processor, a pass is
+//! inconclusive unless `ROWLOCK_SUPERVISOR=off` accepts real clocks. That setting turns virtual time off
+//! on every machine, so `holds` then covers no timeout and no expiring lease.
+//!
+//! The command also reads its other variables, such as `ROWLOCK_MAX_TIME`, and the file
+//! `rowlock-baseline.txt` in the current directory. A finding of a built-in check that this file lists
+//! does not count against `holds`. A violation of your own property always does.
 //!
 //! # A closure is a process
 //!
@@ -137,6 +144,6 @@ pub use outcome::{Confirmation, Error, Location, Outcome, Verdict};
 pub use process::{Database, report};
 
 /// Runs the examples in the README, which has a different path in the repository and in a package.
-#[cfg(doctest)]
+#[cfg(all(doctest, target_os = "linux"))]
 #[doc = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/", env!("CARGO_PKG_README")))]
 struct Readme;

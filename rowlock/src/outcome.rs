@@ -139,6 +139,8 @@ pub struct Outcome {
     /// How many times a client was started. This is 0 on a real server, where it is not counted.
     pub program_runs: u64,
     report: String,
+    /// Whether a real server has run the search.
+    is_from_server: bool,
     /// Whether the simulator has found a counterexample, whose replies it can serve to a debugger.
     is_debuggable: bool,
     /// The label of the process that has sent the act.
@@ -221,6 +223,7 @@ impl Outcome {
             notes,
             states: case["counts"]["states"].as_u64().unwrap_or(0),
             program_runs: case["program_runs"].as_u64().unwrap_or(0),
+            is_from_server: !case["server"].is_null(),
             is_debuggable: object("counterexample").is_some() && case["server"].is_null(),
             // A further session of `worker-1` is `worker-1/2`.
             actor: text(&blame["act"]["session"])
@@ -295,7 +298,7 @@ impl Expectation<'_> {
             ) if outcome.property.as_deref() == Some(property) => {
                 let is_unconfirmed = match outcome.confirmation {
                     Some(answer) => answer != Confirmation::Confirmed,
-                    None => must_be_confirmed,
+                    None => must_be_confirmed && !outcome.is_from_server,
                 };
                 let complaint = "the real server has not confirmed the violation";
                 return is_unconfirmed.then(|| complaint.to_owned());
@@ -375,6 +378,11 @@ mod tests {
             assert!(!passes(Some(answer)), "{answer}");
         }
         assert!(!passes(None));
+        let case = json!({
+            "type": "case", "verdict": "violated", "property": "once", "server": "PostgreSQL 18"
+        });
+        let on_server = Outcome::parse(&[case], "").unwrap();
+        assert_eq!(violated("once", true).complaint(&on_server), None);
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl std::fmt::Debug for Database {
 }
 
 impl Database {
-    /// Returns the URL to connect to, which begins with `postgres://` or `mysql://`.
+    /// Returns the URL to connect to, which begins with `postgresql://` or `mysql://`.
     ///
     /// The environment variable `DATABASE_URL` of the process has the same value.
     pub fn url(&self) -> &str {

@@ -451,7 +451,7 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
         return (Verdict::Vacuous(reason), None);
     }
     let how_to_report = "a program reports an event by writing a line to the file descriptor in \
-                         ROWLOCK_EVENT_FD";
+                         ROWLOCK_EVENT_FD, and a Rust closure by calling `rowlock::report`";
     let mut counting = case.properties.iter().filter(|p| counts_events(p));
     if let Some(unmatched) = counting.find(|p| !live.counted.contains(&*p.name)) {
         let reason = format!("no worker reported an event for `{}`", unmatched.name);
