@@ -9,6 +9,7 @@
 //! precedes the signal. A search does not cover later polls, so it need not explore such a pause.
 
 use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_model::note::Note;
@@ -39,7 +40,9 @@ pub(in crate::explore) fn are_interchangeable(a: &ClientRequest, b: &ClientReque
 #[derive(Default)]
 struct Round {
     statements: Vec<ClientRequest>,
-    /// Whether it also reports an event, calls a service or fails.
+    /// The events that it reports, without their timestamps and UUIDs.
+    events: Vec<Arc<str>>,
+    /// Whether it calls a service or fails.
     has_other_effects: bool,
 }
 
@@ -143,8 +146,8 @@ impl Recording {
     }
 
     /// Returns whether a late run has departed from `path` only because its next poll is overdue. That is so
-    /// if the history has nothing left to do but stop as idle, and the run does nothing but send the statements
-    /// that the program would have sent on waking up.
+    /// if the history has nothing left to do but stop as idle, and the run does nothing but
+    /// what the program would have done on waking up.
     ///
     /// `late` is its reaction at `time` in the step with the index `at`.
     pub(super) fn only_polls_sooner(
@@ -183,12 +186,11 @@ impl Recording {
             Vec::from_iter(work.map(|request| effect_of(request, dialect, compares_values)))
         };
         let path = &path[..=told];
-        let poll = work(&self.round_after_sleep(path).unwrap_or_default());
-        // The events of this reaction are those of the history.
-        let mut late = late.clone();
-        late.events.clear();
-        let round = self.finish_round(run, late, time, path);
-        !round.has_other_effects && repeats(&work(&round), &poll)
+        let poll = self.round_after_sleep(path).unwrap_or_default();
+        let round = self.finish_round(run, late.clone(), time, path);
+        repeats(&work(&round), &work(&poll))
+            && round.events.iter().all(|event| poll.events.contains(event))
+            && !round.has_other_effects
     }
 
     /// Lets the program sleep at the end of `path` instead of telling it that it is idle, and returns what
@@ -222,10 +224,14 @@ impl Recording {
         run.when_idle = WhenIdle::Return;
         let mut outstanding = VecDeque::new();
         let mut round = Round::default();
+        // The events of the first reaction belong to the history.
+        behavior.events.clear();
         for _ in 0..INPUTS_MAX {
-            round.has_other_effects |= !behavior.events.is_empty()
-                || !behavior.calls.is_empty()
-                || !matches!(behavior.exit, None | Some(Exit::Success));
+            round
+                .events
+                .extend(behavior.events.iter().map(Tokens::masked));
+            round.has_other_effects |=
+                !behavior.calls.is_empty() || !matches!(behavior.exit, None | Some(Exit::Success));
             if behavior.exit.is_some() || matches!(behavior.waking, Waking::Never | Waking::NotSoon)
             {
                 break;
