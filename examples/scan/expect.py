@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 KINDS = {
-    "deadlock": "failed",
+    "deadlock": "error",
     "double refund": "twice",
     "limit exceeded": "twice",
     "lost update": "lost",

@@ -18,7 +18,7 @@ pub enum FindingKind {
     Twice,
     /// A request or a process has reported success, but a column ends as if it had not run.
     Lost,
-    /// An error was not handled, and the rows are those of no complete serial run.
+    /// An error was not handled, and the rows are wrong, or the work of a process is missing.
     Failed,
     /// A process is blocked forever.
     Stuck,
@@ -30,7 +30,7 @@ pub enum FindingKind {
     Differs,
     /// The rows and the effects are those of a serial run, but a response or an output is not.
     Answer,
-    /// An error was not handled, but the rows are those of a complete serial run.
+    /// An error was not handled, but the rows are those of a serial run, which may lack a failed request.
     Error,
 }
 

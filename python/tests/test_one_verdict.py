@@ -48,24 +48,25 @@ HANDLERS = [
     # The bodies differ only in generated values.
     ("fastapi", "POST /json-note", "holds", None),
     ("django", "POST /html-note", "holds", None),
-    # The loser gives way with a 503, with other keys in its body, or with a 409 and a log entry.
+    # The loser gives way with a 503, or says that it has left the work to an identical request.
     ("fastapi", "POST /nowait", "holds", None),
     ("express", "POST /try-lock", "holds", None),
-    ("flask", "POST /logged-conflict", "holds", None),
     # A repeated DELETE may succeed twice.
     ("django", "DELETE /counter", "holds", None),
     # The rows are right, but the service is called once more than in a serial run.
     ("flask", "POST /pay", "violated", "twice"),
     # The loser's update matches no row, and it answers as if it had.
     ("flask", "POST /unchecked-version", "violated", "lost"),
-    # A serialization failure ends in a 500, and one withdrawal is missing.
-    ("fastapi", "POST /no-retry", "violated", "failed"),
+    # A serialization failure ends in a 500, and the rows are those of the other request alone.
+    ("fastapi", "POST /no-retry", "review", "error"),
     # A duplicate key ends in a 500, and the rows are those of a serial run.
     ("django", "POST /sign-up", "review", "error"),
     # The rows are right, but the code is valid twice.
     ("express", "POST /verify-code", "review", "answer"),
     # The answers are right, but two attempts are counted instead of one.
     ("express", "POST /flush-outbox", "review", "differs"),
+    # The loser answers 409, but its log entry remains.
+    ("flask", "POST /logged-conflict", "review", "differs"),
     # A random token replaces one that the request has not read.
     ("flask", "POST /rotate-key", "review", "overwrite"),
 ]

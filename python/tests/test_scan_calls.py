@@ -219,6 +219,8 @@ def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
     assert routes == {
         "call billing.management.commands.bill.Command.handle",
         "call billing.urls.send",
+        # Both calls return True, although only one has claimed the invoice.
+        "call billing.urls.claim",
         "billing.urls.Rename",
     }
     assert summary["skipped"] == 1

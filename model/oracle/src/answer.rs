@@ -69,6 +69,9 @@ const SERVICE_UNAVAILABLE: u16 = 503;
 /// Requests (RFC 6585, section 4).
 const RETRY_STATUSES: [u16; 5] = [409, 412, 423, 429, SERVICE_UNAVAILABLE];
 
+/// The statuses that stand for a [direct call](is_call) that has returned `False` or `None`.
+const NEGATIVE_CALL_STATUSES: [u16; 2] = [202, 203];
+
 /// The start of a stack trace in Python, Node.js or Java, Ruby, PHP, Go and Rust. Their runtimes
 /// exit with a status that a program can also choose.
 static STACK_TRACE: LazyLock<Regex> = LazyLock::new(|| {
@@ -258,9 +261,13 @@ impl Answer {
             .is_some_and(|status| RETRY_STATUSES.contains(&status))
     }
 
-    /// Returns whether it is the result of a [direct call](is_call).
-    pub(crate) fn is_of_call(&self) -> bool {
-        self.request.as_deref().is_some_and(is_call)
+    /// Returns whether it tells the client that the work was not done: by an error status, or, for a
+    /// [direct call](is_call), by an exception, `False` or `None`.
+    pub(crate) fn reports_failure(&self) -> bool {
+        let is_negative = |status| NEGATIVE_CALL_STATUSES.contains(&status);
+        let is_of_call = self.request.as_deref().is_some_and(is_call);
+        self.kind != AnswerKind::Accepted
+            || (is_of_call && self.http_status.is_some_and(is_negative))
     }
 
     /// Returns whether it reports the success of a `DELETE` request.

@@ -39,8 +39,6 @@ pub struct Exchange<'a> {
 pub(crate) struct Writes {
     pub(crate) matched: u32,
     pub(crate) unmatched: u32,
-    /// Whether one of them can do more than add rows.
-    revises: bool,
 }
 
 /// A step of a transaction that is still open.
@@ -74,15 +72,29 @@ impl Violation {
     }
 }
 
+/// A way in which the database turns a statement away. A deadlock is none, because the code has not
+/// asked for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Conflict {
+    /// A constraint has rejected it.
+    Constraint,
+    /// It has got a serialization failure or a lock timeout, or it is a write that has matched no row.
+    Overtaken,
+    /// It is a try-lock that has failed, or it has `SKIP LOCKED` and has found no row.
+    MissedLock,
+}
+
+/// The number of conflicts of each kind, by the table of their statement.
+pub(crate) type Conflicts = BTreeMap<(Conflict, Option<TableName>), u32>;
+
 /// The conflicts that a process has met, and the writes that it has committed.
 ///
 /// It does not depend on the order of independent statements, so it can be part of a state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Conduct {
-    /// The conflict errors other than deadlocks, and the writes that have matched no row.
-    conflicts: u32,
-    /// The try-locks that have failed, and the statements with `SKIP LOCKED` that have found no row.
-    skips: u32,
+    conflicts: Conflicts,
+    /// Whether a try-lock has succeeded, or a statement with `SKIP LOCKED` has found a row.
+    has_locked: bool,
     has_deadlocked: bool,
     /// Whether a schema change has failed with a conflict other than a lock timeout.
     has_rejected_schema_change: bool,
@@ -99,7 +111,8 @@ pub struct Conduct {
     open: BTreeMap<usize, Vec<Pending>>,
 }
 
-fn has_failed_to_lock(statement: &Statement<'_>, reply: &QueryResult) -> bool {
+/// Returns whether a statement has got its lock, or `None` if it calls no try-lock.
+fn try_lock_result(statement: &Statement<'_>, reply: &QueryResult) -> Option<bool> {
     let is_try_lock = |name: &str| TRY_LOCKS.iter().any(|own| own.eq_ignore_ascii_case(name));
     let is_false = |row: &[Value]| match row {
         [Value::Bool(false) | Value::Int(0)] => true,
@@ -107,8 +120,8 @@ fn has_failed_to_lock(statement: &Statement<'_>, reply: &QueryResult) -> bool {
         [Value::Text(text)] => matches!(&**text, "f" | "0"),
         _ => false,
     };
-    statement.functions().any(|(name, _)| is_try_lock(name))
-        && (!has_rows(reply) || reply.rows.iter().any(|row| is_false(row)))
+    let tries_lock = statement.functions().any(|(name, _)| is_try_lock(name));
+    tries_lock.then(|| has_rows(reply) && !reply.rows.iter().any(|row| is_false(row)))
 }
 
 /// Returns the names that precede `=` in the `WHERE` clause of a statement.
@@ -161,10 +174,12 @@ impl Conduct {
         }
         let is_matched = has_rows(reply) || exchange.has_matched;
         let writes = statement.writes();
-        if (statement.skips_locked() && !is_matched) || has_failed_to_lock(statement, reply) {
-            self.skips += 1;
-        } else if !writes.is_empty() && !is_matched {
-            self.conflicts += 1;
+        let skip_locked_result = statement.skips_locked().then_some(is_matched);
+        match try_lock_result(statement, reply).or(skip_locked_result) {
+            Some(true) => self.has_locked = true,
+            Some(false) => self.record_conflict(Conflict::MissedLock, Some(statement)),
+            None if writes.is_empty() || is_matched => {}
+            None => self.record_conflict(Conflict::Overtaken, Some(statement)),
         }
         for write in writes {
             if !is_matched {
@@ -174,11 +189,15 @@ impl Conduct {
             let writes = Writes {
                 matched: is_matched.into(),
                 unmatched: (!is_matched).into(),
-                revises: !write.only_adds,
             };
             let pending = self.open.entry(connection).or_default();
             pending.push(Pending::Write(write.table, writes));
         }
+    }
+
+    fn record_conflict(&mut self, conflict: Conflict, statement: Option<&Statement<'_>>) {
+        let table = statement.and_then(Statement::table);
+        *self.conflicts.entry((conflict, table)).or_default() += 1;
     }
 
     fn record_schema_change(&mut self, statement: &Statement<'_>) {
@@ -221,13 +240,16 @@ impl Conduct {
     fn record_error(&mut self, error: &DbError, statement: Option<&Statement<'_>>) {
         match error.class {
             ErrorClass::Deadlock => self.has_deadlocked = true,
-            ErrorClass::Contention => self.conflicts += 1,
-            ErrorClass::Serialization | ErrorClass::Unique | ErrorClass::Constraint => {
-                self.conflicts += 1;
-                self.has_rejected_schema_change |=
-                    statement.is_some_and(Statement::has_schema_change);
+            ErrorClass::Contention | ErrorClass::Serialization => {
+                self.record_conflict(Conflict::Overtaken, statement);
+            }
+            ErrorClass::Unique | ErrorClass::Constraint => {
+                self.record_conflict(Conflict::Constraint, statement);
             }
             _ => return,
+        }
+        if !matches!(error.class, ErrorClass::Deadlock | ErrorClass::Contention) {
+            self.has_rejected_schema_change |= statement.is_some_and(Statement::has_schema_change);
         }
         self.violations.extend(Violation::of(error));
         let table = statement.and_then(Statement::table);
@@ -250,8 +272,7 @@ impl Conduct {
     /// Reduces each count to at most 1, so that a process with a loop can return to an earlier state.
     /// That can change the kind of a finding, but lets no other run pass.
     pub fn saturate(&mut self) {
-        self.conflicts = self.conflicts.min(1);
-        self.skips = self.skips.min(1);
+        self.conflicts.values_mut().for_each(|count| *count = 1);
         for writes in self.committed.values_mut() {
             writes.matched = writes.matched.min(1);
             writes.unmatched = writes.unmatched.min(1);
@@ -291,15 +312,17 @@ impl Conduct {
         self.violations.iter()
     }
 
-    /// Returns how often the process was *turned away*: by a conflict error other than a deadlock, by a
-    /// write that matched no row, by a try-lock that failed, or by `SKIP LOCKED` finding no row.
-    pub(crate) fn turn_aways(&self) -> u32 {
-        self.conflicts + self.skips
+    pub(crate) fn conflicts(&self) -> &Conflicts {
+        &self.conflicts
     }
 
-    /// Returns how often a try-lock has failed, or `SKIP LOCKED` has found no row.
-    pub(crate) fn skips(&self) -> u32 {
-        self.skips
+    /// Returns the conflicts that say nothing about a rival, given that the process has run alone. A
+    /// purge that finds nothing to delete is one. The last `SKIP LOCKED` of a worker that has drained its
+    /// queue is none, because a worker that gets no job at all has been turned away.
+    pub(crate) fn usual_conflicts(&self) -> Conflicts {
+        let mut usual = self.conflicts.clone();
+        usual.retain(|(conflict, _), _| !(self.has_locked && *conflict == Conflict::MissedLock));
+        usual
     }
 
     pub(crate) fn refused_tables(&self) -> impl Iterator<Item = &Arc<str>> {
@@ -325,9 +348,9 @@ impl Conduct {
         self.writes_to(table).matched > 0
     }
 
-    /// Returns whether it has committed a statement that can change or remove rows of a table.
-    pub(crate) fn has_revised(&self, table: &str) -> bool {
-        self.writes_to(table).revises
+    /// Returns whether it has committed a statement that wrote a row of any table.
+    pub(crate) fn has_written_rows(&self) -> bool {
+        self.committed.values().any(|writes| writes.matched > 0)
     }
 }
 
@@ -335,6 +358,5 @@ impl Writes {
     fn add(&mut self, other: Writes) {
         self.matched += other.matched;
         self.unmatched += other.unmatched;
-        self.revises |= other.revises;
     }
 }

@@ -87,7 +87,9 @@ fn apply_rules(
     let failed = comparison.unhandled_error();
     // The rows that a migration has failed to remove or to change look like extra or lost work.
     let has_unfinished_migration = comparison.has_unfinished_migration();
-    let kind = if !has_unfinished_migration
+    let kind = if failed.is_some() && comparison.has_right_data() {
+        Some(FindingKind::Error)
+    } else if !has_unfinished_migration
         && (comparison.has_extra_work() || comparison.has_extra_success())
     {
         Some(FindingKind::Twice)
@@ -176,6 +178,12 @@ fn write_statements(outcome: &Outcome, table: &str) -> (u32, u32) {
 }
 
 impl Comparison<'_> {
+    /// Returns whether the rows and the effects are those of a serial run, which may lack the requests
+    /// that have failed.
+    fn has_right_data(&self) -> bool {
+        self.pairings(true).next().is_some()
+    }
+
     /// Returns whether a migration has not reached its end, although it does in every serial run.
     fn has_unfinished_migration(&self) -> bool {
         let is_unfinished = |outcome: &Outcome| {
@@ -190,7 +198,10 @@ impl Comparison<'_> {
     /// Returns whether there are more rows or effects than in any serial run, and nothing else that
     /// could make up for them.
     fn has_extra_work(&self) -> bool {
-        let serial = || self.oracle.complete();
+        // A request that has failed need not have done its work, which may have been to delete rows.
+        let has_failure = self.unhandled_error().is_some_and(Actor::is_request);
+        let samples = self.oracle.samples.iter();
+        let serial = || samples.clone().filter(|s| s.is_complete || has_failure);
         let occurrences = |outcome: &Outcome, effect: &Line| {
             let effects = outcome.data().filter(|line| line.is_effect());
             let own = self.forms.erased_line(effect);
@@ -322,7 +333,17 @@ impl Comparison<'_> {
     fn describe(&self, kind: Option<FindingKind>, failed: Option<&Actor>) -> Judgment {
         let is_relevant = |pairing: &Pairing<'_>| kind.is_none() || pairing.serial.is_complete;
         let pairings = self.pairings(false).filter(is_relevant);
-        let differences = pairings.map(|p| {
+        // The work that a failed request has rolled back is no difference, but its answer is.
+        let is_rolled_back = failed.is_some()
+            && self.has_right_data()
+            && !self
+                .pairings(true)
+                .any(|pairing| pairing.serial.is_complete);
+        let differences = pairings.map(|mut p| {
+            if is_rolled_back {
+                p.ours.retain(|line| line.actor().is_some());
+                p.theirs.retain(|line| line.actor().is_some());
+            }
             (
                 Difference::new(&self.forms, p.ours, p.theirs),
                 Some(p.serial),

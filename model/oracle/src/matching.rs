@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::finding::Subject;
 
-use crate::form::{Canonicalizer, count};
+use crate::conduct::{Conflict, Conflicts};
+use crate::form::{Canonicalizer, Form, count};
 use crate::lines::{Line, Source};
 use crate::outcome::{Actor, Class, Outcome, Sample};
 use crate::{AnswerKind, Oracle};
@@ -27,11 +28,15 @@ pub(crate) struct Pairing<'a> {
 /// Why a serial run need not have an actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Excuse {
-    /// It has given way, and needs no conflict to show that.
+    /// It has given way, and nothing about the other actors is needed to show that.
     GaveWay,
-    /// It has given way if one of the conflicts of its server was its own.
+    /// It is a request that has reported a failure. It has given way if one of the conflicts of its
+    /// server was its own.
     TurnedAway,
-    /// It has deleted what an identical request has deleted too.
+    /// It is a request that has succeeded, but says that it has done something else than usual. It has
+    /// given way if it has missed a lock, and an identical request has done the work.
+    Skipped,
+    /// It is a `DELETE` request that has succeeded beside an identical one. Only its answer is excused.
     RepeatedDeletion,
 }
 
@@ -62,17 +67,19 @@ fn keys(outcome: &Outcome, actor: usize) -> BTreeSet<&Subject> {
 impl Comparison<'_> {
     /// Returns the first actor with an unhandled error that no serial run has.
     pub(crate) fn unhandled_error(&self) -> Option<&Actor> {
-        let serial = || self.oracle.samples.iter().flat_map(|s| &s.actors);
-        self.run.actors.iter().find(|actor| {
-            let is_unhandled = match actor.answer.kind {
-                AnswerKind::Accepted => false,
-                // A migration tool may report the error in its own words.
-                AnswerKind::Refused => self.has_undone_schema_change(actor),
-                AnswerKind::Unhandled => true,
-            };
-            is_unhandled
-                && !serial().any(|s| s.class == actor.class && actor.answer.is_like(&s.answer))
-        })
+        let mut actors = self.run.actors.iter();
+        actors.find(|actor| self.has_unhandled_error(actor))
+    }
+
+    fn has_unhandled_error(&self, actor: &Actor) -> bool {
+        let is_unhandled = match actor.answer.kind {
+            AnswerKind::Accepted => false,
+            // A migration tool may report the error in its own words.
+            AnswerKind::Refused => self.has_undone_schema_change(actor),
+            AnswerKind::Unhandled => true,
+        };
+        let mut serial = self.oracle.samples.iter().flat_map(|s| &s.actors);
+        is_unhandled && !serial.any(|s| s.class == actor.class && actor.answer.is_like(&s.answer))
     }
 
     /// Returns whether a schema change of a process was rejected, and there is no identical process
@@ -96,103 +103,123 @@ impl Comparison<'_> {
         missing
     }
 
+    /// Returns the serial runs that consist of one actor of a class.
+    fn runs_alone(&self, class: &Class) -> impl Iterator<Item = &Sample> {
+        let samples = self.oracle.samples.iter();
+        samples.filter(move |sample| matches!(&sample.actors[..], [only] if only.class == *class))
+    }
+
+    /// Returns the kind of each conflict that a process has met, apart from those that its actors also
+    /// meet when they run alone.
+    fn new_conflicts(&self, process: usize) -> Vec<Conflict> {
+        let mut remaining = self.run.processes[process].conduct.conflicts().clone();
+        for actor in self.run.actors.iter().filter(|a| a.process == process) {
+            let usual = |alone: &Sample| {
+                let conduct = &alone.processes[alone.actors[0].process].conduct;
+                conduct.usual_conflicts()
+            };
+            let usual: Vec<Conflicts> = self.runs_alone(&actor.class).map(usual).collect();
+            for (key, number) in &mut remaining {
+                let most = usual.iter().filter_map(|alone| alone.get(key)).max();
+                *number = number.saturating_sub(most.copied().unwrap_or(0));
+            }
+        }
+        let each = remaining.into_iter();
+        each.flat_map(|((conflict, _), number)| std::iter::repeat_n(conflict, number as usize))
+            .collect()
+    }
+
     fn excuse(&self, at: usize) -> Option<Excuse> {
         let actor = &self.run.actors[at];
-        let conduct = &self.run.processes[actor.process].conduct;
-        if self.has_undone_schema_change(actor) {
+        // The error keeps the run from passing. But the client of a request knows that it has failed, so
+        // the rows are right without its work.
+        if self.has_unhandled_error(actor) {
+            return actor.is_request().then_some(Excuse::GaveWay);
+        }
+        if actor.answer.asks_for_retry() {
+            return Some(Excuse::GaveWay);
+        }
+        let processes = &self.run.processes;
+        if self.has_undone_schema_change(actor)
+            || self
+                .oracle
+                .is_rejected_by_migration(processes, actor.process)
+        {
             return None;
         }
-        let oracle = self.oracle;
-        if oracle.is_rejected_by_migration(&self.run.processes, actor.process) {
-            return actor.answer.asks_for_retry().then_some(Excuse::GaveWay);
-        }
-        if !actor.is_request() {
-            let mut output = self.run.lines_from(Source::Output(at));
-            let says_so =
-                !actor.succeeds() || output.any(|line| !self.oracle.is_familiar(&self.forms, line));
-            let is_turned_away = conduct.turn_aways() > 0;
-            let may_be_silent = conduct.skips() > 0 || (is_turned_away && actor.answer.is_mute);
-            // A process that goes on to change those rows has ignored its conflict.
-            let serial = self.oracle.samples.iter().flat_map(|s| s.stored());
-            let mut revised = serial.filter(|line| line.sign < 0);
-            let has_stopped =
-                may_be_silent && !revised.any(|line| conduct.has_written(&line.table));
-            let gives_way = has_stopped || (is_turned_away && says_so);
-            return gives_way.then_some(Excuse::GaveWay);
-        }
-        // A missing key says nothing to the client, and is often only a value that was not found.
-        let is_as_alone = |sample: &Sample| match &sample.actors[..] {
-            [only] => {
-                only.class == actor.class
-                    && only.answer.text == actor.answer.text
-                    && keys(sample, 0).is_superset(&keys(&self.run, at))
-            }
-            _ => false,
-        };
-        if actor.answer.asks_for_retry() {
-            Some(Excuse::GaveWay)
-        } else if conduct.turn_aways() > 0 && !self.oracle.samples.iter().any(is_as_alone) {
-            Some(Excuse::TurnedAway)
+        if actor.is_request() {
+            self.excuse_of_request(at)
         } else {
-            actor
-                .answer
-                .is_deletion()
-                .then_some(Excuse::RepeatedDeletion)
+            self.has_process_given_way(at).then_some(Excuse::GaveWay)
         }
     }
 
-    /// Returns whether the excuses of some actors can all be true.
-    fn are_excused(&self, absent: &[(usize, Excuse)]) -> bool {
+    fn excuse_of_request(&self, at: usize) -> Option<Excuse> {
+        let actor = &self.run.actors[at];
+        // A missing key says nothing to the client, and is often only a value that was not found.
+        let is_as_alone = self.runs_alone(&actor.class).any(|alone| {
+            alone.actors[0].answer.text == actor.answer.text
+                && keys(alone, 0).is_superset(&keys(&self.run, at))
+        });
+        if actor.answer.is_deletion() {
+            Some(Excuse::RepeatedDeletion)
+        } else if is_as_alone {
+            None
+        } else if actor.answer.reports_failure() {
+            Some(Excuse::TurnedAway)
+        } else {
+            Some(Excuse::Skipped)
+        }
+    }
+
+    fn has_process_given_way(&self, at: usize) -> bool {
+        let actor = &self.run.actors[at];
+        let conflicts = self.new_conflicts(actor.process);
+        if conflicts.is_empty() {
+            return false;
+        }
+        if actor.answer.reports_failure() {
+            return true;
+        }
+        // A process that goes on to write has ignored its conflict.
+        if self.run.processes[actor.process].conduct.has_written_rows() {
+            return false;
+        }
+        // After a constraint error, a new line may as well claim that the work had been done before.
+        let mut output = self.run.lines_from(Source::Output(at));
+        let says_so = conflicts.contains(&Conflict::Overtaken)
+            && output.any(|line| !self.oracle.is_familiar(&self.forms, line));
+        says_so || actor.answer.is_mute || conflicts.contains(&Conflict::MissedLock)
+    }
+
+    /// Returns whether the excuses of some actors can all be true. `data` is the form of the run's data.
+    fn are_excused(&self, absent: &[(usize, Excuse)], data: &Form) -> bool {
         let actors = &self.run.actors;
-        absent.iter().all(|&(at, excuse)| match excuse {
-            Excuse::GaveWay => true,
-            Excuse::TurnedAway => {
-                let process = actors[at].process;
-                let is_rival = |(other, own): &&(usize, Excuse)| {
-                    *own == excuse && actors[*other].process == process
-                };
-                let conflicts = self.run.processes[process].conduct.turn_aways();
-                absent.iter().filter(is_rival).count() <= conflicts as usize
-            }
-            Excuse::RepeatedDeletion => (0..actors.len()).any(|other| {
+        let has_twin = |at: usize| {
+            (0..actors.len()).any(|other| {
                 actors[other].class.1 == actors[at].class.1
                     && actors[other].succeeds()
                     && absent.iter().all(|(gone, _)| *gone != other)
-            }),
+            })
+        };
+        // The requests of one server share its conflicts, and each needs one of its own.
+        let has_conflict = |at: usize| {
+            let process = actors[at].process;
+            let number = |wanted: Excuse| {
+                let own = absent.iter().filter(|(a, _)| actors[*a].process == process);
+                own.filter(|(_, excuse)| *excuse == wanted).count()
+            };
+            let conflicts = self.new_conflicts(process);
+            let missed_locks = conflicts.iter().filter(|c| **c == Conflict::MissedLock);
+            number(Excuse::Skipped) <= missed_locks.count()
+                && number(Excuse::Skipped) + number(Excuse::TurnedAway) <= conflicts.len()
+        };
+        absent.iter().all(|&(at, excuse)| match excuse {
+            Excuse::GaveWay => true,
+            Excuse::TurnedAway => has_conflict(at),
+            Excuse::Skipped => has_conflict(at) && has_twin(at),
+            Excuse::RepeatedDeletion => has_twin(at) && self.oracle.is_complete_data(data),
         })
-    }
-
-    /// Returns the data of the run without the rows that the `absent` actors may leave: unfamiliar ones,
-    /// in tables that serial runs only insert into.
-    fn data_without(&self, absent: &[(usize, Excuse)]) -> Vec<&Line> {
-        let gave_way = absent
-            .iter()
-            .filter(|(_, excuse)| *excuse != Excuse::RepeatedDeletion);
-        let losers = Vec::from_iter(gave_way.map(|(at, _)| self.run.actors[*at].process));
-        let is_left_by_loser = |line: &Line| {
-            let has_written = |at: &usize| self.run.processes[*at].conduct.has_written(&line.table);
-            let writers = Vec::from_iter((0..self.run.processes.len()).filter(has_written));
-            // No statement names a table that a trigger writes.
-            writers.is_empty() || writers.iter().any(|writer| losers.contains(writer))
-        };
-        let is_revised = |sample: &Sample, table: &str| {
-            let mut removed = sample.stored().filter(|line| line.sign < 0);
-            let mut conducts = sample.processes.iter().map(|process| &process.conduct);
-            removed.any(|line| *line.table == *table) || conducts.any(|c| c.has_revised(table))
-        };
-        let is_excused = |line: &Line| {
-            !losers.is_empty()
-                && line.source == Source::Row
-                && line.sign > 0
-                && !self.oracle.is_familiar(&self.forms, line)
-                && is_left_by_loser(line)
-                && !self
-                    .oracle
-                    .samples
-                    .iter()
-                    .any(|s| is_revised(s, &line.table))
-        };
-        self.run.data().filter(|line| !is_excused(line)).collect()
     }
 
     /// Returns whether the output of an actor counts in full. That of a process that writes rows is taken
@@ -202,38 +229,11 @@ impl Comparison<'_> {
         !serial.any(|process| process.group == actor.class.0 && process.writes > 0)
     }
 
-    /// Returns whether a direct call has been turned away. It has noticed the other one, and no convention
-    /// says what it then returns: a worker that has lost a job may answer that there is more to do.
-    fn has_turned_away_call(&self) -> bool {
-        let turn_aways = |outcome: &Outcome, actor: &Actor| {
-            outcome.processes[actor.process].conduct.turn_aways()
-        };
-        self.run.actors.iter().any(|actor| {
-            // A purge of expired rows, say, matches none even if the call runs alone.
-            let samples = self.oracle.samples.iter();
-            let alone = samples.filter_map(|sample| match &sample.actors[..] {
-                [only] if only.class == actor.class => Some(turn_aways(sample, only)),
-                _ => None,
-            });
-            actor.answer.is_of_call() && turn_aways(&self.run, actor) > alone.max().unwrap_or(0)
-        })
-    }
-
     /// Pairs the answers of the run's actors that are not `absent` with those of the serial actors that
     /// are not `silent`.
-    fn pair<'p>(
-        &'p self,
-        data: &[&'p Line],
-        absent: &[usize],
-        serial: &'p Sample,
-        silent: &[usize],
-    ) -> Pairing<'p> {
-        let compares_calls = !self.has_turned_away_call();
+    fn pair<'p>(&'p self, absent: &[usize], serial: &'p Sample, silent: &[usize]) -> Pairing<'p> {
         let answers = |outcome: &'p Outcome, omitted: &[usize]| -> (Vec<&'p Line>, Vec<&'p Line>) {
-            let is_compared = |at: usize| {
-                !omitted.contains(&at)
-                    && (compares_calls || !outcome.actors[at].answer.is_of_call())
-            };
+            let is_compared = |at: usize| !omitted.contains(&at);
             let lines = outcome.lines.iter();
             let kept = lines.filter(|line| line.actor().is_some_and(is_compared));
             kept.partition(|line| match line.source {
@@ -251,7 +251,7 @@ impl Comparison<'_> {
                 ours.push(line);
             }
         }
-        ours.extend(data);
+        ours.extend(self.run.data());
         theirs.extend(serial.data());
         Pairing {
             serial,
@@ -283,16 +283,16 @@ impl Comparison<'_> {
     /// `has_equal_data`, those that have other rows or effects are left out, which is much faster.
     pub(crate) fn pairings(&self, has_equal_data: bool) -> impl Iterator<Item = Pairing<'_>> {
         let excuses = (0..self.run.actors.len()).filter_map(|at| Some((at, self.excuse(at)?)));
-        let choices = subsets(excuses.collect()).filter(|absent| self.are_excused(absent));
+        let data = self.forms.form(self.run.data());
+        let samples = self.oracle.samples.iter().zip(&self.oracle.data_forms);
+        let samples = samples.filter(|(_, other)| !has_equal_data || **other == data);
+        let samples = Vec::from_iter(samples.map(|(serial, _)| serial));
+        let choices = subsets(excuses.collect()).filter(move |own| self.are_excused(own, &data));
         choices.flat_map(move |absent| {
-            let data = self.data_without(&absent);
-            let form = self.forms.form(data.iter().copied());
             let absent = Vec::from_iter(absent.into_iter().map(|(at, _)| at));
-            let samples = self.oracle.samples.iter().zip(&self.oracle.data_forms);
-            let samples = samples.filter(move |(_, other)| !has_equal_data || **other == form);
-            samples.flat_map(move |(serial, _)| {
+            samples.clone().into_iter().flat_map(move |serial| {
                 let each = self.silent_actors(&absent, serial).into_iter();
-                Vec::from_iter(each.map(|silent| self.pair(&data, &absent, serial, &silent)))
+                Vec::from_iter(each.map(|silent| self.pair(&absent, serial, &silent)))
             })
         })
     }

@@ -520,8 +520,12 @@ impl Oracle {
     /// Returns whether a run has the rows and the effects of a complete serial run.
     pub(crate) fn has_serial_data(&self, run: &Run) -> bool {
         let (outcome, forms) = self.outcome(run);
-        let form = forms.form(outcome.data());
+        self.is_complete_data(&forms.form(outcome.data()))
+    }
+
+    /// Returns whether a form is that of the data of a complete serial run.
+    pub(crate) fn is_complete_data(&self, form: &Form) -> bool {
         let mut known = self.samples.iter().zip(&self.data_forms);
-        known.any(|(sample, other)| sample.is_complete && *other == form)
+        known.any(|(sample, other)| sample.is_complete && other == form)
     }
 }

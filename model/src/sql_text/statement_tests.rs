@@ -33,13 +33,13 @@ fn the_verb_is_that_of_the_main_command() {
     assert!(!Verb::of_tag("COPY").is_write());
 }
 
-/// Checks the writes of some statements. A `+` marks one that only adds rows.
+/// Checks the writes of some statements.
 fn check_writes(dialect: Dialect, cases: &[(&str, &str)]) {
     for (sql, expected) in cases {
-        let writes = parse(sql, dialect).writes().into_iter().map(|write| {
-            let mark = if write.only_adds { "+" } else { "" };
-            format!("{} {mark}{}", write.verb.keyword(), write.table.name)
-        });
+        let writes = parse(sql, dialect)
+            .writes()
+            .into_iter()
+            .map(|write| format!("{} {}", write.verb.keyword(), write.table.name));
         assert_eq!(Vec::from_iter(writes).join(", "), *expected, "{sql}");
     }
 }
@@ -50,8 +50,8 @@ fn finds_the_writes_of_postgres() {
         ("SELECT replace(a, 'b', 'c') FROM t FOR UPDATE", ""),
         ("SELECT update, (delete) FROM t", ""),
         ("CREATE TABLE t (a int REFERENCES u ON DELETE CASCADE)", ""),
-        ("INSERT INTO s.\"T\" (a) TABLE u", "INSERT +t"),
-        ("INSERT INTO t TABLE u ON CONFLICT DO NOTHING", "INSERT +t"),
+        ("INSERT INTO s.\"T\" (a) TABLE u", "INSERT t"),
+        ("INSERT INTO t TABLE u ON CONFLICT DO NOTHING", "INSERT t"),
         (
             "INSERT INTO t TABLE u ON CONFLICT (a) DO UPDATE SET a = 1",
             "INSERT t",
@@ -66,10 +66,10 @@ fn finds_the_writes_of_postgres() {
         (
             "WITH a AS (INSERT INTO t VALUES (1)), b AS MATERIALIZED (DELETE FROM u) \
              INSERT INTO v TABLE b ON CONFLICT (a) DO UPDATE SET a = 1",
-            "INSERT +t, DELETE u, INSERT v",
+            "INSERT t, DELETE u, INSERT v",
         ),
         ("TRUNCATE TABLE t, ONLY u", "TRUNCATE t, TRUNCATE u"),
-        ("COPY t (a) FROM STDIN", "COPY +t"),
+        ("COPY t (a) FROM STDIN", "COPY t"),
         ("COPY t TO STDOUT", ""),
         ("COPY (DELETE FROM t RETURNING a) TO STDOUT", "DELETE t"),
     ];
@@ -79,8 +79,8 @@ fn finds_the_writes_of_postgres() {
 #[test]
 fn finds_the_writes_of_mysql_and_sqlite() {
     let cases = [
-        ("INSERT LOW_PRIORITY IGNORE `t` SET a = 1", "INSERT +t"),
-        ("INSERT /*!50000 IGNORE */ INTO t SET a = 1", "INSERT +t"),
+        ("INSERT LOW_PRIORITY IGNORE `t` SET a = 1", "INSERT t"),
+        ("INSERT /*!50000 IGNORE */ INTO t SET a = 1", "INSERT t"),
         (
             "INSERT INTO t SET a = 1 ON DUPLICATE KEY UPDATE a = 2",
             "INSERT t",
@@ -93,7 +93,7 @@ fn finds_the_writes_of_mysql_and_sqlite() {
     ];
     check_writes(MySql, &cases);
     let cases = [
-        ("INSERT OR IGNORE INTO [t] VALUES (1)", "INSERT +t"),
+        ("INSERT OR IGNORE INTO [t] VALUES (1)", "INSERT t"),
         ("INSERT OR REPLACE INTO t VALUES (1)", "INSERT t"),
         ("UPDATE OR FAIL t SET a = 1", "UPDATE t"),
     ];

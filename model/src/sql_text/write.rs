@@ -10,8 +10,6 @@ pub struct Write {
     pub verb: Verb,
     /// Its target, which may be a view.
     pub table: TableName,
-    /// Whether it can only add rows, as `COPY FROM` and an `INSERT` that is not an upsert do.
-    pub only_adds: bool,
     /// The position of the command among the tokens of the statement.
     pub position: usize,
 }
@@ -34,21 +32,11 @@ impl Statement<'_> {
             writes.extend(self.targets(position, verb).into_iter().map(|table| Write {
                 verb,
                 table,
-                only_adds: self.only_adds(position, verb),
                 position,
             }));
         }
         writes.sort_by_key(|write| write.position);
         writes
-    }
-
-    fn only_adds(&self, command: usize, verb: Verb) -> bool {
-        let changes_rows = |at: usize| {
-            self.is_phrase(at, &["do", "update"])
-                || self.is_phrase(at, &["duplicate", "key", "update"])
-                || self.is_phrase(at, &["insert", "or", "replace"])
-        };
-        verb == Verb::Copy || (verb == Verb::Insert && !self.siblings(command).any(changes_rows))
     }
 
     /// Returns the first position from `at` on that is not one of the options before a table.

@@ -296,7 +296,17 @@ fn requests_that_add_to_a_counter() {
         (one, &[ADD, &after("none", "200")], "lost t.n"),
         (one, &[ADD, &after("none", "409")], "holds"),
         (one, &[ADD, &after("none", "400")], "holds"),
-        (one, &[ADD, &after("none", r#"200 {"error": 1}"#)], "holds"),
+        // A client does not repeat a request that has succeeded, whatever its body says.
+        (
+            one,
+            &[ADD, &after("23505", r#"200 {"duplicate": true}"#)],
+            "differs t.n,response:body,response:body.duplicate",
+        ),
+        (
+            one,
+            &[ADD, &after("none", "302")],
+            "differs t.n,response:status",
+        ),
         // Only some statuses need no conflict, and a deadlock is none.
         (one, &[ADD, "=> POST /add 429"], "holds"),
         (one, &[ADD, "=> POST /add 503"], "holds"),
@@ -325,10 +335,16 @@ fn requests_that_add_to_a_counter() {
             &["=> POST /add 409", "=> POST /add 409"],
             "holds",
         ),
+        // The client of a failed request expects nothing to have happened.
         (
             one,
             &[ADD, &after("40001", "500")],
-            "failed t,t.n,response:status",
+            "error t,response:status",
+        ),
+        (
+            "t(id,n): 1,7",
+            &[ADD, &after("row", "500")],
+            "failed t.n,response:status",
         ),
         (two, &[ADD, &after("row", "500")], "error response:status"),
     ]);
@@ -369,6 +385,11 @@ fn processes_that_add_to_a_counter() {
         ("t(n): 3", &[ADD, "=> excused"], "differs t.n"),
         (one, &[ADD, &guarded("exit 0 try again")], "holds"),
         (one, &[ADD, &guarded("exit 0 added")], "differs t.n"),
+        (
+            one,
+            &[ADD, "INSERT INTO u ?23505 => exit 0 duplicate"],
+            "differs t.n",
+        ),
         (
             one,
             &[ADD, &guarded("trace 1")],
@@ -475,11 +496,11 @@ fn requests_that_insert_once() {
             &[CREATE, "INSERT INTO t VALUES (1) ?23505 => POST /new 500"],
             "error t,response:status",
         ),
-        // The loser may record its refusal, and the winner may not.
+        // Nothing tells a log from a ledger, so even the record of a refusal is for review.
         (
             logged,
             &[CREATE, "INSERT INTO log VALUES (1) => POST /new 409"],
-            "holds",
+            "differs log",
         ),
         (
             logged,
@@ -546,16 +567,106 @@ fn only_a_deletion_may_succeed_twice() {
 }
 
 #[test]
-fn a_call_that_was_turned_away_may_return_anything() {
-    const CLAIM: &str = "UPDATE t SET n = 0 => call claim 201";
-    const MISS: &str = "UPDATE t SET n = 0 ?none => call claim 201";
-    let program = Program::new(
+fn a_repeated_deletion_must_leave_the_rows_of_both() {
+    const REMOVE: &str = "UPDATE t SET n = 1 => DELETE /item 204";
+    Program::new("t(n): 2", [("t(n): 1", REMOVE), ("t(n): 0", REMOVE)]).assert(&[(
         "t(n): 1",
-        [("t(n): 0", CLAIM), ("t(n): 0", "=> call claim 202")],
-    );
-    program.assert(&[
-        ("t(n): 0", &[CLAIM, MISS], "holds"),
-        ("t(n): 0", &[CLAIM, CLAIM], "answer response:status"),
+        &[REMOVE; 2],
+        "lost t.n",
+    )]);
+}
+
+#[test]
+fn a_call_gives_way_only_if_its_result_is_negative() {
+    const TAKE: &str = "UPDATE t SET n = 0 => call take 201";
+    let miss = |status: u16| format!("UPDATE t SET n = 0 ?none => call take {status}");
+    Program::new("t(n): 2", [("t(n): 1", TAKE), ("t(n): 0", TAKE)]).assert(&[
+        ("t(n): 1", &[TAKE, &miss(202)], "holds"),
+        ("t(n): 1", &[TAKE, &miss(203)], "holds"),
+        ("t(n): 1", &[TAKE, &miss(201)], "lost t.n"),
+    ]);
+    let refusal = ("t(n): 0", "=> call take 202");
+    Program::new("t(n): 1", [("t(n): 0", TAKE), refusal]).assert(&[(
+        "t(n): 0",
+        &[TAKE, &miss(201)],
+        "answer response:status",
+    )]);
+}
+
+#[test]
+fn a_conflict_that_an_actor_also_meets_alone_is_no_excuse() {
+    for (usual, success, failure) in [
+        ("UPDATE notice ?none", "POST /add 200", "POST /add 400"),
+        ("UPDATE notice ?none", "exit 0", "exit 1"),
+        ("INSERT INTO tag ?23505", "script", "script"),
+        (
+            "SELECT FROM q FOR UPDATE SKIP LOCKED ?none",
+            "exit 0",
+            "exit 0",
+        ),
+    ] {
+        let add = format!("{usual}; UPDATE t => {success}");
+        let program = Program::new("t(n): 0", [("t(n): 1", &add), ("t(n): 2", &add)]);
+        let holds = |loser: String| {
+            let run = program.run("t(n): 1", &[&add, &loser]);
+            result(&program.oracle(), &run, &[]) == "holds"
+        };
+        assert!(!holds(format!("{usual} => {failure}")), "{usual}");
+        let missed = "SELECT pg_try_advisory_lock(1) ?false";
+        assert!(holds(format!("{usual}; {missed} => {failure}")), "{usual}");
+    }
+}
+
+#[test]
+fn a_worker_that_gets_no_job_gives_way_although_it_always_ends_with_a_miss() {
+    const CLAIM: &str = "SELECT n FROM t FOR UPDATE SKIP LOCKED";
+    let drain = format!("{CLAIM}; UPDATE t; {CLAIM} ?none => exit 0");
+    let idle = format!("{CLAIM} ?none => exit 0");
+    Program::new("t(n): 0", [("t(n): 1", &drain), ("t(n): 1", &idle)]).assert(&[(
+        "t(n): 0",
+        &[&idle, &idle],
+        "holds",
+    )]);
+}
+
+#[test]
+fn a_request_may_skip_only_the_work_that_an_identical_one_does() {
+    let add = |path: &str| format!("UPDATE t => POST {path} 200 {{}}");
+    let skip = |path: &str, body: &str| {
+        format!("SELECT pg_try_advisory_lock(1) ?false => POST {path} 200 {body}")
+    };
+    for (other, body, holds) in [
+        ("/a", r#"{"skipped": true}"#, true),
+        ("/a", "{}", false),
+        ("/b", r#"{"skipped": true}"#, false),
+    ] {
+        let program = Program::new(
+            "t(n): 0",
+            [("t(n): 1", &add("/a")), ("t(n): 2", &add(other))],
+        );
+        let run = program.run("t(n): 1", &[&add("/a"), &skip(other, body)]);
+        let found = result(&program.oracle(), &run, &[]);
+        assert_eq!(found == "holds", holds, "{other} {body}: {found}");
+    }
+}
+
+#[test]
+fn the_rows_that_a_failed_deletion_leaves_are_not_extra_work() {
+    const REPLY: &str = "INSERT INTO reply => POST /reply 201";
+    const REMOVE: &str = "DELETE FROM reply; DELETE FROM topic => POST /remove 204";
+    const FAIL: &str = "DELETE FROM topic ?23503 => POST /remove 500";
+    let replied = "topic(id): 1; tag(id): 1; reply(id): 1";
+    let turns = [
+        (replied, REPLY),
+        ("topic(id):; tag(id):; reply(id):", REMOVE),
+    ];
+    Program::new("topic(id): 1; tag(id): 1; reply(id):", turns).assert(&[
+        (replied, &[REPLY, FAIL], "error topic,response:status"),
+        (
+            "topic(id): 1; tag(id):; reply(id): 1",
+            &[REPLY, FAIL],
+            "failed reply,topic,response:status",
+        ),
     ]);
 }
 
