@@ -61,7 +61,9 @@ fn show_atom(forms: &Canonicalizer<'_>, placed: Option<&(Place, Atom)>) -> Strin
     let value = match atom {
         Atom::Null => return "`null`".to_owned(),
         Atom::Uuid(_) => return "a UUID".to_owned(),
-        _ if forms.is_erased(placed) => return "a generated value".to_owned(),
+        _ if forms.is_erased(placed) || forms.volatility.is_generated(placed) => {
+            return "a generated value".to_owned();
+        }
         // It may be a part of a secret, which would not be recognized.
         Atom::Word(word) if has_uuid_form(word) => return "a token".to_owned(),
         Atom::Time(micros) => Value::TimestampTz(*micros),
@@ -382,7 +384,7 @@ impl<'a> Difference<'a> {
 
     /// Describes how the data differs, or else how the answers do.
     pub(crate) fn sentence(&self) -> String {
-        let keys = "an answer has the key of the wrong row, or two have the same one";
+        let keys = "an answer has a key or a token that is not stored, or that of the wrong row";
         let found = self.data_sentence().or_else(|| self.join(true));
         found.unwrap_or_else(|| keys.to_owned())
     }

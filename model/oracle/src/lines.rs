@@ -152,6 +152,21 @@ pub(crate) fn looks_generated(word: &str) -> bool {
     word.len() >= 16 || (word.len() >= 4 && has(|c| c.is_ascii_digit())) || is_mixed
 }
 
+/// Divides a word into its segments if it is a link, which often has a key or a token among them.
+fn link_segments(word: &str) -> impl Iterator<Item = &str> {
+    // A token in Base64 can start with a slash too.
+    let first = word
+        .strip_prefix('/')
+        .and_then(|rest| rest.split('/').next());
+    let is_path = first.is_some_and(|segment| !looks_generated(segment));
+    let is_link = is_path || word.starts_with("http://") || word.starts_with("https://");
+    word.split_inclusive(move |c: char| is_link && "/?#".contains(c))
+        .flat_map(move |segment| {
+            let name = segment.trim_end_matches(|c: char| is_link && "/?#".contains(c));
+            <[&str; 2]>::from(segment.split_at(name.len()))
+        })
+}
+
 /// Returns whether a key of a JSON object is a name, and therefore not generated.
 fn is_name(key: &str) -> bool {
     key.chars().all(|c| c.is_alphabetic() || c == '_')
@@ -169,7 +184,8 @@ pub(crate) struct Splitter<'a> {
     pub(crate) ignored: &'a Ignored,
     pub(crate) start_micros: i64,
     /// Whether the values are parts of an answer. A page or a list often has a token beside the value
-    /// that matters, so markup separates words too, and each item of an array has its own place.
+    /// that matters, so markup and the slashes of a link separate words too, and each item of an array has
+    /// its own place.
     pub(crate) is_answer: bool,
 }
 
@@ -368,7 +384,13 @@ impl Splitter<'_> {
                     || "\"{}[],".contains(c)
                     || (self.is_answer && "'()<>;&=".contains(c))
             });
-            found.extend(words.filter(|w| !w.is_empty()).map(|word| self.word(word)));
+            let words: Vec<&str> = if self.is_answer {
+                words.flat_map(link_segments).collect()
+            } else {
+                words.collect()
+            };
+            let words = words.into_iter().filter(|word| !word.is_empty());
+            found.extend(words.map(|word| self.word(word)));
             found.extend(token.map(|token| match token {
                 Token::Uuid(uuid) => Atom::Uuid(uuid),
                 Token::Timestamp(micros) => Atom::Time(micros),

@@ -10,7 +10,7 @@ use rowlock_model::sql_text::Statement;
 use crate::draws::Drawn;
 use crate::form::{Anchors, Canonicalizer, Form, count};
 use crate::ignore::Ignored;
-use crate::lines::{Atom, Cell, Line, Splitter};
+use crate::lines::{Atom, Cell, Line, Source, Splitter};
 use crate::masks::Masks;
 use crate::outcome::{Outcome, Sample};
 use crate::overwrites::{self, Column};
@@ -433,7 +433,24 @@ impl Oracle {
         let masked = list(self.masks.subjects()).map(|names| {
             format!("not compared, because it varies even without concurrency: {names}")
         });
-        overwritten.into_iter().chain(masked).collect()
+        let erased = list(self.erased_columns()).map(|names| {
+            format!("not compared: which of the generated values in {names} a row has")
+        });
+        overwritten
+            .into_iter()
+            .chain(masked)
+            .chain(erased)
+            .collect()
+    }
+
+    /// Returns the columns whose generated values are erased, so that a wrong reference there holds.
+    fn erased_columns(&self) -> BTreeSet<Subject> {
+        let forms = self.canonicalizer(self.period);
+        let is_erased = |placed| self.volatility.is_generated(placed) && forms.is_erased(placed);
+        let rows = self.samples.iter().flat_map(|s| s.lines_from(Source::Row));
+        let cells = rows.flat_map(|line| &line.cells);
+        let erased = cells.filter(|cell| cell.atoms.iter().any(is_erased));
+        erased.map(|cell| cell.subject.clone()).collect()
     }
 
     /// Returns the tables in which the judge looks for an overwritten value. If there are none, the

@@ -96,11 +96,19 @@ fn replaced_tokens(earlier: &Sample, later: &Sample, forms: &Canonicalizer<'_>) 
     let cells = || new_cells(later).map(|(_, cell)| cell);
     let kept: BTreeSet<&Atom> = cells().flat_map(|c| &c.atoms).map(|(_, a)| a).collect();
     let erased: BTreeSet<u64> = cells().map(|cell| forms.erased_cell(cell)).collect();
+    // A list of rows that is replaced as a whole gets new keys, which nobody computes from the old ones.
+    let is_key_in_list = |placed: &(Place, Atom)| {
+        let neighbors = cells()
+            .flat_map(|c| &c.atoms)
+            .filter(|(p, _)| *p == placed.0);
+        placed.1.number().is_some() && forms.is_renamed(placed) && neighbors.count() > 1
+    };
     // A token that is still stored elsewhere is tracked by renaming.
     let is_lost = |placed: &(Place, Atom)| {
-        (forms.volatility.is_token(placed) || forms.volatility.is_drawn(placed))
+        (forms.volatility.is_generated(placed) || forms.is_erased(placed))
             && !placed.1.is_flag()
             && !kept.contains(&placed.1)
+            && !is_key_in_list(placed)
     };
     new_cells(earlier)
         .filter(|(_, cell)| cell.atoms.iter().any(is_lost))

@@ -114,6 +114,46 @@ fn keys_are_renamed_together_with_their_references() {
 }
 
 #[test]
+fn a_reference_to_one_of_the_new_rows_counts() {
+    let state = |rows, last| format!("version(id,n): {rows}; page(id,version): 7,{last}");
+    let pair = Pair::new(&state("", "none"))
+        .serial(&state("1,10", "1"), ONE)
+        .serial(&state("1,10|2,20", "2"), BOTH);
+    let perturbed = state("1001,10|2002,20", "2002");
+    let judge = |rows, last| pair.judge(Some(&perturbed), &state(rows, last), BOTH);
+    assert_eq!(judge("2,10|1,20", "1"), None);
+    assert_ne!(judge("1,10|2,20", "1"), None);
+}
+
+#[test]
+fn rows_of_different_turns_that_share_a_token_must_do_so_in_every_run() {
+    let state = |first, second| format!("item(n,batch): 1,{first}|2,{second}");
+    let pair = Pair::new("item(n,batch):")
+        .serial("item(n,batch): 1,a1b2", ONE)
+        .serial(&state("a1b2", "a1b2"), BOTH);
+    let perturbed = state("c3d4", "c3d4");
+    let judge = |first, second| pair.judge(Some(&perturbed), &state(first, second), BOTH);
+    assert_eq!(judge("e5f6", "e5f6"), None);
+    assert_ne!(judge("e5f6", "g7h8"), None);
+}
+
+#[test]
+fn workers_may_divide_the_rows_that_the_first_one_signs_in_a_serial_run() {
+    let state = |workers, results| format!("worker(name): {workers}; result(job,name): {results}");
+    let pair = Pair::new(&state("", ""))
+        .serial(&state("a1b2", "1,a1b2|2,a1b2"), ONE)
+        .serial(&state("a1b2|c3d4", "1,a1b2|2,a1b2"), BOTH);
+    let perturbed = pair.run(&state("e5f6|g7h8", "1,e5f6|2,e5f6"), BOTH);
+    let oracle = Oracle::new(&pair.serial, &[perturbed], &[]).unwrap();
+    let divided = pair.run(&state("a1b2|c3d4", "1,a1b2|2,c3d4"), BOTH);
+    assert_eq!(detail(&oracle, &divided), None);
+    assert_eq!(
+        oracle.blind_spots(),
+        ["not compared: which of the generated values in `result.name` a row has"]
+    );
+}
+
+#[test]
 fn a_difference_in_the_columns_of_a_table_is_named() {
     let pair = Pair::new("t(id): 1")
         .serial("t(id,a): 1,x", ONE)

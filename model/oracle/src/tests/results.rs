@@ -1030,3 +1030,26 @@ fn wrong_rows_have_no_secrets() {
     assert_eq!(concurrent, format!("{serial} | {serial}"));
     assert_eq!(serial.matches("'***").count(), 2, "{serial}");
 }
+
+#[test]
+fn an_answer_must_refer_to_the_only_token_that_is_stored() {
+    for body in [
+        r#"{"token": "TOKEN"}"#,
+        r#"{"url": "https://example.com/share/TOKEN?page=1"}"#,
+        r#"<a href="/share/TOKEN/">link</a>"#,
+    ] {
+        let share = |token: &str| format!("=> POST /share 200 {}", body.replace("TOKEN", token));
+        let turn = ("t(id,token): 1,a1b2", &*share("a1b2"));
+        let program = Program::new("t(id,token): 1,none", [turn; 2])
+            .perturbed("t(id,token): 1,c3d4", [&share("c3d4"), &share("c3d4")]);
+        let detail = |first: &str| {
+            let run = program.run("t(id,token): 1,g7h8", &[&share(first), &share("g7h8")]);
+            super::detail(&program.oracle(), &run)
+        };
+        assert_eq!(detail("g7h8"), None, "{body}");
+        assert!(
+            detail("e5f6").is_some_and(|text| text.contains("not stored")),
+            "{body}"
+        );
+    }
+}
