@@ -6,6 +6,8 @@ use std::sync::Arc;
 use rowlock_model::sql_text::{Statement, TableName, TransactionControl, fold};
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, Value};
 
+use crate::order::Searches;
+
 /// The functions that return false or 0 instead of waiting for a lock (PostgreSQL manual, "Advisory Lock
 /// Functions"; MySQL manual, "Locking Functions").
 const TRY_LOCKS: [&str; 5] = [
@@ -106,6 +108,7 @@ pub struct Conduct {
     refused_tables: BTreeSet<Arc<str>>,
     /// The columns that a write which matched no row has compared with `=`, each with its table.
     failed_guards: BTreeSet<(TableName, String)>,
+    searches: Searches,
     committed: BTreeMap<TableName, Writes>,
     /// By connection.
     open: BTreeMap<usize, Vec<Pending>>,
@@ -172,6 +175,7 @@ impl Conduct {
         if statement.has_schema_change() {
             self.record_schema_change(statement);
         }
+        self.searches.record(statement);
         let is_matched = has_rows(reply) || exchange.has_matched;
         let writes = statement.writes();
         let skip_locked_result = statement.skips_locked().then_some(is_matched);
@@ -310,6 +314,10 @@ impl Conduct {
 
     pub(crate) fn violations(&self) -> impl Iterator<Item = &Violation> {
         self.violations.iter()
+    }
+
+    pub(crate) fn searches(&self) -> &Searches {
+        &self.searches
     }
 
     pub(crate) fn conflicts(&self) -> &Conflicts {

@@ -29,8 +29,8 @@ pub(crate) struct Difference<'a> {
     forms: &'a Canonicalizer<'a>,
     ours: Vec<&'a Line>,
     theirs: Vec<&'a Line>,
-    /// By whether they are answers, by table, and by whether they are shifts.
-    excess: BTreeMap<(bool, &'a str, bool), Excess<'a>>,
+    /// By whether they are answers, by table, and by whether they are shifts or orders.
+    excess: BTreeMap<(bool, &'a str, [bool; 2]), Excess<'a>>,
 }
 
 /// Masks the secrets in a value, and cuts it to a length that fits into a report.
@@ -126,6 +126,20 @@ fn row_clause(line: &Line, other: &Line) -> Option<String> {
     }
 }
 
+/// Describes how many new values of a column lie after those of another, here and in one of `others`.
+fn order(line: &Line, others: &[&Line]) -> Option<Remark> {
+    let cell = line.cells.first()?;
+    let (place, ours) = cell.atoms.first()?;
+    let mut atoms = others.iter().flat_map(|other| other.atoms());
+    let (_, theirs) = atoms.find(|(other, _)| other == place)?;
+    let [ours, theirs] = [ours.number()?, theirs.number()?].map(|n| times(n as usize));
+    let text = format!(
+        "a new {}.{} comes after the new {} {ours} instead of {theirs}, and a query compares them",
+        line.table, cell.column, cell.value
+    );
+    Some((2, text))
+}
+
 fn find_cell<'l>(line: &'l Line, subject: &Subject) -> Option<&'l Cell> {
     line.cells.iter().find(|cell| cell.subject == *subject)
 }
@@ -145,8 +159,8 @@ impl<'a> Difference<'a> {
             let remaining = balance.entry(hash).or_default();
             if remaining.signum() == sign {
                 *remaining -= sign;
-                let is_shift = line.source == Source::Shift;
-                let key = (line.actor().is_some(), &*line.table, is_shift);
+                let derived = [Source::Shift, Source::Order].map(|own| line.source == own);
+                let key = (line.actor().is_some(), &*line.table, derived);
                 let group = excess.entry(key).or_default();
                 if sign > 0 {
                     group.ours.push(line);
@@ -349,6 +363,7 @@ impl<'a> Difference<'a> {
                 let direction = if ours.is_empty() { "less" } else { "more" };
                 Some((3, format!("{} has `{text}` {direction} often", line.table)))
             }
+            Source::Order => order(line, theirs),
             Source::Row | Source::Shift if ours.len() == theirs.len() => self.column(line, theirs),
             Source::Row | Source::Shift => {
                 let rows = match ours.len().abs_diff(theirs.len()) {

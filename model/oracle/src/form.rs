@@ -123,7 +123,7 @@ impl Canonicalizer<'_> {
 
     /// Hashes a line with all its generated values erased.
     pub(crate) fn erased_line(&self, line: &Line) -> u64 {
-        if self.erases_times && line.source == Source::Shift {
+        if self.erases_times && matches!(line.source, Source::Shift | Source::Order) {
             return hash(&line.table);
         }
         let cells = line.cells.iter().map(|cell| self.erased_cell(cell));

@@ -22,6 +22,7 @@ mod masks;
 mod matching;
 mod migration;
 mod oracle;
+mod order;
 mod outcome;
 mod overwrites;
 mod serial;

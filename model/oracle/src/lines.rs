@@ -102,6 +102,8 @@ pub(crate) enum Source {
     Row,
     /// The sum of the intervals that were added to the times in a column.
     Shift,
+    /// How many new values of a column lie after those of another, which is the value of its cell.
+    Order,
     Effect {
         is_call: bool,
     },
@@ -140,7 +142,7 @@ impl Line {
     pub(crate) fn actor(&self) -> Option<usize> {
         match self.source {
             Source::Answer(actor) | Source::Output(actor) => Some(actor),
-            Source::Row | Source::Shift | Source::Effect { .. } => None,
+            Source::Row | Source::Shift | Source::Order | Source::Effect { .. } => None,
         }
     }
 }

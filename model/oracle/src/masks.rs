@@ -35,7 +35,7 @@ fn contents(line: &Line) -> &[Cell] {
     match line.source {
         Source::Answer(_) => &line.cells[1..],
         Source::Output(_) => &line.cells,
-        Source::Row | Source::Shift | Source::Effect { .. } => &[],
+        Source::Row | Source::Shift | Source::Order | Source::Effect { .. } => &[],
     }
 }
 

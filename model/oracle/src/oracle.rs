@@ -12,6 +12,7 @@ use crate::form::{Anchors, Canonicalizer, Form, count};
 use crate::ignore::Ignored;
 use crate::lines::{Atom, Cell, Line, Source, Splitter};
 use crate::masks::Masks;
+use crate::order::Orders;
 use crate::outcome::{Outcome, Sample};
 use crate::overwrites::{self, Column};
 use crate::shift::Shifts;
@@ -53,6 +54,7 @@ pub struct Oracle {
     volatility: Volatility,
     masks: Masks,
     shifts: Shifts,
+    orders: Orders,
     anchors: Anchors,
     /// The first start and the last end of the serial runs.
     period: (i64, i64),
@@ -156,6 +158,11 @@ impl Oracle {
         if let Some(base) = base.filter(|_| repetitions.len() > 1) {
             volatility.widen_tolerances(&base.lines, &repeated);
         }
+        let orders = Orders::learn(&samples, pair, &volatility);
+        let of_samples = samples.iter_mut().map(|sample| &mut sample.outcome.lines);
+        for lines in of_samples.chain(&mut repeated) {
+            orders.append_to(lines, &volatility);
+        }
         let period = (
             runs().map(|run| run.start_micros).min().unwrap_or(0),
             runs().map(|run| run.end_micros).max().unwrap_or(0),
@@ -172,6 +179,7 @@ impl Oracle {
             volatility,
             masks: Masks::default(),
             shifts,
+            orders,
             anchors,
             period,
             erases_times: false,
@@ -492,6 +500,7 @@ impl Oracle {
         };
         let mut lines = splitter.changes(run);
         self.shifts.append_to(&mut lines);
+        self.orders.append_to(&mut lines, &self.volatility);
         self.masks.apply(&mut lines);
         if run.end_micros < self.period.0 {
             postpone(&mut lines, run, self.period.0 - run.start_micros);

@@ -322,7 +322,7 @@ impl Volatility {
     }
 
     /// Returns the domain of an atom that is generated.
-    fn domain(&self, (place, atom): &(Place, Atom)) -> Option<usize> {
+    pub(crate) fn domain(&self, (place, atom): &(Place, Atom)) -> Option<usize> {
         let domain = *self.domains.get(place)?;
         let is_generated = match atom {
             Atom::Null | Atom::Time(_) => false,

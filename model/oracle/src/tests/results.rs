@@ -1053,3 +1053,65 @@ fn an_answer_must_refer_to_the_only_token_that_is_stored() {
         );
     }
 }
+
+/// Returns the results of two runs in which an export that sends `query` misses an edit. The time of the
+/// edit is after the watermark in the first run, and before it in the second.
+fn results_of_export(query: &str) -> [String; 2] {
+    const EDIT: &str = "UPDATE contact SET at = now() => PUT /contact 204";
+    let export = format!("{query}; UPDATE export SET until = now() => POST /export 200");
+    let state = |at: &str, until: &str| format!("contact(id,at): 1,{at}; export(until): {until}");
+    let old = "now+-86400000000";
+    let turns = [
+        (&*state(old, "now+1"), &*export),
+        (&state("now+2", "now+1"), EDIT),
+    ];
+    let program = Program::new(&state(old, old), turns);
+    [state("now+6", "now+5"), state("now+5", "now+6")].map(|rows| {
+        result(
+            &program.oracle(),
+            &program.run(&rows, &[&export, EDIT]),
+            &[],
+        )
+    })
+}
+
+#[test]
+fn the_order_of_two_times_counts_if_a_statement_compares_them() {
+    for query in [
+        "SELECT id FROM contact WHERE at > (SELECT max(until) FROM export)",
+        "SELECT id FROM contact c, export e WHERE c.at >= coalesce(e.until, '2000-01-01')",
+        "SELECT until FROM export; SELECT id FROM contact WHERE (\"contact\".\"at\" > $1)",
+        "SELECT until FROM export; SELECT id FROM contact WHERE '2021-01-01' < at",
+        "SELECT until FROM export; SELECT id FROM contact WHERE at BETWEEN $1 AND $2",
+    ] {
+        assert_eq!(
+            results_of_export(query),
+            ["holds", "differs contact.at"],
+            "{query}"
+        );
+    }
+    for query in [
+        "SELECT id FROM contact WHERE at > now() - interval '1 day'",
+        "SELECT id FROM contact WHERE at <> (SELECT until FROM export)",
+        "SELECT id FROM contact WHERE id > $1 AND at IS NOT NULL",
+        "SELECT id FROM contact WHERE at > $1",
+    ] {
+        assert_eq!(results_of_export(query), ["holds", "holds"], "{query}");
+    }
+}
+
+#[test]
+fn a_key_that_is_committed_behind_a_cursor_is_for_review() {
+    const POLL: &str = "SELECT last FROM cursor; SELECT id FROM event WHERE id > $1 => exit 0";
+    const ADD: &str = "INSERT INTO event => exit 0";
+    let state = |events: &str, last: u32| format!("event(id): {events}; cursor(last): {last}");
+    let program = Program::new(
+        &state("", 0),
+        [(&state("", 0), POLL), (&state("1|2", 1), ADD)],
+    )
+    .perturbed(&state("1001|2002", 1001), [POLL, ADD]);
+    program.assert(&[
+        (&state("3|4", 3), &[POLL, ADD], "holds"),
+        (&state("3|4", 4), &[POLL, ADD], "differs event.id"),
+    ]);
+}

@@ -1,0 +1,287 @@
+//! Keeps the order of the generated values in two columns that a statement compares, as in
+//! `updated_at > (SELECT done_until FROM export)`.
+//!
+//! Close times count as equal, and keys are renamed. That would hide a row which is committed behind a
+//! watermark, and which no later query finds. So the number of new values that lie beyond the watermark
+//! becomes part of the outcome.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use rowlock_model::Value;
+use rowlock_model::finding::Subject;
+use rowlock_model::sql_text::{Statement, TableName, Token, fold};
+
+use crate::lines::{Atom, Cell, Line, Place, Source};
+use crate::outcome::Sample;
+use crate::tokens::SECOND;
+use crate::volatility::Volatility;
+
+/// The keywords that end an operand of a comparison, or a list of tables.
+const BOUNDARIES: [&str; 20] = [
+    "and",
+    "else",
+    "end",
+    "for",
+    "from",
+    "group",
+    "having",
+    "limit",
+    "not",
+    "on",
+    "or",
+    "order",
+    "returning",
+    "select",
+    "set",
+    "then",
+    "union",
+    "using",
+    "when",
+    "where",
+];
+
+/// What a column is compared with.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Bound {
+    /// An expression or a subquery with this folded name in it.
+    Column(String),
+    /// A constant or a parameter, which the process may have read before.
+    Value,
+}
+
+/// The tables that the statements of a process have searched, and what they have compared by order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Searches {
+    tables: BTreeSet<TableName>,
+    /// A table of a statement, a folded name in that statement, and what the name is compared with.
+    /// Those that are not a column of the table do no harm.
+    comparisons: BTreeSet<(TableName, String, Bound)>,
+}
+
+fn searched_tables(statement: &Statement<'_>) -> Vec<TableName> {
+    let mut positions = Vec::new();
+    for at in 0..statement.tokens().len() {
+        if statement.is(at, &["from", "join", "update"]) {
+            let list = at + 1..statement.clause_end(at + 1, &BOUNDARIES);
+            let commas = list.filter(|comma| {
+                statement.is_symbol(*comma, ',') && statement.depth(*comma) == statement.depth(at)
+            });
+            positions.extend(commas.chain([at]).map(|before| before + 1));
+        }
+    }
+    let tables = positions.into_iter().map(|at| statement.table_at(at));
+    tables.flatten().collect()
+}
+
+/// Returns the positions of the two operands, if `<`, `<=`, `>`, `>=` or `BETWEEN` starts at a position.
+fn operands(statement: &Statement<'_>, at: usize) -> Option<[Range<usize>; 2]> {
+    let is_among = |at: usize, symbols: &str| symbols.chars().any(|c| statement.is_symbol(at, c));
+    // Other operators contain these characters too, such as `<>`, `->>` and `@>`.
+    let is_operator =
+        is_among(at, "<>") && !is_among(at.checked_sub(1)?, "<>-=@#") && !is_among(at + 1, "<>@");
+    if !is_operator && !statement.is(at, &["between"]) {
+        return None;
+    }
+    let depth = statement.depth(at);
+    let is_boundary = |other: &usize| {
+        statement.depth(*other) < depth
+            || (statement.depth(*other) == depth
+                && (statement.is(*other, &BOUNDARIES) || statement.is_symbol(*other, ',')))
+    };
+    let start = (0..at).rfind(is_boundary).map_or(0, |before| before + 1);
+    let next = at + 1 + usize::from(statement.is_symbol(at + 1, '='));
+    let length = statement.tokens().len();
+    let end = (next..length).find(is_boundary).unwrap_or(length);
+    Some([start..at, next..end])
+}
+
+/// Returns the folded names in an operand that can be columns.
+fn column_names(statement: &Statement<'_>, operand: Range<usize>) -> Vec<String> {
+    let last_parts = operand.filter(|at| {
+        !statement.is_symbol(at + 1, '(')
+            && !statement.is_symbol(at + 1, '.')
+            && !statement.is(*at, &BOUNDARIES)
+    });
+    let names = last_parts.filter_map(|at| statement.tokens()[at].name());
+    let names = names.filter(|name| !name.starts_with(|c: char| c.is_ascii_digit()));
+    names.map(fold).collect()
+}
+
+fn starts_with_value(statement: &Statement<'_>, mut operand: Range<usize>) -> bool {
+    let first = operand.find(|at| !statement.is_symbol(*at, '('));
+    first.is_some_and(|at| match &statement.tokens()[at] {
+        Token::Text(_) | Token::Symbol('$' | '?' | ':') => true,
+        Token::Word(word) => word.starts_with(|c: char| c.is_ascii_digit()),
+        Token::Quoted(_) | Token::Symbol(_) => false,
+    })
+}
+
+impl Searches {
+    pub(crate) fn record(&mut self, statement: &Statement<'_>) {
+        let tables = searched_tables(statement);
+        let positions = 0..statement.tokens().len();
+        for [mut left, mut right] in positions.filter_map(|at| operands(statement, at)) {
+            if starts_with_value(statement, left.clone()) {
+                std::mem::swap(&mut left, &mut right);
+            }
+            let bounds = if starts_with_value(statement, right.clone()) {
+                vec![Bound::Value]
+            } else {
+                let names = column_names(statement, right).into_iter();
+                names.map(Bound::Column).collect()
+            };
+            for name in column_names(statement, left) {
+                for table in &tables {
+                    let each = bounds.iter().cloned();
+                    self.comparisons
+                        .extend(each.map(|bound| (table.clone(), name.clone(), bound)));
+                }
+            }
+        }
+        // What a process only updates, such as its heartbeat, it cannot send back.
+        if statement.has_phrase(&["select"]) || statement.has_phrase(&["from"]) {
+            self.tables.extend(tables);
+        }
+    }
+
+    /// Returns whether the column of `place` was compared with `bound`, and the table of `other` was read.
+    fn has_compared(&self, place: &Place, bound: &Bound, other: &Place) -> bool {
+        let mut comparisons = self.comparisons.iter();
+        comparisons.any(|(table, name, own)| {
+            own == bound && table.matches(&place.table) && *name == fold(&place.column)
+        }) && (place.table == other.table || self.tables.iter().any(|t| t.matches(&other.table)))
+    }
+}
+
+/// A time or a generated key that a run has stored as the whole value of a column.
+struct Mark<'a> {
+    /// The index of its line.
+    row: usize,
+    place: &'a Place,
+    /// The domain of a key. Only marks with the same one can be compared.
+    domain: Option<usize>,
+    /// The key, or the time in microseconds.
+    value: i64,
+}
+
+impl Mark<'_> {
+    /// Whether two times that are rounded to seconds differ is a matter of chance.
+    fn is_after(&self, other: &Mark<'_>) -> bool {
+        let is_rounded = |mark: &Mark<'_>| mark.domain.is_none() && mark.value % SECOND == 0;
+        self.value > other.value && !(is_rounded(self) && is_rounded(other))
+    }
+}
+
+fn marks<'a>(lines: &'a [Line], volatility: &Volatility) -> Vec<Mark<'a>> {
+    let removed = lines.iter().filter(|line| line.sign < 0);
+    let old = BTreeSet::from_iter(removed.flat_map(Line::atoms));
+    let mut marks = Vec::new();
+    for (row, line) in lines.iter().enumerate() {
+        if line.source != Source::Row || line.sign < 0 {
+            continue;
+        }
+        for cell in &line.cells {
+            let [placed @ (place, atom)] = &cell.atoms[..] else {
+                continue;
+            };
+            let (domain, value) = match (atom, volatility.domain(placed)) {
+                (Atom::Time(micros), _) => (None, Some(*micros)),
+                (Atom::Number(digits, _), Some(domain)) => (Some(domain), digits.parse().ok()),
+                _ => continue,
+            };
+            let value = value.filter(|_| !old.contains(placed));
+            marks.extend(value.map(|value| Mark {
+                row,
+                place,
+                domain,
+                value,
+            }));
+        }
+    }
+    marks
+}
+
+/// Returns how often a mark at the first place is after one at the second. Two columns of one table are
+/// compared within each row.
+fn count_after(marks: &[Mark<'_>], [first, second]: &[Place; 2]) -> usize {
+    let at = |place| marks.iter().filter(move |mark| mark.place == place);
+    let pairs = at(first).flat_map(|a| at(second).map(move |b| (a, b)));
+    let pairs = pairs.filter(|(a, b)| first.table != second.table || a.row == b.row);
+    pairs.filter(|(a, b)| a.is_after(b)).count()
+}
+
+/// The pairs of columns whose order is part of the outcome.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Orders(Vec<[Place; 2]>);
+
+impl Orders {
+    /// `perturbed` holds the changes of the first complete sample and of its repetition.
+    pub(crate) fn learn(
+        samples: &[Sample],
+        perturbed: Option<[&[Line]; 2]>,
+        volatility: &Volatility,
+    ) -> Orders {
+        let all_marks = Vec::from_iter(samples.iter().map(|s| marks(&s.lines, volatility)));
+        let each = all_marks.iter().flatten();
+        let columns = BTreeSet::from_iter(each.map(|mark| (mark.place, mark.domain)));
+        let is_compared = |first: &Place, second: &Place| {
+            samples.iter().zip(&all_marks).any(|(sample, marks)| {
+                // A program may read the watermark and send it back. One that also adds the values which
+                // it compares is more likely to count them, as a rate limit does.
+                let may_send_back = sample.order.len() == 1
+                    && first.table != second.table
+                    && marks.iter().all(|mark| mark.place != first);
+                let named = Bound::Column(fold(&second.column));
+                sample.processes.iter().any(|process| {
+                    let searches = process.conduct.searches();
+                    searches.has_compared(first, &named, second)
+                        || (may_send_back && searches.has_compared(first, &Bound::Value, second))
+                })
+            })
+        };
+        let mut pairs = Vec::new();
+        for &(first, domain) in &columns {
+            for &(second, other_domain) in &columns {
+                if first != second && domain == other_domain && is_compared(first, second) {
+                    pairs.push([first.clone(), second.clone()]);
+                }
+            }
+        }
+        // An order that varies without concurrency, as that of random values does, means nothing.
+        if let Some([base, repeated]) = perturbed.map(|runs| runs.map(|l| marks(l, volatility))) {
+            pairs.retain(|pair| count_after(&base, pair) == count_after(&repeated, pair));
+        }
+        Orders(pairs)
+    }
+
+    /// Adds a line for each pair of columns.
+    pub(crate) fn append_to(&self, lines: &mut Vec<Line>, volatility: &Volatility) {
+        if self.0.is_empty() {
+            return;
+        }
+        let marks = marks(lines, volatility);
+        let line = |pair @ [first, second]: &[Place; 2]| {
+            let number = count_after(&marks, pair);
+            let bound = format!("{}.{}", second.table, second.column);
+            let place = Place {
+                path: format!("after {bound}"),
+                ..first.clone()
+            };
+            Line {
+                source: Source::Order,
+                table: Arc::clone(&first.table),
+                sign: 1,
+                cells: vec![Cell {
+                    column: Arc::clone(&first.column),
+                    value: Value::text(bound),
+                    atoms: vec![(place, Atom::Number(number.to_string().into(), false))],
+                    subject: Subject::Column(Arc::clone(&first.table), Arc::clone(&first.column)),
+                }],
+            }
+        };
+        let added = Vec::from_iter(self.0.iter().map(line));
+        lines.extend(added);
+    }
+}
