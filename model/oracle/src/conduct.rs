@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_model::sql_text::{Statement, TableName, TransactionControl, fold};
+use rowlock_model::sql_text::{Statement, TableName, TransactionControl, Verb, fold};
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, Value};
 
 use crate::order::Searches;
@@ -40,7 +40,10 @@ pub struct Exchange<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Writes {
     pub(crate) matched: u32,
+    /// A `DELETE` that has matched no row is not among them, because its rows are gone all the same.
     pub(crate) unmatched: u32,
+    /// Whether one of them has deleted a row.
+    pub(crate) has_deleted: bool,
 }
 
 /// A step of a transaction that is still open.
@@ -192,7 +195,8 @@ impl Conduct {
             }
             let writes = Writes {
                 matched: is_matched.into(),
-                unmatched: (!is_matched).into(),
+                unmatched: (!is_matched && write.verb != Verb::Delete).into(),
+                has_deleted: is_matched && write.verb == Verb::Delete,
             };
             let pending = self.open.entry(connection).or_default();
             pending.push(Pending::Write(write.table, writes));
@@ -366,5 +370,6 @@ impl Writes {
     fn add(&mut self, other: Writes) {
         self.matched += other.matched;
         self.unmatched += other.unmatched;
+        self.has_deleted |= other.has_deleted;
     }
 }

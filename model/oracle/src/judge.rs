@@ -159,6 +159,12 @@ fn deleted_rows(outcome: &Outcome, table: &str) -> usize {
     keys(-1).filter(is_gone).count()
 }
 
+/// Returns whether a run has deleted rows of a table, even if they were its own.
+fn has_deleted(outcome: &Outcome, table: &str) -> bool {
+    let mut conducts = outcome.processes.iter().map(|process| &process.conduct);
+    deleted_rows(outcome, table) > 0 || conducts.any(|own| own.writes_to(table).has_deleted)
+}
+
 fn successes(outcome: &Outcome) -> usize {
     outcome.actors.iter().filter(|a| a.succeeds()).count()
 }
@@ -202,18 +208,22 @@ impl Comparison<'_> {
         let has_failure = self.unhandled_error().is_some_and(Actor::is_request);
         let samples = self.oracle.samples.iter();
         let serial = || samples.clone().filter(|s| s.is_complete || has_failure);
-        let occurrences = |outcome: &Outcome, effect: &Line| {
-            let effects = outcome.data().filter(|line| line.is_effect());
-            let own = self.forms.erased_line(effect);
-            effects.filter(|l| self.forms.erased_line(l) == own).count()
+        let occurrences = |outcome: &Outcome, line: &Line| -> i32 {
+            let own = self.forms.erased_line(line);
+            let equal = outcome.data().filter(|l| self.forms.erased_line(l) == own);
+            equal.map(|line| line.sign).sum()
         };
+        let is_repeated =
+            |line: &Line| serial().all(|s| occurrences(s, line) < occurrences(&self.run, line));
         let is_extra = |line: &&Line| match line.source {
             // A crashed process may have reported work that its rollback has undone.
             Source::Effect { is_call: false } if !self.unanswered().is_empty() => false,
-            Source::Effect { .. } => {
-                serial().all(|s| occurrences(s, line) < occurrences(&self.run, line))
+            Source::Effect { .. } => is_repeated(line),
+            // Where rows are also deleted, one row more may be one deletion less.
+            _ => {
+                serial().all(|s| growth(s, &line.table) < growth(&self.run, &line.table))
+                    && (is_repeated(line) || !serial().any(|s| has_deleted(s, &line.table)))
             }
-            _ => serial().all(|s| growth(s, &line.table) < growth(&self.run, &line.table)),
         };
         let work = self.run.data().filter(|line| match line.source {
             Source::Effect { .. } => true,

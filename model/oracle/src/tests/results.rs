@@ -1115,3 +1115,30 @@ fn a_key_that_is_committed_behind_a_cursor_is_for_review() {
         (&state("3|4", 4), &[POLL, ADD], "differs event.id"),
     ]);
 }
+
+#[test]
+fn a_row_that_a_cleanup_has_missed_is_not_work_done_twice() {
+    let visit = |result: &str| format!("INSERT INTO t; DELETE FROM t ?{result} => POST /view 204");
+    let trims = visit("row");
+    let turns = [("t(name): pen|mug", &*trims), ("t(name): mug|cap", &*trims)];
+    Program::new("t(name): hat|pen", turns).assert(&[
+        (
+            "t(name): pen|mug|cap",
+            &[&trims, &visit("none")],
+            "differs t",
+        ),
+        ("t(name): mug|mug|cap", &[&trims, &trims], "twice t"),
+    ]);
+}
+
+#[test]
+fn a_deletion_that_finds_its_row_gone_is_no_lost_write() {
+    let trim = |result: &str| format!("DELETE FROM t ?{result} => POST /trim 204");
+    let trims = trim("row");
+    let turns = [("t(name): pen", &*trims), ("t(name):", &*trims)];
+    Program::new("t(name): hat|pen", turns).assert(&[(
+        "t(name): pen",
+        &[&trims, &trim("none")],
+        "differs t",
+    )]);
+}
