@@ -100,3 +100,34 @@ fn an_expected_violation_gets_fixes_only_on_request() {
     ];
     assert_reports(&check("always"), 0, &expected);
 }
+
+#[test]
+fn a_condition_in_the_write_is_advised_only_if_the_check_reads_the_written_row() {
+    let advises_condition = |checked: [u8; 2]| {
+        let process = |own: u8, checked: u8| {
+            format!(
+                "[[process]]\nname = 'p{own}'\n[[process.step]]\nname = 'check'
+                sql = 'SELECT id FROM doctor WHERE id = {checked} AND shift = 0'
+                [[process.step]]\nwhen = 'check.rows == 1'
+                sql = 'UPDATE doctor SET shift = shift + {own} WHERE id = {}'\n",
+                if checked == 3 { 3 } else { own }
+            )
+        };
+        let text = format!(
+            "title = 't'\ndatabases = ['postgres']\nguarantees = ['no race']
+            setup = '''CREATE TABLE doctor (id int PRIMARY KEY, shift int);
+            INSERT INTO doctor VALUES (1, 0), (2, 0), (3, 0)'''\n{}{}",
+            process(1, checked[0]),
+            process(2, checked[1])
+        );
+        let directory = directory();
+        fs::write(directory.path().join("t.toml"), text).unwrap();
+        let (code, text) = rowlock(directory.path(), &["check", "t.toml", "--fixes", "always"]);
+        let text = Vec::from_iter(text.split_whitespace()).join(" ");
+        let advises_condition = text.contains("repeat the condition in the write");
+        assert_reports(&(code, text), 6, &["keep the checked rows of `doctor`"]);
+        advises_condition
+    };
+    assert!(advises_condition([3, 3]));
+    assert!(!advises_condition([2, 1]));
+}

@@ -214,8 +214,10 @@ pub enum Need {
     HandleDuplicate,
     /// The act has a key that it computed from the check, and must be repeated if that is taken.
     RetryDuplicate,
-    /// The rows of the check must not change until the act.
+    /// The row of the check, which the act writes, must not change until then.
     KeepRows,
+    /// The rows of the check must not change until the act, which is not known to write just those.
+    KeepOtherRows,
     /// No row that the check would find may be added until the act.
     KeepAbsent,
     /// The check reads a session or a cache, and must become atomic with the act.

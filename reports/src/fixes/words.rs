@@ -193,6 +193,16 @@ impl Unchecked {
                         .to_owned(),
                 ),
             ),
+            // A condition in the write does not stop a write skew, in which each writes another row.
+            Need::KeepOtherRows => (
+                format!("keep the checked rows of {table} from changing"),
+                span,
+                Some(
+                    "For example, lock all of them in the transaction that writes, or take an advisory \
+                     lock before the check."
+                        .to_owned(),
+                ),
+            ),
             Need::KeepAbsent => (
                 format!("keep matching rows from being added to {table}"),
                 span,

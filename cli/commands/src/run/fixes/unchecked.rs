@@ -1,15 +1,17 @@
 //! Says what needs protection, for a finding that has no checked fix.
 
 use rowlock_model::blame::BlameKind;
-use rowlock_model::cause::{ChangeKind, Fact, Pattern};
+use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
+use rowlock_model::sql_text::fold;
 use rowlock_model::{Dialect, ErrorClass, Outcome};
 use rowlock_oracle::{Table, compared_columns};
 use rowlock_reports::fixes::{MigrationNeed, Need, Unchecked};
 
 use super::CACHE_TABLE;
 use super::history::{History, Sent};
+use super::lookup::Lookup;
 use super::migration::{Migration, names_any};
-use super::statement::is_row_query;
+use super::statement::{is_row_query, literal};
 
 /// Returns the advice for the migration of a violation, or else for its first check and act, if it has any.
 pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecked> {
@@ -42,7 +44,7 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
         check.statement.has_phrase(&["exists"]) && !is_row_query(&check.statement);
     let is_computed = check.has_rows() && !tests_existence;
     let is_private = |name: &str| name == CACHE_TABLE || reads_session(name, check.outcome);
-    let mut changes = blame.interference.iter();
+    let changed = blame.interference.as_ref();
     let need = if blame.kind == BlameKind::Deadlock {
         Need::LockOrder
     } else if blame.kind == BlameKind::Interrupted && blame.interference.is_some() {
@@ -55,10 +57,12 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
         Need::HandleDuplicate
     } else if table.as_deref().is_some_and(is_private) {
         Need::SharedRow
-    } else if !check.has_rows() || changes.any(|change| change.kind == ChangeKind::Insert) {
+    } else if !check.has_rows() || changed.is_some_and(|change| change.kind == ChangeKind::Insert) {
         Need::KeepAbsent
-    } else {
+    } else if changed.is_some_and(|row| writes_checked_row(check, act, row)) {
         Need::KeepRows
+    } else {
+        Need::KeepOtherRows
     };
     Some(Unchecked {
         need,
@@ -66,6 +70,26 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
         check: history.sender(check),
         act: history.sender(act),
     })
+}
+
+/// Returns whether the check has read only the row that another process has `changed`, and the act writes
+/// that row by its key.
+fn writes_checked_row(check: &Sent<'_>, act: &Sent<'_>, changed: &Change) -> bool {
+    let has_one_row = is_row_query(&check.statement)
+        && matches!(check.outcome, Some(Outcome::Done(result)) if result.rows.len() == 1);
+    let mut writes = act.statement.writes().into_iter();
+    let Some(lookup) = Lookup::of(&act.statement, &changed.table) else {
+        return false;
+    };
+    let is_required = |(column, value): &(String, String)| {
+        let required = lookup.value_of(&fold(column));
+        let required = required.map(|at| literal(&act.statement, at, act.args));
+        required.is_some_and(|own| own.trim_matches('\'') == value.trim_matches('\''))
+    };
+    has_one_row
+        && writes.any(|write| write.table.matches(&changed.table))
+        && !changed.key.is_empty()
+        && changed.key.iter().all(is_required)
 }
 
 /// Returns the advice for a schema change that has failed on the rows of a table, after another process
