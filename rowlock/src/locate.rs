@@ -1,18 +1,22 @@
 //! Finds the `rowlock` command, and refuses a build that is older than its sources.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The directories of the profiles that give the fastest command, which are tried before the others.
-const FASTEST_PROFILES: [&str; 4] = ["lto", "release", "fast", "ci"];
+/// The profiles that optimize the command, in groups of similar speed. The fastest group comes first.
+const OPTIMIZED_PROFILES: [&[&str]; 3] = [&["lto", "release"], &["fast"], &["ci"]];
+
+/// The root of the command's crate, relative to the root of the repository.
+const MAIN_FILE: &str = "cli/src/main.rs";
 
 /// An executable that should be the command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) path: PathBuf,
-    /// What the user should do if it turns out not to fit this crate.
+    /// Instructions for the user, in case the executable does not fit this crate.
     pub(crate) cure: String,
 }
 
@@ -38,13 +42,16 @@ pub(crate) fn command() -> Result<Found, String> {
         });
     }
     if let Some(repository) = &repository {
+        let tested_package = env::var("CARGO_PKG_NAME").unwrap_or_default();
         // `cargo test` has just built the executable of the package that it is testing.
-        let is_own_test = env::var("CARGO_PKG_NAME").is_ok_and(|name| name == "rowlock-cli");
         let beside_test = profile_of_test().map(|profile| profile.join("rowlock"));
-        if let Some(path) = beside_test.filter(|path| is_own_test && path.is_file()) {
+        if let Some(path) = beside_test.filter(|at| tested_package == "rowlock-cli" && at.is_file())
+        {
             return Ok(repository.found(path));
         }
-        if let Some(found) = repository.current_build(&repository.builds())? {
+        // The doctests of this crate are small, and must not fail because of an old release build.
+        let accepts_slower = tested_package == "rowlock";
+        if let Some(found) = repository.current_build(&repository.builds(), accepts_slower)? {
             return Ok(found);
         }
     }
@@ -88,45 +95,79 @@ impl Repository {
         let mut targets = vec![self.root.join("target")];
         targets.extend(env::var_os("CARGO_TARGET_DIR").map(|target| self.root.join(target)));
         targets.extend(profile_of_test().and_then(|profile| profile.parent().map(Path::to_owned)));
-        let mut profiles = Vec::from_iter(targets.iter().flat_map(|target| entries(target)));
-        profiles.sort_by_key(|profile| {
-            let rank = FASTEST_PROFILES
-                .iter()
-                .position(|name| profile.ends_with(name));
-            rank.unwrap_or(FASTEST_PROFILES.len())
-        });
-        let builds = profiles.iter().map(|profile| profile.join("rowlock"));
-        builds.filter(|build| build.is_file()).collect()
+        let profiles = targets.iter().flat_map(|target| entries(target));
+        let mut builds = Vec::from_iter(profiles.map(|profile| profile.join("rowlock")));
+        builds.retain(|build| build.is_file());
+        builds.sort_by_key(|build| slowness(build));
+        builds
     }
 
-    /// Returns the first build that is up to date. Fails if there are builds, but all are stale.
-    fn current_build(&self, builds: &[PathBuf]) -> Result<Option<Found>, String> {
-        let mut complaint = None;
-        for build in builds {
-            let found = self.found(build.clone());
-            let Some(source) = self.changed_source(build) else {
-                return Ok(Some(found));
-            };
-            complaint.get_or_insert(format!(
-                "the command {} is out of date, because {} has changed. {}",
-                build.display(),
-                source.display(),
-                found.cure
-            ));
+    /// Returns the first of the [`builds`](Self::builds) that is up to date, or `None` if there is no
+    /// build at all.
+    ///
+    /// Fails if all are stale. Unless the caller `accepts_slower`, it also fails if only a slower build
+    /// is up to date, with which a check could run into its time limit for no visible reason.
+    fn current_build(
+        &self,
+        builds: &[PathBuf],
+        accepts_slower: bool,
+    ) -> Result<Option<Found>, String> {
+        let Some(fastest) = builds.first() else {
+            return Ok(None);
+        };
+        let Some(input) = self.changed_input(fastest) else {
+            return Ok(Some(self.found(fastest.clone())));
+        };
+        let mut complaint = format!(
+            "the command {} is out of date, because {} has changed. {}",
+            fastest.display(),
+            input.display(),
+            self.found(fastest.clone()).cure
+        );
+        let mut others = builds.iter().skip(1);
+        if let Some(current) = others.find(|build| self.changed_input(build).is_none()) {
+            if accepts_slower || slowness(current) == slowness(fastest) {
+                return Ok(Some(self.found(current.clone())));
+            }
+            complaint += &format!(
+                "\nTo use a slower build that is up to date, set ROWLOCK_BIN={}\n",
+                quoted(current)
+            );
         }
-        complaint.map_or(Ok(None), Err)
+        Err(complaint)
     }
 
-    /// Returns a source file of a build that has been modified since. Cargo rebuilds the command for the
-    /// same reason, so the line that the error prints always ends this condition.
-    fn changed_source(&self, build: &Path) -> Option<PathBuf> {
+    /// Returns a source file, a manifest or the lock file, if it has been modified since a build. Cargo
+    /// rebuilds the command for the same reason (see `cli/build.rs`), so the line that the error prints
+    /// always ends this condition.
+    fn changed_input(&self, build: &Path) -> Option<PathBuf> {
+        let built = modified(build)?;
+        let sources = self.sources(build);
+        let directories = sources.iter().flat_map(|source| source.ancestors().skip(1));
+        let directories = directories.filter(|directory| directory.starts_with(&self.root));
+        let mut inputs = BTreeSet::from_iter(directories.map(|path| path.join("Cargo.toml")));
+        inputs.insert(self.root.join("Cargo.lock"));
+        inputs.extend(sources);
         // No build could overtake a file whose time is in the future.
-        let since_build = modified(build)?..SystemTime::now();
+        let now = SystemTime::now();
+        let is_changed =
+            |input: &PathBuf| modified(input).is_some_and(|at| built < at && at <= now);
+        inputs.into_iter().find(is_changed)
+    }
+
+    /// Returns the paths that the source files of a build have in this clone.
+    fn sources(&self, build: &Path) -> Vec<PathBuf> {
         let rules = dependency_files(build).into_iter();
-        let sources = rules.flat_map(|file| sources(&fs::read_to_string(file).unwrap_or_default()));
-        sources.map(|source| self.root.join(source)).find(|source| {
-            modified(source).is_some_and(|at| at != since_build.start && since_build.contains(&at))
-        })
+        let rules = rules.map(|file| fs::read_to_string(file).unwrap_or_default());
+        let listed = Vec::from_iter(rules.flat_map(|rules| prerequisites(&rules)));
+        // The paths can be absolute, and the clone may have been moved or copied since the build.
+        let main = listed.iter().find(|source| source.ends_with(MAIN_FILE));
+        let depth = Path::new(MAIN_FILE).components().count();
+        let old_root = main.and_then(|main| main.ancestors().nth(depth));
+        let old_root = old_root.unwrap_or(&self.root);
+        let relative = listed.iter();
+        let relative = relative.map(|source| source.strip_prefix(old_root).unwrap_or(source));
+        relative.map(|source| self.root.join(source)).collect()
     }
 
     fn found(&self, path: PathBuf) -> Found {
@@ -154,6 +195,14 @@ impl Repository {
     }
 }
 
+/// Returns the position of a build's profile in [`OPTIMIZED_PROFILES`]. Any other profile comes last.
+fn slowness(build: &Path) -> usize {
+    let profile = build.parent().unwrap_or(build);
+    let mut groups = OPTIMIZED_PROFILES.iter();
+    let position = groups.position(|group| group.iter().any(|name| profile.ends_with(name)));
+    position.unwrap_or(OPTIMIZED_PROFILES.len())
+}
+
 /// Returns the dep-info files that list the sources of a build.
 ///
 /// `cargo build` writes one beside the executable. `cargo test` does not, so the files that the compiler
@@ -178,7 +227,7 @@ fn dependency_files(build: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the prerequisites of the first rule of a dep-info file, which has the syntax of a makefile.
-fn sources(rules: &str) -> Vec<PathBuf> {
+fn prerequisites(rules: &str) -> Vec<PathBuf> {
     let rule = rules.lines().next().unwrap_or_default();
     let list = rule.split_once(": ").map_or("", |(_, list)| list);
     // No path contains a null character, so one can stand for an escaped space.
@@ -229,28 +278,56 @@ mod tests {
     }
 
     #[test]
-    fn a_build_is_stale_once_one_of_its_sources_changes() {
+    fn a_build_is_stale_once_one_of_its_inputs_changes() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         let repository = Repository { root: root.into() };
-        let release = write(root, "target/release/rowlock", "", 20);
-        let rule = "target/release/rowlock: sim/a\\ b.rs deleted.rs future.rs\n";
-        write(root, "target/release/rowlock.d", rule, 20);
-        write(root, "sim/a b.rs", "", 20);
+        let build = write(root, "target/release/rowlock", "", 20);
         write(root, "future.rs", "", 1 << 33);
         write(root, "unrelated.rs", "", 30);
-        let builds = [release.clone()];
-        let found = repository.current_build(&builds).unwrap();
-        assert_eq!(found.unwrap().path, release);
+        write(root, "unrelated/Cargo.toml", "", 30);
+        // The second build was made before the clone was moved.
+        for old_root in [root.to_str().unwrap(), "/moved/away"] {
+            let sources = [MAIN_FILE, "sim/src/a\\ b.rs", "deleted.rs", "future.rs"];
+            let sources = sources.map(|source| format!("{old_root}/{source}"));
+            let rule = format!("rowlock: {}\n", sources.join(" "));
+            write(root, "target/release/rowlock.d", &rule, 20);
+            for name in [
+                "sim/src/a b.rs",
+                "sim/Cargo.toml",
+                "Cargo.toml",
+                "Cargo.lock",
+            ] {
+                let input = write(root, name, "", 30);
+                assert_eq!(repository.changed_input(&build), Some(input));
+                write(root, name, "", 20);
+                assert_eq!(repository.changed_input(&build), None);
+            }
+        }
+    }
 
-        write(root, "sim/a b.rs", "", 30);
-        let error = repository.current_build(&builds).unwrap_err();
-        assert!(error.contains("a b.rs has changed"), "{error}");
-        assert!(error.contains("-p rowlock-cli --release"), "{error}");
-
+    #[test]
+    fn a_stale_build_gives_way_only_to_one_that_is_as_fast() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        let repository = Repository { root: root.into() };
+        let choose = |builds: &[&PathBuf], accepts_slower| {
+            let builds = Vec::from_iter(builds.iter().copied().cloned());
+            let found = repository.current_build(&builds, accepts_slower);
+            found.map(|found| found.unwrap().path)
+        };
+        write(root, "Cargo.lock", "", 30);
+        let stale = write(root, "target/release/rowlock", "", 20);
+        let lto = write(root, "target/lto/rowlock", "", 40);
         let debug = write(root, "target/debug/rowlock", "", 40);
-        let found = repository.current_build(&[release, debug.clone()]).unwrap();
-        assert_eq!(found.unwrap().path, debug);
+
+        let error = choose(&[&stale], true).unwrap_err();
+        assert!(error.contains("Cargo.lock has changed"), "{error}");
+        assert!(error.contains("-p rowlock-cli --release"), "{error}");
+        let error = choose(&[&stale, &debug], false).unwrap_err();
+        assert!(error.contains("debug/rowlock"), "{error}");
+        assert_eq!(choose(&[&stale, &lto, &debug], false), Ok(lto));
+        assert_eq!(choose(&[&stale, &debug], true), Ok(debug));
     }
 
     #[test]
@@ -265,10 +342,10 @@ mod tests {
         write(root, "debug/deps/rowlock_sim-2.d", "x: sim.rs\n", 10);
         write(root, "debug/deps/rowlock_sim-3.d", "x: test.rs\n", 10);
         write(root, "test.rs", "", 30);
-        assert_eq!(repository.changed_source(&build), None);
+        assert_eq!(repository.changed_input(&build), None);
         for name in ["sim.rs", "main.rs"] {
             let source = write(root, name, "", 30);
-            assert_eq!(repository.changed_source(&build), Some(source));
+            assert_eq!(repository.changed_input(&build), Some(source));
         }
     }
 }
