@@ -1,5 +1,6 @@
 //! The builder of a check, and its assertions.
 
+use std::backtrace::Backtrace;
 use std::ffi::OsStr;
 use std::panic::Location;
 use std::path::Path;
@@ -134,7 +135,7 @@ impl Explorer {
     /// begins with a letter. The closure may be asynchronous or blocking; see [`Function`].
     ///
     /// The closure cannot capture variables, because it does not share the memory of the test. To
-    /// pass a value, use [`client_with`](Self::client_with). To count what a mock does, use
+    /// pass a value, use [`client_with`](Self::client_with). To count the calls of a mock, use
     /// [`report`](crate::report). This does not compile:
     ///
     /// ```compile_fail,E0080
@@ -353,7 +354,7 @@ impl Explorer {
     /// `rowlock check --help` lists them.
     ///
     /// With `--update-baseline`, the check writes the baseline and then returns an error, because it
-    /// has accepted whatever it found.
+    /// has accepted all its findings.
     pub fn options(mut self, options: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Explorer {
         for option in options {
             let option = self.accept(text(option.as_ref()));
@@ -388,8 +389,7 @@ impl Explorer {
                  the baseline, and remove the option\n\n{outcome}"
             )));
         }
-        if outcome.lacks_lines() && !crate::stack_logger::has_debug_information(Location::caller())
-        {
+        if outcome.lacks_lines() && !has_debug_information(Location::caller()) {
             outcome.explain_missing_lines();
         }
         Ok(outcome)
@@ -511,6 +511,11 @@ impl Explorer {
         self.scenario.properties.push((kind, property));
         self
     }
+}
+
+/// Returns whether the code at `place`, which must be one of the callers, has line numbers.
+fn has_debug_information(place: &Location<'_>) -> bool {
+    format!("{:#}", Backtrace::force_capture()).contains(&format!("{}:", place.file()))
 }
 
 /// Returns the name of the running test, if the harness has given it to the current thread.

@@ -27,13 +27,13 @@ use crate::stack_logger;
     note = "it must return `()`, a `Result` whose error implements `Debug`, or a future of either"
 )]
 pub trait Function<R, Kind> {
-    /// Calls `start`, which calls the closure, and runs what it returns to its end.
+    /// Calls `start`, which calls the closure. If that returns a future, runs the future to its end.
     #[doc(hidden)]
     fn run(start: impl FnOnce() -> R) -> Result<(), Failure>;
 }
 
 // The compiler selects this implementation only after it has checked the body of `F`, so the default
-// applies only to what the body has left open.
+// applies only to the types that the body has left open.
 impl<F, R: Return<Kind>, Kind> Function<R, Kind> for F
 where
     <DefaultOutput as Infer<R>>::Proof: Copy,
@@ -47,7 +47,7 @@ where
 /// uses `?` and ends in `Ok(())`.
 ///
 /// The bound `<DefaultOutput as Infer<T>>::Proof: Copy` holds for every `T`. To find `Proof`, the
-/// compiler prefers what a trait object states to the blanket implementation, so it makes `T` equal to
+/// compiler prefers a trait object's own type to the blanket implementation, so it makes `T` equal to
 /// the object's argument if that is still possible. This affects only inference, never behavior.
 pub trait Infer<T> {
     /// Always `()`.
@@ -112,13 +112,13 @@ impl<T> Signature for fn() -> T {
     type Return = T;
 }
 
-/// What a closure returns. `Kind` only keeps the two implementations from overlapping.
+/// The return type of a closure. `Kind` only keeps the two implementations from overlapping.
 #[diagnostic::on_unimplemented(
     message = "a closure that returns `{Self}` cannot be a process",
     note = "it must return `()`, a `Result` whose error implements `Debug`, or a future of either"
 )]
 pub trait Return<Kind> {
-    /// Calls `start`, and runs what it returns to its end.
+    /// Calls `start`. If that returns a future, runs the future to its end.
     fn run(start: impl FnOnce() -> Self) -> Result<(), Failure>
     where
         Self: Sized;
@@ -148,7 +148,7 @@ where
         // others, which can send statements. The process exits instead, as if it had been stopped.
         let runtime = std::mem::ManuallyDrop::new(builder.enable_all().build()?);
         let main = async {
-            stack_logger::watch_wakers().await;
+            stack_logger::find_waker_tables().await;
             start().await
         };
         runtime.block_on(main).into_result()

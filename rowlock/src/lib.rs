@@ -27,11 +27,12 @@
 //! This crate is small, because the `rowlock` command does the work. It uses the first of these:
 //!
 //! 1. The executable that the environment variable `ROWLOCK_BIN` names.
-//! 2. If the crate is a path dependency, a build of the command in that clone, in any profile.
+//! 2. If the crate is a path dependency, the fastest build of the command in that clone.
 //! 3. The `rowlock` in `PATH`.
 //!
-//! If the command is missing or of another version, or if every build in the clone is older than its
-//! sources, the test fails at once with the line that builds or installs it.
+//! If the command is missing or of another version, the test fails at once with the line that builds or
+//! installs it. It also fails if the fastest build in the clone is older than one of its sources, a
+//! manifest or the lock file. Of an executable in `ROWLOCK_BIN` or `PATH`, only the version is checked.
 //!
 //! Closures need Linux, and virtual time needs Linux on x86-64. On another processor, a pass is
 //! inconclusive unless `ROWLOCK_SUPERVISOR=off` accepts real clocks. That setting turns virtual time off
@@ -49,7 +50,7 @@
 //! - A closure cannot capture variables. Pass a value with [`Explorer::client_with`].
 //! - Static variables have their initial values in each process, and the test never sees a change to
 //!   them. A mock must call [`report`] instead of counting its calls.
-//! - Whatever the test has initialized, such as a logger, must be initialized in the closure again.
+//! - The closure must initialize global state, such as a logger, even if the test has done so.
 //! - The process exits when the closure returns, and does not wait for spawned tasks.
 //! - A client can connect only to the database of the check, unless you
 //!   [allow a service](Explorer::allow_services).
@@ -97,7 +98,7 @@
 //!     .assert_holds();
 //! ```
 //!
-//! Such a check does not cover what needs a later poll, such as a retry or the recovery of a crashed
+//! Such a check does not cover work that needs a later poll, such as a retry or the recovery of a crashed
 //! worker's job. For that, and for a worker without a graceful shutdown, use the *live mode*, which
 //! [`enqueue`](Explorer::enqueue) selects. It keeps the workers running, and gives them many jobs under
 //! random orders and faults. The result is a sample, so it has an assertion of its own:
@@ -116,7 +117,7 @@
 //!
 //! # Reading a failure
 //!
-//! A failed assertion prints the run and what the clients printed in it. For a race, it names the
+//! A failed assertion prints the run and the output of its clients. For a race, it names the
 //! *check*, the statement whose result became stale, and the *act*, the statement that relied on it.
 //! Their source lines need debug information, which Cargo's default profile for tests has.
 //!
@@ -135,7 +136,15 @@ mod locate;
 mod outcome;
 mod process;
 mod scenario;
+#[cfg(all(target_os = "linux", not(miri)))]
 mod stack_logger;
+/// Only on Linux can a closure be a process, so there is nothing to log elsewhere.
+#[cfg(not(all(target_os = "linux", not(miri))))]
+mod stack_logger {
+    pub(crate) fn watch_sockets() {}
+
+    pub(crate) async fn find_waker_tables() {}
+}
 mod start;
 
 pub use explorer::{Explorer, mariadb, mysql, postgres};

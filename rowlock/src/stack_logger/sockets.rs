@@ -4,25 +4,15 @@ use std::ffi::{c_int, c_void};
 use std::mem::ManuallyDrop;
 use std::net::TcpStream;
 use std::os::fd::FromRawFd;
-use std::slice;
+use std::{ptr, slice};
 
 use serde_json::json;
 
-use super::{LOGGER, overwrite};
+use super::{LOGGER, memory, wakers};
 
-/// Makes the executable and its shared libraries send through the functions of this module.
+/// Replaces the pointers to `send`, `sendmsg`, `write` and `writev` in the data of the executable and its
+/// shared libraries. The dynamic linker has put them there, and all calls go through them.
 pub(super) fn redirect() {
-    // SAFETY: The callback has the contract that `dl_iterate_phdr` expects.
-    unsafe { libc::dl_iterate_phdr(Some(redirect_sends), std::ptr::null_mut()) };
-}
-
-/// Replaces the pointers to `send`, `sendmsg`, `write` and `writev` in the data of the executable or of
-/// one shared library. The dynamic linker has put them there, and all calls go through them.
-unsafe extern "C" fn redirect_sends(
-    object: *mut libc::dl_phdr_info,
-    _: usize,
-    _: *mut c_void,
-) -> c_int {
     let replacements = [
         (c"send", send as *const c_void),
         (c"sendmsg", sendmsg as *const c_void),
@@ -31,31 +21,27 @@ unsafe extern "C" fn redirect_sends(
         (c"write", write as *const c_void),
         (c"writev", writev as *const c_void),
     ];
-    // SAFETY: The dynamic linker describes segments that it has mapped. There is no other thread, and
-    // each replacement makes the same system call as its original.
-    unsafe {
-        let replacements =
-            replacements.map(|(name, new)| (libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()), new));
-        let object = &*object;
-        for segment in slice::from_raw_parts(object.dlpi_phdr, object.dlpi_phnum.into()) {
-            if segment.p_type != libc::PT_LOAD || segment.p_flags != libc::PF_R | libc::PF_W {
-                continue;
-            }
-            let start = (object.dlpi_addr + segment.p_vaddr) as usize;
-            let end = start + segment.p_filesz as usize;
-            let mut place = start.next_multiple_of(size_of::<usize>()) as *const *const c_void;
-            while place.addr() + size_of::<usize>() <= end {
-                let value = *place;
-                for (old, new) in &replacements {
-                    if value == *old && !value.is_null() {
-                        overwrite(place, *new);
-                    }
+    let replacements = replacements.map(|(name, new)| {
+        // SAFETY: The name is a C string.
+        let old = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
+        (old.addr(), new.expose_provenance())
+    });
+    const WORD: usize = size_of::<usize>();
+    let segments = memory::data_segments();
+    for segment in segments.iter().filter(|segment| segment.was_writable) {
+        let data = &segment.addresses;
+        for address in (data.start.next_multiple_of(WORD)..data.end - data.end % WORD).step_by(WORD)
+        {
+            // SAFETY: The word is aligned and mapped, and there is no other thread.
+            let value = unsafe { ptr::with_exposed_provenance::<usize>(address).read_volatile() };
+            for (old, new) in &replacements {
+                if value == *old && value != 0 && memory::unprotect(address) {
+                    // SAFETY: Each replacement makes the same system call as its original.
+                    unsafe { memory::replace(address, *new) };
                 }
-                place = place.add(1);
             }
         }
     }
-    0
 }
 
 /// Logs a write to a file descriptor, if that is a connection to the database.
@@ -68,7 +54,11 @@ fn log_send(descriptor: c_int, bytes: &[u8]) {
     if let (Ok(own), Ok(peer)) = (socket.local_addr(), socket.peer_addr())
         && peer.port() == logger.port
     {
-        logger.log(json!({ "send": { "port": own.port(), "bytes": bytes } }));
+        let backtrace = logger.log(json!({ "send": { "port": own.port(), "bytes": bytes } }));
+        // This happens during the handshake, before the connection has a task or a request.
+        if backtrace.contains("tokio_postgres") || backtrace.contains("tokio-postgres") {
+            wakers::redirect();
+        }
     }
 }
 
@@ -83,7 +73,7 @@ unsafe extern "C" fn send(
         if length > 0 {
             log_send(descriptor, slice::from_raw_parts(bytes, length));
         }
-        let no_address = std::ptr::null();
+        let no_address = ptr::null();
         libc::sendto(descriptor, bytes.cast(), length, flags, no_address, 0)
     }
 }

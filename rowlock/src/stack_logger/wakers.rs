@@ -1,32 +1,91 @@
 //! Logs where a task begins to wait, and where it is woken.
+//!
+//! A caller of tokio-postgres only puts its request into a queue, and another task sends it. The caller's
+//! stack is visible to us only when it wakes that task or leaves its own waker. Tokio makes the wakers of
+//! spawned tasks itself and has no hook for them, so this module overwrites their tables of functions.
+//!
+//! **Those tables are immutable, so Rust considers that undefined behavior.** It is confined as follows:
+//!
+//! - It happens only in the extra run that finds source lines, and only once tokio-postgres has written
+//!   to the database. A crash of that run costs the lines, not the verdict.
+//! - Each new function calls the old one. If the compiler has relied on a table being constant, it calls
+//!   the old function directly, and only an event is missing. The command gives no line to a request that
+//!   the events do not account for.
+//! - If a table shares a segment with code, or if the system refuses to make it writable, no table is
+//!   changed.
 
-use std::mem::ManuallyDrop;
-use std::sync::OnceLock;
-use std::sync::atomic::Ordering;
-use std::task::{RawWaker, RawWakerVTable, Waker};
+use std::future::poll_fn;
+use std::mem::{ManuallyDrop, transmute};
+use std::ptr;
+use std::sync::{Once, OnceLock};
+use std::task::{Poll, RawWaker, RawWakerVTable, Waker};
 
 use serde_json::json;
 
-use super::{LOGGER, overwrite};
+use super::{LOGGER, memory};
 
-/// The original functions of each kind of [`Wakers`].
-static ORIGINALS: [OnceLock<RawWakerVTable>; 2] = [const { OnceLock::new() }; 2];
+/// One of Tokio's tables of functions.
+struct Table {
+    address: usize,
+    original: RawWakerVTable,
+}
 
-/// The functions that replace those of one kind of waker. Each logs its call, and calls the original.
-pub(super) struct Wakers<const KIND: usize>;
+/// The tables for the wakers of the main future and of spawned tasks.
+static TABLES: OnceLock<[Table; 2]> = OnceLock::new();
 
-impl<const KIND: usize> Wakers<KIND> {
-    /// Replaces the functions of all wakers that have this table.
-    pub(super) fn redirect(vtable: *const RawWakerVTable) {
-        let new = RawWakerVTable::new(Self::clone, Self::wake, Self::wake_by_ref, Self::drop);
-        // SAFETY: The table is static data, and only this thread has a runtime. Optimized code may
-        // still call the originals, which is harmless because they are equivalent.
-        unsafe {
-            if ORIGINALS[KIND].set(*vtable).is_ok() {
-                overwrite(vtable, new);
+static REDIRECTION: Once = Once::new();
+
+/// Notes where the current runtime has its tables, in case [`redirect`] needs them. The main future must
+/// await this.
+pub(crate) async fn find_waker_tables() {
+    let own_table = || {
+        poll_fn(|context| {
+            let table = context.waker().vtable();
+            Poll::Ready(Table {
+                address: ptr::from_ref(table).expose_provenance(),
+                original: *table,
+            })
+        })
+    };
+    let of_main = own_table().await;
+    // The task is spawned even if nothing is logged, so that Tokio schedules all runs alike.
+    if let Ok(of_tasks) = tokio::spawn(own_table()).await {
+        TABLES.get_or_init(|| [of_main, of_tasks]);
+    }
+}
+
+/// Begins to log the use of all wakers that have one of the [`TABLES`].
+pub(super) fn redirect() {
+    REDIRECTION.call_once(|| {
+        let mut words = Vec::new();
+        for (table, new) in TABLES.get().into_iter().flatten().zip(LOGGING_TABLES) {
+            // SAFETY: A table consists of four function pointers, in the same order in every table.
+            let functions = unsafe { transmute::<RawWakerVTable, [usize; 4]>(new) };
+            words.extend((table.address..).step_by(size_of::<usize>()).zip(functions));
+        }
+        if words.iter().all(|(address, _)| memory::unprotect(*address)) {
+            for (address, function) in words {
+                // SAFETY: Each function behaves like its original, but see the comment on this module.
+                unsafe { memory::replace(address, function) };
             }
         }
-    }
+    });
+}
+
+#[cfg(test)]
+pub(super) fn are_redirected() -> bool {
+    REDIRECTION.is_completed()
+}
+
+/// The replacement for each of the [`TABLES`].
+const LOGGING_TABLES: [RawWakerVTable; 2] = [Wakers::<0>::TABLE, Wakers::<1>::TABLE];
+
+/// The functions that replace those in `TABLES[KIND]`. Each logs its call, and calls the original.
+struct Wakers<const KIND: usize>;
+
+impl<const KIND: usize> Wakers<KIND> {
+    const TABLE: RawWakerVTable =
+        RawWakerVTable::new(Self::clone, Self::wake, Self::wake_by_ref, Self::drop);
 
     /// Logs an action, if any, and returns the waker that has this `data` and the original functions.
     ///
@@ -34,13 +93,11 @@ impl<const KIND: usize> Wakers<KIND> {
     ///
     /// `data` must be that of a waker of this kind, as it is in each function of its table.
     unsafe fn original(data: *const (), action: Option<&str>) -> ManuallyDrop<Waker> {
-        if let (Some(logger), Some(action)) = (LOGGER.get(), action)
-            && logger.logs_wakers.load(Ordering::Relaxed)
-        {
+        if let (Some(logger), Some(action)) = (LOGGER.get(), action) {
             logger.log(json!({ action: { "waker": data.addr() } }));
         }
         // SAFETY: The caller vouches for `data`.
-        ManuallyDrop::new(unsafe { Waker::new(data, ORIGINALS[KIND].wait()) })
+        ManuallyDrop::new(unsafe { Waker::new(data, &TABLES.wait()[KIND].original) })
     }
 
     unsafe fn clone(data: *const ()) -> RawWaker {
