@@ -127,6 +127,17 @@ fn mistakes_are_errors() {
 }
 
 #[test]
+fn a_check_that_updates_the_baseline_never_passes() {
+    let directory = tempfile::tempdir().unwrap();
+    let baseline = directory.path().join("baseline.txt");
+    let lockers = script(jobs(), "worker", &["SELECT pg_advisory_lock(7)"]).count(2);
+    let lockers = lockers.options([format!("--baseline={}", baseline.display())]);
+    let error = lockers.options(["--update-baseline"]).check().unwrap_err();
+    assert!(error.to_string().contains("has no verdict"), "{error}");
+    assert!(std::fs::read_to_string(baseline).unwrap().contains("leak"));
+}
+
+#[test]
 fn advice_names_the_methods_of_the_crate() {
     let readers = script(jobs(), "reader", &["SELECT 1"]).count(2);
     let outcome = readers.never(RUNS_ONCE, RUNS_TWICE).check().unwrap();
