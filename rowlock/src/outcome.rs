@@ -83,7 +83,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// What a real server did with a counterexample. See [`Explorer::confirm`](crate::Explorer::confirm).
+/// The result of running a counterexample on a real server. See [`Explorer::confirm`](crate::Explorer::confirm).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Confirmation {
@@ -130,9 +130,9 @@ pub struct Outcome {
     pub act: Option<Location>,
     /// The answer of the real server, if it was asked about a counterexample.
     pub confirmation: Option<Confirmation>,
-    /// What the verdict covers: the server, the faults and the other bounds.
+    /// The server, the faults and the other bounds that the verdict covers.
     pub scope: Option<String>,
-    /// Remarks about what the check has not covered.
+    /// Remarks about the assumptions of the check and the gaps in its coverage.
     pub notes: Vec<String>,
     /// The number of distinct states that the search has visited.
     pub states: u64,
@@ -167,7 +167,7 @@ impl Outcome {
                         test in Cargo.toml, such as [profile.dev], and do not set `strip`.";
     }
 
-    /// Says what the author of a failed test can do next. `label` names some process of the check.
+    /// Suggests next steps to the author of a failed test. `label` names some process of the check.
     pub(crate) fn advice(&self, label: Option<String>, test: Option<&str>) -> String {
         let mut advice = String::new();
         if let Some(label) = self.actor.clone().or(label).filter(|_| self.is_debuggable) {
@@ -270,7 +270,7 @@ fn summary(case: &Value) -> String {
     Vec::from_iter([Some(found), detail, size, scope].into_iter().flatten()).join("\n")
 }
 
-/// What an assertion requires of an outcome.
+/// The outcome that an assertion requires.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Expectation<'a> {
     Holds,

@@ -1,4 +1,4 @@
-//! What is to be checked, and its form as a scenario file.
+//! The description of a check, and its form as a scenario file.
 
 use std::fmt::{self, Display, Write};
 

@@ -21,7 +21,7 @@ where
         assert!(
             size_of::<F>() == 0 && !std::mem::needs_drop::<F>(),
             "this closure runs in a process of its own, so it cannot capture variables or be a \
-             function pointer; pass a value with `client_with`, and record what a mock does with \
+             function pointer; pass a value with `client_with`, and record the calls of a mock with \
              `rowlock::report`"
         );
     }

@@ -32,7 +32,7 @@ struct Part {
 
 /// A file or a string that is to become a part of a [`Setup`].
 pub(crate) struct Piece {
-    /// What the script calls it.
+    /// The name in the heading that precedes the piece in the script.
     name: String,
     source: Source,
     text: Text,
