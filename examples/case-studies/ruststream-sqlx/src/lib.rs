@@ -53,7 +53,7 @@ macro_rules! services {
         type Driver = $driver;
 
         async fn handle(id: i64, executor: impl Executor<'_, Database = Driver>) -> HandlerOutcome {
-            rowlock::report(&format!("job {id} handled"));
+            rowlock::report(format!("job {id} handled"));
             match sqlx::query($insert).bind(id).execute(executor).await {
                 Ok(_) => HandlerOutcome::ack(),
                 Err(_) => HandlerOutcome::retry(),
