@@ -91,7 +91,14 @@ impl SimHarness {
         version: impl Into<String>,
         mut create: impl FnMut() -> D + 'static,
     ) -> SimHarness {
-        let mut fresh = move || -> BoxedEngine { Box::new(create()) };
+        SimHarness::boxed(version, move || Box::new(create()))
+    }
+
+    /// Like [`new`](Self::new), for a server whose type is not known at compile time.
+    pub fn boxed(
+        version: impl Into<String>,
+        mut fresh: impl FnMut() -> BoxedEngine + 'static,
+    ) -> SimHarness {
         let mut db = fresh();
         db.enable_system_views();
         SimHarness {
