@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use rowlock_claims::claim::{
-    Advisory, AdvisoryOptions, ClaimError, Job, KeyTable, Lease, LeaseDelivery, LeaseOptions, Pool,
-    Recovery, RowLock, RowLockOptions, Settlement, Table,
+    Advisory, AdvisoryDelivery, AdvisoryOptions, ClaimError, Job, KeyTable, Lease, LeaseDelivery,
+    LeaseOptions, Pool, Recovery, RowLock, RowLockBatch, RowLockOptions, Settlement, Table,
 };
 use rowlock_model::{Dialect, Host, QueryResult, Session, Value};
 use rowlock_real::{LiveHost, LiveSession};
@@ -40,17 +40,7 @@ impl Workload {
     /// Returns the workloads that `dialect` supports.
     pub fn supported_by(dialect: Dialect) -> &'static [Workload] {
         match dialect {
-            Dialect::Postgres => &[
-                Workload::RowLock,
-                Workload::RawTransaction,
-                Workload::Lease,
-                Workload::RawStatements,
-                Workload::LeaseBatch,
-                Workload::RawBatch,
-                Workload::Advisory,
-                Workload::Pop,
-            ],
-            Dialect::MySql | Dialect::MariaDb => &[
+            Dialect::Postgres | Dialect::MySql | Dialect::MariaDb => &[
                 Workload::RowLock,
                 Workload::RawTransaction,
                 Workload::Lease,
@@ -267,6 +257,63 @@ enum Queue<H: Host> {
     Advisory(Advisory<H>),
 }
 
+impl<H: Host> Queue<H> {
+    /// Claims up to `limit` jobs. Returns `None` if none is available.
+    async fn claim(&self, limit: u32) -> Result<Option<Claim<H>>, ClaimError> {
+        fn nonempty<T>(deliveries: Vec<T>) -> Option<Vec<T>> {
+            (!deliveries.is_empty()).then_some(deliveries)
+        }
+        Ok(match self {
+            Queue::RowLock(queue) => queue.claim(limit).await?.map(Claim::RowLock),
+            Queue::Lease(queue) => nonempty(queue.claim(limit).await?).map(Claim::Lease),
+            Queue::Advisory(queue) => nonempty(queue.claim(limit).await?).map(Claim::Advisory),
+        })
+    }
+}
+
+/// The jobs that one claim has taken from a [`Queue`].
+#[expect(clippy::large_enum_variant, reason = "a worker has one at a time")]
+enum Claim<H: Host> {
+    RowLock(RowLockBatch<H>),
+    Lease(Vec<LeaseDelivery<H>>),
+    Advisory(Vec<AdvisoryDelivery<H>>),
+}
+
+impl<H: Host> Claim<H> {
+    /// Handles and acknowledges each job.
+    async fn process(self, workload: Workload, handler: &Handler) -> Result<(), ClaimError> {
+        match self {
+            Claim::RowLock(batch) => {
+                for job in batch.jobs() {
+                    handler.handle(id(job)).await;
+                }
+                batch.settle_all(Settlement::Ack).await?;
+            }
+            Claim::Lease(mut deliveries) if workload == Workload::LeaseBatch => {
+                for delivery in &deliveries {
+                    handler.handle(id(delivery.job())).await;
+                }
+                for result in LeaseDelivery::ack_batch(&mut deliveries).await {
+                    result?;
+                }
+            }
+            Claim::Lease(deliveries) => {
+                for mut delivery in deliveries {
+                    handler.handle(id(delivery.job())).await;
+                    delivery.ack().await?;
+                }
+            }
+            Claim::Advisory(deliveries) => {
+                for mut delivery in deliveries {
+                    handler.handle(id(delivery.job())).await;
+                    delivery.settle(Settlement::Ack).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Runs one worker of the claim library on `pool` until the queue stays empty. `workload` must be a
 /// [strategy](Workload::is_strategy). On SQLite, all workers must share `keys`.
 ///
@@ -285,22 +332,23 @@ pub async fn claim_all<H: Host>(
     let mut stats = WorkerStats::default();
     let mut empty = 0;
     while empty < MAX_EMPTY_CLAIMS {
-        let found = match &queue {
-            Queue::RowLock(queue) => row_lock(queue, load, &handler, &mut stats).await,
-            Queue::Lease(queue) if workload == Workload::LeaseBatch => {
-                lease_batch(queue, load, &handler, &mut stats).await
+        let begun = Instant::now();
+        let result = match queue.claim(load.batch).await {
+            Ok(Some(claim)) => {
+                stats.claim_latencies.push(begun.elapsed());
+                claim.process(workload, &handler).await
             }
-            Queue::Lease(queue) => lease(queue, load, &handler, &mut stats).await,
-            Queue::Advisory(queue) => advisory(queue, load, &handler, &mut stats).await,
-        };
-        match found {
-            Ok(true) => {
-                empty = 0;
-                stats.finished_at = Some(Instant::now());
-            }
-            Ok(false) => {
+            Ok(None) => {
                 empty += 1;
                 tokio::time::sleep(Duration::from_millis(1)).await;
+                continue;
+            }
+            Err(error) => Err(error),
+        };
+        match result {
+            Ok(()) => {
+                empty = 0;
+                stats.finished_at = Some(Instant::now());
             }
             Err(error) => check_recoverable(&error)?,
         }
@@ -342,83 +390,6 @@ fn open<H: Host>(
 /// Returns the ID of a job. The column is a BIGINT, and the handler rejects the ID 0.
 fn id(job: &Job) -> i64 {
     job.id().as_int().unwrap_or_default()
-}
-
-async fn row_lock<H: Host>(
-    queue: &RowLock<H>,
-    load: Load,
-    handler: &Handler,
-    stats: &mut WorkerStats,
-) -> Result<bool, ClaimError> {
-    let begun = Instant::now();
-    let Some(batch) = queue.claim(load.batch).await? else {
-        return Ok(false);
-    };
-    stats.claim_latencies.push(begun.elapsed());
-    for job in batch.jobs() {
-        handler.handle(id(job)).await;
-    }
-    batch.settle_all(Settlement::Ack).await?;
-    Ok(true)
-}
-
-async fn lease<H: Host>(
-    queue: &Lease<H>,
-    load: Load,
-    handler: &Handler,
-    stats: &mut WorkerStats,
-) -> Result<bool, ClaimError> {
-    let begun = Instant::now();
-    let deliveries = queue.claim(load.batch).await?;
-    if deliveries.is_empty() {
-        return Ok(false);
-    }
-    stats.claim_latencies.push(begun.elapsed());
-    for mut delivery in deliveries {
-        handler.handle(id(delivery.job())).await;
-        delivery.ack().await?;
-    }
-    Ok(true)
-}
-
-async fn lease_batch<H: Host>(
-    queue: &Lease<H>,
-    load: Load,
-    handler: &Handler,
-    stats: &mut WorkerStats,
-) -> Result<bool, ClaimError> {
-    let begun = Instant::now();
-    let mut deliveries = queue.claim(load.batch).await?;
-    if deliveries.is_empty() {
-        return Ok(false);
-    }
-    stats.claim_latencies.push(begun.elapsed());
-    for delivery in &deliveries {
-        handler.handle(id(delivery.job())).await;
-    }
-    for result in LeaseDelivery::ack_batch(&mut deliveries).await {
-        result?;
-    }
-    Ok(true)
-}
-
-async fn advisory<H: Host>(
-    queue: &Advisory<H>,
-    load: Load,
-    handler: &Handler,
-    stats: &mut WorkerStats,
-) -> Result<bool, ClaimError> {
-    let begun = Instant::now();
-    let deliveries = queue.claim(load.batch).await?;
-    if deliveries.is_empty() {
-        return Ok(false);
-    }
-    stats.claim_latencies.push(begun.elapsed());
-    for mut delivery in deliveries {
-        handler.handle(id(delivery.job())).await;
-        delivery.settle(Settlement::Ack).await?;
-    }
-    Ok(true)
 }
 
 /// Begins a READ COMMITTED transaction in a single round trip, as the claim strategies do.
