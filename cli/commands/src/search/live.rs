@@ -278,14 +278,18 @@ fn load_repeatably(case: &Case, options: &ExploreOptions) -> Option<BoxedEngine>
             }
         };
         let program = Program::from(command).using(&case.setup_services());
-        let supervision = Supervision {
-            allow_network: case.setup_allows_network(),
-        };
         db.set_loading(true);
-        run_setup(&mut db, program, supervision, &options.programs)?;
+        run_setup(&mut db, program, setup_supervision(case), &options.programs)?;
         db.set_loading(false);
     }
     Some(db)
+}
+
+/// Returns the supervision of the programs that set up the database or add a job.
+fn setup_supervision(case: &Case) -> Supervision {
+    Supervision {
+        allow_network: case.setup_allows_network(),
+    }
 }
 
 /// The error of the statement that adds a job.
@@ -349,9 +353,7 @@ fn command_producer(
         program: program_for(1),
         may_fail: false,
         limits: options.programs.clone(),
-        supervision: Supervision {
-            allow_network: case.setup_allows_network(),
-        },
+        supervision: setup_supervision(case),
     };
     (client, program_for)
 }
