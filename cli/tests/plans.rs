@@ -7,30 +7,7 @@ use tempfile::TempDir;
 
 const SWEEP: &str = "UPDATE item SET n = n + 1 WHERE due >= 10";
 
-/// The sweep locks the rows in the same order as the transfer, unless it scans the index on `due`.
-const SCENARIO: &str = "
-title = 'a sweep and a transfer'
-databases = ['postgres']
-guarantees = ['no deadlock']
-setup = '''
-CREATE TABLE item (id int PRIMARY KEY, due int NOT NULL, n int NOT NULL);
-CREATE INDEX ON item (due);
-INSERT INTO item VALUES (1, 20, 0), (2, 10, 0);
-'''
-
-[[process]]
-name = 'sweep'
-step = [{ sql = 'UPDATE item SET n = n + 1 WHERE due >= 10' }]
-
-[[process]]
-name = 'transfer'
-step = [
-  { sql = 'BEGIN' },
-  { sql = 'UPDATE item SET n = n - 1 WHERE id = 1' },
-  { sql = 'UPDATE item SET n = n + 1 WHERE id = 2' },
-  { sql = 'COMMIT' },
-]
-";
+const SCENARIO: &str = include_str!("../../embedded/tests/library/sweep.toml");
 
 /// The results of PostgreSQL 15 when it scans the table for both updates, as it does after
 /// `ANALYZE`. If either update uses the index, both transactions commit.

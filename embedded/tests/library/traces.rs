@@ -78,29 +78,7 @@ step = [
 ";
 
 /// The sweep deadlocks only if it scans the index on `due`.
-const SWEEP: &str = "
-title = 'sweep'
-databases = ['postgres']
-guarantees = ['no deadlock']
-setup = '''
-CREATE TABLE item (id int PRIMARY KEY, due int NOT NULL, n int NOT NULL);
-CREATE INDEX ON item (due);
-INSERT INTO item VALUES (1, 20, 0), (2, 10, 0);
-'''
-
-[[process]]
-name = 'sweep'
-step = [{ sql = 'UPDATE item SET n = n + 1 WHERE due >= 10' }]
-
-[[process]]
-name = 'transfer'
-step = [
-  { sql = 'BEGIN' },
-  { sql = 'UPDATE item SET n = n - 1 WHERE id = 1' },
-  { sql = 'UPDATE item SET n = n + 1 WHERE id = 2' },
-  { sql = 'COMMIT' },
-]
-";
+const SWEEP: &str = include_str!("sweep.toml");
 
 /// Two single statements lock two rows in opposite order, so a deadlock needs a preemption.
 const PREEMPTED: &str = "
