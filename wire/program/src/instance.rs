@@ -51,7 +51,7 @@ const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Instance {
     // Dropped before the sockets, so that the program cannot react to losing its connections.
-    process: Box<Process>,
+    process: Process,
     sockets: Sockets,
     relay: Relay,
     stack_logger: Option<StackLogger>,
@@ -152,7 +152,7 @@ impl Instance {
         };
         let process = Process::start(kind, addresses, config, view, &variables)?;
         Ok(Instance {
-            process: Box::new(process),
+            process,
             sockets,
             relay,
             stack_logger,
