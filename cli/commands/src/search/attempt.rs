@@ -1,4 +1,4 @@
-//! A search on the simulator, with what the command needs to continue it on a real server.
+//! A search on the simulator, whose result also says whether a real server could take over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use rowlock_model::verdict::SqlOwner;
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::{Case, Scenario};
 
-use super::{CaseOutcome, ExploreOptions, check_on, permission};
+use super::{CaseOutcome, ExploreOptions, check_on, permission, programs};
 use crate::database::simulator;
 
 /// The SQL on which a search without a verdict has failed. A real server may accept it.
@@ -39,14 +39,14 @@ pub(crate) fn cross_check_obstacle(case: &Case, scope: &crate::Scope) -> Option<
     }
 }
 
-/// The outcome of a search on the simulator, and what it failed on.
+/// The outcome of a search on the simulator, with the facts that a search on a real server needs.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     /// The result of the search.
     pub(crate) outcome: CaseOutcome,
-    /// What the simulator has rejected, if there is no verdict.
+    /// The SQL that the simulator has rejected, if there is no verdict.
     pub(crate) rejected: Rejected,
-    /// What the programs have sent, if the case holds and may be cross-checked.
+    /// The statements that the programs have sent, if the case holds and may be cross-checked.
     pub(crate) outlines: Outlines,
 }
 
@@ -90,28 +90,25 @@ pub(crate) fn attempt(
     options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
-    let check = || check_on_simulator(scenario, case, is_imported, options, on_progress);
-    let attempt = panics::catch(check);
+    catch_panic(scenario, || {
+        if let Some(refusal) = permission::refuse_programs(scenario, case, options.allow_programs) {
+            return CaseOutcome::Invalid(refusal).into();
+        }
+        let db = simulator(case);
+        if case.has_programs() || is_imported {
+            programs::check_case(scenario, case, is_imported, options, db, on_progress)
+        } else {
+            check_on(scenario, case, options, db, &|_| None, on_progress)
+        }
+    })
+}
+
+/// Runs a search of `scenario`, and turns a panic into an internal error.
+pub(super) fn catch_panic(scenario: &Scenario, search: impl FnOnce() -> Attempt) -> Attempt {
+    let attempt = panics::catch(search);
     attempt.unwrap_or_else(|panic| internal_error(&scenario.source.path, &panic).into())
 }
 
 pub(super) fn internal_error(path: &str, cause: &dyn std::fmt::Display) -> CaseOutcome {
     CaseOutcome::Internal(Diagnostic::file(path, format!("internal error: {cause}")))
-}
-
-fn check_on_simulator(
-    scenario: &Scenario,
-    case: &Case,
-    is_imported: bool,
-    options: &ExploreOptions,
-    on_progress: &mut OnProgress<'_>,
-) -> Attempt {
-    if let Some(refusal) = permission::refuse_programs(scenario, case, options.allow_programs) {
-        return CaseOutcome::Invalid(refusal).into();
-    }
-    let db = simulator(case);
-    if case.has_programs() || is_imported {
-        return super::programs::check_case(scenario, case, is_imported, options, db, on_progress);
-    }
-    check_on(scenario, case, options, db, &|_| None, on_progress)
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rowlock_engine::database::BoxedEngine;
-use rowlock_engine::{interrupt, limits, panics, setup};
+use rowlock_engine::{interrupt, limits, setup};
 use rowlock_explorer::{OnProgress, ProcessSpec, output_tail};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::note::Note;
@@ -18,7 +18,7 @@ use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 
-use super::attempt::{Attempt, Rejected, cross_check_obstacle, internal_error};
+use super::attempt::{Attempt, Rejected, catch_panic, cross_check_obstacle, internal_error};
 use super::{CaseOutcome, ExploreOptions, check_on, live};
 use crate::database::simulator;
 
@@ -51,8 +51,7 @@ pub(crate) fn resume(
 ) -> Attempt {
     let start = (db, Some(programs), seeds);
     let check = || search_with_seeds(scenario, case, is_imported, options, start, on_progress);
-    let attempt = panics::catch(check);
-    attempt.unwrap_or_else(|panic| internal_error(&scenario.source.path, &panic).into())
+    catch_panic(scenario, check)
 }
 
 /// Repeats a search for as long as it shows that the programs need other seeds.

@@ -9,11 +9,10 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rowlock_engine::interrupt::{self, Watcher};
-use rowlock_engine::panics;
 use rowlock_explorer::{OnProgress, Progress};
 use rowlock_scenarios::{Case, Scenario};
 
-use super::attempt::{Attempt, internal_error};
+use super::attempt::{Attempt, catch_panic};
 use super::live::{Runner, is_decisive, series_numbers};
 use super::{CaseOutcome, ExploreOptions};
 use crate::Threads;
@@ -112,7 +111,7 @@ pub(super) fn run(
         let mut loaded = None;
         while let Some(number) = queue.take() {
             let _cancellation = interrupt::watch(Rc::new(Cancellation(queue.clone(), number)));
-            let attempt = panics::catch(|| {
+            let attempt = catch_panic(scenario, || {
                 let runner = match loaded.take() {
                     Some(runner) => runner,
                     None => match Runner::load(scenario, case, is_imported, options) {
@@ -125,8 +124,6 @@ pub(super) fn run(
                     ControlFlow::Continue(())
                 })
             });
-            let attempt = attempt
-                .unwrap_or_else(|panic| internal_error(&scenario.source.path, &panic).into());
             let is_decisive = is_decisive(&attempt);
             queue.lock().finish(number, attempt, is_decisive);
         }
