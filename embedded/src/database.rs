@@ -1,5 +1,7 @@
 //! Constructors for the simulated databases.
 
+#[cfg(feature = "live")]
+use rowlock_engine::database::BoxedEngine;
 #[cfg(feature = "postgres")]
 use rowlock_engine::pooler::Pooler;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -16,6 +18,8 @@ use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
 #[cfg(feature = "postgres")]
 use rowlock_postgres::Postgres;
+#[cfg(feature = "live")]
+use rowlock_sim::harness::SimHarness;
 #[cfg(feature = "sqlite")]
 use rowlock_sqlite::Sqlite;
 
@@ -81,31 +85,36 @@ pub fn sqlite() -> Sqlite {
     Sqlite::default()
 }
 
-/// Returns a harness that runs schedules on the simulator of `version`.
+/// Returns an empty simulated server of `version`. With a `pool_size`, PostgreSQL is behind a pooler.
 ///
 /// # Panics
 /// Panics if the product's Cargo feature is disabled.
 #[cfg(feature = "live")]
-pub fn harness(version: ServerVersion) -> Box<dyn rowlock_scenarios::harness::Harness> {
-    #[cfg(any(feature = "postgres", feature = "mysql", feature = "sqlite"))]
-    use rowlock_sim::harness::SimHarness;
-
-    let name = format!("simulated {version}");
+#[cfg_attr(not(feature = "postgres"), allow(unused_variables))]
+pub fn simulator(version: ServerVersion, pool_size: Option<u8>) -> BoxedEngine {
     match version {
-        // The pool size is set later, by a schedule that uses a pooler.
         #[cfg(feature = "postgres")]
-        ServerVersion::Postgres(version) => Box::new(SimHarness::new(name, move || {
-            Pooler::new(postgres_version(version), 0)
-        })),
+        ServerVersion::Postgres(version) => match pool_size {
+            Some(size) => Box::new(Pooler::new(postgres_version(version), size)),
+            None => Box::new(postgres_version(version)),
+        },
         #[cfg(feature = "mysql")]
-        ServerVersion::MySql => Box::new(SimHarness::new(name, mysql)),
+        ServerVersion::MySql => Box::new(mysql()),
         #[cfg(feature = "mysql")]
-        ServerVersion::MariaDb(version) => {
-            Box::new(SimHarness::new(name, move || mariadb_version(version)))
-        }
+        ServerVersion::MariaDb(version) => Box::new(mariadb_version(version)),
         #[cfg(feature = "sqlite")]
-        ServerVersion::Sqlite => Box::new(SimHarness::new(name, sqlite)),
+        ServerVersion::Sqlite => Box::new(sqlite()),
         #[cfg(not(all(feature = "postgres", feature = "mysql", feature = "sqlite")))]
-        _ => panic!("the {name} is not enabled in the Cargo features of `rowlock-embedded`"),
+        _ => panic!(
+            "the simulated {version} is not enabled in the Cargo features of `rowlock-embedded`"
+        ),
     }
+}
+
+/// Returns a harness that runs schedules on the [`simulator`] of `version`.
+#[cfg(feature = "live")]
+pub fn harness(version: ServerVersion) -> Box<dyn rowlock_scenarios::harness::Harness> {
+    // The pool size is set later, by a schedule that uses a pooler.
+    let create = move || simulator(version, Some(0));
+    Box::new(SimHarness::boxed(format!("simulated {version}"), create))
 }

@@ -318,12 +318,12 @@ pub mod live {
     pub use rowlock_scenarios::replay::free::Evidence;
 }
 
-/// What this crate shares with `rowlock-commands`, so that a test and the command write the same
+/// The code that this crate shares with `rowlock-commands`, so that a test and the command write the same
 /// files and confirm in the same way. Not stable.
 #[doc(hidden)]
 pub mod internals {
     #[cfg(feature = "live")]
-    pub use crate::database::harness;
+    pub use crate::database::{harness, simulator};
     pub use crate::plans::with_default_mode;
     pub use crate::schedule::{schedule_file, schedule_file_name};
 
