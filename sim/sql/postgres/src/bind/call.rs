@@ -152,6 +152,10 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
+    fn has_names(&self) -> bool {
+        self.names.iter().any(Option::is_some)
+    }
+
     fn is_plain(&self) -> bool {
         !self.star
             && !self.distinct
@@ -171,7 +175,7 @@ impl Binder<'_> {
             let plan = self.subplan(query, SubqueryKind::Rows)?;
             return self.array_subquery(plan, start_offset(f, self.begin));
         }
-        let mut call = Call::from_ast(f)?;
+        let call = Call::from_ast(f)?;
         if call.schema.is_some() {
             return self.user_call(&call);
         }
@@ -225,7 +229,7 @@ impl Binder<'_> {
                 return unsupported("row_to_json with line feeds", call.at);
             }
             "pg_typeof" => return self.pg_typeof(&call),
-            "make_interval" if call.names.iter().any(Option::is_some) => {
+            "make_interval" if call.has_names() => {
                 return self.named_interval(&call);
             }
             "pg_snapshot_xmin"
@@ -245,13 +249,8 @@ impl Binder<'_> {
             }
             _ => {}
         }
-        if call.names.iter().any(Option::is_some) {
-            let named: Vec<_> = std::mem::take(&mut call.names)
-                .into_iter()
-                .zip(call.args.iter().map(Cow::as_ref))
-                .collect();
-            let args = self.named_arguments(None, &call.name, &named, call.at)?;
-            return self.call(&call.name, args, call.at);
+        if call.has_names() {
+            return self.named_call(None, &call);
         }
         let mut args = Vec::with_capacity(call.args.len());
         for arg in &call.args {
@@ -274,15 +273,20 @@ impl Binder<'_> {
             "aggregate syntax on a plain function",
             call.at,
         )?;
-        let names = call.names.iter().cloned();
-        let named_args: Vec<_> = names.zip(call.args.iter().map(Cow::as_ref)).collect();
-        let args = if call.names.iter().any(Option::is_some) {
-            self.named_arguments(schema, &call.name, &named_args, call.at)?
-        } else {
-            let args = call.args.iter().map(|arg| self.expr(arg));
-            args.collect::<Result<_, _>>()?
-        };
+        if call.has_names() {
+            return self.named_call(schema, call);
+        }
+        let args = call.args.iter().map(|arg| self.expr(arg));
+        let args = args.collect::<Result<_, _>>()?;
         self.call_in(schema, &call.name, args, call.at)
+    }
+
+    /// Binds a call of a user-defined function that has named arguments.
+    fn named_call(&mut self, schema: Option<&str>, call: &Call<'_>) -> Result<Typed, DbError> {
+        let names = call.names.iter().cloned();
+        let args = Vec::from_iter(names.zip(call.args.iter().map(Cow::as_ref)));
+        let (chosen, args) = self.resolve_named(schema, &call.name, &args, call.at)?;
+        self.build_call(&chosen, args, call.at)
     }
 
     /// Resolves a call whose arguments are already bound.

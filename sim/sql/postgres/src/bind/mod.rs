@@ -55,6 +55,7 @@ mod like;
 mod literal;
 mod locking;
 mod merge;
+mod named;
 mod names;
 mod network;
 mod operator;

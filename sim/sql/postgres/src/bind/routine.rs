@@ -631,10 +631,7 @@ impl Binder<'_> {
                 types,
                 args,
             } = e
-                && let Body::Sql(statements) = &routine.body
-                && let [statement] = &statements[..]
-                && !routine.security_definer
-                && routine.search_path.is_none()
+                && let Some(statement) = routine.inlinable_statement()
                 && let variables = argument_variables(routine, types)
                 && let Ok(plan) =
                     super::bind_in_routine(statement, self.catalog, types, &variables, &[])
@@ -652,50 +649,6 @@ impl Binder<'_> {
             true
         });
         walk::volatility(&expr) == Volatility::Immutable
-    }
-
-    /// Puts named arguments in positional order and fills gaps with their defaults.
-    pub(super) fn named_arguments(
-        &mut self,
-        schema: Option<&str>,
-        name: &str,
-        args: &[(Option<String>, &ast::Expr)],
-        at: usize,
-    ) -> Result<Vec<Typed>, DbError> {
-        self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, name);
-        let routines = self.catalog.routines(schema, name);
-        let [routine] = &routines[..] else {
-            return unsupported("named arguments", at);
-        };
-        let mut provided: Vec<Option<Typed>> = vec![None; routine.args.len()];
-        for (i, (name, tree)) in args.iter().enumerate() {
-            let position = match name {
-                None => Some(i),
-                Some(name) => {
-                    let mut names = routine.args.iter().map(|a| a.name.as_deref());
-                    names.position(|n| n == Some(name))
-                }
-            };
-            match position.and_then(|p| provided.get_mut(p)) {
-                Some(slot @ None) => *slot = Some(self.expr(tree)?),
-                _ => return unsupported("these named arguments", at),
-            }
-        }
-        let count = provided
-            .iter()
-            .rposition(Option::is_some)
-            .map_or(0, |i| i + 1);
-        let mut ordered = Vec::with_capacity(count);
-        for (arg, typed) in routine.args.iter().zip(provided).take(count) {
-            ordered.push(match (typed, &arg.default, arg.ty) {
-                (Some(typed), ..) => typed,
-                (None, Some(default), ArgumentType::Declared(declared)) => {
-                    Typed::new(default.clone(), declared.ty, at)
-                }
-                _ => return unsupported("these named arguments", at),
-            });
-        }
-        Ok(ordered)
     }
 
     /// Binds `DO` as an anonymous function.

@@ -54,10 +54,17 @@ impl Binder<'_> {
             };
             named.push((name, tree));
         }
-        let mut bound = self.in_context(ExprContext::Clause("functions in FROM"), |this| {
-            if named.iter().any(|(name, _)| name.is_some()) {
-                return this.named_arguments(schema, &function, &named, at);
+        let context = ExprContext::Clause("functions in FROM");
+        if named.iter().any(|(name, _)| name.is_some()) {
+            let resolve = |this: &mut Self| this.resolve_named(schema, &function, &named, at);
+            let (chosen, bound) = self.in_context(context, resolve)?;
+            if matches!(chosen.result, Type::Row(_)) {
+                return self.routine_item(&chosen, bound, ordinality, alias, at);
             }
+            let call = self.build_call(&chosen, bound, at)?;
+            return self.scalar_item(&function, call, ordinality, alias, at);
+        }
+        let mut bound: Vec<Typed> = self.in_context(context, |this| {
             named.iter().map(|(_, tree)| this.expr(tree)).collect()
         })?;
         let builtin_name = if schema.is_none() {
@@ -88,21 +95,33 @@ impl Binder<'_> {
                 {
                     return self.routine_item(&chosen, bound, ordinality, alias, at);
                 }
-                let typed = self.call_in(schema, &function, bound, at)?;
-                let named = Self::output_alias(&typed.expr, alias);
-                let args = vec![typed.expr];
-                let alias = named.as_ref().or(alias);
-                self.set_item(
-                    &function,
-                    SetFunction::Scalar,
-                    args,
-                    typed.ty,
-                    ordinality,
-                    alias,
-                    at,
-                )
+                let call = self.call_in(schema, &function, bound, at)?;
+                self.scalar_item(&function, call, ordinality, alias, at)
             }
         }
+    }
+
+    /// Binds the call of a function that returns one value as a table with one row.
+    fn scalar_item(
+        &mut self,
+        name: &str,
+        call: Typed,
+        ordinality: bool,
+        alias: Option<&ast::TableAlias>,
+        at: usize,
+    ) -> Result<FromItem, DbError> {
+        let named = Self::output_alias(&call.expr, alias);
+        let args = vec![call.expr];
+        let alias = named.as_ref().or(alias);
+        self.set_item(
+            name,
+            SetFunction::Scalar,
+            args,
+            call.ty,
+            ordinality,
+            alias,
+            at,
+        )
     }
 
     fn series(

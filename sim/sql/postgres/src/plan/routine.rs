@@ -198,6 +198,17 @@ impl Routine {
         types(self) == types(other)
     }
 
+    /// Returns the only statement of an SQL function that the server may try to inline.
+    pub fn inlinable_statement(&self) -> Option<&Statement> {
+        let Body::Sql(statements) = &self.body else {
+            return None;
+        };
+        match &statements[..] {
+            [statement] if !self.security_definer && self.search_path.is_none() => Some(statement),
+            _ => None,
+        }
+    }
+
     /// Resolves the argument types, including polymorphic ones, for a call with the types
     /// `arg_types`, which may include [`Type::Unknown`]. Returns `None` if the function does not
     /// accept such a call.
