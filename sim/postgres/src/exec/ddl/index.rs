@@ -5,6 +5,8 @@ use std::sync::Arc;
 use rowlock_model::{DbError, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, Table};
 use rowlock_sql_postgres::plan::cost::estimated_rows;
+use rowlock_sql_postgres::plan::expr::Expr;
+use rowlock_sql_postgres::plan::{PlanError, argument_variables, bind_in_routine, walk};
 
 use super::{EMPTY_SCOPE, index_shape};
 use crate::difference::CONCURRENT_UNIQUE_INDEX;
@@ -13,6 +15,9 @@ use crate::exec::{Exec, Stop};
 use crate::session::state::BlockState;
 use crate::storage::catalog::{Edit, NewName};
 use crate::{Entry, LockMode, RelId, Tag, compare_values, errors};
+
+/// The search path of the functions that `CREATE INDEX` runs, since PostgreSQL 17.
+const RESTRICTED_PATH: &str = "pg_catalog, pg_temp";
 
 impl Exec<'_> {
     /// Executes `CREATE INDEX`.
@@ -34,10 +39,43 @@ impl Exec<'_> {
             }
             let mut table = Table::clone(&self.table(table.id));
             table.remove_unfinished_index(&index.name);
-            self.add_index(&mut table, index)?;
+            let is_restricted = self.store.server_version >= PostgresVersion::V17;
+            let path = is_restricted.then(|| RESTRICTED_PATH.into());
+            self.with_path(path, |exec| {
+                if is_restricted {
+                    exec.check_inlined_functions(index)?;
+                }
+                exec.add_index(&mut table, index)
+            })?;
             self.edit(Edit::Table(Arc::new(table)));
         }
         Ok(())
+    }
+
+    /// Fails if a name in an SQL function that `index` calls is unknown. The server analyzes the body of
+    /// such a function in order to inline it, even if the table is empty.
+    fn check_inlined_functions(&self, index: &Index) -> Result<(), DbError> {
+        let mut failure = None;
+        let keys = index.keys.iter().map(|key| &key.expr);
+        for expr in keys.chain(&index.predicate) {
+            walk::expr(&mut expr.clone(), 0, &mut |expr, _| {
+                if let Expr::Routine { routine, types, .. } = expr
+                    && let Some(statement) = routine.inlinable_statement()
+                    && let variables = argument_variables(routine, types)
+                    && let Err(PlanError { error, .. }) =
+                        bind_in_routine(statement, &*self.schema, types, &variables, &[])
+                    && error.is_invalid_sql()
+                {
+                    // Its position refers to the text of the function.
+                    failure.get_or_insert(DbError {
+                        position: None,
+                        ..*error
+                    });
+                }
+                true
+            });
+        }
+        failure.map_or(Ok(()), Err)
     }
 
     /// Executes `DROP INDEX`.

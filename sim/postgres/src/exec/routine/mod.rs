@@ -17,11 +17,13 @@
 //! | `step` | PL/pgSQL statements |
 //! | `result` | `RETURN` and its variants |
 //! | `catch` | blocks with `EXCEPTION` |
+//! | `control` | `SET` and `LOCK TABLE` |
 //! | `fire` | calling trigger functions |
 //! | `raise` | `RAISE` and `ASSERT` |
 //! | `define` | creating and dropping functions |
 
 mod catch;
+mod control;
 mod define;
 mod fire;
 mod frame;
@@ -38,6 +40,7 @@ use rowlock_model::preemption::PointKind;
 use rowlock_model::{DbError, Notice, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::nesting::with_room;
 
+pub(crate) use self::control::tag_in_function;
 pub(crate) use self::frame::State;
 use rowlock_sql_postgres::parse::Statement;
 use rowlock_sql_postgres::plan::ddl::Ddl;
@@ -274,17 +277,26 @@ impl Exec<'_> {
     ) -> Result<T, Stop> {
         let ran_as_owner = self.runs_as_owner;
         self.runs_as_owner |= routine.security_definer;
-        let result = if routine.search_path.is_none() {
-            self.with_call_depth(body)
-        } else {
-            let outer = std::mem::replace(&mut self.search_path, routine.search_path.clone());
-            self.reload_schema();
-            let result = self.with_call_depth(body);
-            self.search_path = outer;
-            self.reload_schema();
-            result
-        };
+        let path = routine.search_path.clone();
+        let result = self.with_path(path, |exec| exec.with_call_depth(body));
         self.runs_as_owner = ran_as_owner;
+        result
+    }
+
+    /// Runs `body` with another search path, if one is given.
+    pub(super) fn with_path<T>(
+        &mut self,
+        path: Option<Arc<str>>,
+        body: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        if path.is_none() {
+            return body(self);
+        }
+        let outer = std::mem::replace(&mut self.search_path, path);
+        self.reload_schema();
+        let result = body(self);
+        self.search_path = outer;
+        self.reload_schema();
         result
     }
 
@@ -544,11 +556,15 @@ impl Exec<'_> {
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
         let plan = &planned.plan;
+        let is_utility = planned.control.is_some() || matches!(plan.kind, PlanKind::Do(_));
+        if is_utility && mode == SnapshotMode::Caller {
+            let message = format!("{} is not allowed in a non-volatile function", plan.tag);
+            return Err(DbError::postgres("0A000", message).into());
+        }
+        if let Some(control) = &planned.control {
+            return self.nested_control(control).map(|()| 0);
+        }
         if let PlanKind::Do(block) = &plan.kind {
-            if mode == SnapshotMode::Caller {
-                let message = format!("{} is not allowed in a non-volatile function", plan.tag);
-                return Err(DbError::postgres("0A000", message).into());
-            }
             return self.run_do(block).map(|()| 0);
         }
         if mode == SnapshotMode::Caller
