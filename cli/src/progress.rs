@@ -28,7 +28,9 @@ const LINE_INTERVAL: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(crate) struct ProgressBar {
     bar: indicatif::ProgressBar,
-    is_enabled: bool,
+    output: Output,
+    /// Whether a notice is a JSON object on standard output, for a caller that passes it on.
+    has_json_notices: bool,
     start: Instant,
     shown: Once,
 }
@@ -45,14 +47,20 @@ impl ProgressBar {
         let bar = indicatif::ProgressBar::with_draw_target(Some(cases as u64), hidden);
         ProgressBar {
             bar: bar.with_style(style.progress_chars("=> ")),
-            is_enabled: output.show_progress,
+            output: *output,
+            has_json_notices: false,
             start: Instant::now(),
             shown: Once::new(),
         }
     }
 
+    /// Makes each notice an object of the type `notice` on standard output.
+    pub(crate) fn use_json_notices(&mut self) {
+        self.has_json_notices = true;
+    }
+
     fn is_due(&self) -> bool {
-        self.is_enabled && (self.shown.is_completed() || self.start.elapsed() >= DELAY)
+        self.output.show_progress && (self.shown.is_completed() || self.start.elapsed() >= DELAY)
     }
 
     fn show(&self, message: String) {
@@ -95,8 +103,18 @@ impl Observer for ProgressBar {
     }
 
     fn announce(&self, activity: &str) {
-        if self.is_enabled {
+        if self.output.show_progress {
             self.show(activity.to_owned());
+        }
+    }
+
+    fn notify(&self, notice: &str) {
+        if self.has_json_notices {
+            let object = serde_json::json!({ "type": "notice", "text": notice });
+            // If standard output is closed, writing the result reports that.
+            let _ = self.output.json(&format!("{object}\n"));
+        } else if self.output.show_progress || self.output.log_progress {
+            self.suspend(|| self.output.error_line(notice));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Runs the `rowlock` command.
 
-use std::io::Write;
+use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -85,7 +85,35 @@ fn run(program: &Path, scenario: &str, options: &[String]) -> std::io::Result<Ou
         // A command that rejects its options exits without reading, and its output says why.
         let _ = input.write_all(scenario.as_bytes());
     }
-    child.wait_with_output()
+    let stdout = child.stdout.take().expect("standard output is a pipe");
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or("rowlock");
+    std::thread::scope(|scope| {
+        // The test harness would hold back the text of `eprintln!` until the test has ended.
+        let reader = scope.spawn(|| relay_notices(stdout, test, std::io::stderr()));
+        let output = child.wait_with_output()?;
+        let stdout = reader.join().expect("reading does not panic")?;
+        Ok(Output { stdout, ..output })
+    })
+}
+
+/// Reads the command's standard output to its end, and returns it. Meanwhile it writes each notice,
+/// such as that the check of `test` has moved to a real server, to `user`.
+fn relay_notices(stdout: impl Read, test: &str, mut user: impl Write) -> std::io::Result<Vec<u8>> {
+    let mut all = Vec::new();
+    for line in BufReader::new(stdout).split(b'\n') {
+        let line = line?;
+        if let Ok(object) = serde_json::from_slice::<Value>(&line)
+            && object["type"] == "notice"
+            && let Some(text) = object["text"].as_str()
+        {
+            let text = text.replace(char::is_control, " ");
+            let _ = writeln!(user, "{test}: {text}");
+        }
+        all.extend(line);
+        all.push(b'\n');
+    }
+    Ok(all)
 }
 
 fn has_our_interface(program: &Path) -> bool {
@@ -93,4 +121,19 @@ fn has_our_interface(program: &Path) -> bool {
     // Without a file, the command could not succeed. It validates the option before it prints help.
     let output = command.args(["check", INTERFACE, "--help"]).output();
     output.is_ok_and(|output| output.status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_notices_are_relayed_and_all_output_is_kept() {
+        let output =
+            "{\"type\":\"notice\",\"text\":\"slow\"}\n{\"type\":\"fixes\",\"text\":\"lock\"}\n";
+        let mut shown = Vec::new();
+        let kept = relay_notices(output.as_bytes(), "claims", &mut shown).unwrap();
+        assert_eq!(shown, b"claims: slow\n");
+        assert_eq!(kept, output.as_bytes());
+    }
 }

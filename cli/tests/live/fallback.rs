@@ -27,6 +27,8 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         )),
         long(on_postgres("awaits_a_slow_run", awaits_a_slow_run)),
         long(on_postgres("allows_for_chance", allows_for_chance)),
+        on_postgres("omits_the_default_delay", omits_the_default_delay),
+        on_postgres("obeys_forced_policies", obeys_forced_policies),
         on_postgres("obeys_the_option", obeys_the_option),
         long(on_postgres("imports_a_setup", imports_a_setup)),
         long(on_postgres("keeps_what_matters", keeps_what_matters)),
@@ -128,6 +130,59 @@ fn continues() -> TestResult {
         errors.contains(r#"relation "dog" does not exist"#),
         "{errors}"
     );
+    Ok(())
+}
+
+/// The policy hides the document of another tenant, so both sessions insert one. The property sees all three.
+fn obeys_forced_policies() -> TestResult {
+    let with_policy = |force: &str, role: &str| {
+        let setup = format!(
+            "{TABLE}; ALTER TABLE doc ENABLE ROW LEVEL SECURITY; {force}
+            CREATE POLICY own ON doc TO {role} USING (body = 'cats'); INSERT INTO doc VALUES ('dogs')"
+        );
+        let text = scenario("postgres", &setup, READ, INSERT).replace("> 1", "> 2");
+        format!("allow_no_contention = true\n{text}")
+    };
+    let force = "ALTER TABLE doc FORCE ROW LEVEL SECURITY;";
+    let scenarios = [
+        with_policy(force, "PUBLIC"),
+        with_policy("", "PUBLIC"),
+        with_policy(force, "absent"),
+    ];
+    let (cases, errors) = check(&scenarios, &[], 1)?;
+    assert_case(&cases[0], "violated", "notes", "policy own on doc");
+    assert_case(
+        &cases[1],
+        "holds",
+        "notes",
+        "row-level security of doc does not apply",
+    );
+    assert_eq!(cases[2]["verdict"], "unsupported");
+    assert!(
+        errors.contains(r#"role "absent" does not exist"#),
+        "{errors}"
+    );
+    Ok(())
+}
+
+/// No lease of a program can expire on a server, so it passes only if the user excludes delays.
+fn omits_the_default_delay() -> TestResult {
+    if crate::cross_check::psql().is_err() {
+        return Ok(());
+    }
+    let upsert = format!("{INSERT} ON CONFLICT DO NOTHING");
+    let text = format!(
+        "title = \"Upsert\"\ndatabases = [\"postgres\"]\nsetup = \"{UNIQUE}\"\n\
+         never = [{{ name = \"two rows\", sql = \"{READ} OFFSET 1\" }}]\n\
+         [[process]]\nname = \"writer\"\ncount = 2\n{}",
+        crate::cross_check::command(&[TEXT_SEARCH, &upsert])?
+    );
+    let without_delays = format!("{text}\n[bounds]\ndelays = 0");
+    let (cases, errors) = check(&[text, without_delays], &["--allow-programs"], 3)?;
+    assert_case(&cases[0], "incomplete", "detail", "cannot explore delays");
+    assert_case(&cases[0], "incomplete", "notes", "`bounds.delays` to 0");
+    assert_case(&cases[1], "holds", "notes", "continued on");
+    assert!(errors.contains("sleeps take real time"), "{errors}");
     Ok(())
 }
 

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use rowlock_model::Dialect;
+use rowlock_model::scope::{DelayLevel, duration_text};
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::layout::truncate;
@@ -21,7 +22,7 @@ use super::{
 };
 use crate::output::file::{self, Access};
 use crate::report::Diagnostic;
-use crate::{Granularity, Note, PlanMode, supervise};
+use crate::{Granularity, Note, PlanMode, Scope, Setting, Verdict};
 
 /// The time limit of a search that has moved to a server, unless the user has set one. The number of
 /// orders can be far too large to wait for, and nobody has asked for this search.
@@ -86,7 +87,7 @@ impl Checker<'_> {
         }
         let obstacle = match obstacle {
             Some(obstacle) => obstacle,
-            None => match self.continue_on_server(selected, &reason, report) {
+            None => match self.continue_on_server(selected, &reason, None, report) {
                 Ok(()) => return Ok(()),
                 Err(obstacle) => obstacle,
             },
@@ -105,14 +106,13 @@ impl Checker<'_> {
             // The proxy serves neither.
             && case.database != Dialect::Sqlite
             && case.pooler == 0
-            // A merge has the results of programs that it may not be allowed to run.
-            && (self.config.explore.allow_programs || !case.has_programs())
-            && !supervise::is_interrupted()
+            && self.may_search_again(case)
     }
 
     /// Checks a case on a temporary server, and completes `report`. `reason` says why the
     /// simulator is of no use. What a server cannot explore is left out, and a search without a
-    /// finding is then incomplete.
+    /// finding is then incomplete. `simulated` is the scope of the search on the simulator, if that
+    /// has finished.
     ///
     /// # Errors
     /// Fails without changing `report` if the server is missing or cannot run the case either.
@@ -120,13 +120,16 @@ impl Checker<'_> {
         &mut self,
         selected: &SelectedCase<'_>,
         reason: &str,
+        simulated: Option<&Scope>,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
         let server = self.temporary_proxy(selected.case)?.version();
         let mut case = self.subject(selected).checked_case();
         let target = temporary_target(&case)?;
+        let level = simulated.and_then(|scope| scope.delays);
+        let omits_delays = case.has_programs() && needs_delays(case.bounds.delays, level);
         let searched = ServerCase {
-            left_out: leave_out(&mut case, self.config),
+            left_out: leave_out(&mut case, omits_delays, self.config),
             note: Some(format!("continued on {server}: {reason}")),
             ..ServerCase::new(case)
         };
@@ -134,9 +137,24 @@ impl Checker<'_> {
         if options.time_limit.is_zero() {
             options.time_limit = DEFAULT_TIME_LIMIT;
         }
+        if selected.case.has_programs() {
+            let limit = duration_text(options.time_limit.as_millis() as u64);
+            self.progress.notify(&format!(
+                "continuing on {server} for up to {limit}, where each order starts the programs again \
+                 and sleeps take real time: {reason}"
+            ));
+        }
         self.with_server(selected, &target, searched, |checker, backend| {
             let start = Instant::now();
-            let outcome = backend.search(&options)?.outcome;
+            let mut outcome = backend.search(&options)?.outcome;
+            if let CaseOutcome::Done(exploration, notes) = &mut outcome
+                && omits_delays
+                && matches!(exploration.verdict, Verdict::Incomplete(_))
+            {
+                let lead =
+                    "no lease expires and no timeout fires there; if the code has neither, set ";
+                notes.push(Note::hint(lead).setting(Setting::DelayBound, " to 0"));
+            }
             if let CaseOutcome::Invalid(problem) | CaseOutcome::Unsupported(problem) = outcome {
                 return Err(Failure::Usage(problem.title));
             }
@@ -230,8 +248,16 @@ fn add_help(diagnostic: &mut Diagnostic, is_unsupported: bool, obstacle: &Failur
     });
 }
 
+/// Returns whether a pass of programs must cover delays, given the `bound` on them that the user has set.
+/// The default delay counts, since it lets a lease expire, unless the simulator has finished at a `level`
+/// which shows that the programs notice none.
+fn needs_delays(bound: Option<u32>, level: Option<DelayLevel>) -> bool {
+    let is_unnoticed = level.is_some_and(|level| level.count == 0 && level.is_exhaustive);
+    bound != Some(0) && !is_unnoticed
+}
+
 /// Removes from a case what a server cannot explore, and returns the name of each part.
-fn leave_out(case: &mut Case, config: &CheckOptions) -> Vec<String> {
+fn leave_out(case: &mut Case, has_delays: bool, config: &CheckOptions) -> Vec<String> {
     let mut names = Vec::new();
     case.guarantees.retain(|guarantee| {
         let name = format!("the check `{guarantee}`");
@@ -239,10 +265,6 @@ fn leave_out(case: &mut Case, config: &CheckOptions) -> Vec<String> {
         names.extend((!is_kept && !names.contains(&name)).then_some(name));
         is_kept
     });
-    // Whoever requires virtual time relies on the default delay, for example to let a lease expire.
-    let needs_default_delay = config.requires_supervisor && case.has_programs();
-    let delays = case.bounds.delays;
-    let has_delays = delays.map_or(needs_default_delay, |count| count > 0);
     let bounds = &mut case.bounds;
     let options = &config.explore;
     let requested = [
@@ -264,4 +286,26 @@ fn leave_out(case: &mut Case, config: &CheckOptions) -> Vec<String> {
     let requested = requested.iter().filter(|(_, is_requested)| *is_requested);
     names.extend(requested.map(|(name, _)| (*name).to_owned()));
     names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delays_are_needed_unless_they_are_excluded_or_known_not_to_matter() {
+        let level = |count, is_exhaustive| {
+            Some(DelayLevel {
+                count,
+                is_exhaustive,
+                omits_pauses: false,
+            })
+        };
+        assert!(needs_delays(None, None));
+        assert!(needs_delays(Some(2), None));
+        assert!(needs_delays(None, level(1, true)));
+        assert!(needs_delays(None, level(0, false)));
+        assert!(!needs_delays(None, level(0, true)));
+        assert!(!needs_delays(Some(0), None));
+    }
 }

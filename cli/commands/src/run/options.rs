@@ -146,6 +146,10 @@ pub trait Observer: Sync {
     /// Is called before an operation that can be slow and reports no progress.
     fn announce(&self, _activity: &str) {}
 
+    /// Is called with the reason why a check will take much longer than the user expects. Unlike
+    /// progress, it also belongs in a log.
+    fn notify(&self, _notice: &str) {}
+
     /// Is called after each case, or in a shard after each task.
     fn advance(&self) {}
 }

@@ -46,8 +46,8 @@ pub(crate) struct Args {
     /// Name the methods of the crate `rowlock` in advice, which must have this interface
     #[arg(long, hide = true, value_name = "INTERFACE", value_parser = [RUST_INTERFACE])]
     rust_test: Option<String>,
-    /// Make a check of programs inconclusive if it finds nothing on a system that cannot control
-    /// their clocks, unless ROWLOCK_SUPERVISOR=off accepts real clocks
+    /// Make a check of programs inconclusive if it finds nothing and this system cannot supervise
+    /// them, so that their timers were not explored; ROWLOCK_SUPERVISOR=off accepts real clocks
     #[arg(long, conflicts_with = "shard")]
     require_supervisor: bool,
     #[command(flatten)]
@@ -85,7 +85,10 @@ pub(super) fn report(
     }
     interrupt::install_handler();
     let all = suite.case_count();
-    let progress = ProgressBar::new(output, all);
+    let mut progress = ProgressBar::new(output, all);
+    if config.options.origin == Origin::RustTest {
+        progress.use_json_notices();
+    }
     let mut reporter = reporter::for_format(suite.files(), config, output);
     reporter.start()?;
     let report = suite.run(&progress, &mut |event| {

@@ -61,7 +61,12 @@ impl Checker<'_> {
             let compared = obstacle.map_or_else(compare, |o| Ok(CrossCheck::Skipped(o)));
             match compared {
                 Ok(agreement) => cross_check = Some(agreement),
-                Err(difference) => match self.continue_on_server(selected, &difference, report) {
+                Err(difference) => match self.continue_on_server(
+                    selected,
+                    &difference,
+                    Some(&exploration.scope),
+                    report,
+                ) {
                     Ok(()) => return Ok(false),
                     Err(cause) => {
                         let reason = format!("{difference}; the server cannot take over: {cause}");
