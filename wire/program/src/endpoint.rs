@@ -114,9 +114,19 @@ impl Endpoint {
         }
     }
 
+    /// Returns the URL that a program gets. On PostgreSQL it has a password, because some libraries refuse
+    /// a URL without one. The server never asks for it, and it is too short to be masked as a secret.
+    pub(crate) fn program_url(&self) -> String {
+        match self.protocol {
+            WireProtocol::Postgres => self.url().replacen('@', ":x@", 1),
+            // The client would send it, and a real server rejects a password for an account that has none.
+            WireProtocol::MySql => self.url(),
+        }
+    }
+
     /// Returns the environment variables that direct common drivers to this server.
     pub fn environment(&self) -> Vec<(String, String)> {
-        let url = self.url();
+        let url = self.program_url();
         let port = &*self.port.to_string();
         let jdbc = match self.protocol {
             WireProtocol::Postgres => {
@@ -166,7 +176,7 @@ impl Endpoint {
             command.env_remove(name);
         }
         command.envs(self.environment());
-        let url = self.url();
+        let url = self.program_url();
         if let Some(scheme) = self.protocol.scheme_with_own_driver()
             && let Some((_, rest)) = url.split_once("://")
         {
@@ -178,6 +188,17 @@ impl Endpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_gets_a_password_for_postgres() {
+        let endpoint = Endpoint {
+            protocol: WireProtocol::Postgres,
+            port: 1,
+        };
+        let url = "postgresql://postgres:x@127.0.0.1:1/postgres";
+        let variable = ("DATABASE_URL".to_owned(), url.to_owned());
+        assert!(endpoint.environment().contains(&variable));
+    }
 
     #[test]
     fn only_the_driver_is_taken_from_the_users_url() {

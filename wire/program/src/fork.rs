@@ -75,7 +75,7 @@ impl ForkRequest<'_> {
         let mut request = serde_json::json!({ "function": self.function, "unset": [] });
         let mut environment = BTreeMap::new();
         if let Some(addresses) = self.addresses {
-            request["url"] = addresses.database.url().into();
+            request["url"] = addresses.database.program_url().into();
             request["unset"] = addresses.database.removed_variables().into();
             environment.extend(addresses.database.environment());
             environment.extend(

@@ -73,7 +73,7 @@ pub(super) fn suggest_setup(mut error: Diagnostic, case: &Case, origin: Origin) 
             Origin::CommandLine => "`--setup FILE` or `--setup-command COMMAND` before the program",
             Origin::RustTest => "`.setup(SQL)`, `.setup_file(PATH)` or `.setup_with(CLOSURE)`",
         };
-        let help = format!("the database starts empty; to create tables, add {means}");
+        let help = format!("if the program expects tables, create them with {means}");
         error.help.get_or_insert(help);
     }
     error
