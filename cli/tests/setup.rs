@@ -411,7 +411,10 @@ fn a_report_without_advice_says_that_no_fix_was_found() {
         ]"#;
     let directory = project(&[("m.toml", text)]);
     let text = rowlock(&directory, &["check", "m.toml", "--fixes=auto"], 1);
-    assert_contains(&text, "No fix was found: no change has passed its trial.");
+    assert_contains(
+        &text,
+        "No fix was found: no change has passed its trial (tried: use BEGIN IMMEDIATE).",
+    );
 }
 
 #[test]

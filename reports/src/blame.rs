@@ -111,7 +111,7 @@ impl StatementView {
     /// installed package that has sent it on behalf of that place.
     pub(crate) fn place_text(&self) -> Option<String> {
         let place = self.place.as_ref()?;
-        let mut text = place.to_string();
+        let mut text = short_place(place);
         text.extend(place.function.iter().map(|name| format!(", in {name}")));
         text.extend(through(place).map(|line| format!(", through {line}")));
         Some(text)
@@ -120,7 +120,11 @@ impl StatementView {
     /// Returns its role, its place, its session, its text and its result, on one line.
     pub(crate) fn line(&self) -> String {
         let mut line = self.role.to_owned();
-        line.extend(self.place.iter().map(|place| format!(" at {place}")));
+        line.extend(
+            self.place
+                .iter()
+                .map(|place| format!(" at {}", short_place(place))),
+        );
         line += &format!(" ({})", self.frame.actor);
         if let Some(statement) = &self.frame.statement {
             let sql = without_qualifiers(&one_line(&statement.sql));
@@ -330,6 +334,19 @@ pub(crate) fn answers(routes: &[String], answers: &[String], serial: &[String]) 
     Some(format!("Sent{times} at once, {concurrent}.{serial}"))
 }
 
+/// Returns a place as `path:line`. One in a published crate starts at the directory of that crate, as in
+/// `queue-1.2.0/src/job.rs:7`.
+pub fn short_place(place: &StackFrame) -> String {
+    let own = place.to_string();
+    let is_rust = std::path::Path::new(&place.path)
+        .extension()
+        .is_some_and(|own| own == "rs");
+    let in_crate = place.library.clone();
+    in_crate
+        .filter(|line| is_rust && own.ends_with(line))
+        .unwrap_or(own)
+}
+
 /// Returns the line of an installed package that has sent the statement of a place, unless that is the
 /// place itself, as when the whole application is installed.
 pub(crate) fn through(place: &StackFrame) -> Option<&String> {
@@ -340,6 +357,22 @@ pub(crate) fn through(place: &StackFrame) -> Option<&String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_place_in_a_published_crate_starts_at_that_crate() {
+        let place = |path: &str| StackFrame {
+            path: path.to_owned(),
+            line: 7,
+            function: None,
+            excerpt: Vec::new(),
+            orm: None,
+            library: Some("queue-1.2.0/src/job.rs:7".to_owned()),
+            mention: Mention::Statement,
+        };
+        let published = place("/cargo/src/index/queue-1.2.0/src/job.rs");
+        assert_eq!(short_place(&published), "queue-1.2.0/src/job.rs:7");
+        assert_eq!(short_place(&place("src/main.rs")), "src/main.rs:7");
+    }
 
     #[test]
     fn an_installed_application_is_not_named_twice() {

@@ -179,9 +179,12 @@ impl EventMonitor {
         let most = self.test.at_most.unwrap_or(u32::MAX);
         let least = self.test.at_least.unwrap_or(0);
         if state.counts.is_empty() && least > 0 && !self.is_per_job() {
-            return MonitorResult::Violated(format!(
-                "never happened, expected at least {least} times"
-            ));
+            let absence = match &self.test.report {
+                Some(pattern) => format!("`{pattern}` was never reported"),
+                None => "never happened".to_owned(),
+            };
+            let expected = times(least);
+            return MonitorResult::Violated(format!("{absence}, expected at least {expected}"));
         }
         let Some((value, count)) = self.out_of_bounds(state) else {
             return MonitorResult::Ok;

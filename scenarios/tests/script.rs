@@ -467,7 +467,7 @@ fn monitors_check_at_end_and_sometimes() {
         property: end.property(),
         ..property_event(None, false)
     };
-    let never = "never happened, expected at least 2 times";
+    let never = "never happened, expected at least twice";
     assert_eq!(end.at_end(&state), MonitorResult::Violated(never.into()));
     end.observe(&mut state, 0, &lock, None);
     let few = "happened once, expected at least 2 times";

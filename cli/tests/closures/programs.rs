@@ -126,3 +126,54 @@ fn a_pool_of_32_connections_works() {
         )
         .assert_holds();
 }
+
+#[test]
+fn two_tasks_of_one_process_have_a_check_and_an_act() {
+    async fn work(url: &str) -> sqlx::Result<()> {
+        let mut connection = PgConnection::connect(url).await?;
+        let claim = sqlx::query("SELECT runs FROM job WHERE runs = 0 LIMIT 1 FOR UPDATE");
+        if claim.fetch_optional(&mut connection).await?.is_some() {
+            let finish = sqlx::query("UPDATE job SET runs = 1");
+            finish.execute(&mut connection).await?;
+            rowlock::report("handled");
+        }
+        Ok(())
+    }
+    let outcome = jobs()
+        .client("worker", |db| async move {
+            tokio::try_join!(work(db.url()), work(db.url()))
+        })
+        .at_most_once(RUNS_ONCE, "handled")
+        .options(["--fixes=auto"])
+        .assert_violated(RUNS_ONCE);
+    assert!(
+        outcome.check.is_some() && outcome.act.is_some(),
+        "{outcome}"
+    );
+    let advice = "check and write in one transaction";
+    assert!(outcome.to_string().contains(advice), "{outcome}");
+}
+
+#[test]
+fn a_missing_report_is_named_and_routine_steps_are_left_out() {
+    let outcome = jobs()
+        .client("worker", |db| async move {
+            let mut connection = PgConnection::connect(db.url()).await?;
+            let claim = sqlx::query("UPDATE job SET runs = 1 WHERE id = 1 AND runs = 0");
+            if claim.execute(&mut connection).await?.rows_affected() > 0 {
+                rowlock::report("job 1 handled");
+            }
+            Ok::<(), sqlx::Error>(())
+        })
+        .count(2)
+        .crashes(1)
+        .at_least_once("not lost", "job 1 handled")
+        .assert_violated("not lost");
+    let text = outcome.to_string();
+    assert!(
+        text.contains("`job 1 handled` was never reported"),
+        "{text}"
+    );
+    assert!(!text.contains("/* Parse */"), "{text}");
+    assert!(text.matches("disconnected").count() <= 1, "{text}");
+}

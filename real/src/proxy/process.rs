@@ -349,7 +349,7 @@ impl Execution<'_> {
         for observation in std::mem::take(&mut run.observations) {
             if let Observation::Failed(_, reason) = observation {
                 let output: String = run.outputs()?.into_iter().map(|(_, text)| text).collect();
-                let message = format!("the setup command `{command}` failed: {reason}\n{output}");
+                let message = format!("{} failed: {reason}\n{output}", command.name_in_setup());
                 return Err(Halt::invalid(message.trim_end()));
             }
         }

@@ -20,10 +20,10 @@ use rowlock_model::Outcome;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::cause::Fact;
 use rowlock_model::inspection::{RowVersion, Trace};
-use rowlock_model::schedule::{Choice, Event, Statement, StatementKind};
+use rowlock_model::schedule::{Choice, Event, ProtocolStep, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
 
-use crate::blame::{BlameView, is_script_step};
+use crate::blame::{BlameView, is_script_step, short_place};
 use crate::check::detail::paragraph;
 use crate::explain::{Explanation, is_of_workers, is_same_version, process};
 use crate::frame::{EventKind, Frame, Tone};
@@ -265,13 +265,20 @@ fn notable_steps(violation: &Violation) -> BTreeSet<usize> {
     let events = &violation.schedule.events;
     let trace = violation.trace.as_deref();
     let is_disconnect = |event: &Event| matches!(event.choice, Choice::DetectDisconnect(_));
-    // Programs that end by themselves disconnect after their work.
-    let has_crash = events.iter().any(|e| matches!(e.choice, Choice::Crash(_)));
-    let last = events.iter().rposition(|e| has_crash || !is_disconnect(e));
-    let events = &events[..last.map_or(0, |last| last + 1)];
+    let last = events.iter().rposition(|event| !is_disconnect(event));
+    let has_crashed = |session: &str| {
+        let mut own = events
+            .iter()
+            .filter(|e| process(&e.actor) == process(session));
+        own.any(|event| matches!(event.choice, Choice::Crash(_)))
+    };
     let mut shown = BTreeSet::new();
     let mut working = BTreeSet::new();
     for (at, event) in events.iter().enumerate() {
+        // Programs that end by themselves disconnect after their work.
+        if Some(at) > last && !has_crashed(&event.actor) {
+            continue;
+        }
         let is_local = trace.is_some_and(|trace| trace.local_steps.binary_search(&at).is_ok());
         let is_routine = match (&event.statement, &event.outcome) {
             (Some(statement), Some(Outcome::Done(result))) if event.action().is_none() => {
@@ -282,6 +289,7 @@ fn notable_steps(violation: &Violation) -> BTreeSet<usize> {
                 is_greeting
                     || is_poll
                     || is_independent
+                    || is_preparation(events, at)
                     || (is_local && statement.kind != StatementKind::Sql)
             }
             _ => false,
@@ -294,6 +302,15 @@ fn notable_steps(violation: &Violation) -> BTreeSet<usize> {
         }
     }
     shown
+}
+
+/// Returns whether a step only prepares a statement, and its session goes on to send one.
+fn is_preparation(events: &[Event], at: usize) -> bool {
+    let kind = |event: &Event| event.statement.as_ref().map(|sent| sent.kind.clone());
+    let later = events[at + 1..].iter();
+    let mut own = later.filter(|other| other.actor == events[at].actor);
+    kind(&events[at]) == Some(StatementKind::Protocol(ProtocolStep::Parse))
+        && own.any(|other| kind(other) == Some(StatementKind::Sql))
 }
 
 /// Returns whether a session has got the same result for the same statement twice before, and has
@@ -401,15 +418,26 @@ fn locations(frames: &[Frame], shown: &BTreeSet<usize>) -> BTreeMap<usize, Strin
             .library
             .clone()
             .filter(|_| own.is_some_and(|own| own.len() == 1));
-        let text = library.unwrap_or_else(|| call.to_string());
+        let text = library.unwrap_or_else(|| short_place(call));
         // The heading names a scenario file, so the end of its path is not worth the room.
         if is_script_step(call) && width(&call.path) + ":999".len() > LOCATION_MAX_WIDTH {
             (at, format!("line {}", call.line))
+        } else if call.library.as_ref() == Some(&text) {
+            (at, shorten_package_line(&text))
         } else {
             (at, truncate_start(&text, LOCATION_MAX_WIDTH))
         }
     };
     located.map(location).collect()
+}
+
+/// Fits a line of a package into its column, if possible as `queue-1.2.0/…/job.rs:7`.
+fn shorten_package_line(text: &str) -> String {
+    let ends = text.split_once('/').zip(text.rsplit_once('/'));
+    let short = ends.map(|((package, _), (_, file))| format!("{package}/…/{file}"));
+    let fits = |text: &str| width(text) <= LOCATION_MAX_WIDTH;
+    let short = short.filter(|short| !fits(text) && fits(short));
+    short.unwrap_or_else(|| truncate_start(text, LOCATION_MAX_WIDTH))
 }
 
 /// Steps to be listed in aligned columns.
@@ -695,4 +723,17 @@ fn shorten_output(
     let tail = tail.map(|line| format!("  {line}").trim_end().to_owned());
     let head = [String::new(), paint(options.palette.strong, &heading)];
     head.into_iter().chain(tail).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_line_of_a_package_keeps_the_package_and_the_file() {
+        let short = "queue-1.2.0/src/job.rs:7";
+        assert_eq!(shorten_package_line(short), short);
+        let long = "queue-1.2.0/src/backends/postgres/job.rs:7";
+        assert_eq!(shorten_package_line(long), "queue-1.2.0/…/job.rs:7");
+    }
 }

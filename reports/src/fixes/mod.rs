@@ -33,6 +33,9 @@ pub struct Fixes {
     pub later_deadlock: Option<Sender>,
     /// The number of changes that were searched.
     pub tried: u32,
+    /// Those among them that have not passed.
+    #[serde(skip)]
+    pub rejected: Vec<Change>,
     /// Whether a limit has kept some change from being searched completely.
     pub is_cut_short: bool,
     /// Whether the time limit has done so.
@@ -218,6 +221,8 @@ pub enum Need {
     KeepRows,
     /// The rows of the check must not change until the act, which is not known to write just those.
     KeepOtherRows,
+    /// The check locks its rows, but outside a transaction, so the lock ends before the act.
+    KeepLock,
     /// No row that the check would find may be added until the act.
     KeepAbsent,
     /// The check reads a session or a cache, and must become atomic with the act.
@@ -257,6 +262,8 @@ pub enum MigrationNeed {
     HoldBriefly,
     /// The part of a migration that has not got its lock must run again.
     RetryMigration,
+    /// The schema must suit the release that is running until that has been replaced.
+    SupportOldRelease,
     /// No row that a schema change rejects may be written before it, and no table lock can ensure that.
     StopRejectedWrites,
     /// The same, but a table lock from the cleanup of such rows on would do too.
@@ -356,7 +363,14 @@ impl Fixes {
     /// Returns a clause that says why no fix was found, if there is no [advice](Self::advice) to say so.
     pub fn shortfall(&self) -> Option<String> {
         let has_advice = !self.found.is_empty() || self.unchecked.is_some();
-        self.obstacle().filter(|_| !has_advice).map(str::to_owned)
+        let obstacle = self.obstacle().filter(|_| !has_advice)?;
+        let mut tried = Vec::from_iter(self.rejected.iter().map(Change::summary));
+        tried.dedup();
+        Some(if tried.is_empty() {
+            obstacle.to_owned()
+        } else {
+            format!("{obstacle} (tried: {})", tried.join("; "))
+        })
     }
 
     /// Renders the advice for a terminal. Each line ends with a newline.

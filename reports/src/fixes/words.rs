@@ -30,13 +30,10 @@ impl Sender {
     }
 }
 
-impl Fix {
-    pub(super) fn adds_transaction(&self) -> bool {
-        self.statements.iter().any(|s| s.adds_transaction)
-    }
-
-    fn summary(&self) -> String {
-        match &self.change {
+impl Change {
+    /// Returns a few words in the imperative that name no place.
+    pub(super) fn summary(&self) -> String {
+        match self {
             Change::Lock { .. } => "lock the rows that are checked".to_owned(),
             Change::BeginImmediate { .. } => "use BEGIN IMMEDIATE".to_owned(),
             Change::ParentLock { table, .. } => format!("lock the row of `{table}`"),
@@ -55,6 +52,12 @@ impl Fix {
             Change::LockTimeout { .. } => "limit the wait for locks".to_owned(),
         }
     }
+}
+
+impl Fix {
+    pub(super) fn adds_transaction(&self) -> bool {
+        self.statements.iter().any(|s| s.adds_transaction)
+    }
 
     fn instruction(&self) -> String {
         let names = Vec::from_iter(self.statements.iter().map(|s| s.sender.name()));
@@ -65,11 +68,11 @@ impl Fix {
                 format!("send BEGIN IMMEDIATE before {place}")
             }
             Change::BeginImmediate { .. } => format!("send BEGIN IMMEDIATE in place of {place}"),
-            Change::ParentLock { .. } => format!("{} before {place}", self.summary()),
+            Change::ParentLock { .. } => format!("{} before {place}", self.change.summary()),
             Change::Order { column } => format!("add ORDER BY {column} to {place}"),
-            Change::UniqueIndex { .. } | Change::Isolation { .. } => self.summary(),
+            Change::UniqueIndex { .. } | Change::Isolation { .. } => self.change.summary(),
             Change::TableLocks { .. } | Change::LockTimeout { .. } => {
-                return migration::instruction(self, &self.summary());
+                return migration::instruction(self, &self.change.summary());
             }
         };
         if self.statements.iter().any(|s| s.joins_transactions) {
@@ -154,7 +157,7 @@ impl Fix {
         Advice {
             is_fix: self.new_errors.is_empty(),
             is_checked: true,
-            summary: self.summary(),
+            summary: self.change.summary(),
             sentence: self.instruction(),
             details,
             evidence: self.evidence(),
@@ -200,6 +203,14 @@ impl Unchecked {
                 Some(
                     "For example, lock all of them in the transaction that writes, or take an advisory \
                      lock before the check."
+                        .to_owned(),
+                ),
+            ),
+            Need::KeepLock => (
+                "check and write in one transaction".to_owned(),
+                format!("so that the rows of {table} stay locked {span}"),
+                Some(
+                    "The query runs outside a transaction, so its lock is released as soon as it returns."
                         .to_owned(),
                 ),
             ),
@@ -292,6 +303,19 @@ mod tests {
             ..Fixes::default()
         };
         let reason = "the scan ended before its turn; repeat this race alone";
+        assert_eq!(fixes.shortfall().as_deref(), Some(reason));
+    }
+
+    #[test]
+    fn the_changes_that_failed_are_named() {
+        let level = rowlock_model::Isolation::Serializable;
+        let fixes = Fixes {
+            tried: 1,
+            rejected: vec![Change::Isolation { level }],
+            ..Fixes::default()
+        };
+        let reason =
+            "no change has passed its trial (tried: run every transaction at SERIALIZABLE)";
         assert_eq!(fixes.shortfall().as_deref(), Some(reason));
     }
 }

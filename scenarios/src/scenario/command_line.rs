@@ -345,6 +345,7 @@ impl ProgramProperty {
             property::count_events(event, job.or(per), counts, index, database, groups, reader).map(
                 |test| {
                     Test::Event(EventTest {
+                        report: Some(text.text.clone()),
                         job_pattern,
                         ..test
                     })

@@ -47,6 +47,24 @@ pub enum Launch {
 }
 
 /// Shows the command, or the name of the function.
+impl Launch {
+    /// Returns the subject of a message about this program as a step of the setup.
+    pub fn name_in_setup(&self) -> String {
+        match self {
+            // The crate `rowlock` starts a closure with this option, and an address that means nothing to the user.
+            Launch::Command(line)
+                if line
+                    .argv
+                    .get(1)
+                    .is_some_and(|word| word == "--rowlock-client") =>
+            {
+                "the setup closure".to_owned()
+            }
+            _ => format!("the setup command `{self}`"),
+        }
+    }
+}
+
 impl fmt::Display for Launch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -148,19 +166,15 @@ fn fork(
     })
 }
 
-/// Parses the key `report` of a property, a pattern in which `*` stands for any word, and returns
-/// the equivalent `event` and its [`job_pattern`].
-pub(super) fn report_pattern(
-    table: &mut Table<'_>,
-    reader: &mut Reader,
-) -> Option<(Text, Option<JobPattern>)> {
+/// Parses the key `report` of a property, a pattern in which `*` stands for any word.
+pub(super) fn report_pattern(table: &mut Table<'_>, reader: &mut Reader) -> Option<Text> {
     let pattern = table.text(reader, "report")?;
     if table.has("event") {
         let message = "a property cannot have both `report` and `event`";
         reader.problem(pattern.span, message);
         return None;
     }
-    Some((report_event(&pattern, reader), job_pattern(&pattern)))
+    Some(pattern)
 }
 
 /// A pattern that contains `{n}`, and the expression for the word of a report in that place.

@@ -68,7 +68,7 @@ pub struct Scenario {
 
 impl Scenario {
     /// Parses and validates a scenario. A database without a version is the newest one, unless
-    /// `ROWLOCK_POSTGRES_VERSION` or `ROWLOCK_MARIADB_VERSION` names another. The files of
+    /// a variable such as `ROWLOCK_POSTGRES_VERSION` names another. The files of
     /// `setup_file` are read relative to the path of `source`.
     ///
     /// # Errors
@@ -132,6 +132,9 @@ pub struct Case {
     pub live: Live,
     /// The faults that an exploration may inject.
     pub bounds: Bounds,
+    /// Whether the case has no programs and its file leaves out `bounds.clock`. A check then allows one clock
+    /// advance if the code compares a time with the clock.
+    pub has_default_clock: bool,
     /// The names or labels of the only processes that may crash, or none if all may.
     pub crash_only: Vec<Arc<str>>,
     /// The points at which statements can be preempted. Applies to the exploration and is the
@@ -189,6 +192,7 @@ impl Case {
             setup_steps: Vec::new(),
             live: Live::default(),
             bounds: Bounds::default(),
+            has_default_clock: false,
             crash_only: Vec::new(),
             granularity: Granularity::default(),
             pooler: 0,
@@ -484,6 +488,8 @@ pub struct EventTest {
     /// Whether the property has an `until` event. If so, it counts the processes that are in the
     /// critical section between the two events.
     pub has_end: bool,
+    /// The pattern of the event, such as `job * handled`, if it is a report.
+    pub report: Option<Arc<str>>,
     /// The pattern of a reported event, if it has a word in which `{n}` stands for the number of a job. The
     /// events are then counted by that word, and the bounds apply to each enqueued job.
     pub job_pattern: Option<Arc<str>>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rowlock_model::Dialect;
 use rowlock_model::http::Response;
 
-use super::external::{JobPattern, report_pattern};
+use super::external::{JobPattern, job_pattern, report_event, report_pattern};
 use super::process::{check_statement, result_slot, unknown_name};
 use super::reader::{Reader, Table};
 use super::{Body, Event, EventTest, Process, Program, Property, Test, When};
@@ -108,8 +108,10 @@ pub(super) fn property(
     let span = table.span.clone();
     let name = table.required_text(reader, "name");
     let sql = table.text_for_database(reader, "sql", database);
-    let (report, job) = report_pattern(&mut table, reader).unzip();
-    let event = table.text(reader, "event").or(report);
+    let pattern = report_pattern(&mut table, reader);
+    let job = pattern.as_ref().and_then(job_pattern);
+    let reported = pattern.as_ref().map(|text| report_event(text, reader));
+    let event = table.text(reader, "event").or(reported);
     let test = match (sql, event) {
         (Some(sql), None) => Some(query_test(sql, database, reader)),
         (query, Some(event)) => {
@@ -118,7 +120,7 @@ pub(super) fn property(
             }
             let test = event_test(
                 &mut table,
-                (event, job.flatten()),
+                (event, job),
                 query,
                 when,
                 index,
@@ -126,7 +128,8 @@ pub(super) fn property(
                 groups,
                 reader,
             );
-            test.map(Test::Event)
+            let report = pattern.map(|pattern| pattern.text);
+            test.map(|test| Test::Event(EventTest { report, ..test }))
         }
         (None, None) => {
             reader.problem(span, "a property must have `sql`, an `event`, or both");
@@ -187,6 +190,7 @@ pub(super) fn count_events(
     Some(EventTest {
         query: compile(&texts, index, database, groups, &mut reader.problems)?,
         has_end: false,
+        report: None,
         job_pattern: None,
         at_least,
         at_most,
@@ -251,6 +255,7 @@ fn event_test(
     Some(EventTest {
         query,
         has_end: texts.until.is_some(),
+        report: None,
         job_pattern,
         at_least: count(at_least),
         at_most: count(at_most),

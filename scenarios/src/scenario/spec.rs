@@ -146,6 +146,7 @@ fn case(
             clock: 1,
             ..Bounds::default()
         },
+        has_default_clock: false,
         crash_only: Vec::new(),
         granularity: Granularity::default(),
         pooler: 0,
@@ -271,6 +272,7 @@ fn error_properties(reader: &mut Reader) -> (Vec<Property>, Arc<[Event]>) {
             name: name.into(),
             when: When::Never,
             test: Test::Event(EventTest {
+                report: None,
                 job_pattern: None,
                 query: None,
                 has_end: false,

@@ -5,13 +5,14 @@ use std::time::Duration;
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, limits, setup};
 use rowlock_explorer::{OnProgress, ProcessSpec, output_tail};
-use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
+use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::{ErrorClass, Guarantee};
-use rowlock_program::{Program, START_UP_ADVICE};
+use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
+use rowlock_reports::shorten::one_line;
 use rowlock_scenarios::scenario::{Body, Launch, Process, SetupStep};
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Scenario};
@@ -119,14 +120,9 @@ fn search_with_seeds(
         };
         if !is_repeated {
             if matches!(exploration.verdict, Verdict::Holds | Verdict::Vacuous(_)) {
-                if let Some(reason) = seeds.work_hidden_by_stop() {
-                    exploration.verdict = Verdict::Vacuous(VacuousReason::NotExercised(reason));
-                    *notes = vec![Note::hint(START_UP_ADVICE)];
+                for finding in seeds.examine_stops() {
+                    finding.apply(&mut exploration.verdict, notes);
                     exploration.notes.clone_from(notes);
-                } else if exploration.scope.stops_when_idle && options.programs.must_stop() {
-                    exploration.verdict = Verdict::stopped(
-                        "stopped before it was known whether the workers stop too early",
-                    );
                 }
             }
             exploration.counts.program_runs = seeds.runs();
@@ -327,8 +323,9 @@ fn run_setup_command(
     limits: &ProgramLimits,
     db: &mut BoxedEngine,
 ) -> Result<Vec<i64>, Box<CaseOutcome>> {
+    let name = line.name_in_setup();
     let invalid = |message: String| {
-        let message = format!("the setup command `{line}` {message}");
+        let message = format!("{name} {message}");
         Box::new(CaseOutcome::Invalid(Diagnostic::file(path, message)))
     };
     db.set_loading(true);
@@ -338,8 +335,7 @@ fn run_setup_command(
     });
     let stopped = || {
         let cause = interrupt::description().map_or(String::new(), |limit| format!(": {limit}"));
-        let reason =
-            format!("the setup command `{line}` was stopped before it had finished{cause}");
+        let reason = format!("{name} was stopped before it had finished{cause}");
         let exploration = Exploration::new(Verdict::stopped(reason), Scope::default());
         Box::new(CaseOutcome::Done(exploration, Vec::new()))
     };
@@ -355,12 +351,9 @@ fn run_setup_command(
     // A command may catch the error and succeed, but it would have done more on a real server.
     if !served.unsupported.is_empty() {
         let statements = served.unsupported.iter();
-        let list =
-            statements.map(|(sql, error)| format!("\n  {}, in: {sql}", error.full_message()));
-        let message = format!(
-            "the setup command `{line}` uses unsupported SQL:{}",
-            list.collect::<String>()
-        );
+        let list = statements
+            .map(|(sql, error)| format!("\n  {}, in: {}", error.full_message(), one_line(sql)));
+        let message = format!("{name} uses unsupported SQL:{}", list.collect::<String>());
         let diagnostic = Diagnostic {
             help: Some(format!("`--on {}` runs it on a real server", db.dialect())),
             ..Diagnostic::file(path, message)

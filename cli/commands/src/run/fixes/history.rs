@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::blame::BlamedStatement;
-use rowlock_model::call_stack::{StackFrame, calls};
+use rowlock_model::call_stack::{Orm, StackFrame, calls};
 use rowlock_model::rewrite::TransactionState;
 use rowlock_model::schedule::{Choice, Event, StatementKind, final_outcome};
-use rowlock_model::sql_text::Statement;
+use rowlock_model::sql_text::{Statement, Token};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Value};
+use rowlock_reports::blame::short_place;
 use rowlock_reports::fixes::Sender;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, Step};
@@ -64,6 +65,13 @@ pub(super) struct History<'a> {
 fn written(process: &Process, name: &str) -> Option<(Arc<str>, bool)> {
     let step = process.steps().iter().find(|step| *step.name == *name)?;
     Some((Arc::clone(step.sql()?), step.for_each.is_some()))
+}
+
+/// Returns whether `orm` may have built a statement, and not merely passed it on as raw SQL. The call
+/// stacks of SeaORM and Diesel do not tell, but both quote every name.
+fn may_have_built(orm: Orm, statement: &Statement<'_>) -> bool {
+    let mut tokens = statement.tokens().iter();
+    !matches!(orm, Orm::SeaOrm | Orm::Diesel) || tokens.any(|own| matches!(own, Token::Quoted(_)))
 }
 
 impl<'a> History<'a> {
@@ -199,14 +207,37 @@ impl<'a> History<'a> {
         let step = step.filter(|_| origin.is_none());
         // The violation of a trial has no places.
         let origin = origin.map(|(file, line)| format!("{}:{line}", file.path));
-        let place = self.place(sent).map(ToString::to_string).or(origin);
+        let place = self.place(sent).map(short_place).or(origin);
+        let orm = self.stack(sent).first().and_then(|frame| frame.orm);
         Sender {
             process: sent.site.process.to_string(),
             step: step.map(|step| step.name.to_string()),
             locations: Vec::from_iter(place),
-            orm: self.stack(sent).first().and_then(|frame| frame.orm),
+            orm: orm.filter(|orm| may_have_built(*orm, &sent.statement)),
             verb: sent.statement.verb(),
             sql: sent.site.sql.to_string(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::Dialect;
+
+    use super::*;
+
+    #[test]
+    fn unquoted_names_show_raw_sql_in_the_rust_orms() {
+        let built =
+            |orm, sql, dialect| may_have_built(orm, &Statement::parse(sql, dialect).unwrap());
+        let raw = "SELECT n FROM job WHERE state = 'new'";
+        assert!(!built(Orm::Diesel, raw, Dialect::Postgres));
+        assert!(built(Orm::SqlAlchemy, raw, Dialect::Postgres));
+        assert!(built(
+            Orm::SeaOrm,
+            r#"SELECT "n" FROM "job""#,
+            Dialect::Postgres
+        ));
+        assert!(built(Orm::Diesel, "SELECT `n` FROM `job`", Dialect::MySql));
     }
 }

@@ -88,10 +88,11 @@ impl Checker<'_> {
         spent: Duration,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        // Only the author knows what the right outcome of a run for review would be.
+        // Only the author knows what the right outcome of a run for review would be, and no lock makes
+        // a request work on another schema.
         let is_wanted = self
             .violation_to_fix(report)
-            .is_some_and(|found| !found.is_for_review());
+            .is_some_and(|found| !found.is_for_review() && !found.is_due_to_new_schema());
         let explore = &self.config.explore;
         // Each change would take all episodes of the live mode.
         let is_live = report.exploration().is_some_and(|e| e.scope.live.is_some());
@@ -177,6 +178,9 @@ fn find(
         }
         let result = trier.try_change(trials, &candidate);
         fixes.tried += 1;
+        if result.is_err() {
+            fixes.rejected.push(candidate.change.clone());
+        }
         fixes.is_cut_short |= matches!(result, Err(Rejection::CutShort)) || is_stopped(trials);
         if is_stopped(trials) {
             break;

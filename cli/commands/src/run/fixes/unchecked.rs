@@ -15,6 +15,9 @@ use super::statement::{is_row_query, literal};
 
 /// Returns the advice for the migration of a violation, or else for its first check and act, if it has any.
 pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecked> {
+    if history.violation.is_due_to_new_schema() {
+        return unsupported_release(history);
+    }
     if let Some(advice) = rejected_schema_change(history, dialect) {
         return Some(advice);
     }
@@ -59,6 +62,8 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
         Need::SharedRow
     } else if !check.has_rows() || changed.is_some_and(|change| change.kind == ChangeKind::Insert) {
         Need::KeepAbsent
+    } else if check.statement.locking_clause().is_some() && check.transaction.is_none() {
+        Need::KeepLock
     } else if changed.is_some_and(|row| writes_checked_row(check, act, row)) {
         Need::KeepRows
     } else {
@@ -90,6 +95,30 @@ fn writes_checked_row(check: &Sent<'_>, act: &Sent<'_>, changed: &Change) -> boo
         && writes.any(|write| write.table.matches(&changed.table))
         && !changed.key.is_empty()
         && changed.key.iter().all(is_required)
+}
+
+/// Returns the advice for a request that fails on the new schema of a migration.
+fn unsupported_release(history: &History<'_>) -> Option<Unchecked> {
+    let statements = || history.statements.iter();
+    let changes = || statements().filter(|sent| sent.statement.has_schema_change());
+    let is_migrating =
+        |sent: &Sent<'_>| changes().any(|own| own.process.label == sent.process.label);
+    let has_failed = |sent: &&Sent<'_>| matches!(sent.outcome, Some(Outcome::Failed(_)));
+    let requests = || statements().filter(|sent| !is_migrating(sent));
+    let act = requests().find(has_failed)?;
+    let table = act.statement.table().map(|table| table.name);
+    let is_related = |sent: &&Sent<'_>| {
+        table
+            .as_deref()
+            .is_some_and(|name| names_any(&sent.statement, &[name]))
+    };
+    let change = changes().find(is_related).or_else(|| changes().next())?;
+    Some(Unchecked {
+        need: Need::Migration(MigrationNeed::SupportOldRelease),
+        check: history.sender(change),
+        act: history.sender(act),
+        table,
+    })
 }
 
 /// Returns the advice for a schema change that has failed on the rows of a table, after another process

@@ -537,13 +537,22 @@ impl<'a> Search<'a, '_> {
         (self.party)(&self.log.events[step])
     }
 
+    /// Returns whether the party of the step `own` may be the one that takes `step`. A report belongs to no
+    /// session, so it can come from any task of its process.
+    fn may_take(&self, step: usize, own: usize) -> bool {
+        let events = self.log.events;
+        let is_report = matches!(events[step].action(), Some(ClientAction::Report(_)));
+        self.party(step) == self.party(own)
+            || (is_report && process(&events[step]) == process(&events[own]))
+    }
+
     /// Returns each stale read that precedes an effect, followed by the link that closes its cycle
     /// if there is one.
     fn candidates(&self) -> Vec<Vec<Link<'a>>> {
         let has_faults = self.log.events.iter().any(faults::is_failure);
         let mut found = Vec::new();
         for (read, write) in self.stale_reads() {
-            let is_own = |step: &&usize| self.party(**step) == self.party(read.step);
+            let is_own = |step: &&usize| self.may_take(**step, read.step);
             let mut later = self
                 .effects
                 .steps
