@@ -99,6 +99,12 @@ pub struct SessionReport {
     /// session-level lock, a `LISTEN`, a temporary table, a cursor, a statement of SQL's `PREPARE`, or
     /// the modes for its next transaction. The client is not told this.
     pub has_session_objects: bool,
+    /// Whether the request has read a value that identifies the session or comes from its earlier
+    /// statements, such as `currval()` or `@@last_insert_id`, even in a trigger. The client is not told this.
+    pub reads_session: bool,
+    /// Whether the session is in a transaction whose snapshot the next query will fix, even a query that
+    /// reads no table. The client is not told this.
+    pub awaits_snapshot: bool,
 }
 
 /// The parameter and result types of a statement.

@@ -18,7 +18,9 @@ use crate::exec::functions::connection_id;
 use crate::session::columns;
 use crate::session::state::{NextTransaction, SessionState};
 use crate::session::statement::PlannedStatement;
+use crate::storage::store::Store;
 use crate::{MySql, errors};
+use rowlock_engine::observation::Observed;
 
 /// The default of `max_connections`.
 const MAX_CONNECTIONS: usize = 151;
@@ -40,6 +42,19 @@ pub struct Attachment {
     report: MySqlReport,
     /// The [`settings_digest`] of the session at the last report.
     settings_digest: u128,
+    /// See [`SessionReport::reads_session`].
+    reads_session: bool,
+}
+
+/// Records that the running statement reads a value that identifies its session, or that an earlier
+/// statement has left there.
+pub(crate) fn observe_own_session(store: &mut Store, session: SessionId, observed: Observed) {
+    store.observe(observed);
+    if store.session(session).attachment.is_some()
+        && let Some(attachment) = &mut store.session_mut(session).attachment
+    {
+        Rc::make_mut(attachment).reads_session = true;
+    }
 }
 
 /// Returns a digest of the settings and the variables of a session.
@@ -53,6 +68,7 @@ impl Attachment {
     /// Adds the state to `digest`.
     pub(crate) fn digest(&self, digest: &mut Digest) {
         (self.isolation, &self.described, &self.report).hash(digest);
+        self.reads_session.hash(digest);
     }
 }
 
@@ -236,6 +252,7 @@ impl Protocol for MySql {
                 described: Vec::new(),
                 report: MySqlReport::default(),
                 settings_digest: settings_digest(state),
+                reads_session: false,
             }));
         }
     }
@@ -243,11 +260,13 @@ impl Protocol for MySql {
     fn take_report(&mut self, session: SessionId) -> SessionReport {
         let mut mysql = MySqlReport::default();
         let mut changes_session = false;
+        let mut reads_session = false;
         let digest = settings_digest(self.store.session(session));
         if let Some(attachment) = self.attachment_mut(session) {
             attachment.described.clear();
             mysql = std::mem::take(&mut attachment.report);
             changes_session = std::mem::replace(&mut attachment.settings_digest, digest) != digest;
+            reads_session = std::mem::take(&mut attachment.reads_session);
         }
         mysql.status = self.session_status(session);
         mysql.database = Arc::clone(&self.store.session(session).schema);
@@ -255,6 +274,7 @@ impl Protocol for MySql {
             status: self.store.session(session).status(),
             mysql,
             changes_session,
+            reads_session,
             has_session_objects: self.has_session_objects(session),
             ..SessionReport::default()
         }

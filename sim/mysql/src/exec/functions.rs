@@ -14,6 +14,7 @@ use rowlock_sql_mysql_sqlite::plan::expr::HostFunction;
 use super::handler::Handler;
 use crate::errors;
 use crate::lock::user_lock::UserLockError;
+use crate::protocol::observe_own_session;
 use crate::session::sql_mode::SqlMode;
 use crate::session::state::WaitReason;
 use crate::storage::journal::JournalEntry;
@@ -219,9 +220,12 @@ impl Handler<'_> {
         }
         match (function, args) {
             (F::LastInsertId, []) | (F::RowCount | F::FoundRows, _) => {
-                self.store.observe(Observed::Diagnostics);
+                observe_own_session(self.store, self.session, Observed::Diagnostics);
             }
-            (F::ConnectionId | F::IsUsedLock, _) => self.store.observe(Observed::Sessions),
+            (F::ConnectionId, _) => {
+                observe_own_session(self.store, self.session, Observed::Sessions)
+            }
+            (F::IsUsedLock, _) => self.store.observe(Observed::Sessions),
             _ => {}
         }
         let session = self.session;
@@ -364,7 +368,7 @@ impl Host for Handler<'_> {
     fn system_variable(&mut self, name: &str, global: bool) -> Result<Value, Stop> {
         self.journaled_value(|handler| {
             handler.store.record_globals_read();
-            crate::session::variables::observe(handler.store, name);
+            crate::session::variables::observe(handler.store, handler.session, name);
             let value =
                 crate::session::variables::get(handler.store, handler.session, name, global)?;
             Ok(value)

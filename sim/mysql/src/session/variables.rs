@@ -17,6 +17,7 @@ use super::state::{Completion, Settings};
 use crate::errors;
 use crate::flavor::{Flavor, Server};
 use crate::optimizer::switch::OptimizerSwitch;
+use crate::protocol::observe_own_session;
 use crate::storage::store::Store;
 
 /// The value type of a variable.
@@ -209,7 +210,7 @@ const NAMES: &str = include_str!("variables.txt");
 /// Returns the error for a variable that is not [modeled](VariableDef).
 fn unmodeled_variable_error(flavor: Flavor, name: &str) -> DbError {
     let mark = match flavor.server {
-        Server::MySql97 => 'm',
+        Server::MySql => 'm',
         Server::MariaDb1011 => '0',
         Server::MariaDb118 => '8',
     };
@@ -310,12 +311,12 @@ pub(crate) fn get(
 }
 
 /// Records that the running statement reads a variable, if it shows more than a setting.
-pub(crate) fn observe(store: &mut Store, name: &str) {
+pub(crate) fn observe(store: &mut Store, session: SessionId, name: &str) {
     match name {
         "last_insert_id" | "identity" | "warning_count" | "error_count" => {
-            store.observe(Observed::Diagnostics);
+            observe_own_session(store, session, Observed::Diagnostics);
         }
-        "pseudo_thread_id" => store.observe(Observed::Sessions),
+        "pseudo_thread_id" => observe_own_session(store, session, Observed::Sessions),
         _ => {}
     }
 }

@@ -263,7 +263,7 @@ impl MySql {
         let rows = list
             .into_iter()
             .filter(|(name, _)| matches(name, like))
-            .inspect(|(name, _)| crate::session::variables::observe(&mut self.store, name))
+            .inspect(|(name, _)| crate::session::variables::observe(&mut self.store, session, name))
             .map(|(name, value)| vec![Value::text(name), Value::text(value)]);
         Ok(text_result(&["Variable_name", "Value"], rows.collect()))
     }

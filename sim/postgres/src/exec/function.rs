@@ -182,6 +182,12 @@ impl Exec<'_> {
     /// Records what a call reveals of the state that the reductions omit.
     fn observe_call(&mut self, function: HostFunction) -> Result<(), DbError> {
         use HostFunction as F;
+        if matches!(function, F::CurrVal | F::LastVal | F::BackendPid)
+            && self.store.session(self.session).unreported.is_some()
+            && let Some(unreported) = &mut self.store.session_mut(self.session).unreported
+        {
+            std::rc::Rc::make_mut(unreported).reads_session = true;
+        }
         match function {
             F::BackendPid | F::TerminateBackend | F::CancelBackend => self.store.observe_sessions(),
             F::BlockingPids | F::SessionIsBlocked => self.store.observe_activity()?,
@@ -489,6 +495,7 @@ impl Exec<'_> {
         if is_zone && self.depth > 0 && Zone::of_setting(value)?.1 != self.schema.time_zone {
             return Err(unsupported("changing the time zone in a function"));
         }
+        self.keep_statement_timeout();
         let shown = self.run.once_value(|| {
             let settings = &mut self.store.session_mut(self.session).settings;
             settings.set(name, value, local)?;

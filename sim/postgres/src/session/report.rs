@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rowlock_engine::protocol::{Description, Notification, SessionReport};
 use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, PostgresVersion, QueryResult, Row, Value};
+use rowlock_model::{DbError, Isolation, PostgresVersion, QueryResult, Row, Value};
 use rowlock_sql_postgres::plan::Plan;
 use rowlock_sql_postgres::plan::types::{Type, output, zone};
 
@@ -36,6 +36,8 @@ pub(crate) struct Unreported {
     known_settings: SettingValues,
     /// The [digest](super::settings::SettingStack::lasting_digest) of all settings at the last report.
     settings_digest: u128,
+    /// See [`SessionReport::reads_session`].
+    pub(crate) reads_session: bool,
 }
 
 impl Unreported {
@@ -44,7 +46,7 @@ impl Unreported {
     pub(super) fn digest(&self, is_busy: bool, digest: &mut Digest) {
         if is_busy || !self.descriptions.is_empty() || !self.notifications.is_empty() {
             (&self.descriptions, &self.notifications).hash(digest);
-            self.known_settings.hash(digest);
+            (&self.known_settings, self.reads_session).hash(digest);
         }
     }
 }
@@ -138,7 +140,7 @@ pub(super) fn localize_rows(rows: &mut [Row], plan: &Plan) -> Result<(), DbError
 impl Postgres {
     fn reported_settings(&self, session: SessionId) -> SettingValues {
         let settings = self.store.session(session).settings.get();
-        changeable_settings(settings, self.restricted_role(session).is_none())
+        changeable_settings(settings, self.store.restricted_role(session).is_none())
     }
 
     fn unreported_mut(&mut self, session: SessionId) -> Option<&mut Unreported> {
@@ -155,6 +157,7 @@ impl Postgres {
                 notifications: Vec::new(),
                 known_settings: self.reported_settings(session),
                 settings_digest: self.store.session(session).settings.lasting_digest(),
+                reads_session: false,
             };
             self.store.session_mut(session).unreported = Some(Rc::new(unreported));
         }
@@ -236,11 +239,24 @@ impl Postgres {
             || !self.store.temporary_tables(session).is_empty()
     }
 
+    /// See [`SessionReport::awaits_snapshot`].
+    fn awaits_snapshot(&self, session: SessionId) -> bool {
+        let transaction = self.store.session(session).transaction;
+        transaction.is_some_and(|transaction| {
+            let keeps_snapshot = matches!(
+                transaction.modes.isolation,
+                Isolation::RepeatableRead | Isolation::Serializable
+            );
+            keeps_snapshot && transaction.snapshot.is_none()
+        })
+    }
+
     /// Returns and clears what has been collected for a session.
     pub(crate) fn drain_report(&mut self, session: SessionId) -> SessionReport {
         let mut report = SessionReport {
             status: self.store.session(session).status(),
             has_session_objects: self.has_session_objects(session),
+            awaits_snapshot: self.awaits_snapshot(session),
             ..SessionReport::default()
         };
         self.store.record_listening(session);
@@ -254,6 +270,7 @@ impl Postgres {
         };
         report.changes_session =
             std::mem::replace(&mut unreported.settings_digest, digest) != digest;
+        report.reads_session = std::mem::take(&mut unreported.reads_session);
         let known = &unreported.known_settings;
         let changed = current.iter().filter(|setting| !known.contains(setting));
         report.changed_settings = changed.cloned().collect();

@@ -2,8 +2,9 @@
 //! connections.
 //!
 //! A new connection stands in for an old one only if nothing is lost with that: neither has a transaction,
-//! a lock or another object, and the same requests have made their settings. Once a run has replaced a
-//! connection, it may send [upkeep](super::upkeep) that the history lacks, and omit upkeep that it has.
+//! a lock or another object, the same requests have made their settings, and no later statement reads a
+//! value of the session, such as `currval()`. Once a run has replaced a connection, it may
+//! send [upkeep](super::upkeep) that the history lacks, and omit upkeep that it has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,18 +14,19 @@ use rowlock_model::{Dialect, TransactionStatus};
 
 use super::Input;
 use super::effects::{effect_of, effects};
-use super::upkeep::{Upkeep, needs_own_session};
+use super::upkeep::Upkeep;
 use crate::explore::run::Behavior;
 use crate::explore::tokens::Tokens;
 
-/// What a session has that a new one lacks, as far as its replies show.
+/// The state in which a session differs from a new one, as far as its replies show.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Condition {
     /// The requests that have changed its settings, in order and without their tokens.
     pub(super) settings: Vec<ClientRequest>,
-    pub(super) status: TransactionStatus,
-    pub(super) mysql_status: SessionStatus,
+    status: TransactionStatus,
+    mysql_status: SessionStatus,
     has_objects: bool,
+    awaits_snapshot: bool,
     has_replied: bool,
 }
 
@@ -37,7 +39,19 @@ impl Condition {
         self.status = report.status;
         self.mysql_status = report.mysql.status;
         self.has_objects = report.has_session_objects;
+        self.awaits_snapshot = report.awaits_snapshot;
         self.has_replied = true;
+    }
+
+    /// Makes the reply to a statement on another session leave a session in this condition.
+    pub(super) fn adapt(&self, reply: &mut ClientReply) {
+        let report = &mut reply.report;
+        report.has_session_objects = false;
+        report.status = self.status;
+        report.mysql.status = self.mysql_status;
+        for result in &mut report.mysql.results {
+            result.status = self.mysql_status;
+        }
     }
 
     /// Returns whether only its settings would be lost with the session.
@@ -46,9 +60,11 @@ impl Condition {
     }
 
     /// Returns the kind of upkeep that a request is on this session. In a transaction, a setting can be
-    /// one that the work relies on, such as `SET LOCAL lock_timeout`.
+    /// one that the work relies on, such as `SET LOCAL lock_timeout`, and a lookup can take the snapshot
+    /// that the work then reads. Preparing a statement takes it too, but just before that statement would.
     pub(super) fn upkeep(&self, request: &ClientRequest, dialect: Dialect) -> Option<Upkeep> {
         Upkeep::of(request, dialect).filter(|kind| match kind {
+            Upkeep::Lookup if self.awaits_snapshot => is_preparation(request),
             Upkeep::Lookup => self.status != TransactionStatus::Failed,
             Upkeep::Setting => self.is_replaceable(),
         })
@@ -93,12 +109,16 @@ pub(super) struct Alignment {
     outstanding: BTreeMap<usize, ClientRequest>,
     /// The sessions among those whose requests the late run has omitted.
     omitted: BTreeSet<usize>,
-    /// What the late run has done that is not paired with a recorded step yet.
+    /// The recorded sessions whose requests the late run has not all sent on one session.
+    moved: BTreeSet<usize>,
+    /// Whether a recorded reply has depended on the state of such a session.
+    has_wrong_reply: bool,
+    /// The actions of the late run that are not paired with a recorded step yet.
     pub(super) unpaired: Behavior,
     has_replaced: bool,
 }
 
-fn is_preparation(request: &ClientRequest) -> bool {
+pub(super) fn is_preparation(request: &ClientRequest) -> bool {
     matches!(request, ClientRequest::Extended(step, _) if step.action == ExtendedAction::Describe)
 }
 
@@ -116,6 +136,8 @@ impl Alignment {
             partners: BTreeMap::new(),
             outstanding: BTreeMap::new(),
             omitted: BTreeSet::new(),
+            moved: BTreeSet::new(),
+            has_wrong_reply: false,
             unpaired: Behavior::empty(dialect),
             has_replaced: false,
         }
@@ -146,6 +168,7 @@ impl Alignment {
                 let request = self.outstanding.remove(session);
                 let request = request.expect("a reply follows a request");
                 self.recorded.note_reply(*session, &request, reply);
+                self.has_wrong_reply |= reply.report.reads_session && self.moved.contains(session);
                 (!self.omitted.remove(session)).then(|| {
                     let partner = self.partners[session];
                     self.late.note_reply(partner, &request, reply);
@@ -163,7 +186,7 @@ impl Alignment {
         own
     }
 
-    /// Adds a reaction of the late run to what is [`unpaired`](Self::unpaired).
+    /// Adds a reaction of the late run to its [unpaired actions](Self::unpaired).
     pub(super) fn add(&mut self, behavior: Behavior) {
         self.late.note_behavior(&behavior);
         let unpaired = &mut self.unpaired;
@@ -174,18 +197,19 @@ impl Alignment {
         unpaired.exit = behavior.exit.or(unpaired.exit.take());
     }
 
-    /// Returns whether it makes no difference which of these two sessions executes a request.
-    fn are_equivalent(&self, recorded: usize, late: usize, request: &ClientRequest) -> bool {
+    /// Returns whether a session of the late run continues a recorded one, or both are new.
+    fn are_same(&self, recorded: usize, late: usize) -> bool {
         let old = &self.recorded.conditions[&recorded];
         let new = &self.late.conditions[&late];
-        let is_same =
-            self.partners.get(&recorded) == Some(&late) || (!old.has_replied && !new.has_replied);
-        let is_replacement = || {
-            old.is_replaceable()
-                && new.is_replaceable()
-                && !needs_own_session(request, self.unpaired.dialect)
-        };
-        old.settings == new.settings && (is_same || is_replacement())
+        self.partners.get(&recorded) == Some(&late) || (!old.has_replied && !new.has_replied)
+    }
+
+    /// Returns whether a session of the late run can stand in for a recorded one.
+    fn are_equivalent(&self, recorded: usize, late: usize) -> bool {
+        let old = &self.recorded.conditions[&recorded];
+        let new = &self.late.conditions[&late];
+        let is_replacement = old.is_replaceable() && new.is_replaceable();
+        old.settings == new.settings && (self.are_same(recorded, late) || is_replacement)
     }
 
     /// Returns the position of the unpaired counterpart of each request of a recorded step.
@@ -200,7 +224,7 @@ impl Alignment {
             let fitting = candidates.filter(|(at, (late, own))| {
                 !found.contains(&Some(*at))
                     && effect(own) == effect(request)
-                    && self.are_equivalent(*session, *late, request)
+                    && self.are_equivalent(*session, *late)
             });
             let partner = self.partners.get(session);
             let best = fitting.min_by_key(|(_, (late, _))| Some(late) != partner);
@@ -256,18 +280,25 @@ impl Alignment {
     /// Ends a recorded step. Returns the part of the late run that corresponds to it, with its requests in
     /// the recorded order, or `None` if the run has departed from the history.
     pub(super) fn end_step(&mut self, input: &Input, recorded: &Behavior) -> Option<Behavior> {
+        if self.has_wrong_reply {
+            return None;
+        }
         let mut rest = self.unpaired.clone();
         let mut paired = Behavior::empty(recorded.dialect);
         let counterparts = self.counterparts(recorded);
         for ((session, request), at) in recorded.requests.iter().zip(counterparts) {
             if let Some(at) = at {
                 let (late, own) = &self.unpaired.requests[at];
+                if !self.are_same(*session, *late) {
+                    self.moved.insert(*session);
+                }
                 self.partners.retain(|_, partner| partner != late);
                 self.partners.insert(*session, *late);
                 rest.requests.retain(|(other, _)| other != late);
                 paired.requests.push((*late, own.clone()));
             } else if self.has_replaced() && self.is_recorded_upkeep(*session, request) {
                 self.omitted.insert(*session);
+                self.moved.insert(*session);
                 paired.requests.push((*session, request.clone()));
             } else {
                 return None;
@@ -326,11 +357,14 @@ mod tests {
         behavior
     }
 
-    /// Returns a reply to a statement. Only `CALL lock()` leaves the session with a lock.
+    /// Returns a reply to a statement. `CALL lock()` leaves the session with a lock, `CALL last()` reads
+    /// its last sequence value, and `BEGIN` starts a transaction that keeps its first snapshot.
     fn reply(action: &str) -> ClientReply {
         let report = SessionReport {
             changes_session: action.starts_with("SET"),
             has_session_objects: action == "CALL lock()",
+            reads_session: action == "CALL last()",
+            awaits_snapshot: action == "BEGIN",
             ..SessionReport::default()
         };
         let response = Response::Exec(Ok(QueryResult::default()));
@@ -403,8 +437,29 @@ mod tests {
             assert!(follows(&[first, WORK], &[first, WORK]), "{first}");
             assert!(!follows(&[first, WORK], &[first, "close", WORK]), "{first}");
         }
-        let last = "SELECT lastval()";
-        assert!(follows(&[WORK, last], &[WORK, last]));
-        assert!(!follows(&[WORK, last], &[WORK, "close", last]));
+    }
+
+    #[test]
+    fn a_run_departs_where_a_new_connection_would_get_another_reply() {
+        let last = "CALL last()";
+        assert!(follows(&[WORK, last, WORK], &[WORK, last, WORK]));
+        assert!(!follows(&[WORK, last, WORK], &[WORK, "close", last, WORK]));
+        assert!(!follows(
+            &[WORK, WORK, last, WORK],
+            &[WORK, "close", WORK, last, WORK]
+        ));
+    }
+
+    #[test]
+    fn a_lookup_may_not_take_the_snapshot_of_a_transaction() {
+        let recorded = [WORK, "BEGIN", WORK, WORK];
+        assert!(!follows(
+            &recorded,
+            &[WORK, "close", "BEGIN", "SELECT 1", WORK, WORK]
+        ));
+        assert!(follows(
+            &recorded,
+            &[WORK, "close", "BEGIN", PREPARE, WORK, "SELECT 1", WORK]
+        ));
     }
 }

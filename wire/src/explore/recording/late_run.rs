@@ -136,13 +136,15 @@ impl Follower<'_> {
             let reply = self
                 .recording
                 .recorded_upkeep(self.path, request, condition)
-                .or_else(|| ask(self.server, request, condition));
-            let reply = reply.filter(|reply| self.recording.is_undisputed(request, reply));
+                .or_else(|| ask_for_upkeep(self.server, request, condition));
+            let reply = reply.filter(|reply| {
+                !reply.report.reads_session && self.recording.is_undisputed(request, reply)
+            });
             let Some(mut reply) = reply else {
                 break;
             };
             if Upkeep::of(request, recorded.dialect) == Some(Upkeep::Lookup) {
-                adapt(&mut reply, condition);
+                condition.adapt(&mut reply);
             }
             reply.report.notifications.clear();
             self.alignment.note_upkeep(session, &reply);
@@ -153,32 +155,33 @@ impl Follower<'_> {
     }
 }
 
-/// Makes the reply to a lookup on another session leave a session in this condition.
-fn adapt(reply: &mut ClientReply, condition: &Condition) {
-    let report = &mut reply.report;
-    report.has_session_objects = false;
-    report.status = condition.status;
-    report.mysql.status = condition.mysql_status;
-    for result in &mut report.mysql.results {
-        result.status = condition.mysql_status;
-    }
-}
-
-/// Returns the reply that a new session with the settings of `condition` gets from `server`, unless it is
-/// an error. Leaves the server as it was.
+/// Returns the reply that a request of upkeep gets from `server`, on a new session with the settings of
+/// `condition`.
 ///
 /// A driver may look up a type in another way than any history has, for example by its OID where an earlier
 /// statement had already asked for it by name.
-fn ask(
+fn ask_for_upkeep(
     server: &mut dyn Engine,
     request: &ClientRequest,
     condition: &Condition,
+) -> Option<ClientReply> {
+    let dialect = server.dialect();
+    let is_upkeep = |request| Upkeep::of(request, dialect).is_some();
+    let applies = is_upkeep(request) && condition.settings.iter().all(is_upkeep);
+    applies.then(|| ask(server, &condition.settings, request))?
+}
+
+/// Returns the reply that a request gets from `server` on a new session that has first sent `settings`,
+/// unless one of them fails. Leaves the server as it was.
+pub(super) fn ask(
+    server: &mut dyn Engine,
+    settings: &[ClientRequest],
+    request: &ClientRequest,
 ) -> Option<ClientReply> {
     let mark = server.mark();
     let session = server.connect(None);
     let mut send = |request: &ClientRequest| {
         let protocol = server.protocol()?;
-        Upkeep::of(request, protocol.protocol_dialect())?;
         protocol.attach(session);
         let request = request.prepare(protocol);
         let Progress::Done(response) = server.submit(session, &request) else {
@@ -188,7 +191,7 @@ fn ask(
         let reply = ClientReply { response, report };
         reply.response.error().is_none().then_some(reply)
     };
-    let has_settings = condition.settings.iter().all(|set| send(set).is_some());
+    let has_settings = settings.iter().all(|set| send(set).is_some());
     let reply = has_settings.then(|| send(request)).flatten();
     server.undo_to(mark);
     reply
@@ -196,7 +199,10 @@ fn ask(
 
 impl Recording {
     /// Returns the request that the input of a node answers, with its session and the reply.
-    fn exchange_before(&self, id: NodeId) -> Option<(usize, &ClientRequest, &ClientReply)> {
+    pub(super) fn exchange_before(
+        &self,
+        id: NodeId,
+    ) -> Option<(usize, &ClientRequest, &ClientReply)> {
         let (parent, Input::Reply(session, reply)) = self.nodes[id].parent.as_ref()? else {
             return None;
         };

@@ -1,6 +1,6 @@
 //! Recognizes the requests with which a driver or a pool makes a new connection ready for work.
 //!
-//! Such *upkeep* is invisible to other sessions, and its reply does not depend on what they do to the
+//! Such *upkeep* is invisible to other sessions, and its reply does not depend on their changes to the
 //! data. A request that is not known to be upkeep counts as work, which can only add pauses to a search.
 
 use rowlock_engine::protocol::{ClientRequest, ExtendedAction};
@@ -18,21 +18,29 @@ const TYPE_CATALOGS: [&str; 5] = [
     "pg_type",
 ];
 
-/// The functions whose results depend only on their arguments, the types and the session's settings.
-const STABLE_FUNCTIONS: [&str; 12] = [
-    "array_agg",
-    "cast",
-    "coalesce",
-    "concat",
-    "current_database",
-    "current_schema",
-    "current_setting",
-    "database",
-    "format_type",
-    "nullif",
-    "to_regtype",
-    "version",
-];
+/// Returns the built-in functions whose results depend only on their arguments, the types and the
+/// session's settings. In another dialect, a user can define a function with such a name.
+fn stable_functions(dialect: Dialect) -> &'static [&'static str] {
+    match dialect {
+        Dialect::Postgres => &[
+            "array_agg",
+            "cast",
+            "coalesce",
+            "concat",
+            "current_database",
+            "current_schema",
+            "current_setting",
+            "format_type",
+            "nullif",
+            "to_regtype",
+            "version",
+        ],
+        Dialect::MySql | Dialect::MariaDb => &[
+            "cast", "coalesce", "concat", "database", "nullif", "version",
+        ],
+        Dialect::Sqlite => &[],
+    }
+}
 
 /// The keywords that a parenthesis can follow, as it follows the name of a function.
 const BEFORE_PARENTHESES: [&str; 16] = [
@@ -62,17 +70,6 @@ const OUTWARD_KEYWORDS: [&str; 17] = [
     "with",
 ];
 
-/// The functions that tell a session from any other, or return something of its earlier statements.
-const SESSION_FUNCTIONS: [&str; 7] = [
-    "connection_id",
-    "currval",
-    "found_rows",
-    "last_insert_id",
-    "lastval",
-    "pg_backend_pid",
-    "row_count",
-];
-
 /// A kind of request that is no part of a program's work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Upkeep {
@@ -96,11 +93,13 @@ impl Upkeep {
             }
         }
         let statements = Statement::batch(sql_of(request), dialect);
-        let kinds: Option<Vec<Upkeep>> = statements.map(|s| Upkeep::of_statement(&s)).collect();
+        let kinds: Option<Vec<Upkeep>> = statements
+            .map(|s| Upkeep::of_statement(&s, dialect))
+            .collect();
         kinds?.into_iter().max()
     }
 
-    fn of_statement(statement: &Statement<'_>) -> Option<Upkeep> {
+    fn of_statement(statement: &Statement<'_>, dialect: Dialect) -> Option<Upkeep> {
         let kind = if statement.is(0, &["set", "use"]) {
             Upkeep::Setting
         } else if statement.verb() == Verb::Select {
@@ -115,10 +114,18 @@ impl Upkeep {
             !statement.is(at, &OUTWARD_KEYWORDS)
         });
         let is_stable = |(name, first_argument): (&str, usize)| {
+            // A function in a user's schema, such as `app.version()`, can do anything.
+            if first_argument > 3 && statement.is_symbol(first_argument - 3, '.') {
+                return dialect == Dialect::Postgres
+                    && statement.is(first_argument - 4, &["pg_catalog"])
+                    && stable_functions(dialect).contains(&name);
+            }
             // In `(VALUES ...) input(a, b)`, the parenthesis has the names of columns.
             let is_alias = first_argument > 2 && statement.is_symbol(first_argument - 3, ')');
             let is_alias = is_alias && is_in_from_clause(statement, first_argument - 2);
-            is_alias || STABLE_FUNCTIONS.contains(&name) || BEFORE_PARENTHESES.contains(&name)
+            is_alias
+                || stable_functions(dialect).contains(&name)
+                || BEFORE_PARENTHESES.contains(&name)
         };
         (is_constant && statement.functions().all(is_stable)).then_some(kind)
     }
@@ -152,13 +159,6 @@ fn reads_only_types(statement: &Statement<'_>, start: usize) -> bool {
     })
 }
 
-/// Returns whether the result of a request may depend on which session executes it, even among sessions
-/// with the same settings, as that of `SELECT lastval()` does.
-pub(super) fn needs_own_session(request: &ClientRequest, dialect: Dialect) -> bool {
-    let mut statements = Statement::batch(sql_of(request), dialect);
-    statements.any(|statement| SESSION_FUNCTIONS.iter().any(|name| statement.calls(name)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -172,6 +172,7 @@ mod tests {
         for sql in [
             "SELECT 1",
             "SELECT $1::regtype::oid",
+            "SELECT version(), pg_catalog.version()",
             "SELECT enumlabel FROM pg_catalog.pg_enum WHERE enumtypid = $1 ORDER BY a, b",
             "SELECT t.typname FROM pg_catalog.pg_type t LEFT JOIN pg_range r ON r.rngtypid \
              OPERATOR(pg_catalog.=) t.oid, pg_namespace",
@@ -193,6 +194,19 @@ mod tests {
             ),
         ] {
             assert_eq!(upkeep_of(sql, dialect), Some(Upkeep::Setting), "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_function_of_the_user_is_work_even_with_the_name_of_a_built_in_one() {
+        for (dialect, sql) in [
+            (Dialect::Postgres, "SELECT app.version()"),
+            (Dialect::Postgres, "SELECT app.values()"),
+            (Dialect::Postgres, "SELECT database()"),
+            (Dialect::MySql, "SELECT app.version()"),
+            (Dialect::MySql, "SELECT current_setting('a')"),
+        ] {
+            assert_eq!(upkeep_of(sql, dialect), None, "{sql}");
         }
     }
 
