@@ -44,6 +44,30 @@ fn a_worker_that_stops_before_its_first_poll_does_not_pass() {
 }
 
 #[test]
+fn a_heartbeat_before_the_first_poll_does_not_let_a_worker_pass() {
+    let beat = "UPDATE counter SET due = now()";
+    let worker = format!("stop-when-idle; {beat}; after 12 {CLAIM}; sleep 5; again");
+    let checked = check("--never=SELECT n FROM counter WHERE n = 1", &worker);
+    assert_reports(
+        &checked,
+        3,
+        &["vacuous", &format!("before it had sent: {CLAIM}")],
+    );
+}
+
+#[test]
+fn maintenance_before_the_next_poll_is_only_noted() {
+    let sweep = "DELETE FROM counter WHERE n < 0";
+    let worker = format!("stop-when-idle; {CLAIM}; sleep 1; {sweep}; sleep 4; again");
+    let checked = check("--never=SELECT n FROM counter WHERE n > 1", &worker);
+    assert_reports(
+        &checked,
+        0,
+        &[" holds ", &format!("before it had sent: {sweep}")],
+    );
+}
+
+#[test]
 fn a_worker_that_stops_before_its_first_notification_does_not_pass() {
     let worker = format!("stop-when-idle; LISTEN job; await; {CLAIM}");
     let checked = check("--never=SELECT n FROM counter WHERE n = 1", &worker);

@@ -4,7 +4,10 @@
 //! Closing the pipe withdraws the request. `docs/reference/supervision.md` describes the protocol.
 
 use std::cell::RefCell;
+use std::fs::File;
 use std::future::poll_fn;
+use std::io::Read;
+use std::os::fd::AsFd;
 use std::sync::{Arc, Weak};
 use std::task::{Poll, ready};
 
@@ -36,20 +39,35 @@ pub(crate) fn wait() -> impl Future<Output = ()> + Send + Sync + Unpin + 'static
 }
 
 async fn receive_signal() {
-    let pipe = PIPE.with_borrow_mut(|shared| {
-        let pipe = shared.upgrade().unwrap_or_else(|| Arc::new(open_pipe()));
-        *shared = Arc::downgrade(&pipe);
-        pipe
-    });
+    let pipe = match PIPE.with_borrow(Weak::upgrade) {
+        Some(shared) => shared,
+        None => {
+            let pipe = open_pipe();
+            // A worker that is behind with its polls drops this future before Tokio has looked at the pipe.
+            if take_signal(&pipe) {
+                return;
+            }
+            Arc::new(pipe)
+        }
+    };
+    PIPE.set(Arc::downgrade(&pipe));
     if let Err(error) = pipe.readable().await {
         panic!("`idle` cannot wait for Rowlock: {error}");
     }
+    take_signal(&pipe);
     // A pipe carries one signal, so a later future needs a new one.
     PIPE.with_borrow_mut(|shared| {
         if shared.as_ptr() == Arc::as_ptr(&pipe) {
             *shared = Weak::new();
         }
     });
+}
+
+/// Reads the signal without waiting, and returns whether it was in the pipe.
+fn take_signal(pipe: &Receiver) -> bool {
+    let file = pipe.as_fd().try_clone_to_owned().map(File::from);
+    let read = file.and_then(|mut file| file.read(&mut [0; 64]));
+    read.is_ok_and(|count| count > 0)
 }
 
 fn open_pipe() -> Receiver {

@@ -257,3 +257,22 @@ fn a_worker_on_an_interval_stops_when_it_is_idle() {
         .count(2)
         .assert_holds();
 }
+
+/// After the handler, `interval` fires 3600 times without a sleep, and `select!` drops the idle signal each time.
+#[test]
+fn a_worker_that_catches_up_on_missed_ticks_is_idle() {
+    one_mail()
+        .client("mailer", |db| async move {
+            let pool = PgPool::connect(db.url()).await?;
+            let mut interval = tokio::time::interval(Duration::from_secs(1));
+            loop {
+                tokio::select! {
+                    () = db.idle() => return Ok::<(), sqlx::Error>(()),
+                    _ = interval.tick() => send_next(&pool, Duration::from_secs(3600)).await?,
+                }
+            }
+        })
+        .count(2)
+        .delays(0)
+        .assert_holds();
+}

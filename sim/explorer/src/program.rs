@@ -188,6 +188,10 @@ pub trait ExternalProgram {
     /// `server` is in the initial state of the search, and must be left in it.
     fn examine_time_use(&self, max_delay_micros: i64, server: &mut dyn Engine) -> bool;
 
+    /// Shows it the server in the initial state of the search. It keeps a copy if it will need replies to
+    /// statements that no history has.
+    fn note_server(&self, server: &dyn Engine);
+
     /// Lets it be started only until [`runs`](Self::runs) reaches this number, and returns the
     /// previous limit. A history that needs another run is cut off, but not remembered as such.
     fn limit_runs(&self, limit: u64) -> u64;

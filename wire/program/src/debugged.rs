@@ -82,7 +82,7 @@ impl Debugged {
         &self.command_line
     }
 
-    /// Returns what has happened on the connections, after waiting up to `timeout` for it.
+    /// Returns the activities on the connections, after waiting up to `timeout` for the first.
     ///
     /// # Errors
     /// Fails if a connection cannot be accepted.

@@ -3,6 +3,9 @@
 //! A program asks for the signal by opening the pipe for reading. The kernel refuses to open a pipe for
 //! writing while it has no reader, so one system call shows whether the program has asked. The signal is
 //! a line, followed by the end of the file.
+//!
+//! A worker that catches up on missed polls may have the pipe open only for a moment between two of them.
+//! For such a worker, the line is *posted*: it stays in the pipe until the worker reads it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -19,23 +22,19 @@ use crate::files::OwnDirectory;
 /// The variable that holds the path of the pipe.
 pub(crate) const PATH_VARIABLE: &str = "ROWLOCK_IDLE_FILE";
 
+const LINE: &[u8] = b"idle\n";
+
 /// The advice for a program that is told that it is idle while it sleeps before its work.
 pub const START_UP_ADVICE: &str = "a worker counts as idle in any sleep, also at its start or in a \
     handler; let it wait for the idle signal only after that sleep, or let it finish its work when \
     it is told to stop";
-
-/// Explains why a check shows nothing about `sql`, which the program `name` sends only after a sleep in
-/// which it was told that it is idle.
-pub fn describe_early_stop(name: &str, sql: &str) -> String {
-    let statement = Vec::from_iter(sql.split_whitespace()).join(" ");
-    format!("`{name}` always stopped as idle before it had sent: {statement}")
-}
 
 #[derive(Debug)]
 pub(crate) struct IdleSignal {
     pub(crate) path: PathBuf,
     /// Our end, once the pipe has had a reader. Closing it would send the end of the file.
     writer: Option<File>,
+    is_posted: bool,
     /// Holds the pipe. Confined programs see it too.
     _directory: Arc<OwnDirectory>,
 }
@@ -55,6 +54,7 @@ impl IdleSignal {
         Ok(IdleSignal {
             path,
             writer: None,
+            is_posted: false,
             _directory: directory,
         })
     }
@@ -69,14 +69,42 @@ impl IdleSignal {
 
     /// Sends the signal to the readers that [`is_awaited`](Self::is_awaited) has found.
     pub(crate) fn send(&mut self) -> io::Result<()> {
-        // A reader that keeps the old pipe open has had its signal, and must not count as asking again.
-        fs::remove_file(&self.path)?;
-        create_pipe(&self.path)?;
-        if let Some(mut writer) = self.writer.take() {
+        if let Some(mut writer) = self.replace_pipe()? {
             // A program with real clocks may have stopped waiting in the meantime.
-            let _ = writer.write_all(b"idle\n");
+            let _ = writer.write_all(LINE);
         }
         Ok(())
+    }
+
+    /// Leaves the signal in the pipe for the next reader.
+    pub(crate) fn post(&mut self) -> io::Result<()> {
+        let mut options = File::options();
+        // Linux keeps the content of a pipe for as long as one end is open for both directions.
+        options.read(true).write(true).custom_flags(O_NONBLOCK);
+        self.writer
+            .insert(options.open(&self.path)?)
+            .write_all(LINE)?;
+        self.is_posted = true;
+        Ok(())
+    }
+
+    pub(crate) fn is_posted(&self) -> bool {
+        self.is_posted
+    }
+
+    /// Returns whether the program has read a signal that was posted.
+    pub(crate) fn is_collected(&self) -> bool {
+        let is_empty = |pipe: &File| rustix::io::ioctl_fionread(pipe) == Ok(0);
+        self.is_posted && self.writer.as_ref().is_some_and(is_empty)
+    }
+
+    /// Puts a new pipe at the path, and returns our end of the old one. A reader that keeps the old pipe
+    /// open has had its signal, and must not count as asking again.
+    pub(crate) fn replace_pipe(&mut self) -> io::Result<Option<File>> {
+        fs::remove_file(&self.path)?;
+        create_pipe(&self.path)?;
+        self.is_posted = false;
+        Ok(self.writer.take())
     }
 }
 

@@ -430,6 +430,9 @@ impl Instance {
     ///
     /// Fails if the system is out of resources.
     pub fn offer_idle_signal(&mut self) -> Result<bool, ProgramError> {
+        if self.idle_signal.as_ref().is_some_and(IdleSignal::is_posted) {
+            return self.end_posting();
+        }
         if self.has_exited
             || self.awaits_file_lock()
             || !self
@@ -456,6 +459,40 @@ impl Instance {
             self.process.output.end_section();
             signal.send()?;
             self.has_got_idle_signal = true;
+            self.note_traffic();
+        }
+        Ok(true)
+    }
+
+    /// Lets the [idle](Self::is_idle) program have the idle signal although it has requests outstanding:
+    /// now if it waits for the signal, or else as soon as it reads the pipe. Returns whether the caller
+    /// must wait until it is idle again, and repeat the call.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system is out of resources.
+    pub fn post_idle_signal(&mut self) -> Result<bool, ProgramError> {
+        let Some(signal) = &mut self.idle_signal else {
+            return Ok(false);
+        };
+        if signal.is_collected() {
+            return self.end_posting();
+        }
+        if signal.is_posted() || self.has_got_idle_signal {
+            return Ok(false);
+        }
+        if signal.is_awaited() {
+            return self.offer_idle_signal();
+        }
+        signal.post()?;
+        Ok(false)
+    }
+
+    /// Closes the pipe in which the idle signal was posted. Returns `true`, since a reader may now go on.
+    fn end_posting(&mut self) -> Result<bool, ProgramError> {
+        if let Some(signal) = &mut self.idle_signal {
+            self.has_got_idle_signal |= signal.is_collected();
+            signal.replace_pipe()?;
             self.note_traffic();
         }
         Ok(true)

@@ -24,6 +24,7 @@
 mod content;
 mod database_use;
 mod debugged;
+mod early_stop;
 mod endpoint;
 mod events;
 mod files;
@@ -65,6 +66,7 @@ use crate::service::Service;
 
 pub use database_use::{DatabaseUse, SqliteFile};
 pub use debugged::Debugged;
+pub use early_stop::{LATER_WAKEUPS, LaterStatement, SearchedStatements, StopFinding, has_rows};
 pub use endpoint::{Endpoint, WireProtocol};
 pub use files::{Files, is_confined};
 pub use http::ServerState;
@@ -72,7 +74,7 @@ pub use http::call::{Call, CallResponse};
 pub use http::credential::Credential;
 pub use http::journal::{Entry as JournalEntry, Worker};
 pub use http::proxy::{Exchange, HttpProxy, Reply};
-pub use idle_signal::{START_UP_ADVICE, describe_early_stop};
+pub use idle_signal::START_UP_ADVICE;
 pub use instance::Instance;
 pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;

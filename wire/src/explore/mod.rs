@@ -287,6 +287,11 @@ impl ExternalProgram for SharedRecording {
         recording.examine_time_use(max_delay_micros, server)
     }
 
+    fn note_server(&self, server: &dyn Engine) {
+        let mut recording = self.recording.borrow_mut();
+        recording.server = recording.stops_when_idle().then(|| server.clone_boxed());
+    }
+
     fn limit_runs(&self, limit: u64) -> u64 {
         std::mem::replace(&mut self.recording.borrow_mut().runs_max, limit)
     }

@@ -26,6 +26,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_explorer::Cutoff;
 use rowlock_explorer::runtime::Rewriter;
@@ -60,6 +61,10 @@ pub(super) const WAKEUPS_MAX: u32 = 100;
 /// The number of timers without an effect from which a history counts as long, if the program has not
 /// exited in any. Each costs as much as a request, and some workers have dozens between two polls.
 const SILENT_TIMERS_MAX: u32 = 200;
+
+/// How many times longer a loop may go on once time has passed. The program may then be catching up on
+/// missed polls, and `select!` picks the idle signal instead of the next tick only half of the time.
+const CATCH_UP_FACTOR: usize = 4;
 
 /// The node before the start of the program. Its step is empty.
 pub(super) const ROOT: NodeId = 0;
@@ -219,6 +224,8 @@ pub(super) struct Recording {
     companion: u64,
     /// Whether the seed of an instance has contradicted a history that all instances share.
     pub(super) is_sharing_refuted: Cell<bool>,
+    /// The server in the initial state of the search, if the program stops when it is idle.
+    pub(super) server: Option<BoxedEngine>,
 }
 
 impl Recording {
@@ -256,6 +263,7 @@ impl Recording {
             seeds: ProgramSeeds::default(),
             companion: 0,
             is_sharing_refuted: Cell::new(false),
+            server: None,
         }
     }
 
@@ -425,15 +433,7 @@ impl Recording {
     /// they get some more time, unless the program's behavior cannot be relied on.
     pub(super) fn cut_off(&mut self, stop: &Stop) {
         if self.cutoff.is_none() {
-            let mut cutoff = stop.describe(&self.name, &self.limits);
-            if matches!(stop, Stop::Polls(_)) && self.stops_when_idle() {
-                cutoff = cutoff.hint(
-                    "a worker that makes up for the polls that it has missed in a pause, as Tokio's \
-                     `interval` does by default, is not idle for a long time; let it poll only \
-                     once, as with `MissedTickBehavior::Delay`",
-                );
-            }
-            self.cutoff = Some(cutoff);
+            self.cutoff = Some(stop.describe(&self.name, &self.limits));
             self.is_nondeterministic = matches!(stop, Stop::Differs(..));
             if let Stop::InvalidCommand(error) = stop {
                 self.command_error = Some(error.clone());
@@ -571,7 +571,11 @@ impl Recording {
             return Err(Stop::Hangs);
         }
         let signatures: Vec<u64> = path.iter().map(|id| self.nodes[*id].signature).collect();
-        let repeats = self.limits.repeats.max(2) as usize;
+        let mut repeats = self.limits.repeats.max(2) as usize;
+        let times = || path.iter().map(|id| self.nodes[*id].time);
+        if wakeups > 0 || times().max() > times().min() {
+            repeats *= CATCH_UP_FACTOR;
+        }
         let is_periodic = |period: usize| {
             let tail = &signatures[signatures.len() - period * repeats..];
             tail[period..] == tail[..tail.len() - period]

@@ -3,6 +3,7 @@
 //! Bytes are sent only while the program is idle, and to one connection at a time. Its behavior
 //! then does not depend on how fast Rowlock or the program runs.
 
+mod backlog;
 mod deferred;
 mod live;
 mod timers;
@@ -23,6 +24,7 @@ use rowlock_program::{
     Activity, Call, ConnectionId, Environment, Exit, Files, Instance, Program, ProgramError,
 };
 
+use self::backlog::Backlog;
 use self::deferred::Deferred;
 pub(super) use self::timers::Waking;
 use super::calls::{Exchange, RecordedCall};
@@ -147,11 +149,12 @@ struct Link {
     is_ending: bool,
 }
 
-/// What a run does once its program has no request outstanding and would sleep.
+/// The reaction of a run once its program has no request outstanding and would sleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WhenIdle {
     /// It tells the program, if that has asked. This belongs to the step that has left the program idle,
-    /// so it takes no time, and no pause can come between the two.
+    /// so it takes no time, and no pause can come between the two. It also tells a program that
+    /// only [catches up](backlog) on missed polls.
     Tell,
     /// It lets the program sleep.
     Sleep,
@@ -190,6 +193,7 @@ pub(super) struct Run {
     pub(super) clock: Option<VirtualClock>,
     has_read_clock: bool,
     deferred: Deferred,
+    backlog: Backlog,
     /// Whether a `CancelRequest` has no effect, as if it came too late. Otherwise it stops the run.
     pub(super) ignores_cancels: bool,
     pub(super) when_idle: WhenIdle,
@@ -260,6 +264,7 @@ impl Run {
             clock: virtuality.map(|(clock, _)| clock),
             has_read_clock: false,
             deferred: Deferred::default(),
+            backlog: Backlog::default(),
             ignores_cancels: false,
             when_idle: WhenIdle::Tell,
             active_since,
@@ -284,6 +289,9 @@ impl Run {
         let link = link.expect("a session that awaits a reply is open");
         link.awaits_reply = false;
         link.connection.complete(reply);
+        if let Some(clock) = &self.clock {
+            self.backlog.note_reply(session, reply, clock.time);
+        }
     }
 
     /// Sends the response to the call with this number.
@@ -363,6 +371,10 @@ impl Run {
             if is_idle && self.stop_finished_server() {
                 continue;
             }
+            if is_idle && self.is_catching_up() && self.instance.post_idle_signal()? {
+                interval = first_interval;
+                continue;
+            }
             // An idle program that has no request outstanding may be starting, or sleeping.
             if is_idle
                 && (self.exit.is_some() || self.awaits_reply() || !self.arrivals().is_empty())
@@ -401,6 +413,17 @@ impl Run {
         self.events
             .extend(self.instance.take_events().into_iter().map(Arc::from));
         Ok(slept)
+    }
+
+    /// Returns whether the program is to be told that it is idle without waiting for it to sleep.
+    fn is_catching_up(&self) -> bool {
+        let is_behind = |clock: &VirtualClock| self.backlog.is_catching_up(clock.start);
+        self.when_idle == WhenIdle::Tell && self.clock.as_ref().is_some_and(is_behind)
+    }
+
+    /// Returns whether the program is about to make up for another poll that it has missed.
+    pub(super) fn is_between_missed_polls(&self) -> bool {
+        self.backlog.is_between_polls()
     }
 
     fn awaits_reply(&self) -> bool {
@@ -530,6 +553,7 @@ impl Run {
             let session = *link.session.get_or_insert(self.sessions);
             self.sessions = self.sessions.max(session + 1);
             self.listens |= listens(&request);
+            self.backlog.note_request(session, &request);
             let is_last = !link.connection.is_pipelining();
             let stack = self.instance.stack(id, sql_of(&request), is_last);
             stacks.extend((!stack.is_empty()).then_some((session, stack)));
@@ -547,6 +571,13 @@ impl Run {
         let output = all_output.get(self.printed..).unwrap_or_default();
         self.printed = all_output.len();
         let stdout = exit.is_some().then(|| self.instance.stdout());
+        if !self.awaits_reply() {
+            self.backlog.note_sleep();
+        }
+        let is_told_idle = self.instance.take_idle_signal();
+        if is_told_idle {
+            self.backlog.note_signal();
+        }
         Behavior {
             dialect: self.greeting.dialect,
             requests,
@@ -559,7 +590,7 @@ impl Run {
             has_received_request: server.sent > 0,
             is_between_requests: server.is_unoccupied() && !server.has_responded(),
             drops_work: false,
-            is_told_idle: self.instance.take_idle_signal(),
+            is_told_idle,
             output: hide_port(output, self.instance.endpoint().port),
             stdout: stdout.unwrap_or_default(),
             events: std::mem::take(&mut self.events),

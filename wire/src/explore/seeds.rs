@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use rowlock_explorer::runtime::{Rewriter, SimHost};
 use rowlock_model::Host;
+use rowlock_program::StopFinding;
 use rowlock_program::seed;
 
 use super::recording::{Recording, SeedSweep};
@@ -126,11 +127,11 @@ impl Seeds {
         programs.any(|p| p.recording.borrow().stops_when_idle())
     }
 
-    /// Describes the work that such a program has never done because it stops too early, as in a
-    /// sleep at its start. This starts the programs again, which adds nothing to their recordings.
-    pub fn work_hidden_by_stop(&self) -> Option<String> {
-        let mut programs = self.programs.values();
-        programs.find_map(|p| p.recording.borrow().work_hidden_by_stop())
+    /// Finds out whether such a program stops too early, as in a sleep at its start. This starts the
+    /// programs again, which adds nothing to their recordings.
+    pub fn examine_stops(&self) -> Vec<StopFinding> {
+        let programs = self.programs.values();
+        Vec::from_iter(programs.filter_map(|p| p.recording.borrow().examine_stops()))
     }
 
     /// Passes the statements of the programs through `rewriter` in the following searches.

@@ -40,12 +40,26 @@ impl Explorer<'_> {
     ) -> Result<Exploration, ProxyError> {
         check_supported(self.case).map_err(ProxyError::Unsupported)?;
         let mut histories = Histories::default();
-        let verdict = match self.run_all(database, &mut histories, baseline, on_run) {
+        let mut notes = Vec::new();
+        let verdict = self.run_all(database, &mut histories, baseline, on_run);
+        let verdict = verdict.and_then(|mut verdict| {
+            // The finding that a fix is to remove has shown that the programs do their work.
+            if matches!(verdict, Verdict::Holds | Verdict::Vacuous(_))
+                && self.options.trial.is_none()
+            {
+                for finding in self.examine_stops(database, &histories)? {
+                    finding.apply(&mut verdict, &mut notes);
+                }
+            }
+            Ok(verdict)
+        });
+        let verdict = match verdict {
             Ok(verdict) => verdict,
             Err(Halt::Limit(reason)) => self.stopped(reason, histories.doubt().is_some()),
             Err(halt) => return Err(halt.into_error()),
         };
         let mut exploration = self.conclude_search(database, baseline, verdict);
+        exploration.notes.extend(notes);
         if !histories.told_idle.is_empty() {
             exploration.scope.stops_when_idle = true;
             let violation = exploration.verdict.violation();
@@ -131,12 +145,6 @@ impl Explorer<'_> {
                 *is_exchanged = true;
             }
             serial.repeat_unchanged(baseline)?;
-        }
-        // The finding that a fix is to remove has shown that the programs do their work.
-        if trial.is_none()
-            && let Some(reason) = self.work_hidden_by_stop(database, histories)?
-        {
-            return Ok(Verdict::Vacuous(VacuousReason::NotExercised(reason)));
         }
         let doubt = histories.doubt().map(IncompleteReason::Program);
         let shortfall = doubt.map(Verdict::Incomplete).or_else(|| self.shortfall());
@@ -268,6 +276,7 @@ impl Explorer<'_> {
             exploration.counts.orders = Some(self.progress.unfolding.order_count());
             let remarks = baseline.blind_spots().into_iter();
             let remarks = remarks.chain(self.case.autocommit_note());
+            let remarks = remarks.chain(skipped_policies_note(database));
             exploration.notes.extend(remarks.map(Note::coverage));
             let mut errors = self.progress.errors.values();
             if passed.is_empty() && errors.any(|class| *class == ErrorClass::Deadlock) {
@@ -282,4 +291,16 @@ impl Explorer<'_> {
         }
         exploration
     }
+}
+
+/// Returns the note of a search that passes although the processes were exempt from some policies.
+fn skipped_policies_note(database: &Database) -> Option<String> {
+    let tables = database.tables_with_skipped_policies();
+    (!tables.is_empty()).then(|| {
+        format!(
+            "the row-level security of {} does not apply to the role as which the processes connect, \
+             because it is the owner or a superuser; unless they use SET ROLE, they have seen every row",
+            tables.join(", ")
+        )
+    })
 }

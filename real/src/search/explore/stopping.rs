@@ -1,12 +1,11 @@
-//! Finds out whether a program that stops when it is idle has stopped too early.
-//!
-//! The sleep in which it is told that may precede its first poll, or be part of a handler. So it runs once
-//! more, alone and without the signal, until it has woken up from its first sleep. If it then sends a
-//! statement that no run of the search has had, it was not idle.
+//! Runs a program that stops when it is idle once more, alone and without the signal. Its statements then
+//! show whether it has [stopped too early](SearchedStatements::judge).
 
 use std::collections::BTreeSet;
 
-use rowlock_program::describe_early_stop;
+use rowlock_model::Outcome;
+use rowlock_model::schedule::{StatementKind, final_outcome};
+use rowlock_program::{LATER_WAKEUPS, LaterStatement, SearchedStatements, StopFinding};
 
 use super::Explorer;
 use crate::proxy::Halt;
@@ -18,14 +17,14 @@ use crate::search::confirm::initial_seeds;
 use crate::search::differences::shape;
 
 impl Explorer<'_> {
-    /// Describes the work that a program has done in no run only because it stops when it is idle.
-    /// `histories` are those of the search.
-    pub(super) fn work_hidden_by_stop(
+    /// Finds out whether the programs have stopped too early in all runs. `histories` are those of the
+    /// search.
+    pub(super) fn examine_stops(
         &self,
         database: &mut Database,
         histories: &Histories,
-    ) -> Result<Option<String>, Halt> {
-        let known = BTreeSet::from_iter(self.progress.statements.iter().map(|sql| shape(sql)));
+    ) -> Result<Vec<StopFinding>, Halt> {
+        let mut findings = Vec::new();
         let mut examined = BTreeSet::new();
         for (at, process) in self.case.processes.iter().enumerate() {
             if !histories.told_idle.contains(&process.label) || !examined.insert(&process.group) {
@@ -45,15 +44,34 @@ impl Explorer<'_> {
             run.start_processes(self.case)?;
             let is_asleep = |run: &Execution<'_>| run.members[at].phase == Phase::Asleep;
             run.run_alone(at, is_asleep)?;
-            let before_sleep = run.events.len();
-            run.wake(at)?;
-            run.run_alone(at, is_asleep)?;
-            let later = run.events[before_sleep..].iter();
-            let mut sent = later.filter_map(|event| event.statement.as_ref());
-            if let Some(new) = sent.find(|sent| !known.contains(&shape(&sent.sql))) {
-                return Ok(Some(describe_early_stop(&process.group, &new.sql)));
+            // The number of events before each wake-up.
+            let mut starts = Vec::new();
+            while starts.len() < LATER_WAKEUPS && is_asleep(&run) {
+                starts.push(run.events.len());
+                if !run.wake(at)? || !run.run_alone(at, is_asleep)? {
+                    break;
+                }
             }
+            let mut searched =
+                SearchedStatements::new(self.progress.statements.iter().map(|sql| shape(sql)));
+            let mut later = Vec::new();
+            for (index, event) in run.events.iter().enumerate() {
+                let Some(sent) = &event.statement else {
+                    continue;
+                };
+                let kind = shape(&sent.sql);
+                if let Some(Outcome::Done(result)) = final_outcome(&run.events, index)
+                    && sent.kind == StatementKind::Sql
+                {
+                    searched.note_result(kind.clone(), result);
+                }
+                if let Some(wakeup) = starts.iter().rposition(|start| *start <= index) {
+                    let sql = sent.sql.clone();
+                    later.push(LaterStatement { kind, sql, wakeup });
+                }
+            }
+            findings.extend(searched.judge(&process.group, &later));
         }
-        Ok(None)
+        Ok(findings)
     }
 }

@@ -2,6 +2,11 @@
 //!
 //! The runs of the programs cost far more than the states. So the levels beyond the required one get
 //! a limited number of runs.
+//!
+//! If the data-flow analysis cannot derive a deadline, each pause also goes on to its greatest length,
+//! which multiplies the cost of a level. That alone must not decide whether the next level is tried, or the
+//! way in which a lease is written would decide which bugs are found. So a level that is too costly is still
+//! searched for a violation with the pauses that end at known deadlines.
 
 use std::ops::ControlFlow;
 
@@ -38,6 +43,12 @@ const SHORTER_ADVANCES: [i64; 15] = [
 /// A search for one bound on preemptions and one on delays.
 type Pass<'a, T> =
     dyn FnMut(&mut ActiveExploration, &mut OnProgress<'_>) -> Result<T, ExploreError> + 'a;
+
+/// Returns whether the level after one that has used these runs and states is unlikely to finish within the
+/// `spare` ones. A level that cannot finish is wasted, and each costs several times the one before.
+fn is_next_too_costly((runs, states): (u64, u64), spare: (u64, u64)) -> bool {
+    2 * runs > spare.0 || 4 * states > spare.1
+}
 
 fn is_finding(exploration: &Exploration) -> bool {
     let verdict = &exploration.verdict;
@@ -150,6 +161,7 @@ impl ActiveExploration {
         let mut spare = (OPTIONAL_RUNS, OPTIONAL_STATES);
         self.begin_level(0);
         let mut runs = self.program_runs();
+        let mut earlier_states = 0;
         let mut found = self.in_passes(&mut |run| search(run, progress))?;
         for level in 0.. {
             let last = found.as_mut();
@@ -189,11 +201,23 @@ impl ActiveExploration {
                 spare.0 = spare.0.saturating_sub(new_runs);
                 spare.1 = spare.1.saturating_sub(last.counts.states);
             }
-            // A level that cannot finish is wasted, and each costs several times the one before.
-            let is_too_costly = 2 * new_runs > spare.0 || 4 * last.counts.states > spare.1;
-            if level >= required && (self.bounds.delays.is_some() || is_too_costly) {
+            let states = last.counts.states;
+            if level >= required && self.bounds.delays.is_some() {
                 break;
             }
+            if level >= required && is_next_too_costly((new_runs, states), spare) {
+                // The share of the new runs that a part of the level needs is about that of the new states.
+                let runs_for = |part: u64| {
+                    new_runs * part.saturating_sub(earlier_states)
+                        / states.saturating_sub(earlier_states).max(1)
+                };
+                match self.seek_at_deadlines(level, runs_for, spare, progress, search)? {
+                    Some(next) => found = next,
+                    None => last.counts.program_runs = self.program_runs(),
+                }
+                break;
+            }
+            earlier_states = states;
             runs = self.program_runs();
             self.begin_level(level + 1);
             let mut passes = |run: &mut Self, progress: &mut OnProgress<'_>| {
@@ -218,9 +242,44 @@ impl ActiveExploration {
             }
             found = next;
         }
+        for program in self.programs() {
+            program.note_server(&*self.global.db);
+        }
         // Each alternative plan repeats the search.
         self.global.set_delays(0);
         Ok(found)
+    }
+
+    /// Searches the level after `level` without the longest pauses, if that is cheap. `runs_for` estimates the runs
+    /// of a part of `level` from its states. Returns only a finding, since the search covers no whole level.
+    fn seek_at_deadlines<T: AsMut<Exploration>>(
+        &mut self,
+        level: u32,
+        runs_for: impl Fn(u64) -> u64,
+        spare: (u64, u64),
+        progress: &mut OnProgress<'_>,
+        search: &mut Pass<'_, T>,
+    ) -> Result<Option<T>, ExploreError> {
+        if !self.global.is_time_measured() {
+            return Ok(None);
+        }
+        let mut search_level = |run: &mut Self, level: u32, budget: (u64, u64)| {
+            run.begin_level(level);
+            run.global.config.has_longest_pauses = false;
+            let (found, is_cut_short) = run.within(budget, progress, |run, progress| {
+                run.in_passes(&mut |run| search(run, progress))
+            });
+            run.global.config.has_longest_pauses = true;
+            found.map(|found| (found, is_cut_short))
+        };
+        // The histories of this level are already recorded.
+        let (mut part, is_cut_short) = search_level(self, level, (0, spare.1 / 4))?;
+        let states = part.as_mut().counts.states;
+        if is_cut_short || is_next_too_costly((runs_for(states), states), spare) {
+            return Ok(None);
+        }
+        let (mut next, _) = search_level(self, level + 1, spare)?;
+        Ok(is_finding(next.as_mut()).then_some(next))
     }
 
     /// Repeats the search of a level until its histories show no further use of the time.

@@ -54,6 +54,8 @@ pub(super) struct Step {
     pub(super) behavior: Behavior,
     /// When the program's first timer is due afterward.
     pub(super) timer_due: Option<i64>,
+    /// Whether its outstanding statements only make up for polls that it has missed.
+    pub(super) is_catching_up: bool,
 }
 
 /// One run, from its start.
@@ -245,6 +247,7 @@ impl Histories {
             time,
             exchange,
             timer_due: run.timer_due(),
+            is_catching_up: run.is_between_missed_polls(),
             behavior,
         };
         let id = self.steps.len();

@@ -144,6 +144,7 @@ async fn follow(
         };
         let step = histories.borrow().step(id);
         host.note_recorded_step(id);
+        host.set_repeating(step.is_catching_up);
         let behavior = &step.behavior;
         let since = host.tick(u32::from(behavior.has_read_clock) * READING_MICROS);
         host.print(&behavior.output);

@@ -13,14 +13,14 @@ use crate::explore::run::Behavior;
 use crate::explore::tokens::{Token, Tokens};
 use crate::explore::{http, sql_of};
 
-pub(super) fn hash_of(what: impl Hash) -> u64 {
+pub(in crate::explore) fn hash_of(what: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     what.hash(&mut hasher);
     hasher.finish()
 }
 
 /// Returns the results of the statements that a response completes.
-pub(super) fn results(response: &Response) -> &[QueryResult] {
+pub(in crate::explore) fn results(response: &Response) -> &[QueryResult] {
     match response {
         Response::Exec(Ok(result)) => std::slice::from_ref(result),
         Response::Batch(Ok(batch)) => &batch.replies,
@@ -29,7 +29,7 @@ pub(super) fn results(response: &Response) -> &[QueryResult] {
 }
 
 /// Removes the timestamps. A UUID may be all that tells two jobs apart.
-fn timeless<T: Tokens>(data: &T) -> T {
+pub(in crate::explore) fn timeless<T: Tokens>(data: &T) -> T {
     data.map_tokens(&mut |token| match token {
         Token::Timestamp(_) => Token::Timestamp(0),
         Token::Uuid(_) => token,

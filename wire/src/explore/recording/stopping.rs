@@ -1,21 +1,24 @@
-//! Finds out whether a program that stops when it is idle has stopped too early.
+//! Follows a program beyond the point at which it was told that it is idle.
 //!
-//! Rowlock cannot tell the sleep between two polls from one before the first poll, or from one in a
-//! handler that the program abandons when it stops. In those cases, a search would pass without having
-//! seen the work. So a history is repeated without the signal, and the program wakes up once. If it then
-//! sends a statement that it has sent in no history, it was not idle.
+//! A history is repeated without the signal, and the program wakes up several times. Its statements then
+//! show whether it has [stopped too early](SearchedStatements::judge).
 //!
-//! That wake-up also shows what the program's next poll is. A pause can make this poll overdue, so that it
+//! The first wake-up also shows the program's next poll. A pause can make this poll overdue, so that it
 //! precedes the signal. A search does not cover later polls, so it need not explore such a pause.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_model::note::Note;
-use rowlock_program::{Exit, describe_early_stop};
+use rowlock_program::{
+    Exit, LATER_WAKEUPS, LaterStatement, SearchedStatements, StopFinding, has_rows,
+};
 
-use super::effects::{effect_of, hash_of, kind_of, shows_change};
+use super::alignment::{Condition, is_preparation};
+use super::effects::{effect_of, hash_of, kind_of, results, shows_change};
+use super::late_run::ask;
 use super::seed_sweep::bind_symbols;
 use super::upkeep::Upkeep;
 use super::{Input, NodeId, Recording};
@@ -23,9 +26,12 @@ use crate::explore::run::{Behavior, Run, Waking, WhenIdle};
 use crate::explore::tokens::Tokens;
 use crate::explore::{listens, sql_of};
 
-/// The number of inputs for which a program is followed beyond the point at which it was idle. One that
-/// always gets the same replies may never sleep again.
+/// The number of inputs after which a round ends although the program has not slept. One that always
+/// gets the same replies may never sleep again.
 const INPUTS_MAX: usize = 64;
+
+/// The number of inputs for which a program is followed in all its later rounds together.
+const LATER_INPUTS_MAX: usize = 16 * LATER_WAKEUPS;
 
 /// Returns whether two requests differ at most in their parameters, timestamps and UUIDs, so that the
 /// reply to one fits the other.
@@ -36,7 +42,7 @@ pub(in crate::explore) fn are_interchangeable(a: &ClientRequest, b: &ClientReque
     }
 }
 
-/// What a program does from waking up until it would sleep again.
+/// The actions of a program from waking up until it would sleep again.
 #[derive(Default)]
 struct Round {
     statements: Vec<ClientRequest>,
@@ -44,6 +50,140 @@ struct Round {
     events: Vec<Arc<str>>,
     /// Whether it calls a service or fails.
     has_other_effects: bool,
+}
+
+/// A run that goes on after a history, without an idle signal.
+struct Sequel<'a> {
+    recording: &'a Recording,
+    path: &'a [NodeId],
+    run: &'a mut Run,
+    /// Answers the statements that no history has.
+    server: Option<BoxedEngine>,
+    time: i64,
+    /// The latest reaction of the run, or `None` if it cannot be followed any further.
+    behavior: Option<Behavior>,
+    outstanding: VecDeque<(usize, ClientRequest)>,
+    conditions: BTreeMap<usize, Condition>,
+    inputs: usize,
+    /// Whether the run has ended for a reason other than its own behavior, such as a time limit.
+    is_lost: bool,
+}
+
+impl<'a> Sequel<'a> {
+    /// Continues from the `behavior` of a run at `time`, whose events belong to the history.
+    fn new(
+        recording: &'a Recording,
+        path: &'a [NodeId],
+        run: &'a mut Run,
+        mut behavior: Behavior,
+        time: i64,
+    ) -> Sequel<'a> {
+        run.when_idle = WhenIdle::Return;
+        behavior.events.clear();
+        Sequel {
+            recording,
+            path,
+            run,
+            server: None,
+            time,
+            behavior: Some(behavior),
+            outstanding: VecDeque::new(),
+            conditions: BTreeMap::new(),
+            inputs: 0,
+            is_lost: false,
+        }
+    }
+
+    /// Returns a recorded reply to a request, or else the one that it gets on the initial rows.
+    fn reply(&mut self, session: usize, request: &ClientRequest) -> Option<ClientReply> {
+        let condition = self.conditions.entry(session).or_default();
+        let recorded = self.recording.reply_to(request, self.path).cloned();
+        let reply = recorded.or_else(|| {
+            let mut reply = ask(&mut **self.server.as_mut()?, &condition.settings, request)?;
+            condition.adapt(&mut reply);
+            Some(reply)
+        })?;
+        condition.note_reply(request, &reply);
+        Some(reply)
+    }
+
+    /// Follows the run until it has sent statements and would sleep again.
+    fn next_round(&mut self) -> Round {
+        let mut round = Round::default();
+        for _ in 0..INPUTS_MAX {
+            let Some(mut behavior) = self.behavior.take() else {
+                break;
+            };
+            round
+                .events
+                .extend(behavior.events.drain(..).map(|line| line.masked()));
+            round.has_other_effects |=
+                !behavior.calls.is_empty() || !matches!(behavior.exit, None | Some(Exit::Success));
+            let waking = std::mem::take(&mut behavior.waking);
+            if behavior.exit.is_some() || matches!(waking, Waking::Never | Waking::NotSoon) {
+                break;
+            }
+            self.time += waking.micros();
+            for (session, request) in behavior.requests.drain(..) {
+                // A pool tests a connection with a request that has no statement.
+                if !sql_of(&request).trim().is_empty() {
+                    round.statements.push(request.clone());
+                }
+                self.outstanding.push_back((session, request));
+            }
+            let input = match self.outstanding.pop_front() {
+                Some((session, request)) => match self.reply(session, &request) {
+                    Some(reply) => Input::Reply(session, reply),
+                    None => break,
+                },
+                None if behavior.next_timer.is_none() => break,
+                None if round.statements.is_empty() => Input::Timer,
+                None => {
+                    self.behavior = Some(behavior);
+                    break;
+                }
+            };
+            self.inputs += 1;
+            self.behavior = self
+                .recording
+                .driver()
+                .deliver(self.run, &input, self.time)
+                .ok();
+            self.is_lost = self.behavior.is_none();
+        }
+        round
+    }
+
+    /// Returns the statements of the later rounds, apart from the upkeep of a pool. Returns `None` if
+    /// the first round cannot be followed, or a limit has been reached.
+    fn later_statements(mut self) -> Option<Vec<LaterStatement<u64>>> {
+        let dialect = self.recording.greeting.dialect;
+        self.server = self
+            .recording
+            .server
+            .as_ref()
+            .map(|server| server.clone_boxed());
+        let mut later = Vec::new();
+        for wakeup in 0..LATER_WAKEUPS {
+            let statements = self.next_round().statements.into_iter();
+            // A request that prepares a statement counts as that statement, which may never follow.
+            let is_work = |sent: &ClientRequest| {
+                Upkeep::of(&ClientRequest::Query(sql_of(sent).into()), dialect).is_none()
+            };
+            later.extend(statements.filter(is_work).map(|sent| LaterStatement {
+                kind: kind_of(&sent, dialect),
+                sql: sql_of(&sent).into(),
+                wakeup,
+            }));
+            if self.is_lost && (wakeup == 0 || self.recording.limits.must_stop()) {
+                return None;
+            }
+            if self.behavior.is_none() || self.inputs > LATER_INPUTS_MAX {
+                break;
+            }
+        }
+        Some(later)
+    }
 }
 
 /// Returns whether `sent` is `poll`, one or more times. The last repetition may be cut off, because a
@@ -85,35 +225,49 @@ impl Recording {
         })
     }
 
-    /// Describes the work that the program has done in no history only because it stops when it is idle.
-    /// This starts the program once for each set of statements after which it has stopped.
-    pub(in crate::explore) fn work_hidden_by_stop(&self) -> Option<String> {
+    /// Finds out whether the program has stopped too early in all histories. This starts it once for each
+    /// set of statements after which it has stopped.
+    pub(in crate::explore) fn examine_stops(&self) -> Option<StopFinding> {
         if !self.stops_when_idle() {
             return None;
         }
         if self.has_only_listened() {
-            return Some(format!(
+            return Some(StopFinding::TooEarly(format!(
                 "`{}` always stopped as idle before it had got a notification or done any work",
                 self.name
-            ));
+            )));
         }
-        let known = self.kinds_sent(0..self.nodes.len());
-        let is_new = |sent: &&ClientRequest| !known.contains(&kind_of(sent, self.greeting.dialect));
+        let mut searched = SearchedStatements::new(self.kinds_sent(0..self.nodes.len()));
+        for (_, request, reply) in (0..self.nodes.len()).filter_map(|id| self.exchange_before(id)) {
+            if let Some(result) = results(&reply.response).last()
+                && !is_preparation(request)
+            {
+                searched.note_result(kind_of(request, self.greeting.dialect), result);
+            }
+        }
         let mut examined = HashSet::new();
+        let mut worst = None;
         for id in (0..self.nodes.len()).filter(|id| self.is_told_idle(*id)) {
             let path = self.path_to(id).split_off(1);
             let is_first = path.iter().find(|id| self.is_told_idle(**id)) == Some(&id);
             let mut kinds = Vec::from_iter(self.kinds_sent(path[..path.len() - 1].iter().copied()));
             kinds.sort_unstable();
-            if is_first
-                && examined.insert(hash_of(kinds))
-                && let Some(round) = self.round_after_sleep(&path)
-                && let Some(request) = round.statements.iter().find(is_new)
+            if !is_first || !examined.insert(hash_of(kinds)) {
+                continue;
+            }
+            let finding = match self
+                .without_signal(&path, |sequel| sequel.later_statements())
+                .flatten()
             {
-                return Some(describe_early_stop(&self.name, sql_of(request)));
+                Some(later) => searched.judge(&self.name, &later),
+                None => Some(StopFinding::Unknown(self.name.clone())),
+            };
+            worst = worst.max(finding);
+            if matches!(worst, Some(StopFinding::TooEarly(_))) {
+                break;
             }
         }
-        None
+        worst
     }
 
     /// Returns whether the program waits for notifications, but has never got one or had an effect.
@@ -134,20 +288,22 @@ impl Recording {
         requests.map(|(_, sent)| kind_of(sent, dialect)).collect()
     }
 
-    /// Returns the latest reply to such a request in the history `path`, or else one from another history.
+    /// Returns a recorded reply to such a request. One without rows comes first, so that a poll finds no
+    /// further job. Next comes the latest one in the history `path`.
     fn reply_to(&self, request: &ClientRequest, path: &[NodeId]) -> Option<&ClientReply> {
-        let mut candidates = path.iter().rev().copied().chain(0..self.nodes.len());
-        candidates.find_map(|id| match &self.nodes[id].parent {
-            Some((parent, Input::Reply(session, reply))) => {
-                are_interchangeable(self.request_of(*parent, *session), request).then_some(reply)
-            }
-            _ => None,
-        })
+        let candidates = path.iter().rev().copied().chain(0..self.nodes.len());
+        let exchanges = candidates.filter_map(|id| self.exchange_before(id));
+        let fitting = exchanges.filter(|(_, sent, _)| are_interchangeable(sent, request));
+        let mut replies = fitting.map(|(.., reply)| reply);
+        let is_empty = |reply: &&ClientReply| {
+            reply.response.error().is_none() && !results(&reply.response).iter().any(has_rows)
+        };
+        replies.clone().find(is_empty).or_else(|| replies.next())
     }
 
     /// Returns whether a late run has departed from `path` only because its next poll is overdue. That is so
     /// if the history has nothing left to do but stop as idle, and the run does nothing but
-    /// what the program would have done on waking up.
+    /// repeat the round that would have followed the program's sleep.
     ///
     /// `late` is its reaction at `time` in the step with the index `at`.
     pub(super) fn only_polls_sooner(
@@ -186,16 +342,21 @@ impl Recording {
             Vec::from_iter(work.map(|request| effect_of(request, dialect, compares_values)))
         };
         let path = &path[..=told];
-        let poll = self.round_after_sleep(path).unwrap_or_default();
-        let round = self.finish_round(run, late.clone(), time, path);
+        let poll = self.without_signal(path, |mut sequel| sequel.next_round());
+        let poll = poll.unwrap_or_default();
+        let round = Sequel::new(self, path, run, late.clone(), time).next_round();
         repeats(&work(&round), &work(&poll))
             && round.events.iter().all(|event| poll.events.contains(event))
             && !round.has_other_effects
     }
 
-    /// Lets the program sleep at the end of `path` instead of telling it that it is idle, and returns what
-    /// it does when it wakes up. Returns `None` if the history cannot be repeated.
-    fn round_after_sleep(&self, path: &[NodeId]) -> Option<Round> {
+    /// Lets the program sleep at the end of `path` instead of telling it that it is idle, and passes
+    /// that run to `follow`. Returns `None` if the history cannot be repeated.
+    fn without_signal<T>(
+        &self,
+        path: &[NodeId],
+        follow: impl FnOnce(Sequel<'_>) -> T,
+    ) -> Option<T> {
         let mut run = self.start_apart(&self.program, path, 0)?;
         let (last, earlier) = path.split_last()?;
         let repeat = |run: &mut Run, id: NodeId| {
@@ -209,55 +370,8 @@ impl Recording {
         }
         run.when_idle = WhenIdle::Return;
         let behavior = repeat(&mut run, *last)?;
-        Some(self.finish_round(&mut run, behavior, self.nodes[*last].time, path))
-    }
-
-    /// Follows a run from its `behavior` at `time` until it has sent statements and would sleep again.
-    /// The run gets [recorded replies](Self::reply_to), and no idle signal.
-    fn finish_round(
-        &self,
-        run: &mut Run,
-        mut behavior: Behavior,
-        mut time: i64,
-        path: &[NodeId],
-    ) -> Round {
-        run.when_idle = WhenIdle::Return;
-        let mut outstanding = VecDeque::new();
-        let mut round = Round::default();
-        // The events of the first reaction belong to the history.
-        behavior.events.clear();
-        for _ in 0..INPUTS_MAX {
-            round
-                .events
-                .extend(behavior.events.iter().map(Tokens::masked));
-            round.has_other_effects |=
-                !behavior.calls.is_empty() || !matches!(behavior.exit, None | Some(Exit::Success));
-            if behavior.exit.is_some() || matches!(behavior.waking, Waking::Never | Waking::NotSoon)
-            {
-                break;
-            }
-            time += behavior.waking.micros();
-            for (session, request) in behavior.requests {
-                // A pool tests a connection with a request that has no statement.
-                if !sql_of(&request).trim().is_empty() {
-                    round.statements.push(request.clone());
-                }
-                outstanding.push_back((session, request));
-            }
-            let input = match outstanding.pop_front() {
-                Some((session, request)) => match self.reply_to(&request, path) {
-                    Some(reply) => Input::Reply(session, reply.clone()),
-                    None => break,
-                },
-                None if !round.statements.is_empty() || behavior.next_timer.is_none() => break,
-                None => Input::Timer,
-            };
-            match self.driver().deliver(run, &input, time) {
-                Ok(next) => behavior = next,
-                Err(_) => break,
-            }
-        }
-        round
+        let time = self.nodes[*last].time;
+        Some(follow(Sequel::new(self, path, &mut run, behavior, time)))
     }
 }
 

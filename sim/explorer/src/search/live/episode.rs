@@ -195,6 +195,8 @@ impl<'a> Episode<'a> {
     pub(super) fn run(mut self, steps_max: usize) -> Result<Outcome, PathAbort> {
         let first = self.global.state.path.len();
         let mut busy_steps = 0;
+        // The processes that have taken a step since the last wait.
+        let mut have_acted = BTreeSet::new();
         self.check_end()?;
         while self.global.state.path.len() - first < steps_max {
             if self.global.has_lost_worker() {
@@ -203,7 +205,13 @@ impl<'a> Episode<'a> {
             if self.delay.is_some_and(|delay| delay.until <= self.now()) {
                 self.end_delay();
             }
-            let enabled = self.enabled();
+            let mut enabled = self.enabled();
+            let has_steps = !enabled.is_empty();
+            // A worker that makes up for missed polls waits after each, as if it slept.
+            enabled.retain(|choice| {
+                let process = self.global.process_of(*choice);
+                !process.is_some_and(|own| have_acted.contains(&own) && self.is_catching_up(own))
+            });
             let patience = if self.deployment.is_busy {
                 BUSY_STEPS.1
             } else {
@@ -212,12 +220,14 @@ impl<'a> Episode<'a> {
             match self.sampler.pick(&enabled) {
                 Some(choice) if busy_steps < patience => {
                     busy_steps += 1;
+                    have_acted.extend(self.global.process_of(choice));
                     self.take(choice)?;
                 }
                 next => {
                     busy_steps = 0;
+                    have_acted.clear();
                     self.deployment.is_busy = next.is_some();
-                    if let Some(outcome) = self.wait(next.is_some())? {
+                    if let Some(outcome) = self.wait(has_steps)? {
                         return Ok(outcome);
                     }
                 }
@@ -232,6 +242,11 @@ impl<'a> Episode<'a> {
 
     fn is_worker(&self, process: usize) -> bool {
         self.global.config.actors[process].is_external && self.deployment.producer != Some(process)
+    }
+
+    fn is_catching_up(&self, process: usize) -> bool {
+        self.global.state.processes[process].phase == Phase::Running
+            && self.global.node(process).is_repeating()
     }
 
     /// Returns whether a process takes no step, not even for a timer.

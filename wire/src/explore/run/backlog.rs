@@ -1,0 +1,134 @@
+//! Recognizes a worker that catches up on the polls that it has missed.
+//!
+//! After a pause or a long job, Tokio's `interval` fires once for every tick that it has missed, and so does
+//! a schedule at a fixed rate in other languages. Such a worker does not sleep for hundreds of polls,
+//! although it has nothing to do. A search covers no later polls, so the worker counts as idle.
+//! In the live mode, it waits between its polls as if it slept, and so never catches up.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowlock_engine::protocol::{ClientReply, ClientRequest};
+use rowlock_model::TransactionStatus;
+use rowlock_program::has_rows;
+
+use crate::explore::recording::effects::{hash_of, results, timeless};
+use crate::explore::sql_of;
+
+/// The number of times that a worker gets the same reply to the same statement before it counts as idle.
+/// By default, a search also gives up on a loop of this length, so no shorter loop is interrupted.
+const REPETITIONS: u32 = 10;
+
+/// The statements that a run has sent since its clock last moved, with their replies.
+#[derive(Default)]
+pub(super) struct Backlog {
+    /// The time on the grid at which they were answered.
+    time: i64,
+    /// The hash of the outstanding statement of each session.
+    outstanding: BTreeMap<usize, u64>,
+    /// The hashes of the statements with their replies.
+    known: BTreeSet<u64>,
+    /// How often each has occurred since the last new one.
+    counts: BTreeMap<u64, u32>,
+    /// The hashes of the statements that have occurred since then.
+    answered: BTreeSet<u64>,
+    /// The sessions that are in a transaction.
+    transactions: BTreeSet<usize>,
+    /// Whether the run has been catching up on a poll that finds no rows, and has not slept since.
+    is_behind: bool,
+}
+
+impl Backlog {
+    pub(super) fn note_request(&mut self, session: usize, request: &ClientRequest) {
+        // A pool tests its connections several times in one poll, with a request that has no statement.
+        if !sql_of(request).trim().is_empty() {
+            self.outstanding.insert(session, hash_of(timeless(request)));
+        }
+    }
+
+    pub(super) fn note_reply(&mut self, session: usize, reply: &ClientReply, time: i64) {
+        if reply.report.status == TransactionStatus::Idle {
+            self.transactions.remove(&session);
+        } else {
+            self.transactions.insert(session);
+        }
+        let Some(request) = self.outstanding.remove(&session) else {
+            return;
+        };
+        if std::mem::replace(&mut self.time, time) != time {
+            self.known.clear();
+        }
+        let exchange = hash_of((request, timeless(reply)));
+        if self.known.insert(exchange) {
+            self.counts.clear();
+            self.answered.clear();
+        }
+        self.answered.insert(request);
+        let count = self.counts.entry(exchange).or_default();
+        *count += 1;
+        self.is_behind |= *count >= REPETITIONS && !results(&reply.response).iter().any(has_rows);
+    }
+
+    /// Records that the run has no request outstanding.
+    pub(super) fn note_sleep(&mut self) {
+        self.is_behind = false;
+    }
+
+    /// Returns whether the run is behind, and is only about to repeat statements outside a transaction. It
+    /// then has its connections, so no timeout of its pool expires if it waits.
+    pub(super) fn is_between_polls(&self) -> bool {
+        self.is_behind
+            && self.transactions.is_empty()
+            && !self.outstanding.is_empty()
+            && self
+                .outstanding
+                .values()
+                .all(|request| self.answered.contains(request))
+    }
+
+    /// Returns whether the run only repeats itself at a time after `start`. It cannot be behind earlier.
+    pub(super) fn is_catching_up(&self, start: i64) -> bool {
+        self.time > start && self.counts.values().any(|count| *count >= REPETITIONS)
+    }
+
+    /// Starts counting again, so that a worker that waits for the signal twice does not get both at once.
+    pub(super) fn note_signal(&mut self) {
+        self.counts.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_engine::database::Response;
+    use rowlock_engine::protocol::SessionReport;
+    use rowlock_model::QueryResult;
+
+    use super::*;
+
+    /// Returns whether a run that started at time 0 is catching up after polls with these times and
+    /// numbers of rows.
+    fn is_catching_up(polls: impl Iterator<Item = (i64, u64)>) -> bool {
+        let mut backlog = Backlog::default();
+        for (time, affected) in polls {
+            let result = QueryResult {
+                affected,
+                ..QueryResult::default()
+            };
+            let reply = ClientReply {
+                response: Response::Exec(Ok(result)),
+                report: SessionReport::default(),
+            };
+            backlog.note_request(0, &ClientRequest::Query("DELETE FROM job".into()));
+            backlog.note_reply(0, &reply, time);
+        }
+        backlog.is_catching_up(0)
+    }
+
+    #[test]
+    fn a_worker_catches_up_if_it_gets_one_reply_again_and_again_at_a_later_time() {
+        assert!(is_catching_up((0..10).map(|_| (1, 0))));
+        assert!(!is_catching_up((0..9).map(|_| (1, 0))));
+        assert!(!is_catching_up((0..20).map(|_| (0, 0))));
+        assert!(!is_catching_up((0..20).map(|time| (time, 0))));
+        assert!(!is_catching_up((0..20).map(|rows| (1, rows))));
+    }
+}
