@@ -68,6 +68,7 @@ pub struct Explorer {
     contention_expected: bool,
     detect_crashes_immediately: bool,
     allow_blocked_forever: bool,
+    has_default_clock: bool,
     granularity: Granularity,
     pub(crate) reductions: Reductions,
     pub(crate) injected_bug: InjectedBug,
@@ -152,6 +153,7 @@ impl Explorer {
             contention_expected: true,
             detect_crashes_immediately: false,
             allow_blocked_forever: false,
+            has_default_clock: false,
             granularity: Granularity::default(),
             reductions: Reductions::default(),
             injected_bug: InjectedBug::Nothing,
@@ -264,6 +266,16 @@ impl Explorer {
     #[must_use]
     pub fn bounds(mut self, bounds: Bounds) -> Explorer {
         self.bounds = bounds;
+        self
+    }
+
+    /// Declares that the user has not chosen [`Bounds::clock`]. If that bound is 0, the result says whether
+    /// the code [needs an advance](Exploration::needs_clock_advance). Otherwise, a server timeout that an advance
+    /// reaches is treated as it is without the bound: a process that fails on it violates nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn default_clock(mut self) -> Explorer {
+        self.has_default_clock = true;
         self
     }
 
@@ -534,7 +546,7 @@ impl Explorer {
         };
         checks.prepare(&mut self.db);
         let needs_deadlines = self.bounds.clock > 0 || scope.has_programs;
-        if needs_deadlines || self.reductions.needs_usage() {
+        if needs_deadlines || self.has_default_clock || self.reductions.needs_usage() {
             self.db
                 .track_usage(usage_options(self.reductions, &self.specs));
         }
@@ -556,10 +568,13 @@ impl Explorer {
                 mode => mode,
             };
             if self.guarantees.contains(&Guarantee::NoRace) {
-                let dialect = global.db.dialect();
-                global.race = Some(OutcomeTracker::new(&self.specs, self.ignored, dialect));
+                global.race = Some(OutcomeTracker::new(&self.specs, self.ignored));
                 // A memoized step does not tell whether it has written.
                 global.config.memo_mode = MemoMode::Off;
+            }
+            if self.has_default_clock {
+                global.config.has_default_clock = true;
+                global.config.timeouts = 1;
             }
             global.config.tolerated = self.tolerated;
             global.config.no_leak = self.guarantees.contains(&Guarantee::NoLeak);
@@ -786,6 +801,9 @@ impl ActiveExploration {
                 ..self.scope.clone()
             },
             plans: PlanCoverage::default(),
+            needs_clock_advance: self.global.config.has_default_clock
+                && self.bounds.clock == 0
+                && self.global.compares_with_clock(),
         }
     }
 
@@ -866,7 +884,13 @@ impl ActiveExploration {
             .then(|| StateAbstraction::new(reductions, injected_bug, &self.global));
         reductions.symmetry = symmetry.permutes();
         let applies = reductions.without_abstraction().any() || abstraction.is_some();
-        applies.then(|| Reducer::new(reductions, injected_bug, symmetry, abstraction))
+        let mut reducer =
+            applies.then(|| Reducer::new(reductions, injected_bug, symmetry, abstraction))?;
+        reducer.merges_disconnects = reductions.ended_processes
+            && self.global.config.has_programs
+            && !self.global.is_tracing()
+            && !self.global.db.usage_summary().exposes_sessions;
+        Some(reducer)
     }
 
     /// Concludes a search that has found a violation. The reductions may have pruned the smallest

@@ -473,8 +473,14 @@ impl GlobalState {
                 return false;
             };
             let session = self.server_id(usize::from(conn.0));
-            let server = self.db.abstract_state();
-            let is_inert = server.is_some_and(|server| server.is_inert(session));
+            let is_inert = match self.db.abstract_state() {
+                Some(server) => server.is_inert(session),
+                None => {
+                    !self.db.has_transaction(session)
+                        && !self.db.has_timeouts(session)
+                        && self.db.held_resources(session).is_empty()
+                }
+            };
             is_inert && self.monitors_ignore(*choice)
         });
         choices

@@ -241,6 +241,9 @@ pub(crate) struct Reducer {
     set: Vec<PackedChoice>,
     symmetry: Symmetry,
     abstraction: Option<StateAbstraction>,
+    /// Whether unobservable disconnects are detected at once although there is no abstraction, as in a search
+    /// of external programs. A pool that closes ten connections would otherwise multiply the states by 1024.
+    pub(crate) merges_disconnects: bool,
     /// A seed for shuffling the choices of each state, used by tests.
     pub(crate) shuffle_seed: Option<u64>,
 }
@@ -255,6 +258,7 @@ impl Reducer {
         Reducer {
             symmetry,
             abstraction,
+            merges_disconnects: false,
             shuffle_seed: None,
             enabled,
             injected_bug,
@@ -283,6 +287,10 @@ impl Reducer {
     pub(crate) fn check_assumptions(&mut self, global: &GlobalState) -> Result<(), Restart> {
         let abstraction = self.abstraction.as_mut();
         let mut has_changed = abstraction.is_some_and(|found| found.update_rules(global));
+        if self.merges_disconnects && global.db.usage_summary().exposes_sessions {
+            self.merges_disconnects = false;
+            has_changed = true;
+        }
         if self.symmetry.permutes() && self.injected_bug != InjectedBug::Names {
             let is_symmetric = match &self.abstraction {
                 Some(found) if found.rules.renames_identifiers => {
@@ -392,7 +400,8 @@ impl Reducer {
         asleep: usize,
     ) -> Result<Vec<Choice>, PathAbort> {
         let rules = self.abstraction.as_ref().map(|found| found.rules);
-        if global.state.disconnected == 0 || !rules.is_some_and(|rules| rules.merges_ended) {
+        let applies = self.merges_disconnects || rules.is_some_and(|rules| rules.merges_ended);
+        if global.state.disconnected == 0 || !applies {
             return Ok(Vec::new());
         }
         let mut choices = global.unobservable_disconnects();
