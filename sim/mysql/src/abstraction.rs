@@ -59,7 +59,8 @@ impl Store {
             | C::Savepoint { .. }
             | C::RollbackTo { .. }
             | C::Release { .. }
-            | C::SetTransaction { .. } => true,
+            | C::SetTransaction { .. }
+            | C::Use(_) => true,
             C::Set(items) => items.iter().all(sets_constant),
             _ => false,
         };

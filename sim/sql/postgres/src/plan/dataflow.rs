@@ -546,7 +546,7 @@ impl<'a> Analyzer<'a> {
             }
             F::RandomUuid => return Some(vec![Origin::NewUuid]),
             F::CurrVal | F::LastVal => self.flow.read_session_sequences(),
-            F::TimeOrderedUuid | F::Catalog(_) => _ = self.flow.observe_everything(),
+            F::TimeOrderedUuid => _ = self.flow.observe_everything(),
             _ => {}
         }
         None
