@@ -37,7 +37,7 @@ const TRIES_MAX: usize = 8;
 const ENTRIES_MAX: usize = 1 << 18;
 
 /// The first millisecond with a new outcome.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Change {
     after_ms: i64,
     /// The comparisons one millisecond earlier, and at that time.
@@ -236,6 +236,20 @@ impl GlobalState {
     /// Returns the first millisecond after each change in the outcome of a comparison that a process
     /// or a property is about to make, in microseconds since 1970.
     pub(super) fn deadlines_by_experiment(&mut self) -> Vec<i64> {
+        self.changes_by_experiment(|lookahead| lookahead.subjects())
+    }
+
+    /// Returns the first millisecond of each next *window*, in microseconds since 1970. A window is a span
+    /// in which a process computes the same value from the clock, as with `date_trunc('hour', now())`.
+    pub(super) fn window_ends(&mut self) -> Vec<i64> {
+        let now = self.db.now_micros();
+        self.changes_by_experiment(|lookahead| lookahead.repetitions(now))
+    }
+
+    fn changes_by_experiment(
+        &mut self,
+        subjects: impl FnOnce(&Lookahead<'_>) -> Vec<Subject>,
+    ) -> Vec<i64> {
         let now = self.db.now_micros();
         let server = (self.db.fingerprint(), self.db.fingerprint_rules(), now);
         let cache = &mut self.clock_experiments;
@@ -253,7 +267,7 @@ impl GlobalState {
             tries: &mut self.tries,
         };
         let mut deadlines = Vec::new();
-        for subject in lookahead.subjects() {
+        for subject in subjects(&lookahead) {
             // A pending statement may be in a transaction, which fixes the time.
             let earlier = match &subject {
                 Subject::Statement {
@@ -272,7 +286,17 @@ impl GlobalState {
             if found.is_none() {
                 let mut experiment = |db: &mut BoxedEngine| {
                     let run = &mut |ms: i64| lookahead.run(db, &subject, now + ms * 1_000);
-                    let changes = cache.changes(elapsed, run);
+                    let mut changes = cache.changes(elapsed, run);
+                    if let Subject::Repetition { process, .. } = subject {
+                        let mut list = changes.list.clone();
+                        list.retain(|c| {
+                            lookahead.is_window_end(db, process, now + c.after_ms * 1_000)
+                        });
+                        changes = Rc::new(Changes {
+                            list,
+                            ..Changes::default()
+                        });
+                    }
                     if let Some(request) = earlier.filter(|_| is_timeless.is_none()) {
                         let is_timeless = changes.is_constant && lookahead.is_local(db, &subject);
                         cache.is_timeless.insert(request.clone(), is_timeless);

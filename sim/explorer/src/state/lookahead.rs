@@ -20,6 +20,7 @@ use rustc_hash::FxHashMap;
 use super::config::Config;
 use super::global::{ClientState, Connection, Phase, State, open_session};
 use super::hash::digest_of;
+use super::stops::MARGIN_MICROS;
 use super::trie::{Action, Trie, action};
 use crate::runtime::{Completion, HostRequest, HostResponse, PollResult, ProcessInput};
 
@@ -38,6 +39,9 @@ pub(super) enum Subject {
     /// Some processes, one after another, and then the properties. A second process and the
     /// properties may compare the times that the first has stored.
     Processes(Vec<usize>),
+    /// A process that has already run once, at `first_micros`, so that it meets the values that it has
+    /// computed from that time. Only the second run is recorded.
+    Repetition { process: usize, first_micros: i64 },
     /// One statement of an external program.
     Statement {
         process: usize,
@@ -59,10 +63,7 @@ impl Lookahead<'_> {
     /// identical processes.
     pub(super) fn subjects(&self) -> Vec<Subject> {
         let actors = &self.config.actors;
-        let is_running = |at: &usize| self.state.processes[*at].phase == Phase::Running;
-        let (programs, others): (Vec<usize>, Vec<usize>) = (0..actors.len())
-            .filter(|at| is_running(at) && !actors[*at].stores_deadlines)
-            .partition(|at| actors[*at].is_external);
+        let (programs, others) = self.programs_and_others();
         let mut subjects = Vec::new();
         if !self.config.property_queries.is_empty() {
             subjects.push(Subject::Processes(Vec::new()));
@@ -81,6 +82,25 @@ impl Lookahead<'_> {
             self.add_statements(process, &mut subjects);
         }
         subjects
+    }
+
+    /// Returns a [`Subject::Repetition`] from `now` on for each process that can run ahead.
+    pub(super) fn repetitions(&self, now: i64) -> Vec<Subject> {
+        let (_, others) = self.programs_and_others();
+        let repetition = |process| Subject::Repetition {
+            process,
+            first_micros: now,
+        };
+        others.into_iter().map(repetition).collect()
+    }
+
+    /// Returns the running processes whose deadlines may be unknown: the external programs, and the others.
+    fn programs_and_others(&self) -> (Vec<usize>, Vec<usize>) {
+        let actors = &self.config.actors;
+        let is_running = |at: &usize| self.state.processes[*at].phase == Phase::Running;
+        (0..actors.len())
+            .filter(|at| is_running(at) && !actors[*at].stores_deadlines)
+            .partition(|at| actors[*at].is_external)
     }
 
     /// Appends the pending and the latest earlier statements of an external program.
@@ -121,14 +141,20 @@ impl Lookahead<'_> {
     /// Returns a digest of everything outside the server on which a run of `subject` depends.
     pub(super) fn digest(&self, subject: &Subject) -> u128 {
         let mut digest = Digest::new(420);
+        let mut add_process = |process: &usize| {
+            let state = &self.state.processes[*process];
+            let trie = &self.tries[self.config.actors[*process].trie];
+            (process, trie.digests.get(state.node.0), state.rounds).hash(&mut digest);
+            self.sessions(*process).hash(&mut digest);
+        };
         match subject {
-            Subject::Processes(processes) => {
-                for process in processes {
-                    let state = &self.state.processes[*process];
-                    let trie = &self.tries[self.config.actors[*process].trie];
-                    (process, trie.digests.get(state.node.0), state.rounds).hash(&mut digest);
-                    self.sessions(*process).hash(&mut digest);
-                }
+            Subject::Processes(processes) => processes.iter().for_each(add_process),
+            Subject::Repetition {
+                process,
+                first_micros,
+            } => {
+                add_process(process);
+                first_micros.hash(&mut digest);
             }
             Subject::Statement {
                 process,
@@ -148,6 +174,14 @@ impl Lookahead<'_> {
         at_micros: i64,
     ) -> Comparisons {
         let mark = db.mark();
+        if let Subject::Repetition {
+            process,
+            first_micros,
+        } = subject
+        {
+            db.set_now_micros(*first_micros);
+            self.run_process(db, *process);
+        }
         db.set_now_micros(at_micros);
         let found = comparisons::track(|| match subject {
             Subject::Processes(processes) => {
@@ -159,10 +193,32 @@ impl Lookahead<'_> {
                     comparisons::record(rows.map(|rows| rows.is_empty()).ok(), ());
                 }
             }
+            Subject::Repetition { process, .. } => _ = self.run_process(db, *process),
             Subject::Statement { .. } => _ = self.run_statement(db, subject),
         });
         db.undo_to(mark);
         found
+    }
+
+    /// Returns whether a process that runs just before `at_micros` and again at that time behaves
+    /// differently than it does in two runs that are both a millisecond earlier. It does at the end of a
+    /// window, but not at the end of a lease, which depends only on the distance between the runs.
+    pub(super) fn is_window_end(
+        &mut self,
+        db: &mut BoxedEngine,
+        process: usize,
+        at_micros: i64,
+    ) -> bool {
+        let [across, before] = [at_micros, at_micros - MARGIN_MICROS].map(|second| {
+            let subject = Subject::Repetition {
+                process,
+                first_micros: second - MARGIN_MICROS,
+            };
+            // The first execution of a statement with new values also plans it, which compares values too.
+            self.run(db, &subject, second);
+            self.run(db, &subject, second).outcomes
+        });
+        across != before
     }
 
     /// Returns whether `subject` is a statement that succeeds without using a table of the user, so
