@@ -61,7 +61,7 @@ const TIMER_TIMEOUT: Duration = Duration::from_secs(15);
 const NOTIFICATION_DELAY: Duration = Duration::from_millis(100);
 
 /// The longest clock advance that is waited for in real time.
-const MAX_ADVANCE: Duration = Duration::from_secs(120);
+pub const MAX_ADVANCE: Duration = Duration::from_secs(120);
 
 /// The limits on the rounds for a schedule whose order cannot be forced.
 const MAX_ROUNDS: u32 = 40;

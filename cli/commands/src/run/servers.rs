@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rowlock_embedded::internals::confirm::{self, SelectedCase, clock_advance, confirm_statements};
 use rowlock_engine::server_ids::server_ids_in;
 use rowlock_real::proxy::{Proxy, ProxyError};
-use rowlock_real::search::ConfirmationRun;
+use rowlock_real::search::{ConfirmationRun, MAX_ADVANCE};
 use rowlock_real::{LiveHarness, Sandbox, Target as LiveTarget};
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
@@ -90,12 +90,24 @@ impl Servers {
         let case = selected.case;
         let target = target_for(case, None)?;
         let wait = clock_advance(violation);
-        let (server, run) = if wait > time.left() {
-            let reason = format!(
+        let refusal = if wait > time.left() {
+            Some(format!(
                 "the schedule waits for {:.1} s, which the time limit of {:?} does not allow",
                 wait.as_secs_f64(),
                 time.total
-            );
+            ))
+        } else if wait > MAX_ADVANCE && selected.has_schedules() {
+            // A run through the proxy has the same limit, but may be able to skip a wait.
+            Some(format!(
+                "the schedule advances the clock by {} s, and a confirmation waits for at most {} s; \
+                 shorter durations make it confirmable",
+                wait.as_secs(),
+                MAX_ADVANCE.as_secs()
+            ))
+        } else {
+            None
+        };
+        let (server, run) = if let Some(reason) = refusal {
             (
                 case.version.to_string(),
                 Confirmation::Inconclusive(reason).into(),

@@ -216,7 +216,7 @@ impl Backend for Simulator<'_> {
         let case = self.subject.checked_case();
         let mut activity = format!("confirming a violation on {}", case.database);
         let seconds = clock_advance(violation).as_secs();
-        if seconds > 0 && case.has_programs() {
+        if seconds > 0 {
             activity += &format!(", which waits for up to {seconds} s of real time");
         }
         self.subject.progress.announce(&activity);
