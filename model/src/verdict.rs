@@ -144,6 +144,13 @@ impl Violation {
         let finding = self.finding.as_ref();
         finding.is_some_and(|finding| !finding.kind.is_violation())
     }
+
+    /// Returns whether its finding [is due to the new schema](crate::finding::FindingKind::is_due_to_new_schema)
+    /// of a migration.
+    pub fn is_due_to_new_schema(&self) -> bool {
+        let finding = self.finding.as_ref();
+        finding.is_some_and(|finding| finding.kind.is_due_to_new_schema())
+    }
 }
 
 /// Statistics of an exploration. They are exact and identical on every run.
@@ -407,6 +414,10 @@ pub struct Exploration {
     pub scope: Scope,
     /// Remarks on the verdict, one sentence each, such as a step that never ran.
     pub notes: Vec<Note>,
+    /// Whether the search was asked to look out for code that compares a time with the clock, and has
+    /// met some while the bounds allowed no clock advance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_clock_advance: bool,
 }
 
 impl Exploration {
@@ -421,6 +432,7 @@ impl Exploration {
             scope,
             notes: Vec::new(),
             plans: PlanCoverage::default(),
+            needs_clock_advance: false,
         }
     }
 

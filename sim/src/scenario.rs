@@ -67,6 +67,9 @@ pub fn rewriting_explorer(
     let mut explorer = Explorer::from_boxed(db)
         .bounds(bounds)
         .granularity(case.granularity);
+    if case.has_default_clock {
+        explorer = explorer.default_clock();
+    }
     if !case.needs_contention {
         explorer = explorer.allow_no_contention();
     }

@@ -14,7 +14,7 @@ setup = 'CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 0)
 ";
 
 /// Checks a scenario. An error is returned as the text that it points at and its message.
-fn check(text: &str) -> Result<Exploration, (String, String)> {
+pub(crate) fn check(text: &str) -> Result<Exploration, (String, String)> {
     let scenario = Scenario::parse(Source::new("t.toml", text)).map_err(|error| {
         let problem = &error.problems[0];
         (

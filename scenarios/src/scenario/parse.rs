@@ -213,7 +213,7 @@ fn case(
     table.ignore(&["databases", "isolation"]);
     let (setup_steps, setup) = super::setup::read(&mut table, database, reader);
     let live = Live::read(&mut table, database, reader);
-    let (bounds, crash_only) = bounds(&mut table, reader);
+    let (bounds, sets_clock, crash_only) = bounds(&mut table, reader);
     let granularity = granularity(&mut table, reader).unwrap_or_default();
     let pooler = table.integer(reader, "pooler", 0..=8).unwrap_or(0) as u8;
     let found_rows = table.boolean(reader, "found_rows").unwrap_or(false)
@@ -277,6 +277,7 @@ fn case(
         setup_steps,
         live,
         bounds,
+        has_default_clock: !sets_clock && !processes.iter().any(is_program),
         crash_only,
         granularity,
         pooler,
@@ -356,12 +357,13 @@ fn guarantees(table: &mut Table<'_>, reader: &mut Reader) -> Vec<Guarantee> {
     found
 }
 
-/// Parses `bounds`. Also returns the items of its key `crash_only`.
-fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, Vec<Text>) {
+/// Parses `bounds`. Also returns whether it has the key `clock`, and the items of its key `crash_only`.
+fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, bool, Vec<Text>) {
     let mut bounds = Bounds::default();
     let Some(mut table) = table.table(reader, "bounds", "bounds") else {
-        return (bounds, Vec::new());
+        return (bounds, false, Vec::new());
     };
+    let sets_clock = table.has("clock");
     let fields = [
         ("crashes", &mut bounds.crashes),
         ("kills", &mut bounds.kills),
@@ -393,7 +395,11 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, Vec<Text>) {
         reader.problem(span, message);
     }
     table.finish(reader);
-    (bounds, crash_only.unwrap_or_default())
+    (bounds, sets_clock, crash_only.unwrap_or_default())
+}
+
+fn is_program(process: &Process) -> bool {
+    matches!(process.body, Body::External(_))
 }
 
 /// Rejects the bounds on time that apply to none of the processes.
@@ -403,7 +409,6 @@ fn check_time_bounds(
     processes: &[Process],
     reader: &mut Reader,
 ) {
-    let is_program = |process: &Process| matches!(process.body, Body::External(_));
     let default = Bounds::default();
     let message = if !processes.iter().any(is_program) {
         bounds.delays.is_some().then_some(

@@ -766,6 +766,7 @@ impl<D: Poolable> Reduce for Pooler<D> {
         let summary = self.db.usage_summary();
         UsageSummary {
             has_unknown_deadlines: summary.has_unknown_deadlines,
+            compares_clock: summary.compares_clock,
             time_uses: summary.time_uses,
             ..UsageSummary::default()
         }

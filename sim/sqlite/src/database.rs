@@ -655,6 +655,7 @@ impl Reduce for Sqlite {
         // Times are strings or numbers, so comparisons with the clock are not recognized.
         UsageSummary {
             has_unknown_deadlines: self.has_read_clock,
+            compares_clock: self.has_read_clock,
             ..UsageSummary::default()
         }
     }

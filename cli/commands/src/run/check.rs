@@ -92,7 +92,7 @@ impl<'a> Checker<'a> {
         report.is_explored = !selected.case.processes.is_empty();
         let completed = supervise::catch(|| match (&self.config.real, search) {
             (None, None) => self.add_all_pinned(selected, Duration::ZERO, &mut report),
-            (None, Some(search)) => self.add_attempt(selected, search, &mut report),
+            (None, Some(search)) => self.add_attempt_or_older(selected, search, &mut report),
             (Some(_), _) => self.explore_on_server(selected, &mut report),
         });
         if let Err(failure) = completed.flatten() {
@@ -110,6 +110,15 @@ impl<'a> Checker<'a> {
         elapsed: Duration,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
+        // Replays and fixes need the clock advance that the search may have added.
+        let mut case = selected.case.clone();
+        if let CaseOutcome::Done(found, _) = &attempt.outcome {
+            case.bounds.clock = case.bounds.clock.max(found.bounds.clock);
+        }
+        let selected = &SelectedCase {
+            case: &case,
+            ..selected.clone()
+        };
         if self.add_cross_checked(selected, attempt, elapsed, report)? {
             let mut backend = Simulator::new(self.subject(selected), &[]);
             let options = SearchOptions::of_check(self.config, selected.case);

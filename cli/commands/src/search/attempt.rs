@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_engine::panics;
+use rowlock_engine::{limits, panics};
 use rowlock_explorer::OnProgress;
-use rowlock_model::verdict::SqlOwner;
+use rowlock_model::inconclusive::IncompleteReason;
+use rowlock_model::verdict::{Exploration, SqlOwner, Verdict};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::{Case, Scenario};
 
@@ -83,7 +84,43 @@ impl From<CaseOutcome> for Attempt {
 
 /// Like [`check_case`](super::check_case). If the setup `is_imported` from a real server, it may contain the current
 /// time, so the simulator's clock starts there.
+///
+/// A case with the [default clock](Case::has_default_clock) is searched without a clock advance first, which
+/// shows whether its code compares a time with the clock. If so, the result is that of a search with one advance.
 pub(crate) fn attempt(
+    scenario: &Scenario,
+    case: &Case,
+    is_imported: bool,
+    options: &ExploreOptions,
+    on_progress: &mut OnProgress<'_>,
+) -> Attempt {
+    let start = limits::now();
+    let first = attempt_within_bounds(scenario, case, is_imported, options, on_progress);
+    if !matches!(&first.outcome, CaseOutcome::Done(found, _) if calls_for_clock_advance(found)) {
+        return first;
+    }
+    let mut case = case.clone();
+    case.bounds.clock = 1;
+    let mut options = options.clone();
+    if options.limits.time_ms > 0 {
+        let spent_ms = (limits::now() - start).as_millis() as u64;
+        options.limits.time_ms = options.limits.time_ms.saturating_sub(spent_ms).max(1);
+    }
+    attempt_within_bounds(scenario, &case, is_imported, &options, on_progress)
+}
+
+/// Returns whether a search has ended without a finding, but has left out a clock advance that the code would notice.
+fn calls_for_clock_advance(found: &Exploration) -> bool {
+    found.needs_clock_advance
+        && matches!(
+            found.verdict,
+            Verdict::Holds
+                | Verdict::Vacuous(_)
+                | Verdict::Incomplete(IncompleteReason::Sampled { .. })
+        )
+}
+
+fn attempt_within_bounds(
     scenario: &Scenario,
     case: &Case,
     is_imported: bool,

@@ -54,6 +54,8 @@ pub struct UsageSummary {
     pub exposes_sessions: bool,
     /// Whether a statement uses the clock in a way from which no deadline can be derived.
     pub has_unknown_deadlines: bool,
+    /// Whether a statement may do more with the clock than to store it, such as compare it with a column.
+    pub compares_clock: bool,
     /// Whether statements write a timestamp column that is sorted or indexed.
     pub sorts_stored_times: bool,
     /// Whether statements compare with the clock, and only in whole seconds.
@@ -478,6 +480,7 @@ impl ColumnUsage {
         let time_uses = facts
             .times
             .uses(facts.reads_clock, facts.observes_everything);
+        summary.compares_clock = self.offset_count > 0 || time_uses.inspects_clock;
         let old_uses = std::mem::replace(&mut summary.time_uses, time_uses);
         self.deadline_version += u64::from(old != new || old_uses != time_uses);
     }

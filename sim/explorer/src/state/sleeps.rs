@@ -15,7 +15,8 @@
 //!
 //! Whoever sets a timeout on the server expects it to expire at times. So without a clock budget, one
 //! advance per run may reach such a timeout. A process that fails or stops on its error has given up. Any
-//! process can be made to do that, so the end of such a run is not checked.
+//! process can be made to do that, so the end of such a run is not checked. A process that retries may
+//! first sleep in SQL. Such a *backoff* counts as one of its sleeps, or else no run would reach the retry.
 //!
 //! A cycle of waits that a timeout ends before a deadlock check does needs no slow process. That
 //! advance is free, and the end of the run is checked, as it is after a deadlock.
@@ -83,6 +84,37 @@ impl GlobalState {
         Some(Choice::Advance(at - now))
     }
 
+    /// Returns the advance to the end of the next sleep in SQL, with its process, if the run has
+    /// [timed out](Self::has_timed_out) and that process has sleeps left.
+    pub(super) fn backoff_choice(&mut self) -> Option<(Choice, usize)> {
+        if !self.has_timed_out() || self.config.has_programs {
+            return None;
+        }
+        let now = self.db.now_micros();
+        let enabled = self.server_events_at(now);
+        let mut deadlines = Vec::new();
+        self.db.deadlines(&mut deadlines);
+        deadlines.retain(|at| *at > now);
+        deadlines.sort_unstable();
+        deadlines.dedup();
+        for at in deadlines {
+            if self.has_overdue_statement(at) {
+                return None;
+            }
+            for event in self.server_events_at(at) {
+                if let ServerEvent::Resume(session) = event
+                    && !enabled.contains(&event)
+                {
+                    let connection = self.state.connections[self.connection_index(session)];
+                    let process = usize::from(connection.process);
+                    let has_sleeps_left = self.state.processes[process].sleeps < self.config.sleeps;
+                    return has_sleeps_left.then_some((Choice::Advance(at - now), process));
+                }
+            }
+        }
+        None
+    }
+
     /// Returns the advance to the next timeout, if it ends a cycle of waits in which some session
     /// cannot detect a deadlock. The server's defaults count only if nothing else can happen.
     pub(super) fn cycle_timeout_choice(&mut self, has_work: bool) -> Option<Choice> {
@@ -132,7 +164,14 @@ impl GlobalState {
         self.cycle_timeout_choice(enabled.into_iter().any(is_work)) == Some(choice)
     }
 
-    /// Returns whether the run has reached a timeout through [`timeout_choice`](Self::timeout_choice).
+    /// Returns whether an advance by `by` microseconds lets a timeout of the server expire.
+    fn reaches_timeout(&mut self, by: i64) -> bool {
+        let end = self.db.now_micros() + by;
+        self.db.next_timeout().is_some_and(|at| at <= end) || self.has_overdue_statement(end)
+    }
+
+    /// Returns whether the run has reached a timeout through [`timeout_choice`](Self::timeout_choice), or
+    /// through an advance that the user has not asked for.
     pub(super) fn has_timed_out(&self) -> bool {
         self.state.budget.timeouts > 0
     }
@@ -196,11 +235,16 @@ impl GlobalState {
             (false, false) => Lapse::Wait,
         };
         let choice = Choice::Advance(by);
-        if !is_for_programs && !self.ends_sleep(choice) && !self.ends_cycle(choice) {
+        let backoff = self.backoff_choice().filter(|(own, _)| *own == choice);
+        let is_free = is_for_programs || backoff.is_some() || self.ends_sleep(choice);
+        if !is_free && !self.ends_cycle(choice) {
             match self.state.budget.clock.checked_sub(1) {
                 Some(clock) => {
+                    let times_out = self.config.has_default_clock && self.reaches_timeout(by);
+                    self.findings.has_timeouts |= times_out;
                     self.set_budget(Budget {
                         clock,
+                        timeouts: self.state.budget.timeouts + u32::from(times_out),
                         ..self.state.budget
                     });
                     lapse = Lapse::Jump;
@@ -232,6 +276,7 @@ impl GlobalState {
             .filter(|timer| self.has_sleeps_left(timer))
             .map(|timer| usize::from(timer.process))
             .collect();
+        charged.extend(backoff.map(|(_, process)| process));
         charged.dedup();
         for process in charged {
             let old = self.state.processes[process];

@@ -85,6 +85,11 @@ impl GlobalState {
                     times.extend(stops_before.then_some(before));
                 }
             }
+            // No stored value shows the end of a window before a step has used the window.
+            if stops_before {
+                let ends = self.window_ends().into_iter();
+                times.extend(ends.map(|at| at - MARGIN_MICROS));
+            }
         }
         // A number that grows with the time may pass any limit, however many steps later that shows.
         if self.db.usage_summary().time_uses.stores_measurement {
@@ -116,6 +121,14 @@ impl GlobalState {
     pub(super) fn has_underived_deadlines(&self) -> bool {
         let usage = self.db.usage_summary();
         usage.has_unknown_deadlines
+            || (self.learned.knows(Fact::ClockObserved) && !usage.exchanges_no_times)
+    }
+
+    /// Returns whether a step or a property may have another result after a clock advance. Code that only
+    /// stores the server's time does not.
+    pub(crate) fn compares_with_clock(&self) -> bool {
+        let usage = self.db.usage_summary();
+        usage.compares_clock
             || (self.learned.knows(Fact::ClockObserved) && !usage.exchanges_no_times)
     }
 
