@@ -160,6 +160,32 @@ fn the_search_for_a_deadline_adds_no_writes_to_the_explanation() {
 }
 
 #[test]
+#[ignore = "long"]
+fn a_lease_gets_a_second_delay_however_it_is_written() {
+    for has_expired in [
+        "due < now() - interval '30 s'",
+        "extract(epoch FROM now() - due) > 30",
+    ] {
+        let take = format!(
+            "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR {has_expired}) \
+             RETURNING n; exit-unless-row"
+        );
+        let worker = shell_command(&format!("{take}; {take}; INSERT INTO counter VALUES (7)"));
+        let never = "--never=SELECT FROM counter WHERE n = 7 HAVING count(*) > 1";
+        let check = |options: &[&str]| run(directory().path(), options, &worker);
+        assert_reports(&check(&[never, "--delays=1"]), 0, &["1 delay"]);
+        assert_reports(&check(&[never]), 1, &["violated: never"]);
+    }
+}
+
+#[test]
+fn a_lookup_in_the_catalog_does_not_make_a_stored_time_matter() {
+    let worker = shell_command("SELECT to_regtype('int4'); UPDATE counter SET due = :now");
+    let checked = check_alone(&worker, "nothing", &[]);
+    assert_reports(&checked, 0, &["pauses only for deadlines and timeouts"]);
+}
+
+#[test]
 fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
     let worker = shell_command(
         "UPDATE counter SET n = :epoch WHERE n + 30 < :epoch RETURNING n; exit-unless-row; \

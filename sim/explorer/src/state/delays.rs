@@ -307,8 +307,16 @@ impl GlobalState {
             (_, Some(wait)) if limit.is_none_or(|limit| wait < limit) => {
                 Some((wait, Target::Timer))
             }
-            _ => Some((limit.filter(|_| self.is_time_measured())?, Target::Deadline)),
+            _ => Some((
+                limit.filter(|_| self.tries_longest_pause())?,
+                Target::Deadline,
+            )),
         }
+    }
+
+    /// Returns whether a pause goes on to its greatest length, in case it matters at an unknown time.
+    fn tries_longest_pause(&self) -> bool {
+        self.config.has_longest_pauses && self.is_time_measured()
     }
 
     pub(crate) fn max_delay_micros(&self) -> i64 {
@@ -329,23 +337,23 @@ impl GlobalState {
         if limit.is_some() || self.state.connections.iter().any(|c| c.in_flight.is_some()) {
             self.db.deadlines(&mut stops);
         }
-        let mut first = now;
-        match limit {
-            Some(limit) if self.is_time_measured() => {
-                if self.db.usage_summary().time_uses.inspects_clock {
-                    // A clock experiment reports the first millisecond after a change.
-                    let found = self.deadlines_by_experiment();
-                    stops.extend(found.into_iter().map(|at| at - MARGIN_MICROS));
-                }
-                // A program that rounds its clock to seconds needs one more to see a deadline pass.
-                let since = now + limit - self.max_delay_micros() + 1_000_000 - MARGIN_MICROS;
-                let lengths = self.config.time_use.iter().flat_map(|own| &own.limits);
-                stops.extend(lengths.map(|micros| since + micros));
+        if let Some(limit) = limit.filter(|_| self.is_time_measured()) {
+            if self.db.usage_summary().time_uses.inspects_clock {
+                // A clock experiment reports the first millisecond after a change.
+                let found = self.deadlines_by_experiment();
+                stops.extend(found.into_iter().map(|at| at - MARGIN_MICROS));
             }
-            // A time that has just been stored is no sign of a lease.
-            Some(_) => first += 2 * TIME_GRID,
-            None => {}
+            // A program that rounds its clock to seconds needs one more to see a deadline pass.
+            let since = now + limit - self.max_delay_micros() + 1_000_000 - MARGIN_MICROS;
+            let lengths = self.config.time_use.iter().flat_map(|own| &own.limits);
+            stops.extend(lengths.map(|micros| since + micros));
         }
+        // A time that has just been stored is no sign of a lease.
+        let first = if limit.is_some() && !self.tries_longest_pause() {
+            now + 2 * TIME_GRID
+        } else {
+            now
+        };
         stops.retain(|at| (first..now + horizon).contains(at));
         stops.extend(self.db.next_timeout().filter(|at| *at < now + horizon));
         for stop in &mut stops {
