@@ -34,6 +34,7 @@ fn every_version_has_its_expected_results() {
     for name in [
         "postgres:15/",
         "postgres:18/",
+        "mysql:8.4/",
         "mariadb:10.11/",
         "mariadb:11.8/",
     ] {
@@ -50,6 +51,31 @@ fn the_option_overrides_the_variable_which_overrides_the_default() {
     assert!(is_18(&[], ""));
     assert!(!is_18(&[], "17"));
     assert!(is_18(&["--on", "sim:postgres:18"], "17"));
+}
+
+#[test]
+fn sql_that_only_mysql_8_accepts_is_checked_there_unless_a_version_is_named() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let path = scratch.path().join("hash.toml");
+    let scenario = r#"
+        title = "Two sessions store one hash"
+        databases = ["mysql"]
+        setup = "CREATE TABLE link (digest char(32))"
+        never = [{ name = "one link", sql = "SELECT 1 FROM link LIMIT 1 OFFSET 1" }]
+        process = [{ name = "p", count = 2, step = [{ sql = "INSERT INTO link VALUES (MD5('/'))" }] }]
+        expect = { mysql = "violated: one link" }
+    "#;
+    std::fs::write(&path, scenario).expect("the file is written");
+    let path = path.to_str().expect("a path in UTF-8");
+    let text = stdout(&["check", path], "");
+    assert!(text.contains("checked on MySQL 8.4, because"), "{text}");
+    let output = rowlock(&["check", path, "--on", "sim:mysql:9.7"], "");
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        errors.contains("the simulated server is MySQL 9.7"),
+        "{errors}"
+    );
 }
 
 #[test]

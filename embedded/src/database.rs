@@ -8,6 +8,8 @@ use rowlock_engine::pooler::Pooler;
 use rowlock_model::DefaultVersions;
 #[cfg(feature = "mysql")]
 use rowlock_model::MariaDbVersion;
+#[cfg(feature = "mysql")]
+use rowlock_model::MySqlVersion;
 #[cfg(feature = "postgres")]
 use rowlock_model::PostgresVersion;
 #[cfg(feature = "live")]
@@ -55,11 +57,21 @@ pub fn pooled_postgres(connections: u8) -> Pooler<Postgres> {
     Pooler::new(postgres(), connections)
 }
 
-/// Returns an empty database on a simulated MySQL 9.7 server. Use [`MySql::with_found_rows`] to
-/// report matched rather than changed rows, as many drivers do.
+/// Returns an empty database on a simulated MySQL server. Its version is the newest, or the one that
+/// `ROWLOCK_MYSQL_VERSION` names. Use [`MySql::with_found_rows`] to report matched rather than
+/// changed rows, as many drivers do.
+///
+/// # Panics
+/// Panics if the environment names a version that is not simulated.
 #[cfg(feature = "mysql")]
 pub fn mysql() -> MySql {
-    MySql::new(Flavor::MYSQL)
+    mysql_version(default_versions().mysql)
+}
+
+/// Like [`mysql`], for a specific version.
+#[cfg(feature = "mysql")]
+pub fn mysql_version(version: MySqlVersion) -> MySql {
+    MySql::new(Flavor::mysql(version))
 }
 
 /// Returns an empty database on a simulated MariaDB server. Its version is the newest, or the one
@@ -99,7 +111,7 @@ pub fn simulator(version: ServerVersion, pool_size: Option<u8>) -> BoxedEngine {
             None => Box::new(postgres_version(version)),
         },
         #[cfg(feature = "mysql")]
-        ServerVersion::MySql => Box::new(mysql()),
+        ServerVersion::MySql(version) => Box::new(mysql_version(version)),
         #[cfg(feature = "mysql")]
         ServerVersion::MariaDb(version) => Box::new(mariadb_version(version)),
         #[cfg(feature = "sqlite")]

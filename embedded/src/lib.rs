@@ -254,7 +254,7 @@ pub use confirm::{Confirm, ConfirmError};
 #[cfg(feature = "sqlite")]
 pub use database::sqlite;
 #[cfg(feature = "mysql")]
-pub use database::{mariadb, mariadb_version, mysql};
+pub use database::{mariadb, mariadb_version, mysql, mysql_version};
 #[cfg(feature = "postgres")]
 pub use database::{pooled_postgres, postgres, postgres_version};
 pub use effects::{CheckEffects, Effect};
@@ -283,7 +283,8 @@ pub use rowlock_model::verdict::{
     Violation,
 };
 pub use rowlock_model::version::{
-    DatabaseName, DefaultVersions, MariaDbVersion, PostgresVersion, ServerVersion, VersionError,
+    DatabaseName, DefaultVersions, MariaDbVersion, MySqlVersion, PostgresVersion, ServerVersion,
+    VersionError,
 };
 pub use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Guarantee, Host, Isolation, Notice,

@@ -83,5 +83,6 @@ pub use session::{
 };
 pub use value::Value;
 pub use version::{
-    DatabaseName, DefaultVersions, MariaDbVersion, PostgresVersion, ServerVersion, VersionError,
+    DatabaseName, DefaultVersions, MariaDbVersion, MySqlVersion, PostgresVersion, ServerVersion,
+    VersionError,
 };

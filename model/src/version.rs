@@ -22,6 +22,18 @@ pub enum PostgresVersion {
     V18,
 }
 
+/// A release series of MySQL. Newer versions compare as greater, and the default is the newest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum MySqlVersion {
+    /// MySQL 8.0.
+    V8_0,
+    /// MySQL 8.4.
+    V8_4,
+    /// MySQL 9.7, which has no built-in `MD5()`, and checks foreign keys outside of InnoDB.
+    #[default]
+    V9_7,
+}
+
 /// A release series of MariaDB. Newer versions compare as greater, and the default is the newest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum MariaDbVersion {
@@ -37,8 +49,8 @@ pub enum MariaDbVersion {
 pub enum ServerVersion {
     /// A version of PostgreSQL.
     Postgres(PostgresVersion),
-    /// MySQL 9.7.
-    MySql,
+    /// A version of MySQL.
+    MySql(MySqlVersion),
     /// A version of MariaDB.
     MariaDb(MariaDbVersion),
     /// SQLite 3.51.
@@ -47,12 +59,14 @@ pub enum ServerVersion {
 
 impl ServerVersion {
     /// All versions, grouped by product, oldest first.
-    pub const ALL: [ServerVersion; 8] = [
+    pub const ALL: [ServerVersion; 10] = [
         ServerVersion::Postgres(PostgresVersion::V15),
         ServerVersion::Postgres(PostgresVersion::V16),
         ServerVersion::Postgres(PostgresVersion::V17),
         ServerVersion::Postgres(PostgresVersion::V18),
-        ServerVersion::MySql,
+        ServerVersion::MySql(MySqlVersion::V8_0),
+        ServerVersion::MySql(MySqlVersion::V8_4),
+        ServerVersion::MySql(MySqlVersion::V9_7),
         ServerVersion::MariaDb(MariaDbVersion::V10_11),
         ServerVersion::MariaDb(MariaDbVersion::V11_8),
         ServerVersion::Sqlite,
@@ -90,7 +104,7 @@ impl ServerVersion {
     pub fn dialect(self) -> Dialect {
         match self {
             ServerVersion::Postgres(_) => Dialect::Postgres,
-            ServerVersion::MySql => Dialect::MySql,
+            ServerVersion::MySql(_) => Dialect::MySql,
             ServerVersion::MariaDb(_) => Dialect::MariaDb,
             ServerVersion::Sqlite => Dialect::Sqlite,
         }
@@ -103,7 +117,9 @@ impl ServerVersion {
             ServerVersion::Postgres(PostgresVersion::V16) => "16",
             ServerVersion::Postgres(PostgresVersion::V17) => "17",
             ServerVersion::Postgres(PostgresVersion::V18) => "18",
-            ServerVersion::MySql => "9.7",
+            ServerVersion::MySql(MySqlVersion::V8_0) => "8.0",
+            ServerVersion::MySql(MySqlVersion::V8_4) => "8.4",
+            ServerVersion::MySql(MySqlVersion::V9_7) => "9.7",
             ServerVersion::MariaDb(MariaDbVersion::V10_11) => "10.11",
             ServerVersion::MariaDb(MariaDbVersion::V11_8) => "11.8",
             ServerVersion::Sqlite => "3.51",
@@ -217,14 +233,17 @@ fn numbers(dialect: Dialect) -> String {
 pub struct DefaultVersions {
     /// The version of PostgreSQL.
     pub postgres: PostgresVersion,
+    /// The version of MySQL.
+    pub mysql: MySqlVersion,
     /// The version of MariaDB.
     pub mariadb: MariaDbVersion,
 }
 
 impl DefaultVersions {
-    /// The oldest version of each product.
-    pub const OLDEST: DefaultVersions = DefaultVersions {
+    /// The versions of the real servers on which Rowlock's own tests and corpus were recorded.
+    pub const RECORDED: DefaultVersions = DefaultVersions {
         postgres: PostgresVersion::V15,
+        mysql: MySqlVersion::V9_7,
         mariadb: MariaDbVersion::V10_11,
     };
 
@@ -233,7 +252,7 @@ impl DefaultVersions {
         match name {
             DatabaseName::Version(version) => version,
             DatabaseName::Product(Dialect::Postgres) => ServerVersion::Postgres(self.postgres),
-            DatabaseName::Product(Dialect::MySql) => ServerVersion::MySql,
+            DatabaseName::Product(Dialect::MySql) => ServerVersion::MySql(self.mysql),
             DatabaseName::Product(Dialect::MariaDb) => ServerVersion::MariaDb(self.mariadb),
             DatabaseName::Product(Dialect::Sqlite) => ServerVersion::Sqlite,
         }
@@ -244,8 +263,9 @@ impl DefaultVersions {
     pub fn with(self, version: ServerVersion) -> DefaultVersions {
         match version {
             ServerVersion::Postgres(postgres) => DefaultVersions { postgres, ..self },
+            ServerVersion::MySql(mysql) => DefaultVersions { mysql, ..self },
             ServerVersion::MariaDb(mariadb) => DefaultVersions { mariadb, ..self },
-            ServerVersion::MySql | ServerVersion::Sqlite => self,
+            ServerVersion::Sqlite => self,
         }
     }
 }
@@ -267,6 +287,8 @@ mod tests {
         let series = |dialect, text| ServerVersion::from_release(dialect, text).map(|v| v.number());
         assert_eq!(series(Dialect::Postgres, "PostgreSQL 15.18"), Some("15"));
         assert_eq!(series(Dialect::Postgres, "PostgreSQL 14.15"), None);
+        assert_eq!(series(Dialect::MySql, "MySQL 8.0.33"), Some("8.0"));
+        assert_eq!(series(Dialect::MySql, "MySQL 8.3.0"), None);
         assert_eq!(series(Dialect::MariaDb, "11.8.9-MariaDB"), Some("11.8"));
         assert_eq!(series(Dialect::MariaDb, "MariaDB 11.80.1"), None);
     }

@@ -82,7 +82,7 @@ impl From<ServerVersion> for Target {
         let number = version.number().to_owned();
         match version {
             ServerVersion::Postgres(_) => Target::PostgresVersion(number),
-            ServerVersion::MySql => Target::MySql(Flavor::MySql, Some(number)),
+            ServerVersion::MySql(_) => Target::MySql(Flavor::MySql, Some(number)),
             ServerVersion::MariaDb(_) => Target::MySql(Flavor::MariaDb, Some(number)),
             ServerVersion::Sqlite => Target::Sqlite(Journal::Rollback),
         }

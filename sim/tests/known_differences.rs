@@ -175,6 +175,15 @@ const MYSQL: &[Case] = &[
     ),
 ];
 
+const LINKS: &str = "CREATE TABLE link (id int PRIMARY KEY, url varchar(50), KEY (url(3)));
+    INSERT INTO link VALUES (1, '/home'), (2, '/about'), (3, '/shop')";
+
+#[rustfmt::skip]
+const MYSQL_8_4: &[Case] = &[
+    ("Prefix indexes (MySQL 8.4)", LINKS, &["!DELETE FROM link WHERE url = '/home'"]),
+    ("", LINKS, &["DELETE FROM link WHERE id = 1; SELECT id FROM link WHERE url = '/shop'"]),
+];
+
 #[rustfmt::skip]
 const MARIADB: &[Case] = &[
     (
@@ -270,12 +279,16 @@ fn postgres_announces_its_differences_where_they_apply() {
 #[test]
 fn innodb_announces_its_differences_where_they_apply() {
     let known = rowlock_mysql::KNOWN_DIFFERENCES;
-    for (flavor, cases) in [(Flavor::MYSQL, MYSQL), (Flavor::MARIADB_11_8, MARIADB)] {
+    for (flavor, cases) in [
+        (Flavor::MYSQL, MYSQL),
+        (Flavor::mysql(rowlock_model::MySqlVersion::V8_4), MYSQL_8_4),
+        (Flavor::MARIADB_11_8, MARIADB),
+    ] {
         for case in cases {
             check(Box::new(MySql::new(flavor)), known, case);
         }
     }
-    assert_all_tested(known, MYSQL.iter().chain(MARIADB));
+    assert_all_tested(known, MYSQL.iter().chain(MYSQL_8_4).chain(MARIADB));
 }
 
 /// Appends a list item, wrapped at 100 columns.

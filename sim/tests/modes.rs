@@ -353,7 +353,7 @@ fn server(case: &Case) -> BoxedEngine {
             0 => Box::new(Postgres::with_version(version)),
             size => Box::new(Pooler::new(Postgres::with_version(version), size)),
         },
-        ServerVersion::MySql => Box::new(MySql::new(Flavor::MYSQL)),
+        ServerVersion::MySql(version) => Box::new(MySql::new(Flavor::mysql(version))),
         ServerVersion::MariaDb(version) => Box::new(MySql::new(Flavor::mariadb(version))),
         ServerVersion::Sqlite => Box::new(Sqlite::default()),
     }

@@ -8,7 +8,8 @@ use std::process::Output;
 use libtest_mimic::{Failed, Trial};
 use rowlock_commands::run::{ScheduleFile, Source};
 use rowlock_embedded::{
-    DatabaseName, DefaultVersions, Dialect, MariaDbVersion, PostgresVersion, ServerVersion,
+    DatabaseName, DefaultVersions, Dialect, MariaDbVersion, MySqlVersion, PostgresVersion,
+    ServerVersion,
 };
 use rowlock_real::server::{Installed, PostgresServer};
 use rowlock_testing::needs::{needs, needs_version};
@@ -19,6 +20,7 @@ type TestResult = Result<(), Failed>;
 
 const POSTGRES_15: ServerVersion = ServerVersion::Postgres(PostgresVersion::V15);
 const POSTGRES_18: ServerVersion = ServerVersion::Postgres(PostgresVersion::V18);
+const MYSQL_9_7: ServerVersion = ServerVersion::MySql(MySqlVersion::V9_7);
 const MARIADB_10_11: ServerVersion = ServerVersion::MariaDb(MariaDbVersion::V10_11);
 const MARIADB_11_8: ServerVersion = ServerVersion::MariaDb(MariaDbVersion::V11_8);
 
@@ -57,7 +59,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     vec![
         replay(POSTGRES_18),
         replay(POSTGRES_15),
-        replay(ServerVersion::MySql),
+        replay(MYSQL_9_7),
         replay(MARIADB_10_11),
         replay(ServerVersion::Sqlite),
         // The replays check the cases of their own versions.
@@ -65,7 +67,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
             check_corpus(MARIADB_11_8).map(drop)
         }),
         mirror(POSTGRES_15),
-        mirror(ServerVersion::MySql),
+        mirror(MYSQL_9_7),
         mirror(MARIADB_10_11),
         mirror(ServerVersion::Sqlite),
         long(differences(POSTGRES_18)),
@@ -96,10 +98,12 @@ pub(crate) fn rowlock(arguments: &[impl AsRef<OsStr>]) -> Output {
 /// Like [`rowlock`], with other versions for the cases that name none.
 pub(crate) fn rowlock_with(defaults: DefaultVersions, arguments: &[impl AsRef<OsStr>]) -> Output {
     let postgres = ServerVersion::Postgres(defaults.postgres);
+    let mysql = ServerVersion::MySql(defaults.mysql);
     let mariadb = ServerVersion::MariaDb(defaults.mariadb);
     crate::rowlock_command()
         .args(arguments)
         .env("ROWLOCK_POSTGRES_VERSION", postgres.number())
+        .env("ROWLOCK_MYSQL_VERSION", mysql.number())
         .env("ROWLOCK_MARIADB_VERSION", mariadb.number())
         .current_dir(root())
         .output()
@@ -235,7 +239,7 @@ fn check_small_cases(defaults: DefaultVersions, check: &[&str]) -> TestResult {
 /// that version.
 fn confirms_version_differences(version: ServerVersion) -> TestResult {
     // With these defaults, only the record in a schedule can select the newest server.
-    let rowlock = |arguments: &[&str]| rowlock_with(DefaultVersions::OLDEST, arguments);
+    let rowlock = |arguments: &[&str]| rowlock_with(DefaultVersions::RECORDED, arguments);
     let files = "scenarios/regressions/versions";
     let name = DatabaseName::Version(version).to_string();
     expect_exit(&rowlock(&["replay", files, "--on", &name]), 0)?;
@@ -259,11 +263,11 @@ fn confirms_version_differences(version: ServerVersion) -> TestResult {
 
 fn mirror_agrees(version: ServerVersion) -> TestResult {
     let database = match version {
-        ServerVersion::MySql | ServerVersion::Sqlite => DatabaseName::Product(version.dialect()),
+        ServerVersion::Sqlite => DatabaseName::Product(version.dialect()),
         _ => DatabaseName::Version(version),
     };
     let mirror = ["mirror", "scenarios", "--on", &database.to_string()];
-    expect_exit(&rowlock_with(DefaultVersions::OLDEST, &mirror), 0)
+    expect_exit(&rowlock_with(DefaultVersions::RECORDED, &mirror), 0)
 }
 
 fn starts_servers() -> TestResult {

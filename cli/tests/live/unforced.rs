@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use crate::commands::{expect_exit, rowlock_with};
 
 /// The versions on which the scenarios of these tests run.
-const VERSIONS: DefaultVersions = DefaultVersions::OLDEST;
+const VERSIONS: DefaultVersions = DefaultVersions::RECORDED;
 const POSTGRES: ServerVersion = ServerVersion::Postgres(VERSIONS.postgres);
 const MARIADB: ServerVersion = ServerVersion::MariaDb(VERSIONS.mariadb);
 

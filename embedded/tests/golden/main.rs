@@ -5,7 +5,7 @@
 //! | `simulated::SERVER/SCRIPT` | the simulator prints the script's expected output |
 //! | `live::SERVER/SCRIPT` | so does the real server, except for `pinned/SERVER.txt` |
 //! | `confirm::NAME` | the library confirms or refutes a counterexample on a real server |
-//! | `versions::postgres-N` | a newer PostgreSQL agrees with its simulator (run by `.ci/deep`) |
+//! | `versions::SERVER-N` | another version of PostgreSQL or MySQL agrees with its simulator (run by `.ci/deep`) |
 //! | `omissions::SERVER` | `pinned/SERVER-omitted.txt` lists all that `live` leaves out |
 //!
 //! The tests for a server that is not installed are listed as ignored, with the reason. With
@@ -23,7 +23,7 @@ mod simulated;
 use std::sync::Arc;
 
 use libtest_mimic::{Arguments, Trial};
-use rowlock_embedded::{DatabaseName, DefaultVersions, Dialect, PostgresVersion, ServerVersion};
+use rowlock_embedded::{DatabaseName, DefaultVersions, Dialect, ServerVersion};
 use rowlock_real::server::installed;
 use rowlock_testing::{deep, long_if, needs_version};
 
@@ -47,9 +47,9 @@ fn main() -> Result<()> {
     for dialect in DIALECTS {
         let scripts = Script::load_all(dialect)?;
         let suite = Arc::new(LiveSuite::new(dialect));
-        let recorded = DefaultVersions::OLDEST.resolve(DatabaseName::Product(dialect));
+        let recorded = recorded_version(dialect);
         let is_installed = found.iter().any(|server| match dialect {
-            Dialect::MySql | Dialect::Sqlite => server.dialect == dialect,
+            Dialect::Sqlite => server.dialect == dialect,
             _ => server.server_version() == Some(recorded),
         });
         for script in &scripts {
@@ -70,16 +70,11 @@ fn main() -> Result<()> {
         }));
         suites.push(suite);
     }
-    for version in [
-        PostgresVersion::V16,
-        PostgresVersion::V17,
-        PostgresVersion::V18,
-    ] {
-        let name = format!(
-            "versions::postgres-{}",
-            ServerVersion::Postgres(version).number()
-        );
-        trials.push(deep(test(name, move || check_newer_postgres(version))));
+    for dialect in [Dialect::Postgres, Dialect::MySql] {
+        for version in ServerVersion::all_of(dialect).filter(|v| *v != recorded_version(dialect)) {
+            let name = format!("versions::{dialect}-{}", version.number());
+            trials.push(deep(test(name, move || check_other_version(version))));
+        }
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
     // Dropping a suite stops its servers.
@@ -89,12 +84,17 @@ fn main() -> Result<()> {
     conclusion.exit()
 }
 
-/// Compares a real server of a newer version with its simulator, on all PostgreSQL scripts.
-fn check_newer_postgres(version: PostgresVersion) -> Result<()> {
-    let suite = LiveSuite::new(Dialect::Postgres);
+/// Returns the version on which the scripts of a dialect were recorded.
+fn recorded_version(dialect: Dialect) -> ServerVersion {
+    DefaultVersions::RECORDED.resolve(DatabaseName::Product(dialect))
+}
+
+/// Compares a real server of another version with its simulator, on all scripts of its dialect.
+fn check_other_version(version: ServerVersion) -> Result<()> {
+    let suite = LiveSuite::new(version.dialect());
     let mut failures = Vec::new();
-    for mut script in Script::load_all(Dialect::Postgres)? {
-        script.newer = Some(version);
+    for mut script in Script::load_all(version.dialect())? {
+        script.other = Some(version);
         if let Err(error) = suite.check(&script) {
             failures.push(format!("{}: {error}", script.name));
         }

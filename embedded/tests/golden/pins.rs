@@ -9,7 +9,7 @@ use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use rowlock_embedded::{Dialect, PostgresVersion, ServerVersion};
+use rowlock_embedded::{Dialect, ServerVersion};
 
 use crate::script::Script;
 use crate::{Result, is_updating};
@@ -68,8 +68,8 @@ struct PinFile {
 }
 
 impl PinFile {
-    fn read(dialect: Dialect, newer: Option<PostgresVersion>) -> Result<PinFile> {
-        let path = directory().join(match newer.map(ServerVersion::Postgres) {
+    fn read(dialect: Dialect, other: Option<ServerVersion>) -> Result<PinFile> {
+        let path = directory().join(match other {
             Some(version) => format!("{dialect}-{}.txt", version.number()),
             None => format!("{dialect}.txt"),
         });
@@ -137,7 +137,7 @@ pub(crate) fn directory() -> PathBuf {
 /// Returns the pinned differences of a script, in command order.
 pub(crate) fn pinned(script: &Script) -> Result<Vec<Difference>> {
     let _lock = FILES.lock().unwrap_or_else(PoisonError::into_inner);
-    let entries = PinFile::read(script.dialect, script.newer)?
+    let entries = PinFile::read(script.dialect, script.other)?
         .entries
         .into_iter();
     let mut pinned: Vec<Difference> = entries.map(|(_, difference)| difference).collect();
@@ -149,7 +149,7 @@ pub(crate) fn pinned(script: &Script) -> Result<Vec<Difference>> {
 /// Checks that exactly the differences in `found` are pinned for a script, each with a reason.
 pub(crate) fn check(script: &Script, found: &[Difference]) -> Result<()> {
     let _lock = FILES.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut file = PinFile::read(script.dialect, script.newer)?;
+    let mut file = PinFile::read(script.dialect, script.other)?;
     if is_updating() {
         file.replace(script, found);
         file.write()?;

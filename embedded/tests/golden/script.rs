@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use goldenscript::{Command, Context};
-use rowlock_embedded::{Dialect, Granularity, Isolation, PostgresVersion};
+use rowlock_embedded::{Dialect, Granularity, Isolation, ServerVersion};
 use rowlock_model::schedule::Statement;
 
 use crate::Result;
@@ -40,8 +40,8 @@ pub(crate) const MYSQL_DATABASE: &str = "lab";
 #[derive(Clone)]
 pub(crate) struct Script {
     pub(crate) dialect: Dialect,
-    /// A newer version of PostgreSQL to run on, instead of the one that the script was recorded on.
-    pub(crate) newer: Option<PostgresVersion>,
+    /// A version to run on, instead of the one that the script was recorded on.
+    pub(crate) other: Option<ServerVersion>,
     /// The path relative to the directory of the dialect, such as `locks/deadlock`.
     pub(crate) name: String,
     pub(crate) path: PathBuf,
@@ -65,7 +65,7 @@ impl Script {
                 }
                 scripts.push(Script {
                     dialect,
-                    newer: None,
+                    other: None,
                     name: path.strip_prefix(&root)?.display().to_string(),
                     text: std::fs::read_to_string(&path)?,
                     path,

@@ -1,7 +1,9 @@
 //! Runs a script on a simulated server.
 
 use goldenscript::{Command, Context, Runner};
-use rowlock_embedded::{Dialect, Engine, Granularity, Isolation, PostgresVersion, SessionId};
+use rowlock_embedded::{
+    Dialect, Engine, Granularity, Isolation, PostgresVersion, ServerVersion, SessionId,
+};
 use rowlock_engine::database::{Configure, Progress, Request, Response, ServerEvent};
 use rowlock_model::preemption::PauseAt;
 use rowlock_mysql::MySql;
@@ -49,15 +51,15 @@ pub(crate) fn check(script: &Script) -> Result<()> {
 /// Returns the expected output of a script, command by command.
 ///
 /// A script file groups its output by block, so this runs the simulator to find the part that
-/// belongs to each command, and verifies that the parts add up to the file. On a newer version,
+/// belongs to each command, and verifies that the parts add up to the file. On another version,
 /// the simulator's output is the expected one.
 pub(crate) fn transcript(script: &Script) -> Result<Transcript> {
     let mut server = Simulator::new(script.dialect);
-    if let Some(version) = script.newer {
-        server.database = SimulatedDatabase::postgres(version);
+    if let Some(version) = script.other {
+        server.database = SimulatedDatabase::new(version);
     }
     let text = goldenscript::generate(&mut server, &script.text)?;
-    if text != script.text && script.newer.is_none() && !is_updating() {
+    if text != script.text && script.other.is_none() && !is_updating() {
         let name = &script.name;
         return Err(format!("the `simulated` test of {name} must pass first").into());
     }
@@ -71,15 +73,15 @@ enum SimulatedDatabase {
 }
 
 impl SimulatedDatabase {
-    fn new(dialect: Dialect) -> SimulatedDatabase {
+    fn new(version: ServerVersion) -> SimulatedDatabase {
         let innodb = |flavor| {
             SimulatedDatabase::MySql(Box::new(MySql::with_database(flavor, MYSQL_DATABASE)))
         };
-        match dialect {
-            Dialect::Postgres => SimulatedDatabase::postgres(PostgresVersion::V15),
-            Dialect::MySql => innodb(Flavor::MYSQL),
-            Dialect::MariaDb => innodb(Flavor::MARIADB_10_11),
-            Dialect::Sqlite => SimulatedDatabase::Sqlite(Box::default()),
+        match version {
+            ServerVersion::Postgres(version) => SimulatedDatabase::postgres(version),
+            ServerVersion::MySql(version) => innodb(Flavor::mysql(version)),
+            ServerVersion::MariaDb(version) => innodb(Flavor::mariadb(version)),
+            ServerVersion::Sqlite => SimulatedDatabase::Sqlite(Box::default()),
         }
     }
 
@@ -140,7 +142,7 @@ impl Simulator {
     fn new(dialect: Dialect) -> Simulator {
         Simulator {
             dialect,
-            database: SimulatedDatabase::new(dialect),
+            database: SimulatedDatabase::new(crate::recorded_version(dialect)),
             level: is_innodb(dialect).then_some(Isolation::RepeatableRead),
             pauses: false,
             sessions: Vec::new(),

@@ -146,7 +146,9 @@ fn replay(version: ServerVersion, script: ReplaySource<'_>) {
         ServerVersion::Postgres(version) => SimHarness::new("", move || {
             Pooler::new(rowlock_embedded::postgres_version(version), 0)
         }),
-        ServerVersion::MySql => SimHarness::new("", rowlock_embedded::mysql),
+        ServerVersion::MySql(version) => {
+            SimHarness::new("", move || rowlock_embedded::mysql_version(version))
+        }
         ServerVersion::MariaDb(version) => {
             SimHarness::new("", move || rowlock_embedded::mariadb_version(version))
         }

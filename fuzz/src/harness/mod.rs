@@ -43,7 +43,7 @@ fn limit_work() -> WatchGuard {
 fn simulator(version: ServerVersion) -> BoxedEngine {
     match version {
         ServerVersion::Postgres(version) => Box::new(rowlock_embedded::postgres_version(version)),
-        ServerVersion::MySql => Box::new(rowlock_embedded::mysql()),
+        ServerVersion::MySql(version) => Box::new(rowlock_embedded::mysql_version(version)),
         ServerVersion::MariaDb(version) => Box::new(rowlock_embedded::mariadb_version(version)),
         ServerVersion::Sqlite => Box::new(rowlock_embedded::sqlite()),
     }

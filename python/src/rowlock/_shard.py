@@ -13,6 +13,7 @@ from rowlock._binary import find_binary
 from rowlock._result import RowlockError
 
 SEARCH_VARIABLES = (
+    "ROWLOCK_MYSQL_VERSION",
     "ROWLOCK_MARIADB_VERSION",
     "ROWLOCK_MAX_DEPTH",
     "ROWLOCK_MAX_MEMORY",

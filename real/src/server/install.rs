@@ -62,12 +62,13 @@ impl System {
 }
 
 /// Returns the command that installs a server from conda-forge into a directory under `root`. This
-/// serves where the system has no package, and for the versions of PostgreSQL.
+/// serves where the system has no package, and for the versions of PostgreSQL and MySQL.
 fn conda_command(dialect: Dialect, version: Option<&str>, root: &Path) -> Option<String> {
     let (name, package) = match (dialect, version) {
         (Dialect::Postgres, None) => ("postgres".to_owned(), "postgresql".to_owned()),
         (Dialect::Postgres, Some(v)) => (format!("postgres-{v}"), format!("postgresql={v}")),
         (Dialect::MySql, None) => ("mysql".to_owned(), "mysql-server".to_owned()),
+        (Dialect::MySql, Some(v)) => (format!("mysql-{v}"), format!("mysql-server={v}")),
         _ => return None,
     };
     let prefix = shell_word(root.join(name).to_str()?);

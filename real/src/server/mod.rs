@@ -91,7 +91,7 @@ impl Installed {
 pub fn is_installed(version: ServerVersion) -> bool {
     let found = match version {
         ServerVersion::Postgres(_) => postgres::installed(),
-        ServerVersion::MySql | ServerVersion::MariaDb(_) => mysql::installed(),
+        ServerVersion::MySql(_) | ServerVersion::MariaDb(_) => mysql::installed(),
         ServerVersion::Sqlite => return true,
     };
     let mut versions = found.iter().map(Installed::server_version);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use libtest_mimic::{Failed, Trial};
 use rowlock_model::{DefaultVersions, ServerVersion};
-use rowlock_real::server::{Flavor, Installed};
+use rowlock_real::server::Installed;
 use rowlock_real::{LiveHarness, Target};
 use rowlock_scenarios::replay::{Conclusion, Replay, ReplaySource, StepVerdict, replay};
 use rowlock_scenarios::scenario::{Case, Scenario};
@@ -32,7 +32,7 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         let text = std::fs::read_to_string(&file).expect("a scenario can be read");
         let name = file.file_stem().unwrap_or_default().to_string_lossy();
         let source = Source::new(file.display().to_string(), text);
-        let scenario = Scenario::parse_with(source, DefaultVersions::OLDEST)
+        let scenario = Scenario::parse_with(source, DefaultVersions::RECORDED)
             .unwrap_or_else(|error| panic!("{error}"));
         for case in scenario.cases {
             let case = Arc::new(case);
@@ -80,7 +80,7 @@ fn confirm(harnesses: &HarnessPool, case: &Case, index: usize) -> Result<(), Fai
     };
     let mut harness = match idle {
         Some(harness) => harness,
-        None => LiveHarness::open(&target(case.version))?,
+        None => LiveHarness::open(&Target::from(case.version))?,
     };
     let mut last = None;
     for _ in 0..ATTEMPTS {
@@ -103,14 +103,6 @@ fn confirm(harnesses: &HarnessPool, case: &Case, index: usize) -> Result<(), Fai
         Some(run) if run.conclusion == Conclusion::Confirmed => Ok(()),
         Some(run) => Err(report(&run).into()),
         None => unreachable!("at least one attempt"),
-    }
-}
-
-/// Returns the server on which the schedules of a version were recorded.
-fn target(version: ServerVersion) -> Target {
-    match version {
-        ServerVersion::MySql => Target::MySql(Flavor::MySql, None),
-        _ => Target::from(version),
     }
 }
 

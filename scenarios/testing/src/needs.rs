@@ -15,8 +15,8 @@ pub fn needs(trial: Trial, dialect: Dialect, installed: &[Installed]) -> Trial {
 /// Marks a test that needs one version of its server; see [`crate::needs_version`].
 pub fn needs_version(trial: Trial, version: ServerVersion, installed: &[Installed]) -> Trial {
     match version {
-        // Each has only one simulated version, which stands for whatever release is installed.
-        ServerVersion::MySql | ServerVersion::Sqlite => needs(trial, version.dialect(), installed),
+        // SQLite is built in, and its description has no version number.
+        ServerVersion::Sqlite => needs(trial, version.dialect(), installed),
         _ => {
             let mut versions = installed.iter().map(Installed::server_version);
             let is_installed = versions.any(|found| found == Some(version));

@@ -191,7 +191,7 @@ impl MySql {
         if let Some(script) = self.scripts.get(text) {
             return Rc::clone(script);
         }
-        let parsed = parse::parse(text, self.store.flavor.dialect());
+        let parsed = parse::parse_on(text, self.store.flavor.server_version());
         let script: Script = parsed
             .into_iter()
             .map(|parsed| parsed.map(|tree| Rc::new(ParsedStatement::new(tree))))

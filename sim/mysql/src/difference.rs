@@ -13,6 +13,7 @@ pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
     &SUBQUERY_FIRST,
     &LOCKING_DERIVED_TABLE,
     &UNCORRELATED_EXISTS,
+    &PREFIX_INDEX,
     &SEMIJOIN_KEEPS_LOCKS,
     &ORDER_OF_ASSIGNMENTS,
     &EXCHANGED_KEYS,
@@ -67,6 +68,15 @@ pub(crate) static UNCORRELATED_EXISTS: KnownDifference = KnownDifference {
     condition: "it is such a write",
     note: "may lock a row on a real server even if the EXISTS condition is false, so a deadlock can \
         be missed",
+};
+
+pub(crate) static PREFIX_INDEX: KnownDifference = KnownDifference {
+    name: "Prefix indexes (MySQL 8.4)",
+    description: "If a value in the condition is longer than the prefix, the server can scan the whole \
+        table instead of a range of the index (observed on 8.4.2). The simulator uses the index.",
+    condition: "it locks the rows that it finds through an index such as `KEY (url(10))`",
+    note: "may lock the whole table on a real server, which does not use a prefix index for a value \
+        that is longer than the prefix",
 };
 
 pub(crate) static SEMIJOIN_KEEPS_LOCKS: KnownDifference = KnownDifference {

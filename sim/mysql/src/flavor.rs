@@ -1,23 +1,24 @@
 //! All behavioral differences between the simulated MySQL and MariaDB versions.
 
-use rowlock_model::{Dialect, Isolation, MariaDbVersion, ServerVersion};
+use rowlock_model::{Dialect, Isolation, MariaDbVersion, MySqlVersion, ServerVersion};
 use rowlock_sql_mysql_sqlite::exec::storage::TieOrder;
 use rowlock_sql_mysql_sqlite::types::Collation;
 
 /// The simulated server version, plus the configuration that affects concurrency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Flavor {
-    /// The product and version.
+    /// The group of versions that has the optimizer and the locks of `version`.
     pub server: Server,
+    version: ServerVersion,
     /// MariaDB's `innodb_snapshot_isolation`.
     pub snapshot_isolation: bool,
 }
 
-/// A server product and version.
+/// A group of versions whose optimizers and lock systems are simulated alike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Server {
-    /// MySQL 9.7.
-    MySql97,
+    /// MySQL 8.0, 8.4 and 9.7.
+    MySql,
     /// MariaDB 10.11.
     MariaDb1011,
     /// MariaDB 11.8.
@@ -47,20 +48,28 @@ pub enum TieBreak {
 
 impl Flavor {
     /// MySQL 9.7.
-    pub const MYSQL: Flavor = Flavor {
-        server: Server::MySql97,
-        snapshot_isolation: false,
-    };
+    pub const MYSQL: Flavor = Flavor::mysql(MySqlVersion::V9_7);
     /// MariaDB 10.11 with its default configuration.
     pub const MARIADB_10_11: Flavor = Flavor {
         server: Server::MariaDb1011,
+        version: ServerVersion::MariaDb(MariaDbVersion::V10_11),
         snapshot_isolation: false,
     };
     /// MariaDB 11.8 with its default configuration.
     pub const MARIADB_11_8: Flavor = Flavor {
         server: Server::MariaDb118,
+        version: ServerVersion::MariaDb(MariaDbVersion::V11_8),
         snapshot_isolation: true,
     };
+
+    /// Returns a version of MySQL with its default configuration.
+    pub const fn mysql(version: MySqlVersion) -> Flavor {
+        Flavor {
+            server: Server::MySql,
+            version: ServerVersion::MySql(version),
+            snapshot_isolation: false,
+        }
+    }
 
     /// Returns a version of MariaDB with its default configuration.
     pub fn mariadb(version: MariaDbVersion) -> Flavor {
@@ -81,7 +90,29 @@ impl Flavor {
 
     /// Returns whether the server is MariaDB.
     pub fn is_mariadb(self) -> bool {
-        self.server != Server::MySql97
+        self.server != Server::MySql
+    }
+
+    fn is_mysql_9(self) -> bool {
+        self.version == ServerVersion::MySql(MySqlVersion::V9_7)
+    }
+
+    /// Returns whether `MD5()` and `SHA1()` are built in. MySQL 9 has moved them to a component that is
+    /// not installed by default.
+    pub(crate) fn has_legacy_hashes(self) -> bool {
+        !self.is_mysql_9()
+    }
+
+    /// Returns whether the range optimizer ignores a prefix index for a value that is longer than the
+    /// prefix (observed on MySQL 8.4.2).
+    pub(crate) fn skips_prefix_indexes(self) -> bool {
+        self.version == ServerVersion::MySql(MySqlVersion::V8_4)
+    }
+
+    /// Returns whether InnoDB checks foreign keys and runs their actions. In MySQL 9.7 the SQL layer
+    /// does, because `innodb_native_foreign_keys` is off.
+    fn has_native_foreign_keys(self) -> bool {
+        !self.is_mysql_9()
     }
 
     /// Returns whether `NOW()` has type `TIMESTAMP` (since MariaDB 11.7; observed on 11.8).
@@ -122,27 +153,22 @@ impl Flavor {
 
     /// Returns the server's SQL dialect.
     pub fn dialect(self) -> Dialect {
-        match self.server {
-            Server::MySql97 => Dialect::MySql,
-            Server::MariaDb1011 | Server::MariaDb118 => Dialect::MariaDb,
-        }
+        self.version.dialect()
     }
 
     /// Returns the product and version.
     pub fn server_version(self) -> ServerVersion {
-        match self.server {
-            Server::MySql97 => ServerVersion::MySql,
-            Server::MariaDb1011 => ServerVersion::MariaDb(MariaDbVersion::V10_11),
-            Server::MariaDb118 => ServerVersion::MariaDb(MariaDbVersion::V11_8),
-        }
+        self.version
     }
 
     /// Returns the result of `VERSION()`.
     pub fn version(self) -> &'static str {
-        match self.server {
-            Server::MySql97 => "9.7.4",
-            Server::MariaDb1011 => "10.11.19-MariaDB",
-            Server::MariaDb118 => "11.8.9-MariaDB",
+        match (self.server, self.version) {
+            (_, ServerVersion::MySql(MySqlVersion::V8_0)) => "8.0.33",
+            (_, ServerVersion::MySql(MySqlVersion::V8_4)) => "8.4.2",
+            (Server::MySql, _) => "9.7.4",
+            (Server::MariaDb1011, _) => "10.11.19-MariaDB",
+            (Server::MariaDb118, _) => "11.8.9-MariaDB",
         }
     }
 
@@ -204,7 +230,7 @@ impl Flavor {
     /// `EXISTS`.
     pub fn defers_subquery_of_write(self, is_exists: bool) -> bool {
         match self.server {
-            Server::MySql97 => false,
+            Server::MySql => false,
             Server::MariaDb1011 => !is_exists,
             Server::MariaDb118 => true,
         }
@@ -299,7 +325,7 @@ impl Flavor {
     /// order; it also uses a priority queue when it expects many rows.
     pub fn tie_order(self) -> TieOrder {
         match self.server {
-            Server::MySql97 => TieOrder::ScanOrder,
+            Server::MySql => TieOrder::ScanOrder,
             Server::MariaDb1011 => TieOrder::Queue,
             Server::MariaDb118 => TieOrder::QueueByPosition,
         }
@@ -324,27 +350,25 @@ impl Flavor {
     /// Returns whether `REPLACE` updates a row in place, when the duplicate is in its last unique
     /// index, even if other tables reference it.
     pub fn replaces_parents_in_place(self) -> bool {
-        !self.is_mariadb()
+        !self.has_native_foreign_keys()
     }
 
     /// Returns whether foreign keys are checked before the row is written, instead of when the
     /// record of their index is inserted.
     pub fn checks_foreign_keys_first(self) -> bool {
-        !self.is_mariadb()
+        !self.has_native_foreign_keys()
     }
 
     /// Returns whether a cascade locks the child's index record in shared mode, and locks the child
     /// row only when it modifies it.
     pub fn cascade_reads_child_shared(self) -> bool {
-        self.is_mariadb()
+        self.has_native_foreign_keys()
     }
 
     /// Returns whether `REPLACE` keeps the child rows if the new row has the same referenced key.
-    /// MySQL 9.7 does, because the SQL layer handles foreign keys instead of InnoDB
-    /// (`innodb_native_foreign_keys` is off). MariaDB deletes the old row and all rows that depend
-    /// on it.
+    /// InnoDB's own foreign keys delete the old row and all rows that depend on it.
     pub fn keeps_children_of_replaced(self) -> bool {
-        !self.is_mariadb()
+        !self.has_native_foreign_keys()
     }
 
     /// Returns whether a variable of the product exists in this version. MariaDB adopted MySQL's

@@ -6,7 +6,7 @@
 //! | Module | Responsibility |
 //! | --- | --- |
 //! | `database` | The interface to the explorer |
-//! | [`flavor`] | Differences between MySQL 9.7, MariaDB 10.11 and MariaDB 11.8 |
+//! | [`flavor`] | Differences between the versions of MySQL and MariaDB |
 //! | [`session`] | Session state, variables and the life cycle of a statement |
 //! | [`optimizer`] | Access path selection, which determines the records and gaps that are locked |
 //! | [`exec`] | The handler interface, row changes, server functions and stored programs |

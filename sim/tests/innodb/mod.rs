@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Isolation, QueryResult, Value};
+use rowlock_model::{DbError, Isolation, MySqlVersion, QueryResult, Value};
 use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
 
@@ -30,6 +30,8 @@ impl Target {
             None => (level, None),
         };
         let flavor = match server {
+            "mysql-8.0" => Flavor::mysql(MySqlVersion::V8_0),
+            "mysql-8.4" => Flavor::mysql(MySqlVersion::V8_4),
             "mysql-9.7" => Flavor::MYSQL,
             "mariadb-10.11" => Flavor::MARIADB_10_11,
             "mariadb-11.8" => Flavor::MARIADB_11_8,

@@ -309,7 +309,7 @@ def serve(server, stmts, out, levels):
     adm.execute(f"drop database if exists {db}")
     adm.execute(f"create database {db}")
     adm.execute(f"use {db}")
-    maria = server != "mysql-9.7"
+    maria = server.startswith("mariadb")
     if maria:
         adm.execute("set global innodb_status_output_locks=on")
     cur_fix = None

@@ -81,7 +81,7 @@ class Runner:
     """Runs a script on one server at one isolation level."""
 
     def __init__(self, server, socket, level, database):
-        self.maria = server != "mysql-9.7"
+        self.maria = server.startswith("mariadb")
         self.socket = socket
         self.database = database
         self.level, sign, _ = re.match(r"(\w+)(?:([+-])(si))?", level).groups()
@@ -250,7 +250,7 @@ def read(path):
 def default_levels(server, levels):
     """Returns the isolation levels for a server. Only MariaDB has snapshot isolation."""
     plain = [level.split("+")[0].split("-")[0] for level in levels or ["rr"]]
-    if server == "mysql-9.7":
+    if server.startswith("mysql"):
         return list(dict.fromkeys(plain))
     sign = "+si" if server == "mariadb-11.8" else "-si"
     return [level if "si" in level else level + sign for level in levels or ["rr"]]

@@ -11,6 +11,7 @@ mod fallback;
 pub(crate) mod fixes;
 mod live;
 mod locations;
+mod older_version;
 mod options;
 mod origin;
 pub(crate) mod real;

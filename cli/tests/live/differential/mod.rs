@@ -17,8 +17,9 @@
 //!
 //! Tests whose names end with `_deep` run many more inputs and must be requested by name:
 //! `cargo test -p rowlock-cli --test live -- --ignored expressions::mysql_deep`. `ROWLOCK_SEED`
-//! sets the seed and `ROWLOCK_INPUTS` the number of inputs. Such runs have no pin file, so they
-//! are checked against [`Bounds`]. `docs/reference/compatibility.md` describes the known
+//! sets the seed and `ROWLOCK_INPUTS` the number of inputs, and `ROWLOCK_MYSQL_VERSION` selects
+//! MySQL 8. Such runs have no pin file, so they are checked against [`Bounds`].
+//! `docs/reference/compatibility.md` describes the known
 //! differences.
 
 mod expressions;
@@ -37,11 +38,11 @@ mod shapes;
 mod statements;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_embedded::{MariaDbVersion, PostgresVersion, ServerVersion};
+use rowlock_embedded::{MariaDbVersion, MySqlVersion, PostgresVersion, ServerVersion};
 use rowlock_model::Dialect;
 use rowlock_mysql::{MySql, flavor};
 use rowlock_postgres::Postgres;
-use rowlock_real::server::{Flavor, Installed};
+use rowlock_real::server::Installed;
 use rowlock_real::{Journal, LiveHarness, Sandbox, Target};
 use rowlock_sim::harness::SimHarness;
 use rowlock_sqlite::Sqlite;
@@ -88,7 +89,7 @@ impl Server {
         match self {
             Server::Postgres => ServerVersion::Postgres(PostgresVersion::V15),
             Server::Postgres18 => ServerVersion::Postgres(PostgresVersion::V18),
-            Server::MySql => ServerVersion::MySql,
+            Server::MySql => ServerVersion::MySql(mysql_version()),
             Server::MariaDb => ServerVersion::MariaDb(MariaDbVersion::V10_11),
             Server::MariaDb11 => ServerVersion::MariaDb(MariaDbVersion::V11_8),
             Server::Sqlite | Server::SqliteWal => ServerVersion::Sqlite,
@@ -98,10 +99,11 @@ impl Server {
     /// Starts the real database.
     fn real(self) -> Result<LiveHarness, Failed> {
         let target = match self {
-            Server::Postgres | Server::Postgres18 | Server::MariaDb | Server::MariaDb11 => {
-                self.version().into()
-            }
-            Server::MySql => Target::MySql(Flavor::MySql, None),
+            Server::Postgres
+            | Server::Postgres18
+            | Server::MySql
+            | Server::MariaDb
+            | Server::MariaDb11 => self.version().into(),
             Server::Sqlite => Target::Sqlite(Journal::Rollback),
             Server::SqliteWal => Target::Sqlite(Journal::Wal),
         };
@@ -119,7 +121,7 @@ impl Server {
             Server::Postgres18 => {
                 SimHarness::new(name, || Postgres::with_version(PostgresVersion::V18))
             }
-            Server::MySql => SimHarness::new(name, mysql(flavor::Flavor::MYSQL)),
+            Server::MySql => SimHarness::new(name, mysql(flavor::Flavor::mysql(mysql_version()))),
             Server::MariaDb => SimHarness::new(name, mysql(flavor::Flavor::MARIADB_10_11)),
             Server::MariaDb11 => SimHarness::new(name, mysql(flavor::Flavor::MARIADB_11_8)),
             Server::Sqlite => SimHarness::new(name, Sqlite::default),
@@ -134,6 +136,14 @@ impl Server {
             simulated: Side::new(Box::new(self.simulated()), setup)?,
         })
     }
+}
+
+/// Returns the version of MySQL to compare with.
+fn mysql_version() -> MySqlVersion {
+    let defaults = rowlock_scenarios::versions::default_versions();
+    defaults
+        .expect("the variables name simulated versions")
+        .mysql
 }
 
 /// Whether a test is [`long`].
@@ -258,7 +268,9 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
                 let name = format!("{}::{}{suffix}", test.name, server.name());
                 let count = requested.unwrap_or(pinned_count * factor);
                 let is_deep = factor > 1;
-                let is_pinned = !is_deep && seed == DEFAULT_SEED && count == pinned_count;
+                let is_recorded = server != Server::MySql || mysql_version() == MySqlVersion::V9_7;
+                let is_pinned =
+                    is_recorded && !is_deep && seed == DEFAULT_SEED && count == pinned_count;
                 let trial = Trial::test(format!("differential::{name}"), move || {
                     let report = (test.compare)(server, seed, count)?;
                     if is_pinned {

@@ -79,7 +79,7 @@ impl LiveSuite {
             Dialect::Sqlite => sqlite::run(steps)?,
             dialect => {
                 let idle = lock(&self.idle).pop();
-                let mut harness = idle.map_or_else(|| server::start(dialect, script.newer), Ok)?;
+                let mut harness = idle.map_or_else(|| server::start(dialect, script.other), Ok)?;
                 // After an error the server is in an unknown state, so it is not reused.
                 let outputs = server::run(&mut harness, steps)?;
                 lock(&self.idle).push(harness);
@@ -96,10 +96,10 @@ impl LiveSuite {
                 ));
             }
         }
-        if script.newer.is_some() {
-            // A newer version's file lists only the differences that the recorded version lacks.
+        if script.other.is_some() {
+            // Another version's file lists only the differences that the recorded version lacks.
             let known = pins::pinned(&Script {
-                newer: None,
+                other: None,
                 ..script.clone()
             })?;
             found.retain(|difference| !known.contains(difference));

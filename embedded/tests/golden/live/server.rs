@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rowlock_embedded::{Dialect, Isolation, PostgresVersion, ServerVersion, SessionId};
-use rowlock_real::server::Flavor;
+use rowlock_embedded::{Dialect, Isolation, ServerVersion, SessionId};
 use rowlock_real::{LiveHarness, Sandbox, Target};
 use rowlock_scenarios::harness::{Completion, Harness, MySqlClient};
 
@@ -17,13 +16,9 @@ use crate::script::{Action, Step, is_innodb};
 /// the server may differ from the script. A statement that is merely slow is awaited without limit.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the server on which the scripts of a dialect were recorded, or a newer PostgreSQL.
-pub(super) fn start(dialect: Dialect, newer: Option<PostgresVersion>) -> Result<LiveHarness> {
-    let target = match dialect {
-        Dialect::MySql => Target::MySql(Flavor::MySql, None),
-        Dialect::MariaDb => Target::MySql(Flavor::MariaDb, Some("10.11".to_owned())),
-        _ => ServerVersion::Postgres(newer.unwrap_or(PostgresVersion::V15)).into(),
-    };
+/// Starts the server on which the scripts of a dialect were recorded, or another version.
+pub(super) fn start(dialect: Dialect, other: Option<ServerVersion>) -> Result<LiveHarness> {
+    let target = Target::from(other.unwrap_or(crate::recorded_version(dialect)));
     // The scripts record what a superuser sees.
     Ok(LiveHarness::open_with(&target, Sandbox::Off)?)
 }

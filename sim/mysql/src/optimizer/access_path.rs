@@ -556,7 +556,7 @@ impl<'a> PathChooser<'a> {
         match constant.reduce(f64::min) {
             Some(constant) => constant < lookup,
             // MySQL joins `EXISTS` by hashing, so one scan replaces the lookups of at least two rows.
-            None if self.server == Server::MySql97 && self.plan.limit == Some(1) => {
+            None if self.server == Server::MySql && self.plan.limit == Some(1) => {
                 cost::scan_read_cost(self.server, all, 0.0) + row_cost < 2.0 * lookup
             }
             None => cost::scan_read_cost(self.server, all, 0.0) <= lookup + 1.0,
@@ -572,7 +572,7 @@ impl<'a> PathChooser<'a> {
         let width = |c: &Candidate| {
             let counts = match self.server {
                 Server::MariaDb1011 => true,
-                Server::MySql97 => self.reads && self.covers(c.index),
+                Server::MySql => self.reads && self.covers(c.index),
                 Server::MariaDb118 => false,
             };
             if counts {
@@ -627,7 +627,7 @@ impl<'a> PathChooser<'a> {
     /// Returns whether the server uses a path even if it spans all rows of a covering index.
     fn keeps_range(&self, path: &Candidate) -> bool {
         match self.server {
-            Server::MySql97 => path.by_equality,
+            Server::MySql => path.by_equality,
             Server::MariaDb1011 => path.index != 0 && self.covers(path.index),
             Server::MariaDb118 => true,
         }
@@ -657,8 +657,7 @@ impl<'a> PathChooser<'a> {
             let scan = cost::covering_scan_cost(self.server, index == 0, self.row_count as u64);
             let whole = self.wants_order.then(|| self.in_order(index, 0)).flatten();
             // With `FORCE INDEX`, MySQL does not count the rows in a range other than an equality.
-            let guesses =
-                self.forced && self.server == Server::MySql97 && self.plan.order.is_empty();
+            let guesses = self.forced && self.server == Server::MySql && self.plan.order.is_empty();
             let cost = if guesses && is_range(&self.bounds, &path.conditions) {
                 path.cost.map(|cost| cost.min(360))
             } else {
@@ -736,7 +735,7 @@ pub(super) fn rows_per_key(store: &Store, index: &IndexLayout, columns: usize) -
     match store.flavor.server {
         // This version halves the statistic in order to favor indexes over table scans.
         Server::MariaDb1011 => (average / 2.0).floor().max(1.0),
-        Server::MySql97 => average,
+        Server::MySql => average,
         Server::MariaDb118 => average.floor(),
     }
 }

@@ -482,7 +482,7 @@ impl PathChooser<'_> {
     /// Returns whether the server prefers a full scan to a path that matches many of the rows.
     fn may_lose_to_scan(&self, path: &Candidate) -> bool {
         // MySQL keeps `ref` access until nearly all rows match, when a scan locks little more.
-        let is_ref = path.by_equality && self.server == Server::MySql97;
+        let is_ref = path.by_equality && self.server == Server::MySql;
         // A `LIMIT` makes the servers favor an index, unless a query must sort anyway.
         let stops_early = self.plan.limit.is_some()
             && (!self.reads || !self.wants_order || self.provides_order(path));
@@ -493,8 +493,8 @@ impl PathChooser<'_> {
     /// of the `ordered` indexes would avoid that.
     fn may_sort_whole_table(&self, ordered: &[usize]) -> bool {
         let smallest_limit = match self.server {
-            Server::MySql97 if !self.reads => 1,
-            Server::MySql97 | Server::MariaDb1011 => 2,
+            Server::MySql if !self.reads => 1,
+            Server::MySql | Server::MariaDb1011 => 2,
             Server::MariaDb118 => 11,
         };
         self.plan.limit.is_some_and(|limit| limit >= smallest_limit)

@@ -28,7 +28,7 @@ pub(crate) fn index_path_cost(server: Server, path: IndexPath) -> u64 {
     let IndexPath { rows, ranges, .. } = path;
     let extra_ranges = ranges.saturating_sub(1);
     match server {
-        Server::MySql97 => {
+        Server::MySql => {
             let pages = match (path.by_equality, path.clustered, path.covering) {
                 (_, true, _) => {
                     if rows <= 2 {
@@ -79,12 +79,12 @@ pub(crate) fn beats_table_scan(
     };
     match server {
         // MySQL caps the pages that `ref` access reads, so it wins unless nearly all rows match.
-        Server::MySql97 if path.by_equality => {
+        Server::MySql if path.by_equality => {
             index_path_cost(server, as_range) < scan
                 || read_cost(server, path, all) + 100 * path.rows <= 250 + 100 * all
         }
         Server::MariaDb1011 => index_path_cost(server, as_range) < scan,
-        Server::MySql97 | Server::MariaDb118 => cost < scan,
+        Server::MySql | Server::MariaDb118 => cost < scan,
     }
 }
 
@@ -93,8 +93,8 @@ pub(crate) fn beats_table_scan(
 fn table_scan_cost(server: Server, rows: u64, limit: Option<u64>) -> u64 {
     match server {
         Server::MariaDb1011 if limit.is_some_and(|limit| limit < rows) => 2_900 + 1_200 * rows,
-        Server::MySql97 if limit.is_some_and(|limit| limit < rows) => 2_000 + 350 * rows,
-        Server::MySql97 => 2_350 + 100 * rows,
+        Server::MySql if limit.is_some_and(|limit| limit < rows) => 2_000 + 350 * rows,
+        Server::MySql => 2_350 + 100 * rows,
         Server::MariaDb1011 => 3_900 + 200 * rows,
         Server::MariaDb118 => 5_000 + 50 * rows,
     }
@@ -103,8 +103,8 @@ fn table_scan_cost(server: Server, rows: u64, limit: Option<u64>) -> u64 {
 /// Returns the cost of a full scan of a covering index. MariaDB 11.8 always prefers a range scan.
 pub(crate) fn covering_scan_cost(server: Server, clustered: bool, rows: u64) -> u64 {
     match server {
-        Server::MySql97 if clustered => 300 + 100 * rows,
-        Server::MySql97 => 250 + 100 * rows,
+        Server::MySql if clustered => 300 + 100 * rows,
+        Server::MySql => 250 + 100 * rows,
         Server::MariaDb1011 => 1_100 + 200 * rows,
         Server::MariaDb118 => u64::MAX,
     }
@@ -115,14 +115,14 @@ pub(crate) fn covering_scan_cost(server: Server, clustered: bool, rows: u64) -> 
 fn index_merge_cost(server: Server, parts: &[(bool, u64)]) -> u64 {
     let all: u64 = parts.iter().map(|(_, rows)| rows).sum();
     let part = |(clustered, rows): &(bool, u64)| match server {
-        Server::MySql97 => 260 + 100 * rows,
+        Server::MySql => 260 + 100 * rows,
         Server::MariaDb1011 if *clustered => 1_146 + 200 * rows,
         Server::MariaDb1011 => 145 + 200 * rows,
         Server::MariaDb118 => 2_440 + 147 * rows,
     };
     let parts: u64 = parts.iter().map(part).sum();
     let reading = match server {
-        Server::MySql97 => 270 * all,
+        Server::MySql => 270 * all,
         Server::MariaDb1011 => 1_003 * all,
         Server::MariaDb118 => 810 + 870 * all,
     };
@@ -139,10 +139,10 @@ pub(crate) fn prefers_index_merge(
     limit: Option<u64>,
 ) -> bool {
     let whole = match (server, covered) {
-        (Server::MySql97, false) => 2_350 + 100 * all,
+        (Server::MySql, false) => 2_350 + 100 * all,
         // A `LIMIT` inflates the cost of a table scan.
         (Server::MariaDb1011, false) if limit.is_some_and(|n| n < all) => 1_000 + 1_200 * all,
-        (Server::MySql97, true) => 250 + 100 * all,
+        (Server::MySql, true) => 250 + 100 * all,
         (Server::MariaDb1011, false) => 3_000 + 200 * all,
         (Server::MariaDb1011, true) => 1_000 + 200 * all,
         (Server::MariaDb118, false) => 10_850 + 163 * all,
@@ -158,16 +158,16 @@ pub(crate) fn prefers_index_merge(
 pub(crate) fn read_cost(server: Server, path: IndexPath, all: u64) -> u64 {
     let IndexPath { rows, ranges, .. } = path;
     match (server, path.by_equality, path.clustered, path.covering) {
-        (Server::MySql97, true, true, _) => {
+        (Server::MySql, true, true, _) => {
             if rows == 2 {
                 500
             } else {
                 250
             }
         }
-        (Server::MySql97, true, _, true) => 250 + u64::from(rows > 1),
-        (Server::MySql97, true, ..) => (250 * rows).min((25 * all).clamp(500, 750)),
-        (Server::MySql97, false, ..) => index_path_cost(server, path),
+        (Server::MySql, true, _, true) => 250 + u64::from(rows > 1),
+        (Server::MySql, true, ..) => (250 * rows).min((25 * all).clamp(500, 750)),
+        (Server::MySql, false, ..) => index_path_cost(server, path),
         (Server::MariaDb1011, by_equality, clustered, covering) => {
             let pages = match (clustered, covering) {
                 (true, _) => 1,
@@ -192,7 +192,7 @@ pub(crate) fn read_cost(server: Server, path: IndexPath, all: u64) -> u64 {
 pub(crate) fn scan_read_cost(server: Server, all: u64, passing: f64) -> f64 {
     let rejected = (all as f64 - passing).max(0.0);
     match server {
-        Server::MySql97 => 250.0 + row_cost(server) * rejected,
+        Server::MySql => 250.0 + row_cost(server) * rejected,
         Server::MariaDb1011 => 1_001.0 + row_cost(server) * rejected,
         Server::MariaDb118 => 10_855.0 + 163.0 * all as f64,
     }
@@ -201,7 +201,7 @@ pub(crate) fn scan_read_cost(server: Server, all: u64, passing: f64) -> f64 {
 /// Returns the cost of evaluating the predicates on a row, unless the read costs include it.
 pub(crate) fn row_cost(server: Server) -> f64 {
     match server {
-        Server::MySql97 => 100.0,
+        Server::MySql => 100.0,
         Server::MariaDb1011 => 200.0,
         Server::MariaDb118 => 0.0,
     }
@@ -210,7 +210,7 @@ pub(crate) fn row_cost(server: Server) -> f64 {
 /// Returns the cost of sorting one row of a join.
 pub(crate) fn sort_cost(server: Server) -> f64 {
     match server {
-        Server::MySql97 | Server::MariaDb1011 => 1_000.0,
+        Server::MySql | Server::MariaDb1011 => 1_000.0,
         Server::MariaDb118 => 632.0,
     }
 }
@@ -234,7 +234,7 @@ pub(crate) fn ordered_scan_cost(server: Server, index: IndexShape, rows: u64, so
     let sorted = sorted as f64;
     match server {
         // A run of equal keys touches no more pages than the table has.
-        Server::MySql97 => 250.0 * rows / index.rows_per_key,
+        Server::MySql => 250.0 * rows / index.rows_per_key,
         Server::MariaDb1011 => 1_000.0 * rows / index.rows_per_key,
         Server::MariaDb118 if index.clustered => 1_621.0 + 163.0 * rows - 28.0 * sorted,
         Server::MariaDb118 if index.covering => 1_646.0 + 147.0 * rows - 28.0 * sorted,
@@ -247,8 +247,8 @@ pub(crate) fn lookup_cost(server: Server, index: IndexShape, count: f64) -> f64 
     let rows = index.rows_per_key;
     let direct = index.clustered || index.covering;
     let read = match server {
-        Server::MySql97 if direct => 250.0 * count,
-        Server::MySql97 => (250.0 * rows).min(500.0) * count,
+        Server::MySql if direct => 250.0 * count,
+        Server::MySql => (250.0 * rows).min(500.0) * count,
         Server::MariaDb1011 if direct || index.unique => 1_000.0 * count,
         Server::MariaDb1011 => 1_000.0 * (rows + 1.0) * count,
         Server::MariaDb118 if direct => 819.0 + (747.0 + 147.0 * rows) * count,

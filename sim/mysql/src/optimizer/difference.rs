@@ -1,7 +1,9 @@
 //! Finds the [known differences](crate::difference) that apply to the plan of a locking statement.
 
 use rowlock_model::Isolation;
-use rowlock_sql_mysql_sqlite::exec::storage::{AccessPlan, JoinMethod, Purpose, SourcePlan};
+use rowlock_sql_mysql_sqlite::exec::storage::{
+    AccessPath, AccessPlan, JoinMethod, Purpose, SourcePlan,
+};
 use rowlock_sql_mysql_sqlite::plan::expr::Expr;
 use rowlock_sql_mysql_sqlite::plan::query::{
     Body, Conjunct, CteBody, KeyOp, RangeEntry, RangeKind, Source,
@@ -10,8 +12,8 @@ use rowlock_sql_mysql_sqlite::plan::query::{
 use super::access_path::prerequisites;
 use super::join_order::{simple_subquery, stored_tables};
 use crate::difference::{
-    LARGE_JOIN, LOCKING_DERIVED_TABLE, ORDER_OF_ASSIGNMENTS, SEMIJOIN_KEEPS_LOCKS, SUBQUERY_FIRST,
-    UNCORRELATED_EXISTS,
+    LARGE_JOIN, LOCKING_DERIVED_TABLE, ORDER_OF_ASSIGNMENTS, PREFIX_INDEX, SEMIJOIN_KEEPS_LOCKS,
+    SUBQUERY_FIRST, UNCORRELATED_EXISTS,
 };
 use crate::exec::handler::Handler;
 use crate::flavor::Server;
@@ -19,8 +21,16 @@ use crate::flavor::Server;
 impl Handler<'_> {
     /// Records the known differences that apply to a source which locks rows under the plan `chosen`.
     pub(crate) fn record_plan_differences(&mut self, plan: &SourcePlan<'_>, chosen: &AccessPlan) {
+        if chosen.impossible {
+            return;
+        }
+        let mut paths = plan.source.range.iter().zip(&chosen.access);
+        if self.store.flavor.skips_prefix_indexes()
+            && paths.any(|(entry, path)| searches_prefix_index(entry, path))
+        {
+            self.store.differences.record(&PREFIX_INDEX);
+        }
         match &plan.source.range[..] {
-            _ if chosen.impossible => {}
             [entry] if plan.source.filter.iter().any(|c| c.has_subquery) => {
                 self.record_subquery_differences(plan, entry, chosen);
             }
@@ -41,7 +51,7 @@ impl Handler<'_> {
         {
             self.store.differences.record(&LARGE_JOIN);
         }
-        if self.store.flavor.server == Server::MySql97
+        if self.store.flavor.server == Server::MySql
             && self.store.session(self.session).level <= Isolation::ReadCommitted
             && plan.purposes.iter().any(|p| *p != Purpose::Read)
             && !is_unique_lookup(&range[chosen.order[0]])
@@ -78,7 +88,7 @@ impl Handler<'_> {
         }
         let is_uncorrelated_exists =
             |c: &Conjunct| c.uses == 0 && matches!(c.expr, Expr::Exists(_));
-        if server == Server::MySql97
+        if server == Server::MySql
             && is_unique_lookup(entry)
             && plan.source.filter.iter().any(is_uncorrelated_exists)
         {
@@ -115,6 +125,14 @@ fn is_unique_lookup(entry: &RangeEntry) -> bool {
             .iter()
             .all(|key| key.column().is_some_and(is_fixed))
     })
+}
+
+fn searches_prefix_index(entry: &RangeEntry, path: &AccessPath) -> bool {
+    let (RangeKind::Table(table), Some(index)) = (&entry.kind, path.index) else {
+        return false;
+    };
+    let mut keys = table.indexes[index].keys.iter();
+    !path.conditions.is_empty() && keys.any(|key| key.prefix.is_some())
 }
 
 fn locks_rows(source: &Source) -> bool {

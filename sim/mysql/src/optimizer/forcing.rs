@@ -62,11 +62,11 @@ pub(super) fn forcing(
         variation.constraints.subquery_first,
         plan.purposes,
     ) {
-        (Server::MySql97, Some(_), _) => {
+        (Server::MySql, Some(_), _) => {
             hint_comment(sql, plan, &format!("JOIN_SUFFIX({alias}) {index_hint}"))
         }
         // Only MariaDB 11.8 accepts an index hint in a single-table `DELETE`.
-        (Server::MySql97, _, [Purpose::Delete]) => hint_comment(sql, plan, &index_hint),
+        (Server::MySql, _, [Purpose::Delete]) => hint_comment(sql, plan, &index_hint),
         (Server::MariaDb1011, _, [Purpose::Delete]) | (_, Some(_), _) => None,
         _ => Some(Forcing::Edit(end, end, table_hint)),
     }
@@ -87,7 +87,7 @@ fn force_merge(store: &Store, plan: &SourcePlan<'_>, sql: &str, merge: &Merge) -
     let indexes = indexes.filter(|index| merged.contains(&index.declared));
     let names: Vec<String> = indexes.map(|index| quoted(&index.name)).collect();
     let names = names.join(", ");
-    if store.flavor.server == Server::MySql97 {
+    if store.flavor.server == Server::MySql {
         // In spite of the hint, a query with a `LIMIT` can scan an index instead of using a union.
         if *merge == Merge::Union && chooser.reads && plan.limit.is_some() {
             return None;

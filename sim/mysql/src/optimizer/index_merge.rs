@@ -47,7 +47,7 @@ impl PathChooser<'_> {
         let all = (self.row_count as f64).max(1.0);
         let unmatched: f64 = parts.iter().map(|part| 1.0 - part.1 as f64 / all).product();
         let rows = (all * (1.0 - unmatched) + 1e-6) as u64;
-        self.server == Server::MySql97
+        self.server == Server::MySql
             && self.reads
             && !self.wants_order
             && self.plan.limit.is_some_and(|limit| limit < rows)
@@ -108,7 +108,7 @@ impl PathChooser<'_> {
         let index = &self.layout.indexes[path.index];
         // Only MySQL keeps that property if the range extends to the clustered key.
         let is_plain =
-            self.server == Server::MySql97 || path.conditions.len() == index.declared_columns;
+            self.server == Server::MySql || path.conditions.len() == index.declared_columns;
         self.switch.intersects_indexes()
             && self.plan.purposes != [Purpose::Delete]
             && path.index != 0

@@ -79,7 +79,7 @@ impl Side {
         let first = self.cost(server);
         if inner.derived {
             let lookup = match server {
-                Server::MySql97 => 700.0,
+                Server::MySql => 700.0,
                 Server::MariaDb1011 => 650.0,
                 Server::MariaDb118 => 273.0,
             };
@@ -93,7 +93,7 @@ impl Side {
         let scan = Estimate {
             cost: first + inner.read + per_pair * count * inner.rows,
             rows: match server {
-                Server::MySql97 => count * (inner.rows * 0.1).max(1.0),
+                Server::MySql => count * (inner.rows * 0.1).max(1.0),
                 Server::MariaDb1011 | Server::MariaDb118 => count * inner.rows,
             },
             scans_inner: true,
@@ -209,8 +209,8 @@ fn side(store: &Store, plan: &SourcePlan<'_>, entry: usize) -> Option<Side> {
     }
     let read = match (store.flavor.server, derived_limit(plan, entry)?) {
         // MySQL reads a derived table of one row while it plans the statement.
-        (Server::MySql97, ..=1) => return None,
-        (Server::MySql97, _) => 2_525.0,
+        (Server::MySql, ..=1) => return None,
+        (Server::MySql, _) => 2_525.0,
         (Server::MariaDb1011, _) => 2_000.0,
         (Server::MariaDb118, _) => 10_089.0,
     };
@@ -280,10 +280,10 @@ pub(super) fn choose_pair(
         && !one.derived
         && one.rows <= other.rows
         && one.cost(server) <= other.cost(server)
-        && !(server == Server::MySql97 && avoids_sort(1 - tried));
+        && !(server == Server::MySql && avoids_sort(1 - tried));
     // On MySQL, a hash join loses a tie.
     let is_cheaper = |new: Estimate, best: Estimate| {
-        let wins_tie = server == Server::MySql97 && best.scans_inner && !new.scans_inner;
+        let wins_tie = server == Server::MySql && best.scans_inner && !new.scans_inner;
         new.cost + if wins_tie { -1.0 } else { 1.0 } < best.cost
     };
     let first = if !is_pruned && is_cheaper(estimate(1 - tried), estimate(tried)) {
@@ -301,7 +301,7 @@ pub(super) fn choose_pair(
 fn first_tried(server: Server, sides: &[Side; 2]) -> usize {
     let rank = |side: &Side| match server {
         // A table that can be looked up comes after one that cannot.
-        Server::MySql97 => (side.lookup.is_some() || side.derived, side.examined),
+        Server::MySql => (side.lookup.is_some() || side.derived, side.examined),
         Server::MariaDb1011 | Server::MariaDb118 => (false, side.read),
     };
     let [left, right] = sides.each_ref().map(|side| (rank(side), side.all));
@@ -414,12 +414,12 @@ pub(super) fn choose_semijoin(
         };
     // MySQL does not consider an order whose first table is both larger and more expensive.
     let dominates = |a: &Side, b: &Side| {
-        server == Server::MySql97
+        server == Server::MySql
             && a.all <= b.all
             && a.rows <= b.rows
             && a.cost(server) <= b.cost(server)
     };
-    let is_loose_scan = server == Server::MySql97
+    let is_loose_scan = server == Server::MySql
         && is_exists(plan, condition)
         && inner
             .lookup

@@ -162,7 +162,7 @@ impl PathChooser<'_> {
     pub(super) fn passing_rows(&self, paths: &[Candidate]) -> f64 {
         let all = self.row_count.max(1) as f64;
         let rows = self.rows_in_ranges(paths).map_or(all, |rows| rows as f64);
-        if self.server != Server::MySql97 {
+        if self.server != Server::MySql {
             return rows;
         }
         let is_counted = |at: &usize| paths.iter().any(|path| path.conditions.contains(at));

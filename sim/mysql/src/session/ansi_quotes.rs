@@ -77,7 +77,7 @@ impl MySql {
         }
         let dialect = self.store.flavor.dialect();
         let statements = match requote(text, dialect, '"', '`') {
-            Ok(requoted) => parse::parse(&requoted, dialect),
+            Ok(requoted) => parse::parse_on(&requoted, self.store.flavor.server_version()),
             Err(error) => vec![Err(error)],
         };
         let original: Arc<str> = text.into();

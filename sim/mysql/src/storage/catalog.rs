@@ -378,6 +378,10 @@ impl Catalog for NameResolver<'_> {
         self.flavor.clock_is_timestamp()
     }
 
+    fn has_legacy_hashes(&self) -> bool {
+        self.flavor.has_legacy_hashes()
+    }
+
     fn variable_coercibility(&self) -> u8 {
         self.flavor.variable_coercibility()
     }

@@ -405,6 +405,11 @@ pub trait Catalog: fmt::Debug {
         false
     }
 
+    /// Returns whether `MD5()` and `SHA1()` are built in (MariaDB, and MySQL before version 9).
+    fn has_legacy_hashes(&self) -> bool {
+        false
+    }
+
     /// Returns the coercibility of a user variable or a cast to `CHAR` (MySQL).
     fn variable_coercibility(&self) -> u8 {
         3

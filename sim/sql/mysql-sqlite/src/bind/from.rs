@@ -464,10 +464,10 @@ impl Binder<'_> {
     fn view(&mut self, view: &View, alias: Arc<str>, at: usize) -> Result<RangeEntry, DbError> {
         self.check_view_nesting(&view.name)
             .map_err(|error| error.at(at))?;
-        let Some(parsed) = crate::parse::parse(&view.query, self.dialect)
-            .into_iter()
-            .next()
-        else {
+        // The server has accepted the definition, and the oldest version reserves the fewest words.
+        let oldest = rowlock_model::ServerVersion::all_of(self.dialect).take(1);
+        let mut statements = oldest.flat_map(|on| crate::parse::parse_on(&view.query, on));
+        let Some(parsed) = statements.next() else {
             return errors::unsupported("a view whose definition is not a query", at);
         };
         let parsed = parsed.map_err(|error| error.at(at))?;

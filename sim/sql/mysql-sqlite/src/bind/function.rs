@@ -23,7 +23,7 @@ pub(super) type Signature = (Function, usize, usize, Ty);
 /// The maximum argument count of a variadic function.
 pub(super) const VARIADIC: usize = usize::MAX;
 
-/// Functions that MySQL has moved to a component that is not installed by default.
+/// Functions that MySQL 9 has moved to a component that is not installed by default.
 const REMOVED_FROM_MYSQL: [&str; 3] = ["MD5", "SHA", "SHA1"];
 
 /// The built-in functions of each server, one per line. The live test `builtins_are_listed` checks
@@ -340,9 +340,16 @@ impl Binder<'_> {
         Ok(self.typed(expr, ty, call.name.at))
     }
 
+    /// Returns whether only older versions of the server have a built-in function of this name.
+    fn is_removed(&self, name: &str) -> bool {
+        self.dialect == Dialect::MySql
+            && REMOVED_FROM_MYSQL.contains(&name)
+            && !self.catalog.has_legacy_hashes()
+    }
+
     fn no_such_function(&self, name: &str, call: &Call) -> DbError {
         let at = call.name.at;
-        let is_removed = self.dialect == Dialect::MySql && REMOVED_FROM_MYSQL.contains(&name);
+        let is_removed = self.is_removed(name);
         let listed = match self.dialect {
             Dialect::MySql => MYSQL_FUNCTIONS,
             Dialect::MariaDb => MARIADB_FUNCTIONS,
@@ -416,6 +423,9 @@ impl Binder<'_> {
     }
 
     fn mysql_function(&self, name: &str, args: &[TypedExpr]) -> Option<Signature> {
+        if self.is_removed(name) {
+            return None;
+        }
         let types: Vec<Ty> = args.iter().map(|arg| arg.ty.clone()).collect();
         let literal = match args.first().map(|arg| &arg.expr) {
             Some(Expr::Const(Value::Text(text))) => Some(&**text),

@@ -164,9 +164,8 @@ pub(super) fn mysql_string_function(
             }
             ty
         }),
-        // Not built into MySQL; see `REMOVED_FROM_MYSQL`.
-        "MD5" if dialect == Dialect::MariaDb => (F::Md5, 1, 1, rules::text(32, dialect)),
-        "SHA1" | "SHA" if dialect == Dialect::MariaDb => (F::Sha1, 1, 1, rules::text(40, dialect)),
+        "MD5" => (F::Md5, 1, 1, rules::text(32, dialect)),
+        "SHA1" | "SHA" => (F::Sha1, 1, 1, rules::text(40, dialect)),
         "CRC32" => {
             let mut ty = rules::integer(true, 10, 10, dialect);
             if dialect == Dialect::MariaDb {

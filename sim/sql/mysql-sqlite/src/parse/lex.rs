@@ -184,6 +184,8 @@ impl Lexer<'_> {
     /// Returns the offset of the body of an executable comment (`/*!40101 SET ..*/`), if this
     /// server version runs it.
     fn executable_comment_start(&self, rest: &str) -> Result<Option<usize>, DbError> {
+        const OLDEST_MYSQL: u32 = 80_033;
+        const NEWEST_MYSQL: u32 = 90_704;
         const OLDEST_MARIADB: u32 = 101_118;
         const NEWEST_MARIADB: u32 = 110_809;
         let is_mariadb_comment = self.dialect == Dialect::MariaDb && rest.starts_with("/*M!");
@@ -208,7 +210,12 @@ impl Lexer<'_> {
                 return errors::unsupported(feature, self.at);
             }
             Dialect::MariaDb => false,
-            _ => version <= 90_704,
+            _ if version <= OLDEST_MYSQL => true,
+            _ if version <= NEWEST_MYSQL => {
+                let feature = "an executable comment that only some versions of MySQL run";
+                return errors::unsupported(feature, self.at);
+            }
+            _ => false,
         };
         Ok(runs.then_some(begin + digits))
     }

@@ -27,7 +27,7 @@ mod write;
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Dialect};
+use rowlock_model::{DatabaseName, DbError, DefaultVersions, Dialect, ServerVersion};
 
 use crate::errors;
 use crate::limits;
@@ -75,15 +75,23 @@ impl Parsed {
 
 /// Parses the statements of a text in order, up to the first syntax error, because the servers
 /// execute the statements before it. Skips empty statements.
+/// The words that the newest version of `dialect` reserves must be quoted.
 pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
-    let statements = limits::with_stack(|| parse_statements(text, dialect));
+    let newest = DefaultVersions::default().resolve(DatabaseName::Product(dialect));
+    parse_on(text, newest)
+}
+
+/// Like [`parse`], with the reserved words of one version.
+pub fn parse_on(text: &str, version: ServerVersion) -> Vec<Result<Parsed, DbError>> {
+    let statements = limits::with_stack(|| parse_statements(text, version));
     match limits::work(0) {
         Ok(()) => statements,
         Err(interrupt) => vec![Err(interrupt)],
     }
 }
 
-fn parse_statements(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
+fn parse_statements(text: &str, version: ServerVersion) -> Vec<Result<Parsed, DbError>> {
+    let dialect = version.dialect();
     let (mut tokens, lexer_error) = lex::tokenize_within_limits(text, dialect);
     if lexer_error.is_some() {
         let at = lexer_error
@@ -102,6 +110,7 @@ fn parse_statements(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>
         source: Arc::clone(&text),
         draft: None,
         dialect,
+        version,
         tokens,
         pos: 0,
         params: 0,
@@ -170,6 +179,7 @@ struct Parser<'t> {
     /// The stored program being parsed.
     draft: Option<Box<ProgramBuilder>>,
     dialect: Dialect,
+    version: ServerVersion,
     tokens: Vec<Token>,
     pos: usize,
     params: usize,
@@ -315,7 +325,7 @@ impl Parser<'_> {
     }
 
     fn is_reserved(&self, word: &str) -> bool {
-        reserved::is_reserved(self.dialect, word)
+        reserved::is_reserved(self.version, word)
     }
 
     /// Returns whether the next token is an identifier.

@@ -1,9 +1,9 @@
 //! Reserved words, which must be quoted to be used as identifiers. The lists contain the words that
 //! the real servers were observed to reject as column names.
 
-use rowlock_model::Dialect;
+use rowlock_model::{Dialect, MySqlVersion, ServerVersion};
 
-/// Reserved in both MySQL 9.7 and MariaDB.
+/// Reserved in both MySQL and MariaDB.
 const MYSQL_AND_MARIADB: &str = "\
 ACCESSIBLE ADD ALL ALTER ANALYZE AND AS ASC ASENSITIVE BEFORE BETWEEN BIGINT BINARY BLOB \
 BOTH BY CALL CASCADE CASE CHANGE CHAR CHARACTER CHECK COLLATE COLUMN CONDITION CONSTRAINT \
@@ -28,10 +28,15 @@ VARBINARY VARCHAR VARCHARACTER VARYING WHEN WHERE WHILE WITH WRITE XOR YEAR_MONT
 
 /// Reserved only in MySQL.
 const MYSQL: &str = "\
-CUBE CUME_DIST DATABASE DENSE_RANK EMPTY EXTERNAL FIRST_VALUE FUNCTION GENERATED GET \
-GROUPING GROUPS IO_AFTER_GTIDS IO_BEFORE_GTIDS JSON_TABLE LAG LAST_VALUE LATERAL LEAD \
-LIBRARY NTH_VALUE NTILE OF OPTIMIZER_COSTS OPTION PERCENT_RANK QUALIFY RANK ROW SCHEMA \
-STORED SYSTEM TABLESAMPLE VIRTUAL WINDOW";
+CUBE CUME_DIST DATABASE DENSE_RANK EMPTY FIRST_VALUE FUNCTION GENERATED GET GROUPING GROUPS \
+IO_AFTER_GTIDS IO_BEFORE_GTIDS JSON_TABLE LAG LAST_VALUE LATERAL LEAD NTH_VALUE NTILE OF \
+OPTIMIZER_COSTS OPTION PERCENT_RANK RANK ROW SCHEMA STORED SYSTEM VIRTUAL WINDOW";
+
+/// Reserved in MySQL since version 8.4.
+const MYSQL_8_4: &str = "QUALIFY TABLESAMPLE";
+
+/// Reserved in MySQL since version 9.7.
+const MYSQL_9_7: &str = "EXTERNAL LIBRARY";
 
 /// Reserved only in MariaDB.
 const MARIADB: &str = "\
@@ -53,12 +58,17 @@ const SQLITE_NO_ALIAS: &str = "\
 CONSTRAINT CROSS FULL GLOB INDEXED INNER LEFT LIKE MATCH NATURAL OUTER REGEXP RIGHT WINDOW";
 
 /// Returns whether a word must be quoted to be an identifier.
-pub(super) fn is_reserved(dialect: Dialect, word: &str) -> bool {
+pub(super) fn is_reserved(version: ServerVersion, word: &str) -> bool {
     let is_in = |words: &str| words.split(' ').any(|w| w.eq_ignore_ascii_case(word));
-    match dialect {
-        Dialect::Sqlite => is_in(SQLITE),
-        Dialect::MariaDb => is_in(MYSQL_AND_MARIADB) || is_in(MARIADB),
-        _ => is_in(MYSQL_AND_MARIADB) || is_in(MYSQL),
+    match version {
+        ServerVersion::MySql(version) => {
+            is_in(MYSQL_AND_MARIADB)
+                || is_in(MYSQL)
+                || (version >= MySqlVersion::V8_4 && is_in(MYSQL_8_4))
+                || (version >= MySqlVersion::V9_7 && is_in(MYSQL_9_7))
+        }
+        ServerVersion::MariaDb(_) => is_in(MYSQL_AND_MARIADB) || is_in(MARIADB),
+        _ => is_in(SQLITE),
     }
 }
 
