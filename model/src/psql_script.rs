@@ -8,7 +8,9 @@
 //! * `\connect` and the statements that create its database are removed, because a setup always
 //!   runs in the database under test.
 //! * Statements that give ownership or privileges only to roles that the setup does not create are
-//!   removed. No session can assume such a role, and a real server would reject the name.
+//!   removed. No session can assume such a role, and a real server would reject the name. The
+//!   policies of such roles are removed too, unless the setup forces row-level security on a table's
+//!   owner. The sessions are then subject to policies, and would otherwise see other rows than they should.
 //! * A dump's empty `search_path` is removed, so that statements appended to the dump can use
 //!   unqualified names. The dump itself qualifies every name.
 
@@ -81,18 +83,24 @@ impl Translation {
 
 /// Translates `script`, which is one of the scripts of `setup`.
 pub fn translate(script: &str, setup: &[String]) -> Translation {
-    translate_for_roles(script, created_roles(setup))
+    let keeps_policies = setup.iter().any(|script| forces_row_security(script));
+    translate_for_roles(script, created_roles(setup), keeps_policies)
 }
 
 /// Translates a script that runs beside other sessions. It keeps the statements about any role,
 /// since those can take locks.
 pub fn translate_concurrent(script: &str) -> Translation {
-    translate_for_roles(script, None)
+    translate_for_roles(script, None, true)
 }
 
-fn translate_for_roles(script: &str, roles: Option<Vec<String>>) -> Translation {
+fn translate_for_roles(
+    script: &str,
+    roles: Option<Vec<String>>,
+    keeps_policies: bool,
+) -> Translation {
     let context = Context {
         roles,
+        keeps_policies,
         is_dump: script.contains("-- PostgreSQL database dump"),
         connects: script.lines().any(|line| line.starts_with("\\connect ")),
     };
@@ -152,6 +160,7 @@ fn is_nontransactional(statement: &str) -> bool {
 struct Context {
     /// The roles that the setup creates, or `None` if any role may exist.
     roles: Option<Vec<String>>,
+    keeps_policies: bool,
     is_dump: bool,
     connects: bool,
 }
@@ -180,7 +189,8 @@ impl Context {
         }
         if is(&["create", "policy"]) {
             let mut clauses = words.split(|word| word.text == "(");
-            return are_absent(clauses.next().and_then(|head| after(head, &["to"])));
+            let roles = clauses.next().and_then(|head| after(head, &["to"]));
+            return !self.keeps_policies && are_absent(roles);
         }
         // `RENAME owner TO x` renames a column, and a comma separates further actions.
         let is_sole_action = after(words, &["rename"]).is_none()
@@ -237,6 +247,15 @@ fn created_roles(setup: &[String]) -> Option<Vec<String>> {
         }
     }
     Some(roles)
+}
+
+/// Returns whether a script has `FORCE ROW LEVEL SECURITY`, including inside `DO` blocks.
+fn forces_row_security(script: &str) -> bool {
+    let parts: Vec<&str> = script.split_whitespace().collect();
+    parts.windows(3).any(|window| {
+        let mut pairs = window.iter().zip(["force", "row", "level"]);
+        pairs.all(|(part, word)| part.eq_ignore_ascii_case(word))
+    })
 }
 
 /// Checks that a meta-command can be removed. `database` is the argument of the first `\connect`.

@@ -94,6 +94,14 @@ def test_the_extensions_of_models_are_created(scan, postgres, database):  # noqa
     assert routes == {"/visit"}
 
 
+@pytest.mark.long
+def test_the_races_obey_the_policies_of_the_tests(scan, postgres):  # noqa: F811
+    arguments = ["-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider", "--rowlock-scan"]
+    url = str(postgres)
+    _, routes, _ = scan("scan_sqlalchemy", *arguments, "tenant_suite.py", TEST_DATABASE_URL=url)
+    assert routes == {"/visit"}
+
+
 @pytest.fixture
 def load(monkeypatch):
     """Returns a function that makes it seem as if only these modules had been imported."""

@@ -14,6 +14,7 @@ use super::suspend::SuspendedBackends;
 use super::{DeadlockTimeouts, harness_error, with_context};
 use crate::postgres::{PostgresConn, PostgresTarget};
 use crate::proxy::settings::Settings;
+use crate::sandbox::Sandbox;
 use crate::server::PostgresServer;
 use crate::session::{DriverConnection, LiveSession};
 use crate::target::Target;
@@ -131,6 +132,7 @@ impl PostgresHarness {
                 Target::DISPOSABLE
             )));
         }
+        bypass_row_security(&mut observer, target).await?;
         let changed = observer.execute(CHANGED_TIMEOUTS, &[]).await;
         let changed = changed.map_err(with_context("cannot read the server's settings"))?;
         let mut defaults = Settings::default();
@@ -227,16 +229,44 @@ impl PostgresHarness {
             }
             Ownership::Database => self.empty_database().await?,
         }
-        self.run_setup(setup).await?;
+        if !setup.is_empty() {
+            self.exempt_from_policies(true).await?;
+            let result = self.run_setup(setup).await;
+            self.exempt_from_policies(false).await?;
+            result?;
+        }
         if self.observer.is_none() {
-            let observer = self
+            let mut observer = self
                 .target
                 .with_application_name("rowlock observer")
                 .with_setting("lock_timeout", OBSERVER_LOCK_TIMEOUT)
                 .connect()
                 .await
                 .map_err(with_context("cannot connect to the fresh database"))?;
+            bypass_row_security(&mut observer, &self.target).await?;
             self.observer = Some(observer);
+        }
+        Ok(())
+    }
+
+    /// Sets whether all sessions in a sandbox bypass row-level security. Only the setup does, so that it
+    /// can insert the rows of every tenant. It cannot assume another role for that, because a view
+    /// that such a role owned would bypass the policies for the processes too.
+    pub(crate) async fn exempt_from_policies(
+        &mut self,
+        is_exempt: bool,
+    ) -> Result<(), HarnessError> {
+        if let (Sandbox::On, Ownership::Server { admin, .. }) =
+            (self.target.sandbox, &mut self.ownership)
+        {
+            let attribute = if is_exempt {
+                "BYPASSRLS"
+            } else {
+                "NOBYPASSRLS"
+            };
+            let sql = format!("ALTER ROLE postgres {attribute}");
+            let altered = admin.execute(&sql, &[]).await;
+            altered.map_err(with_context("cannot change the role of the sessions"))?;
         }
         Ok(())
     }
@@ -265,9 +295,6 @@ impl PostgresHarness {
     }
 
     async fn run_setup(&self, setup: &[String]) -> Result<(), HarnessError> {
-        if setup.is_empty() {
-            return Ok(());
-        }
         let mut session = self
             .target
             .with_application_name("rowlock setup")
@@ -658,6 +685,16 @@ impl PostgresHarness {
     }
 }
 
+async fn bypass_row_security(
+    observer: &mut PostgresConn,
+    target: &PostgresTarget,
+) -> Result<(), HarnessError> {
+    let result = observer.execute(&target.bypass_row_security(), &[]).await;
+    result
+        .map(drop)
+        .map_err(with_context("cannot bypass row-level security"))
+}
+
 fn pids(sessions: &[(SessionId, i64)]) -> impl Iterator<Item = i64> {
     sessions.iter().map(|(_, pid)| *pid)
 }
@@ -714,7 +751,7 @@ fn describe_lock(row: &[Value], holder: Option<&str>) -> String {
 /// A query that generates statements to drop the roles created by earlier runs on a throwaway
 /// server.
 const DROP_ROLES: &str = "SELECT format('DROP ROLE %I', rolname) FROM pg_roles \
-     WHERE oid >= 16384 AND rolname <> 'postgres' ORDER BY oid";
+     WHERE oid >= 16384 AND rolname NOT IN ('postgres', 'rowlock_bypassrls') ORDER BY oid";
 
 /// Runs a query and returns its first column as strings.
 async fn query_strings(link: &mut PostgresConn, sql: &str) -> Result<Vec<String>, HarnessError> {

@@ -158,6 +158,22 @@ impl PostgresTarget {
         target
     }
 
+    /// Returns the statement after which a session reads every row of a table with row-level security.
+    /// If the user has no right to that, a query fails instead of returning a part of the rows.
+    pub(crate) fn bypass_row_security(&self) -> String {
+        let role = match self.sandbox {
+            Sandbox::On => format!("('role', '{}'),", sandbox::postgres::UNRESTRICTED),
+            Sandbox::Off => String::new(),
+        };
+        // `$user` in the search path would otherwise stand for the new role.
+        format!(
+            "SELECT pg_catalog.set_config(name, value, false) FROM (VALUES
+                ('search_path', pg_catalog.replace(pg_catalog.current_setting('search_path'),
+                    '\"$user\"', pg_catalog.quote_ident(session_user))),
+                {role} ('row_security', 'off')) AS setting (name, value)"
+        )
+    }
+
     /// Returns the text to send to this server for `sql`.
     pub(crate) fn adapt<'a>(&self, sql: &'a str) -> Cow<'a, str> {
         match self.sandbox {

@@ -31,6 +31,9 @@ use crate::target::Target;
 /// The database that holds a copy of the initial state on a throwaway server.
 const TEMPLATE: &str = "rowlock_template";
 
+const SKIPPED_POLICIES: &str = "SELECT relname::text FROM pg_catalog.pg_class \
+    WHERE relrowsecurity AND NOT pg_catalog.row_security_active(oid) ORDER BY 1";
+
 /// The maximum number of idle sessions that are kept for programs.
 const SPARE_BACKENDS_MAX: usize = 8;
 
@@ -198,10 +201,15 @@ impl Database {
     /// Like [`connect_observer`](Self::connect_observer), for a database that a program has created.
     pub(crate) fn connect_observer_to(&self, created: Option<&str>) -> Result<Backend, DbError> {
         let (mut observer, sql) = match &self.harness {
-            Harness::Postgres(_) => (
-                Backend::connect(&self.postgres_target(created), "observer")?,
-                "SET lock_timeout = '100ms'; SET default_transaction_isolation = 'read committed'",
-            ),
+            Harness::Postgres(_) => {
+                let target = self.postgres_target(created);
+                let mut observer = Backend::connect(&target, "observer")?;
+                observer.query(&target.bypass_row_security(), &[])?;
+                (
+                    observer,
+                    "SET lock_timeout = '100ms'; SET default_transaction_isolation = 'read committed'",
+                )
+            }
             Harness::MySql(harness) => {
                 let harness = harness.borrow();
                 let login = Login::internal(harness.dialect(), false);
@@ -427,7 +435,35 @@ impl Database {
         if let Harness::Postgres(harness) = &mut self.harness {
             self.runtime.block_on(harness.reset(&[]))?;
         }
-        self.run_setup(case, interrupt)
+        self.exempt_from_policies(true)?;
+        let result = self.run_setup(case, interrupt);
+        self.exempt_from_policies(false)?;
+        result
+    }
+
+    fn exempt_from_policies(&mut self, is_exempt: bool) -> Result<(), Halt> {
+        if let Harness::Postgres(harness) = &mut self.harness {
+            self.runtime
+                .block_on(harness.exempt_from_policies(is_exempt))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the tables whose policies do not apply to a new session, because its role owns them or
+    /// is exempt.
+    pub(crate) fn tables_with_skipped_policies(&self) -> Vec<String> {
+        let Harness::Postgres(harness) = &self.harness else {
+            return Vec::new();
+        };
+        let Ok(mut session) = Backend::connect(harness.target(), "observer") else {
+            return Vec::new();
+        };
+        let rows = session
+            .query(SKIPPED_POLICIES, &[])
+            .unwrap_or_default()
+            .rows;
+        session.close(Duration::from_secs(1));
+        rows.iter().map(|row| row[0].to_string()).collect()
     }
 
     /// Runs the programs and the scripts of the setup on the empty database.

@@ -26,7 +26,7 @@ struct Borrowing {
     end: &'static [&'static str],
 }
 
-/// The rollback also releases the locks of the queries, and undoes an error.
+/// The rollback also releases the locks of the queries, and undoes an error and any `SET`.
 const POSTGRES: Borrowing = Borrowing {
     begin: &[
         "SAVEPOINT rowlock",
@@ -164,6 +164,10 @@ impl<'b> Live<'b> {
         };
         for sql in reader.borrowing().map_or(&[][..], |b| b.begin) {
             reader.query(sql)?;
+        }
+        let database = reader.live.run.database;
+        if reader.borrowing().is_some() && database.mysql().is_none() {
+            reader.query(&database.postgres().target().bypass_row_security())?;
         }
         Ok(reader)
     }

@@ -13,6 +13,11 @@ use crate::postgres::message::{self, Message};
 /// The name of the superuser of a sandboxed server.
 pub(crate) const ADMIN: &str = "rowlock_admin";
 
+/// A role that has the privileges of `postgres`, and also bypasses row-level security. Rowlock's own
+/// sessions assume it, and the sessions of the processes do not. It is named in `DROP_ROLES` and in the
+/// dump's `OMISSIONS` too.
+pub(crate) const UNRESTRICTED: &str = "rowlock_bypassrls";
+
 /// The contents of `pg_hba.conf`. Only the role of the sessions needs no password.
 pub(crate) const AUTHENTICATION: &str = "local all postgres trust\nlocal all all scram-sha-256\n";
 
@@ -42,8 +47,15 @@ ALTER ROLE {ADMIN} PASSWORD '{verifier}';
 DELETE FROM pg_authid WHERE rolname IN ('pg_execute_server_program', 'pg_read_server_files',
     'pg_write_server_files', 'pg_write_all_data');
 
-CREATE ROLE postgres LOGIN CREATEROLE BYPASSRLS
+CREATE ROLE postgres LOGIN CREATEROLE
     IN ROLE pg_monitor, pg_signal_backend, pg_checkpoint, pg_read_all_data;
+
+-- Each role is a member of the other: one inherits the privileges and the tables of postgres, and
+-- postgres may assume it. BYPASSRLS is not inherited. GRANT refuses a cycle, so a third role stands in.
+CREATE ROLE {UNRESTRICTED} BYPASSRLS IN ROLE postgres;
+CREATE ROLE placeholder ROLE postgres;
+UPDATE pg_auth_members SET roleid = '{UNRESTRICTED}'::regrole WHERE roleid = 'placeholder'::regrole;
+DROP ROLE placeholder;
 
 DO $$
 DECLARE parameter text;

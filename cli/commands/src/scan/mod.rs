@@ -20,6 +20,7 @@ mod queue;
 mod race;
 mod record;
 mod rival;
+mod row_security;
 mod session;
 mod shape;
 mod state;

@@ -515,6 +515,7 @@ pub(crate) fn run(
     let unknown = unknown.map(|name| format!("Not ignored: `{name}` matches no table or column"));
     let gaps = queue.gaps.iter().map(|(gap, routes)| gap.note(routes));
     report.notes.extend(unknown.chain(gaps).chain(queue.notes));
+    report.notes.extend(scan.states.note_on_hidden_rows());
     report.cost = queue.cost;
     report.runs_by_basis = queue.runs_by_basis;
     report.unrecorded = queue.unrecorded;

@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::aging::Delay;
 use super::extensions;
+use super::row_security::RowSecurity;
 use super::shape::{Vocabulary, names};
 use super::tables::TableLog;
 use crate::Dialect;
@@ -165,6 +166,8 @@ pub(crate) struct States {
     /// The latest versions of the large tables, most recently used first.
     large: Mutex<VecDeque<Arc<LargeTable>>>,
     log: Mutex<TableLog>,
+    /// The tables of which row-level security may have hidden some rows.
+    filtered: Mutex<BTreeSet<String>>,
 }
 
 impl States {
@@ -175,6 +178,7 @@ impl States {
             known: Mutex::default(),
             large: Mutex::default(),
             log: Mutex::default(),
+            filtered: Mutex::default(),
         }
     }
 
@@ -298,6 +302,22 @@ impl States {
         unknown.cloned().collect()
     }
 
+    fn filtered(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.filtered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a note for the report if the states may lack rows that a policy hides from the tests.
+    pub(super) fn note_on_hidden_rows(&self) -> Option<String> {
+        let tables = Vec::from_iter(self.filtered().iter().cloned());
+        (!tables.is_empty()).then(|| {
+            format!(
+                "Row-level security: the races start with only those rows of {} that the connection of \
+                 the tests could see before each request",
+                tables.join(", ")
+            )
+        })
+    }
+
     fn schema(
         &self,
         catalog: &Catalog,
@@ -310,7 +330,13 @@ impl States {
             return schema.clone();
         }
         source.check_unlocked()?;
-        let schema = read_schema(catalog, target, source).map(|models| {
+        let security = match catalog.dialect() {
+            Dialect::Postgres => RowSecurity::read(source)?,
+            _ => RowSecurity::default(),
+        };
+        let filtered = security.filtered_tables().map(str::to_owned);
+        self.filtered().extend(filtered);
+        let schema = read_schema(catalog, target, source, &security).map(|models| {
             let script = models.script;
             // A dump ends with an empty search path.
             let added = setup.iter().map(|setup| format!("{setup}\n;\n"));
@@ -339,6 +365,7 @@ fn read_schema(
     catalog: &Catalog,
     target: Dialect,
     source: &mut dyn Source,
+    security: &RowSecurity,
 ) -> Result<Models, String> {
     match catalog.dialect() {
         Dialect::Sqlite if target == Dialect::Postgres => {
@@ -356,12 +383,17 @@ fn read_schema(
             let all = BTreeSet::from_iter(catalog.tables().iter().map(|table| table.name()));
             let dump = source.dump_schema().and_then(|dump| {
                 if tables_in(&dump, target, catalog).len() == all.len() {
-                    Ok(dump)
+                    Ok(security.apply_to(&dump))
                 } else {
                     Err("the test has not committed its tables".to_owned())
                 }
             });
             let script = dump.or_else(|error| {
+                if security.applies() {
+                    return Err(format!(
+                        "{error}, and the models lack the policies of row-level security"
+                    ));
+                }
                 let models = source.model_schema(target).map_err(|_| error)?;
                 Ok::<_, String>(extensions::installed(source)? + &models.script)
             });

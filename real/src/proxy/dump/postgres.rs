@@ -7,10 +7,13 @@ use crate::client::Backend;
 use crate::directory::private_directory;
 use crate::harness::postgres::PostgresHarness;
 use crate::proxy::tables::postgres_checksum;
+use crate::sandbox::Sandbox;
+use crate::sandbox::postgres::UNRESTRICTED;
 
 /// Lists what can affect a session although it is not in the dump of a database.
 const OMISSIONS: &str = "
-SELECT 'the role ' || rolname FROM pg_catalog.pg_roles WHERE oid >= 16384 AND rolname <> 'postgres'
+SELECT 'the role ' || rolname FROM pg_catalog.pg_roles
+WHERE oid >= 16384 AND rolname NOT IN ('postgres', 'rowlock_bypassrls')
 UNION ALL
 SELECT 'the setting ' || split_part(setting, '=', 1)
 FROM pg_catalog.pg_db_role_setting, unnest(setconfig) AS setting
@@ -82,7 +85,11 @@ pub(crate) fn dump(
         // The holder of a lock may be waiting for the proxy.
         &["--schema-only", "--lock-wait-timeout=5000"]
     };
-    run("pg_dump", &[sections, &arguments].concat())?;
+    let role: &[&str] = match harness.target().sandbox {
+        Sandbox::On => &["--role", UNRESTRICTED],
+        Sandbox::Off => &[],
+    };
+    run("pg_dump", &[sections, role, &arguments].concat())?;
     let list = in_creation_order(&run("pg_restore", &["--list", "archive"])?);
     std::fs::write(directory.path().join("list"), list).map_err(|error| error.to_string())?;
     let arguments = [

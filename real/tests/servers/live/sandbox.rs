@@ -10,7 +10,8 @@ use std::sync::Arc;
 use libtest_mimic::Trial;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{
-    DbError, Dialect, Host, MariaDbVersion, PostgresVersion, QueryResult, ServerVersion, Value,
+    DbError, Dialect, Host, MariaDbVersion, MySqlVersion, PostgresVersion, QueryResult,
+    ServerVersion, Value,
 };
 use rowlock_real::server::{Flavor, Installed, MySqlServer, PostgresServer};
 use rowlock_real::{
@@ -36,7 +37,7 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
     for version in [
         ServerVersion::Postgres(PostgresVersion::V15),
         ServerVersion::Postgres(PostgresVersion::V18),
-        ServerVersion::MySql,
+        ServerVersion::MySql(MySqlVersion::V9_7),
         ServerVersion::MariaDb(MariaDbVersion::V10_11),
         ServerVersion::MariaDb(MariaDbVersion::V11_8),
     ] {
@@ -147,6 +148,8 @@ CREATE TABLE audit.log AS SELECT 1 AS id;
 ALTER TABLE audit.log OWNER TO app;
 ALTER SCHEMA audit OWNER TO app;
 ALTER TABLE audit.log ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+CREATE POLICY positive ON audit.log USING (id > 0);
+INSERT INTO audit.log VALUES (-1);
 ";
 
 const POSTGRES: &str = "
@@ -228,6 +231,12 @@ fn postgres(version: &str) -> TestResult {
     let server = Arc::new(PostgresServer::start_with(Some(version), Sandbox::On)?);
     let mut harness = LiveHarness::on_server(Arc::clone(&server), DeadlockTimeouts::default())?;
     check(&mut harness, POSTGRES_SETUP, POSTGRES)?;
+    // Only Rowlock's own session sees the row that the policy hides, which the setup could insert.
+    harness.reset(&[POSTGRES_SETUP.to_owned()])?;
+    assert_eq!(harness.query("SELECT id FROM audit.log")??.rows.len(), 2);
+    let session = harness.connect("a", None)?;
+    let refused = step(&mut harness, session, "INSERT INTO audit.log VALUES (-2)");
+    assert_eq!(&*refused.expect_err("the policy applies").code, "42501");
     // The prepared transaction makes the superuser connect to the database during the next reset.
     let prepare = r"BEGIN; CREATE ROLE other; SET ROLE other; PREPARE TRANSACTION 'a''\'";
     harness.reset(&[POSTGRES_TRAP.to_owned(), prepare.to_owned()])?;

@@ -229,7 +229,8 @@ impl Exec<'_> {
         table: &mut Table,
         object: &Arc<Unmodeled>,
     ) -> Result<(), Stop> {
-        let examines_rows = object.kind.is_passive() && object.kind != ObjectKind::Policy;
+        let examines_rows = object.kind.is_passive()
+            && !matches!(object.kind, ObjectKind::Policy | ObjectKind::RowSecurity);
         if examines_rows && !self.schema.is_loading() {
             for member in descendants(&*self.schema, &self.table(table.id)) {
                 if !self.live_rows(member.id).is_empty() {

@@ -165,15 +165,9 @@ impl Binder<'_> {
     /// Records the dependencies that follow from using the statement's tables in any way.
     pub(super) fn depend_on_tables(&self) {
         for table in self.references.tables() {
-            // Row security without a policy hides every row from the roles that it applies to, so
-            // an application that enables it is one that bypasses it, as a superuser does.
-            let is_policy =
-                |object: &Unmodeled| object.kind == ObjectKind::Policy && !object.name.is_empty();
-            let is_enforced =
-                self.catalog.has_ordinary_roles() || table.unmodeled.iter().any(|o| is_policy(o));
             self.depend_on_family(table, |object| match object.kind {
-                ObjectKind::Policy => is_enforced || is_policy(object),
-                kind => kind == ObjectKind::Relation,
+                ObjectKind::RowSecurity => self.catalog.has_ordinary_roles(),
+                kind => matches!(kind, ObjectKind::Relation | ObjectKind::Policy),
             });
         }
     }

@@ -340,10 +340,15 @@ impl Outline {
             .iter()
             .any(|w| tokens.word_at(1).as_deref() == Some(*w));
         let table = Some(self.name.clone());
-        if tokens.eat_words(&["ENABLE", "ROW"]) || tokens.eat_words(&["FORCE", "ROW"]) {
+        if tokens.eat_words(&["ENABLE", "ROW"]) {
+            self.verb = Verb::Create;
+            self.kind = ObjectKind::RowSecurity;
+            self.noun = "row security".to_owned();
+            self.name.name = "".into();
+        } else if tokens.eat_words(&["FORCE", "ROW"]) {
             self.verb = Verb::Create;
             self.kind = ObjectKind::Policy;
-            self.noun = "row security".to_owned();
+            self.noun = "forced row security".to_owned();
             self.name.name = "".into();
         } else if adds_constraint && tokens.eat_word("ADD") {
             self.verb = Verb::Create;

@@ -12,8 +12,12 @@ use crate::plan::catalog::RelationId;
 pub enum ObjectKind {
     /// A whole table, view or foreign table. Every use depends on it.
     Relation,
-    /// A row security policy, or the switch that enables them. Every query and write depends on it.
+    /// A row security policy, or the switch that forces the policies on a table's owner. Every query
+    /// and write depends on it.
     Policy,
+    /// The switch that enables row security. It does not affect the owner, so queries and writes
+    /// depend on it only if there are other roles.
+    RowSecurity,
     /// A trigger.
     Trigger,
     /// A rewrite rule.
@@ -48,18 +52,18 @@ pub enum ObjectKind {
 impl ObjectKind {
     /// Returns whether objects of this kind belong to a table.
     pub fn is_on_table(self) -> bool {
-        use ObjectKind::{Constraint, Generated, Index, Policy, Rule, Trigger};
+        use ObjectKind::{Constraint, Generated, Index, Policy, RowSecurity, Rule, Trigger};
         matches!(
             self,
-            Policy | Trigger | Rule | Index | Constraint | Generated
+            Policy | RowSecurity | Trigger | Rule | Index | Constraint | Generated
         )
     }
 
     /// Returns whether objects of this kind can only reject a row or derive data that cannot be
     /// read. The setup may then write to their table.
     pub fn is_passive(self) -> bool {
-        use ObjectKind::{Constraint, Generated, Index, Policy};
-        matches!(self, Policy | Index | Constraint | Generated)
+        use ObjectKind::{Constraint, Generated, Index, Policy, RowSecurity};
+        matches!(self, Policy | RowSecurity | Index | Constraint | Generated)
     }
 }
 

@@ -410,9 +410,11 @@ pub(super) fn owner(schema: &Schema) -> Result<u32, DbError> {
 }
 
 pub(super) fn row_security(table: Option<&Table>) -> Result<bool, DbError> {
-    match table.and_then(|table| objects::unmodeled_on(table, ObjectKind::Policy).next()) {
-        Some(_) => policy(),
-        None => Ok(false),
+    let mut kinds = table.iter().flat_map(|t| &t.unmodeled).map(|o| o.kind);
+    if kinds.any(|kind| matches!(kind, ObjectKind::Policy | ObjectKind::RowSecurity)) {
+        policy()
+    } else {
+        Ok(false)
     }
 }
 
