@@ -68,7 +68,11 @@ impl GlobalState {
             self.sleep_choices(work, out);
         }
         let advance = advance.or_else(|| self.timeout_choice());
-        for advance in advance.into_iter().chain(self.cycle_timeout_choice(work)) {
+        let backoff = self.backoff_choice().map(|(choice, _)| choice);
+        for advance in [advance, backoff, self.cycle_timeout_choice(work)]
+            .into_iter()
+            .flatten()
+        {
             if !out[start..].contains(&advance) {
                 out.push(advance);
             }

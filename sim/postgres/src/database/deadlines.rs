@@ -141,7 +141,8 @@ impl Postgres {
             return None;
         }
         let only_locks = attempt.journal.waits_for_table();
-        let is_limited = state.settings.get().statement_timeout_ms > 0;
+        let limit_ms = attempt.journal.statement_timeout_ms;
+        let is_limited = limit_ms.unwrap_or(state.statement_timeout_ms()) > 0;
         if (only_locks && attempt.lock_waits.is_none()) || (is_limited && attempt.fresh) {
             let is_earlier = |other: &SessionId| *other != session && self.store.is_waiting(*other);
             for other in Vec::from_iter(self.sessions().filter(is_earlier)) {
@@ -212,7 +213,7 @@ impl Postgres {
             let pending = state.pending.as_ref()?;
             let since = pending.since_micros;
             let timeout = self.first_timeout(session);
-            let limit_ms = state.settings.get().statement_timeout_ms;
+            let limit_ms = state.statement_timeout_ms();
             let waiter = Waiter {
                 session,
                 since,

@@ -257,8 +257,8 @@ impl Postgres {
                 let at = due(pending.since_micros, settings.lock_timeout_ms);
                 timers.push((at, errors::lock_timeout(), false));
             }
-            if is_in_force(settings.statement_timeout_ms) {
-                let at = due(pending.start_micros, settings.statement_timeout_ms);
+            if is_in_force(state.statement_timeout_ms()) {
+                let at = due(pending.start_micros, state.statement_timeout_ms());
                 timers.push((at, errors::statement_timeout(), false));
             }
         } else if state.block == BlockState::Idle {

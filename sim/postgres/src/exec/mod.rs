@@ -81,7 +81,7 @@ use self::cte::CteState;
 pub(crate) use self::field_types::{FieldUse, SeenFieldTypes};
 pub(crate) use self::foreign_key::RowEvent;
 pub(crate) use self::info::{PlanInfo, locking_command_name, may_return_time};
-pub(super) use self::routine::FrameEnd;
+pub(super) use self::routine::{FrameEnd, tag_in_function};
 pub(crate) use self::table_locks::{CacheKey, Preparation, analysis_locks};
 pub(crate) use self::view::{view, view_name};
 use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SystemColumn};

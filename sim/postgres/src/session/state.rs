@@ -450,6 +450,14 @@ impl SessionState {
 impl SessionState {
     /// Returns whether any timeout is configured.
     pub(crate) fn has_timeouts(&self) -> bool {
-        !self.settings.is_plain() && self.settings.get().has_timeouts()
+        let has_setting = !self.settings.is_plain() && self.settings.get().has_timeouts();
+        has_setting || (self.pending.is_some() && self.statement_timeout_ms() > 0)
+    }
+
+    /// Returns the `statement_timeout` of the pending statement, which may have changed the setting.
+    pub(crate) fn statement_timeout_ms(&self) -> i64 {
+        let pending = self.pending.as_ref();
+        let initial = pending.and_then(|pending| pending.journal.statement_timeout_ms);
+        initial.unwrap_or(self.settings.get().statement_timeout_ms)
     }
 }

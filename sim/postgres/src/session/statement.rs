@@ -14,7 +14,7 @@ use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Isolation, QueryResult, Value};
 use rowlock_sql_postgres::nesting::with_room;
-use rowlock_sql_postgres::parse::control::TableLockMode;
+use rowlock_sql_postgres::parse::control::{Control, TableLockMode};
 use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
 use rowlock_sql_postgres::plan::catalog::TEMPORARY;
 use rowlock_sql_postgres::plan::dataflow::statement_flow;
@@ -31,6 +31,7 @@ use super::report::localize_rows;
 use super::state::{BlockState, DeferredCheck, Transaction, TransactionModes, WaitReason};
 use crate::exec::{
     Exec, FieldUse, PlanInfo, Preparation, StatementContext, locking_command_name, may_return_time,
+    tag_in_function,
 };
 use crate::session::version::TransactionTimer;
 use crate::storage::catalog::Schema;
@@ -76,6 +77,8 @@ pub(crate) struct Planned {
     pub(crate) cache_key: Option<String>,
     /// The record fields that such a statement reads.
     pub(crate) field_uses: Vec<FieldUse>,
+    /// A control statement of a function, which runs in place of the empty `plan`.
+    pub(crate) control: Option<Control>,
     flow: FlowCache,
 }
 
@@ -197,6 +200,7 @@ impl Planned {
             definitions: OnceCell::new(),
             cache_key: None,
             field_uses: Vec::new(),
+            control: None,
             flow: FlowCache::default(),
             plan,
         }
@@ -223,8 +227,8 @@ impl Planned {
 /// Plans a statement in a function body.
 ///
 /// # Errors
-/// Returns errors from parsing and analysis. Anything other than a single non-control statement is
-/// unsupported.
+/// Returns errors from parsing and analysis. Several statements in one text are unsupported, as is a
+/// control statement without a [`tag_in_function`].
 pub(crate) fn plan_function_statement(
     text: &str,
     schema: &Schema,
@@ -237,13 +241,16 @@ pub(crate) fn plan_function_statement(
     let [statement] = &statements[..] else {
         return Err(DbError::unsupported("a multi-statement command in a function", None).into());
     };
-    if let StatementKind::Control(_) = statement.kind {
-        let word = text.split_whitespace().next().unwrap_or_default();
-        return Err(DbError::unsupported(
-            format!("{} in a function", word.to_ascii_uppercase()),
-            None,
-        )
-        .into());
+    if let StatementKind::Control(control) = &statement.kind {
+        let Some(tag) = tag_in_function(control) else {
+            let word = text.split_whitespace().next().unwrap_or_default();
+            let feature = format!("{} in a function", word.to_ascii_uppercase());
+            return Err(DbError::unsupported(feature, None).into());
+        };
+        let mut planned = Planned::no_change(schema);
+        planned.plan.tag = tag;
+        planned.control = Some(control.clone());
+        return Ok(planned);
     }
     let plan = bind_in_routine(statement, schema, types, variables, values)?;
     Ok(Planned::new(plan, schema))
@@ -332,10 +339,7 @@ impl Postgres {
         self.reject_if_failed(session, parsed, attempt)?;
         interrupt::check()?;
         let mut result = match &parsed.statement.kind {
-            StatementKind::Control(rowlock_sql_postgres::parse::control::Control::Execute {
-                name,
-                args,
-            }) => {
+            StatementKind::Control(Control::Execute { name, args }) => {
                 self.store.observe_all_columns();
                 self.execute_named(session, name, args, attempt)?
             }

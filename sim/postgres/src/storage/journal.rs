@@ -103,6 +103,8 @@ pub struct StatementJournal {
     pub session: SessionId,
     /// Follows from the text of the statement, so it is not part of the digest.
     pub(crate) waiting_snapshot: WaitingSnapshot,
+    /// The `statement_timeout` with which the statement began, once it has changed a setting.
+    pub(crate) statement_timeout_ms: Option<i64>,
     entries: Vec<Entry>,
     cursor: usize,
     suspended: Option<Suspended>,
@@ -123,6 +125,7 @@ impl StatementJournal {
         StatementJournal {
             session,
             waiting_snapshot: WaitingSnapshot::Statement,
+            statement_timeout_ms: None,
             entries: Vec::new(),
             cursor: 0,
             suspended: None,
@@ -139,6 +142,7 @@ impl StatementJournal {
         let StatementJournal {
             session: owner,
             waiting_snapshot,
+            statement_timeout_ms,
             entries,
             cursor,
             suspended,
@@ -150,6 +154,7 @@ impl StatementJournal {
         entries.clear();
         *owner = session;
         *waiting_snapshot = WaitingSnapshot::Statement;
+        *statement_timeout_ms = None;
         *cursor = 0;
         *scans = 0;
         *scan = 0;
@@ -371,6 +376,9 @@ impl StatementJournal {
         digest.word(self.entries.len() as u64);
         if self.scans != 0 {
             digest.word(self.scans as u64);
+        }
+        if let Some(limit_ms) = self.statement_timeout_ms {
+            limit_ms.hash(digest);
         }
         let rank = |version: VersionId| Store::rank(world, version);
         for entry in &self.entries {

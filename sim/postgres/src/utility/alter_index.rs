@@ -24,7 +24,7 @@ impl Postgres {
         on: bool,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
-        self.reject_if_not_superuser(session, "ALTER INDEX")?;
+        self.store.reject_if_not_superuser(session, "ALTER INDEX")?;
         self.begin_utility(session, "ALTER INDEX", attempt)?;
         let result = QueryResult::tag("ALTER INDEX");
         let Some((table, _)) = self.find_index(session, name)? else {

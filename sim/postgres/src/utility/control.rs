@@ -22,16 +22,17 @@ use rowlock_model::{Column, DbError, Notice, QueryResult, Value};
 use rowlock_sql_postgres::parse::control::{
     Constraints, Control, RelationName, Setting, TableLockMode, TransactionModes as RequestedModes,
 };
-use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
+use rowlock_sql_postgres::plan::catalog::Catalog as _;
 use rowlock_sql_postgres::plan::qualified;
-use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
+use super::lock_table::{TableLockRequest, resolve_table};
 use crate::exec::CacheKey;
 use crate::session::notify::ListenAction;
+use crate::session::settings::SettingStack;
 use crate::session::state::{BlockState, PreparedText, Savepoint, TransactionModes};
 use crate::session::statement::{Attempt, Interrupt, Parsed, to_interrupt};
 use crate::storage::journal::WaitingSnapshot;
-use crate::{LockMode, LockScope, Postgres, Tag, WaitPolicy, errors};
+use crate::{LockMode, Postgres, Tag, errors};
 
 /// Returns a transaction-level setting as `SHOW` prints it.
 pub(crate) fn transaction_setting(modes: TransactionModes, name: &str) -> Option<Arc<str>> {
@@ -166,7 +167,10 @@ impl Postgres {
                 only,
                 mode,
                 nowait,
-            } => self.lock_table(session, tables, only, *mode, *nowait, attempt),
+            } => {
+                let request = TableLockRequest::new(tables, only, *mode, *nowait);
+                self.lock_table(session, &request, attempt)
+            }
             Control::Discard(target) => self.discard(session, target),
             Control::Declare { .. } => self.declare(session, parsed, None, attempt),
             Control::Call { .. } => Err(unsupported_statement("bind parameters in CALL", parsed)),
@@ -335,7 +339,7 @@ impl Postgres {
         if vacuum && self.store.session(session).block != BlockState::Idle {
             return Err(errors::not_in_transaction_block("VACUUM").into());
         }
-        self.reject_if_not_superuser(session, tag)?;
+        self.store.reject_if_not_superuser(session, tag)?;
         let schema = self.schema(session);
         for name in tables {
             let id = self.resolve_table(session, name)?;
@@ -361,7 +365,7 @@ impl Postgres {
         self.open_transaction(session, attempt);
         match tables {
             [] => self.lock_all_tables(session, lock_mode(mode), attempt)?,
-            _ => self.lock_tables(session, tables, tables, mode, WaitPolicy::Block, attempt)?,
+            _ => self.lock_only(session, tables, mode, attempt)?,
         }
         for name in tables.iter().filter(|_| !vacuum) {
             let indexes = Tag::Indexes(self.resolve_table(session, name)?);
@@ -636,27 +640,7 @@ impl Postgres {
             }
         }
         let settings = &mut self.store.session_mut(session).settings;
-        match value {
-            Setting::Default => settings.reset(name, local)?,
-            Setting::Values(values) => {
-                let value = match &values[..] {
-                    names if name == "search_path" => {
-                        let names = names.iter().map(|name| qualified::quote_identifier(name));
-                        names.collect::<Vec<String>>().join(", ").into()
-                    }
-                    [value] => Arc::clone(value),
-                    _ if name == "datestyle" => values.join(", ").into(),
-                    _ => {
-                        return Err(DbError::postgres(
-                            "22023",
-                            format!("SET {name} takes only one argument"),
-                        )
-                        .into());
-                    }
-                };
-                settings.set(name, &value, local)?;
-            }
-        }
+        assign_setting(settings, name, value, local)?;
         Ok(if local && idle {
             warn(result, "SET LOCAL can only be used in transaction blocks")
         } else {
@@ -750,24 +734,7 @@ impl Postgres {
         session: SessionId,
         name: &RelationName,
     ) -> Result<crate::RelId, DbError> {
-        let schema = self.schema(session);
-        match schema.relation(name.schema.as_deref(), &name.name) {
-            Some(Relation::Table(table)) if table.view.is_some() => {
-                Err(DbError::unsupported("this statement on a view", None))
-            }
-            Some(Relation::Table(table)) => Ok(table.id),
-            Some(_) => Err(DbError::postgres(
-                "42809",
-                format!("\"{}\" is not a table", name.name),
-            )),
-            None => {
-                let error = match &name.schema {
-                    Some(schema) => errors::undefined_table(&format!("{schema}.{}", name.name)),
-                    None => errors::undefined_table(&name.name),
-                };
-                Err(error)
-            }
-        }
+        resolve_table(&self.schema(session), name)
     }
 
     /// Starts a utility statement that changes the catalog. At REPEATABLE READ this takes the
@@ -790,89 +757,36 @@ impl Postgres {
     fn lock_table(
         &mut self,
         session: SessionId,
-        tables: &[RelationName],
-        only: &[RelationName],
-        mode: TableLockMode,
-        nowait: bool,
+        request: &TableLockRequest<'_>,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
         if self.store.session(session).block == BlockState::Idle {
             return Err(errors::only_in_transaction_block("LOCK TABLE").into());
         }
-        self.reject_if_not_superuser(session, "LOCK TABLE")?;
         self.open_transaction(session, attempt);
-        // The server also locks the tables of a view, which are unknown if it is not modeled.
         let schema = self.schema(session);
-        for name in tables {
-            if let Some(Relation::Table(table)) =
-                schema.relation(name.schema.as_deref(), &name.name)
-                && let Some(object) = table
-                    .unmodeled
-                    .iter()
-                    .find(|o| o.kind == ObjectKind::Relation)
-            {
-                return Err(DbError::unsupported(object, Some(name.position)).into());
-            }
-        }
-        let policy = if nowait {
-            WaitPolicy::Error
-        } else {
-            WaitPolicy::Block
-        };
-        // The server examines each name only after it has locked the earlier ones.
-        let rejected = tables.iter().enumerate().find_map(|(at, name)| {
-            let kinds = match schema.relation(name.schema.as_deref(), &name.name)? {
-                Relation::Table(table) if table.materialized.is_some() => "materialized views",
-                Relation::Sequence(_) => "sequences",
-                Relation::Index(_) => "indexes",
-                Relation::Table(_) | Relation::Virtual(_) => return None,
-            };
-            Some((at, errors::cannot_lock_relation(&name.name, kinds)))
-        });
-        let accepted = rejected.as_ref().map_or(tables, |(at, _)| &tables[..*at]);
         attempt.journal.waiting_snapshot = WaitingSnapshot::Catalog;
-        self.lock_tables(session, accepted, only, mode, policy, attempt)?;
-        // The child before which the statement has paused may have been dropped meanwhile.
-        attempt.journal.clear_wait();
-        match rejected {
-            Some((_, error)) => Err(error.into()),
-            None => Ok(QueryResult::tag("LOCK TABLE")),
-        }
+        let locked = self
+            .store
+            .lock_table(&mut attempt.journal, &schema, request);
+        locked.map_err(|stop| to_interrupt(stop, None, &attempt.journal))?;
+        Ok(QueryResult::tag("LOCK TABLE"))
     }
 
-    /// Locks the tables with their descendants, unless they are listed in `only`.
-    pub(super) fn lock_tables(
+    /// Locks tables without their descendants.
+    pub(super) fn lock_only(
         &mut self,
         session: SessionId,
         tables: &[RelationName],
-        only: &[RelationName],
         mode: TableLockMode,
-        policy: WaitPolicy,
         attempt: &mut Attempt,
     ) -> Result<(), Interrupt> {
         let schema = self.schema(session);
-        for name in tables {
-            let table = self.resolve_table(session, name)?;
-            let all = match schema.tables.get(&table) {
-                Some(table) if !only.contains(name) => schema.inheritors(table),
-                _ => Vec::new(),
-            };
-            let named_table = (table, Arc::clone(&name.name));
-            let others = all.iter().skip(1).map(|t| (t.id, Arc::clone(&t.name)));
-            for (table, display_name) in std::iter::once(named_table).chain(others) {
-                let granted = self.store.lock(
-                    &mut attempt.journal,
-                    Tag::Relation(table),
-                    lock_mode(mode),
-                    LockScope::Transaction,
-                    policy,
-                );
-                if !granted.map_err(|stop| to_interrupt(stop, None, &attempt.journal))? {
-                    return Err(errors::table_lock_not_available(&display_name).into());
-                }
-            }
-        }
-        Ok(())
+        let request = TableLockRequest::new(tables, tables, mode, false);
+        let locked = self
+            .store
+            .lock_named_tables(&mut attempt.journal, &schema, &request);
+        locked.map_err(|stop| to_interrupt(stop, None, &attempt.journal))
     }
 
     fn discard(&mut self, session: SessionId, target: &str) -> Result<QueryResult, Interrupt> {
@@ -945,6 +859,31 @@ impl Postgres {
 
 pub(crate) fn unsupported_statement(feature: &str, parsed: &Parsed) -> Interrupt {
     DbError::unsupported(feature, Some(parsed.statement.offset)).into()
+}
+
+/// Gives a setting the value of a `SET` statement.
+pub(crate) fn assign_setting(
+    settings: &mut SettingStack,
+    name: &str,
+    value: &Setting,
+    is_local: bool,
+) -> Result<(), DbError> {
+    let Setting::Values(values) = value else {
+        return settings.reset(name, is_local);
+    };
+    let value = match &values[..] {
+        names if name == "search_path" => {
+            let names = names.iter().map(|name| qualified::quote_identifier(name));
+            names.collect::<Vec<String>>().join(", ").into()
+        }
+        [value] => Arc::clone(value),
+        _ if name == "datestyle" => values.join(", ").into(),
+        _ => {
+            let message = format!("SET {name} takes only one argument");
+            return Err(DbError::postgres("22023", message));
+        }
+    };
+    settings.set(name, &value, is_local)
 }
 
 /// Translates `SET transaction_isolation` and related settings into the equivalent

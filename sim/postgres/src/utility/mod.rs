@@ -6,6 +6,7 @@ pub(crate) mod control;
 mod copy;
 pub(crate) mod cursor;
 pub(crate) mod explain;
+pub(crate) mod lock_table;
 pub(crate) mod role;
 pub(crate) mod sequence;
 mod table_list;

@@ -20,7 +20,7 @@ use crate::difference::GRANT_DURING_ALTER;
 use crate::session::state::WaitReason;
 use crate::session::statement::{Attempt, Interrupt, Planned};
 use crate::storage::catalog::{CatalogRow, Edit, Schema};
-use crate::{Postgres, RelId, Stop, WaitPolicy, errors};
+use crate::{Postgres, RelId, Stop, errors};
 
 /// The role that every session starts with.
 pub(crate) const SUPERUSER: &str = "postgres";
@@ -55,6 +55,29 @@ impl Schema {
 }
 
 impl crate::Store {
+    /// Returns the session's current role, or `None` if it is a superuser.
+    pub(crate) fn restricted_role(&self, session: SessionId) -> Option<Arc<str>> {
+        let role = self.session(session).settings.get().role()?;
+        let (schema, _) = self.catalog_unrecorded().view(Some(session));
+        (!schema.is_superuser(&role)).then_some(role)
+    }
+
+    /// Rejects a statement as unsupported if the session's role is not a superuser, because its
+    /// privilege checks are not modeled.
+    pub(crate) fn reject_if_not_superuser(
+        &self,
+        session: SessionId,
+        feature: &str,
+    ) -> Result<(), DbError> {
+        match self.restricted_role(session) {
+            Some(_) => {
+                let feature = format!("{feature} as a non-superuser role");
+                Err(DbError::unsupported(feature, None))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Rejects a statement of a function as unsupported if the session's role may lack a privilege
     /// for it. Such checks are modeled only for top-level statements.
     pub(crate) fn check_function_privileges(
@@ -96,13 +119,6 @@ impl crate::Store {
 }
 
 impl Postgres {
-    /// Returns the session's current role, or `None` if it is a superuser.
-    pub(crate) fn restricted_role(&self, session: SessionId) -> Option<Arc<str>> {
-        let role = self.store.session(session).settings.get().role()?;
-        let (schema, _) = self.store.catalog_unrecorded().view(Some(session));
-        (!schema.is_superuser(&role)).then_some(role)
-    }
-
     /// Checks that the session's role may run a statement. This happens before any lock is
     /// acquired.
     pub(crate) fn check_privileges(
@@ -110,14 +126,16 @@ impl Postgres {
         session: SessionId,
         planned: &Planned,
     ) -> Result<(), DbError> {
-        let Some(role) = self.restricted_role(session) else {
+        let Some(role) = self.store.restricted_role(session) else {
             return Ok(());
         };
         let schema = self.schema(session);
         schema.check_privileges_modeled()?;
         if let PlanKind::Ddl(ddl) = &planned.plan.kind {
             let Ddl::Truncate { tables, .. } = &**ddl else {
-                return self.reject_if_not_superuser(session, "schema changes");
+                return self
+                    .store
+                    .reject_if_not_superuser(session, "schema changes");
             };
             let mut tables = tables.iter();
             let denied = tables.find(|t| !schema.has_privilege(&role, t.id, Privilege::Truncate));
@@ -163,22 +181,6 @@ impl Postgres {
                 let feature = "a statement for which the role has only some of the privileges";
                 Err(DbError::unsupported(feature, None))
             }
-        }
-    }
-
-    /// Rejects a statement as unsupported if the session's role is not a superuser, because its
-    /// privilege checks are not modeled.
-    pub(crate) fn reject_if_not_superuser(
-        &self,
-        session: SessionId,
-        feature: &str,
-    ) -> Result<(), DbError> {
-        match self.restricted_role(session) {
-            Some(_) => {
-                let feature = format!("{feature} as a non-superuser role");
-                Err(DbError::unsupported(feature, None))
-            }
-            None => Ok(()),
         }
     }
 
@@ -282,7 +284,7 @@ impl Postgres {
     ) -> Result<QueryResult, Interrupt> {
         let tag = if grants { "GRANT" } else { "REVOKE" };
         self.begin_utility(session, tag, attempt)?;
-        self.reject_if_not_superuser(session, tag)?;
+        self.store.reject_if_not_superuser(session, tag)?;
         let schema = self.schema(session);
         let mut edits = Vec::new();
         for table in tables {
@@ -308,10 +310,9 @@ impl Postgres {
         }
         if self.store.server_version >= PostgresVersion::V18 {
             let mode = TableLockMode::AccessShare;
-            let policy = WaitPolicy::Block;
             let mut stored = tables.to_vec();
             stored.retain(|name| matches!(schema.relation(name.schema.as_deref(), &name.name), Some(Relation::Table(table)) if table.view.is_none()));
-            self.lock_tables(session, &stored, &stored, mode, policy, attempt)?;
+            self.lock_only(session, &stored, mode, attempt)?;
         }
         for edit in &edits {
             if let Edit::Grant(table, ..) = edit {
@@ -331,7 +332,7 @@ impl Postgres {
     }
 
     fn require_superuser(&self, session: SessionId, message: &str) -> Result<(), DbError> {
-        match self.restricted_role(session) {
+        match self.store.restricted_role(session) {
             Some(_) => Err(DbError::postgres("42501", message)),
             None => Ok(()),
         }

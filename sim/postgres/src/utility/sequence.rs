@@ -129,7 +129,8 @@ impl Postgres {
         changes: &[SequenceChange],
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
-        self.reject_if_not_superuser(session, "ALTER SEQUENCE")?;
+        self.store
+            .reject_if_not_superuser(session, "ALTER SEQUENCE")?;
         self.begin_utility(session, "ALTER SEQUENCE", attempt)?;
         let result = QueryResult::tag("ALTER SEQUENCE");
         let Some(id) = self
