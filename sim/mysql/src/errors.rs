@@ -86,6 +86,11 @@ pub fn record_changed(table: &str) -> DbError {
     )
 }
 
+/// Error 1138: an in-place `ALTER TABLE` has found NULL in a column that it makes `NOT NULL`.
+pub(crate) fn invalid_use_of_null() -> DbError {
+    mysql(1138, "22004", "Invalid use of NULL value")
+}
+
 /// Error 1062: duplicate key.
 pub fn duplicate(flavor: Flavor, table: &str, index: &str, key: &str) -> DbError {
     let index = if flavor.is_mariadb() {

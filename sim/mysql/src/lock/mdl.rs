@@ -13,6 +13,7 @@ use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 
 use crate::storage::object::name;
+use crate::storage::online_build::OnlineBuild;
 use crate::storage::store::Store;
 
 /// The mode of a metadata lock.
@@ -170,6 +171,8 @@ impl MdlLock {
 #[derive(Clone, Debug, Default)]
 pub struct MdlTable {
     queues: BTreeMap<Arc<str>, Vec<MdlLock>>,
+    /// The in-place builds, each of which lasts as long as the locks of its owner.
+    pub(crate) builds: Vec<OnlineBuild>,
 }
 
 /// Returns the lock name for an object other than a table.
@@ -213,6 +216,7 @@ impl MdlTable {
             };
             digest.wide(granted.into_iter().map(of).fold(0, u128::wrapping_add));
         }
+        self.builds.iter().for_each(|build| build.digest(digest));
     }
 
     /// Returns the sessions that block the request at queue index `at`.
@@ -373,6 +377,10 @@ impl Store {
     /// Releases the session's metadata locks. Those from `LOCK TABLES` are kept unless
     /// `explicit_too` is set.
     pub fn release_metadata(&mut self, session: SessionId, explicit_too: bool) {
+        let is_own = |build: &OnlineBuild| build.owner == session;
+        if self.metadata().builds.iter().any(is_own) {
+            self.metadata_mut().builds.retain(|build| !is_own(build));
+        }
         self.release_metadata_if(session, |lock| explicit_too || !lock.explicit);
     }
 

@@ -23,7 +23,7 @@ use crate::lock::mdl::{MdlMode, MdlRequest};
 use crate::storage::journal::StatementJournal;
 use crate::storage::layout::TableLayout;
 use crate::storage::write::WriteError;
-use crate::utility::algorithm::has_option;
+use crate::utility::algorithm::{Algorithm, has_option};
 
 /// The weight in a deadlock that MySQL's `ALTER TABLE` has from the data dictionary and from the first
 /// row that it copies, as `trx_weight` in `information_schema.innodb_trx` shows.
@@ -160,8 +160,9 @@ impl MySql {
             .builds_in_place
             .get_or_insert_with(|| self.builds_in_place(session, ddl))
         {
-            self.lock_for_build(session, ddl, name, journal)?;
+            self.lock_for_build(session, ddl, table, journal)?;
             self.lock_to_finish(session, name)?;
+            self.store.apply_online_log(session)?;
         } else {
             self.lock_for_ddl(session, name, MdlMode::Exclusive)?;
         }
@@ -239,24 +240,35 @@ impl MySql {
     }
 
     /// Locks a table exclusively to prepare an in-place build, and lets other sessions back in for
-    /// the build. The simulator does the work under the final lock, which gives the same rows as
-    /// applying the log of concurrent changes.
+    /// the build. The simulator does the work under the final lock, and
+    /// [logs](crate::storage::online_build) their changes only to see whether one makes the build fail.
     fn lock_for_build(
         &mut self,
         session: SessionId,
         ddl: &Ddl,
-        table: &str,
+        table: &Table,
         journal: &mut StatementJournal,
     ) -> Result<(), Interrupt> {
-        if !journal.has_prepared_build {
-            self.lock_for_ddl(session, table, MdlMode::Exclusive)?;
-            let mode = if has_option(ddl, "lock", "shared") {
-                MdlMode::SharedNoWrite
-            } else {
-                MdlMode::SharedUpgradable
-            };
-            self.store.downgrade_metadata(session, table, mode);
-            journal.has_prepared_build = true;
+        if journal.has_prepared_build {
+            return Ok(());
+        }
+        self.lock_for_ddl(session, &table.name, MdlMode::Exclusive)?;
+        let mode = if has_option(ddl, "lock", "shared") {
+            MdlMode::SharedNoWrite
+        } else {
+            MdlMode::SharedUpgradable
+        };
+        self.store.downgrade_metadata(session, &table.name, mode);
+        journal.has_prepared_build = true;
+        let actions = match ddl {
+            Ddl::CreateIndex { index, .. } => &[Alter::AddIndex(index.clone())],
+            _ => actions(ddl),
+        };
+        // `OPTIMIZE TABLE` succeeds although the log has a duplicate.
+        if !matches!(actions, [Alter::Option(name, _)] if name.eq_ignore_ascii_case("optimize")) {
+            let is_rebuilt = self.algorithm(session, table, actions) == Algorithm::Rebuild;
+            self.store
+                .begin_online_build(session, table, actions, is_rebuilt);
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ pub mod journal;
 pub mod key;
 pub mod layout;
 pub(crate) mod object;
+pub(crate) mod online_build;
 pub mod records;
 pub mod scan;
 pub(crate) mod store;

@@ -16,6 +16,7 @@ use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::key::{Key, KeyField, Pos};
 use super::layout::{IndexLayout, TableLayout};
+use super::online_build::WriteStage;
 use super::records::{Record, Version, Writer};
 use super::store::Store;
 use crate::difference::EXCHANGED_KEYS;
@@ -152,6 +153,9 @@ impl Store {
                 progress.steps_done += 1;
             }
         }
+        if result.is_ok() {
+            self.log_write(layout, row, WriteStage::Complete);
+        }
         self.finish_write(session, progress, result)
     }
 
@@ -164,7 +168,9 @@ impl Store {
         duplicate_lock_mode: Mode,
     ) -> Result<(), WriteError> {
         if index_no == 0 {
-            self.insert_clustered(session, layout, row, duplicate_lock_mode)
+            self.insert_clustered(session, layout, row, duplicate_lock_mode)?;
+            self.log_write(layout, row, WriteStage::Clustered);
+            Ok(())
         } else {
             self.insert_entry(session, layout, index_no, row, duplicate_lock_mode)
         }
@@ -437,6 +443,9 @@ impl Store {
                 progress.steps_done += 1;
             }
         }
+        if result.is_ok() {
+            self.log_write(layout, new, WriteStage::Complete);
+        }
         if let Err(WriteError::Duplicate(at, _)) = &result
             && let Some(index) = layout.indexes.get(*at)
         {
@@ -485,6 +494,9 @@ impl Store {
             trx_id: self.ensure_trx_id(session),
         };
         self.push_version(session, layout, &key, version);
+        if !key_changes {
+            self.log_write(layout, new, WriteStage::Clustered);
+        }
         Ok(())
     }
 

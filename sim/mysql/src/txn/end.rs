@@ -82,6 +82,7 @@ impl Store {
         if undo.is_empty() {
             self.world.trace.push(session, TraceEvent::Committed(None));
         } else {
+            self.log_commit(session, &undo);
             self.world.footprint.write(name::commits(session));
             let counters = self.world.counters_mut();
             counters.commit += 1;

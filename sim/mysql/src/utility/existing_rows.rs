@@ -188,7 +188,7 @@ impl MySql {
             return Ok(Value::Null);
         }
         if !conversion.is_copy && !self.store.flavor.is_mariadb() {
-            return Err(errors::mysql(1138, "22004", "Invalid use of NULL value"));
+            return Err(errors::invalid_use_of_null());
         }
         let error = truncated(column, number);
         let settings = &self.store.session(conversion.session).settings;
