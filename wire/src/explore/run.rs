@@ -79,6 +79,8 @@ pub(super) struct Behavior {
     pub(super) drops_work: bool,
     /// Whether it was told that it is idle, as it had asked. The rest includes its reaction to that.
     pub(super) is_told_idle: bool,
+    /// Whether it counts as idle because it only [catches up](backlog) on missed polls.
+    pub(super) is_catching_up: bool,
     /// What it printed to either stream, for reports.
     pub(super) output: String,
     /// Everything that it has printed to standard output since its start, if it has exited. Only then
@@ -115,6 +117,7 @@ impl Behavior {
             is_between_requests: false,
             drops_work: false,
             is_told_idle: false,
+            is_catching_up: false,
             output: String::new(),
             stdout: Arc::default(),
             events: Vec::new(),
@@ -574,6 +577,7 @@ impl Run {
         if !self.awaits_reply() {
             self.backlog.note_sleep();
         }
+        let is_catching_up = self.is_catching_up();
         let is_told_idle = self.instance.take_idle_signal();
         if is_told_idle {
             self.backlog.note_signal();
@@ -591,6 +595,7 @@ impl Run {
             is_between_requests: server.is_unoccupied() && !server.has_responded(),
             drops_work: false,
             is_told_idle,
+            is_catching_up,
             output: hide_port(output, self.instance.endpoint().port),
             stdout: stdout.unwrap_or_default(),
             events: std::mem::take(&mut self.events),

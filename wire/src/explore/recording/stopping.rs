@@ -17,7 +17,7 @@ use rowlock_program::{
 };
 
 use super::alignment::{Condition, is_preparation};
-use super::effects::{effect_of, hash_of, kind_of, results, shows_change};
+use super::effects::{effect_of, effects, hash_of, kind_of, results, shows_change};
 use super::late_run::ask;
 use super::seed_sweep::bind_symbols;
 use super::upkeep::Upkeep;
@@ -203,6 +203,30 @@ impl Recording {
     fn is_told_idle(&self, id: NodeId) -> bool {
         let step = self.nodes[id].step.as_ref();
         step.is_some_and(|step| step.behavior.is_told_idle)
+    }
+
+    /// Removes the end of a history in which the program is told that it is idle while it catches up on
+    /// missed polls, from the step after which it only repeats its statements. Those are later polls, and
+    /// their number depends on the length of each pause.
+    pub(super) fn without_missed_polls(&self, mut path: Vec<NodeId>) -> Vec<NodeId> {
+        let is_catching_up = |id: &NodeId| self.recorded(*id).behavior.is_catching_up;
+        if let Some(end) = path.iter().position(is_catching_up)
+            && path[end..].iter().any(|id| self.is_told_idle(*id))
+        {
+            let mut known = HashSet::new();
+            let mut length = 0;
+            for (at, id) in path[..end].iter().enumerate() {
+                let behavior = &self.recorded(*id).behavior;
+                for effect in effects(behavior, true) {
+                    if known.insert(effect) {
+                        length = at + 1;
+                    }
+                }
+            }
+            // The reply to the last new statement can still show a use of the time.
+            path.truncate(end.min(length + 1));
+        }
+        path
     }
 
     /// Returns a note if the program has woken up to do more after it was told that it is idle.

@@ -185,12 +185,12 @@ impl Recording {
         offsets.into_iter().map(rounded).collect()
     }
 
-    /// Returns the histories that have no continuation, without the root.
+    /// Returns the histories that have no continuation, without the root and without missed polls.
     fn complete_histories(&self) -> impl Iterator<Item = Vec<NodeId>> {
         let is_followed = |id: &NodeId| self.nodes[*id].step.is_some();
         let is_last = move |id: &NodeId| !self.nodes[*id].children.values().any(is_followed);
         let ends = (1..self.nodes.len()).filter(is_followed).filter(is_last);
-        ends.map(|id| self.path_to(id).split_off(1))
+        ends.map(|id| self.without_missed_polls(self.path_to(id).split_off(1)))
     }
 
     /// Returns whether the program has a timer while it waits for the input of a node.
