@@ -168,6 +168,7 @@ fn a_missing_report_is_named_and_routine_steps_are_left_out() {
         .count(2)
         .crashes(1)
         .at_least_once("not lost", "job 1 handled")
+        .options(["--fixes=auto"])
         .assert_violated("not lost");
     let text = outcome.to_string();
     assert!(
@@ -175,5 +176,7 @@ fn a_missing_report_is_named_and_routine_steps_are_left_out() {
         "{text}"
     );
     assert!(!text.contains("/* Parse */"), "{text}");
+    // No transactions overlap, so no isolation level is worth a trial.
+    assert!(!text.contains("SERIALIZABLE"), "{text}");
     assert!(text.matches("disconnected").count() <= 1, "{text}");
 }

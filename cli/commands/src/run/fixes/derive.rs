@@ -468,6 +468,7 @@ impl<'a> Deriver<'a> {
         let applies = self.is_whole_program
             && self.case.database != Dialect::Sqlite
             && spans.iter().all(is_atomic)
+            && self.history.may_have_overlap(self.case)
             && !self.may_involve_schema_change(spans);
         let lowest = self.case.processes.iter().map(|p| p.isolation).min();
         let levels = [Isolation::RepeatableRead, Isolation::Serializable].into_iter();

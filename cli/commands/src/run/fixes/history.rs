@@ -143,6 +143,17 @@ impl<'a> History<'a> {
         own
     }
 
+    /// Returns whether two transactions may overlap. They do not if each statement is a transaction of its
+    /// own and runs in one step. No isolation level excludes such a run.
+    pub(super) fn may_have_overlap(&self, case: &Case) -> bool {
+        let mut bodies = case.processes.iter().map(|process| &process.body);
+        let mut all = self.statements.iter().chain(&self.batches);
+        let mut events = self.violation.schedule.events.iter();
+        bodies.any(|body| matches!(body, Body::Actor { .. }))
+            || all.any(|sent| sent.transaction.is_some())
+            || events.any(|own| matches!(own.outcome, Some(Outcome::Waits(_) | Outcome::Pauses(_))))
+    }
+
     /// Iterates over everything that a session has sent, in no particular order.
     pub(super) fn of_session<'b>(&'b self, session: &'b str) -> impl Iterator<Item = &'b Sent<'a>> {
         let all = self.statements.iter().chain(&self.batches);
