@@ -243,7 +243,7 @@ fn a_migration_that_fails_on_the_row_of_a_request_is_a_race() {
     let text = "title = 't'\ndatabases = ['postgres']\nguarantees = ['no race']\n\
                 setup = 'CREATE TABLE u (id int, n int); INSERT INTO u VALUES (1, NULL)'\n\
                 process = [{ name = 'm', sql_file = 'm.sql' }, \
-                { name = 'r', step = [{ sql = 'INSERT INTO u (id) VALUES (2)' }] }]";
+                { name = 'r', step = [{ sql = 'INSERT INTO u (id) VALUES (2)', on_error = 'continue' }] }]";
     let sql = "BEGIN;\nUPDATE u SET n = 0;\nALTER TABLE u ALTER n SET NOT NULL;\nCOMMIT;";
     let directory = project(&[("m.toml", text), ("m.sql", sql)]);
     let output = rowlock(&directory, &["check", "m.toml", "--fixes=auto"], 1);
@@ -278,13 +278,56 @@ fn sql_that_is_invalid_only_in_the_middle_of_a_migration_is_a_race() {
     assert_contains(&text, "r: error 42703");
     let text = check_request(REPLACE, READ, "no deadlock", 2);
     assert_contains(&text, "this happened after m had changed the schema");
-    for (migration, request) in [
-        (REPLACE, "SELECT typo FROM u"),
-        ("ALTER TABLE u DROP n;", READ),
+    let text = check_request(REPLACE, "SELECT typo FROM u", "no race", 2);
+    assert_contains(&text, "42703 in step `step1`");
+}
+
+#[test]
+fn a_request_must_work_after_a_migration_as_on_the_old_schema() {
+    const INSERT: &str = "INSERT INTO u (id, n) VALUES (2, 0)";
+    for (migration, code) in [
+        ("ALTER TABLE u DROP n;", "42703"),
+        ("ALTER TABLE u ADD CHECK (n > 0);", "23514"),
     ] {
-        let text = check_request(migration, request, "no race", 2);
-        assert_contains(&text, "42703 in step `step1`");
+        let text = check_request(migration, INSERT, "no race", 1);
+        let finding =
+            format!("`r` works on the old schema, but after `m` it ends with error {code}");
+        assert_contains(&text, &finding);
     }
+    check_request(
+        "ALTER TABLE u ADD m int NOT NULL DEFAULT 0;",
+        INSERT,
+        "no race",
+        0,
+    );
+}
+
+#[test]
+fn a_migration_that_retries_its_locks_in_a_do_block_is_checked() {
+    let retry = |first: &str, second: &str| {
+        format!(
+            "DO $$ BEGIN FOR attempt IN 1..2 LOOP BEGIN SET LOCAL lock_timeout = '2s'; \
+             IF attempt = 1 THEN LOCK {first}; ELSE LOCK {second}; END IF; RETURN; \
+             EXCEPTION WHEN lock_not_available THEN PERFORM pg_sleep(1); END; END LOOP; END $$;"
+        )
+    };
+    check_migration(&retry("b, a", "b, a"), "no deadlock", 0);
+    check_migration(&retry("a, b", "b, a"), "no deadlock", 1);
+}
+
+#[test]
+fn an_online_rebuild_fails_beside_an_upsert_on_mysql() {
+    let text = "title = 't'\ndatabases = ['mysql']\nguarantees = ['no race']\n\
+                setup = 'CREATE TABLE u (id int PRIMARY KEY, n int UNIQUE); INSERT INTO u VALUES (1, 1)'\n\
+                process = [{ name = 'm', step = [{ sql = 'ALTER TABLE u ADD m int, ALGORITHM=INPLACE' }] }, \
+                { name = 'r', step = [{ sql = 'REPLACE INTO u (id, n) VALUES (2, 1)' }] }]";
+    let output = rowlock(
+        project(&[("m.toml", text)]),
+        &["check", "m.toml", "--fixes=auto"],
+        1,
+    );
+    assert_contains(&output, "m: error 1062");
+    assert_contains(&output, "LOCK=SHARED");
 }
 
 #[test]
@@ -293,8 +336,8 @@ fn a_request_that_a_constraint_rejects_only_in_the_middle_of_a_migration_is_a_ra
                      UPDATE u SET n = 0 WHERE n IS NULL;\nALTER TABLE u VALIDATE CONSTRAINT c;";
     let text = check_request(migration, "UPDATE u SET id = 2", "no race", 1);
     assert_contains(&text, "r: error 23514");
-    // This one also fails after the migration.
-    check_request(migration, "INSERT INTO u (id) VALUES (2)", "no race", 0);
+    let text = check_request(migration, "INSERT INTO u (id) VALUES (2)", "no race", 1);
+    assert_contains(&text, "even without concurrency");
 }
 
 #[test]

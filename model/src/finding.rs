@@ -20,10 +20,15 @@ pub enum FindingKind {
     Lost,
     /// An error was not handled, and the rows are wrong, or the work of a process is missing.
     Failed,
+    /// A request or a process that works on the old schema has an unhandled error after a migration.
+    Broken,
     /// A process is blocked forever.
     Stuck,
     /// A process has ended with an open transaction or a lock.
     Leak,
+    /// A request or a process that works on the old schema reports a failure after a migration, or
+    /// ignores the error of a write.
+    Refused,
     /// A value that cannot be compared was replaced by a process that had read an older one.
     Overwrite,
     /// The rows or the effects are those of no serial run, for another reason.
@@ -36,12 +41,14 @@ pub enum FindingKind {
 
 impl FindingKind {
     /// All kinds, from the most severe to the least.
-    pub const ALL: [FindingKind; 9] = [
+    pub const ALL: [FindingKind; 11] = [
         FindingKind::Twice,
         FindingKind::Lost,
         FindingKind::Failed,
+        FindingKind::Broken,
         FindingKind::Stuck,
         FindingKind::Leak,
+        FindingKind::Refused,
         FindingKind::Overwrite,
         FindingKind::Differs,
         FindingKind::Answer,
@@ -54,8 +61,10 @@ impl FindingKind {
             FindingKind::Twice => ("twice", "Done twice", true),
             FindingKind::Lost => ("lost", "Reported success, but its write is lost", true),
             FindingKind::Failed => ("failed", "Crashed, and its work is missing", true),
+            FindingKind::Broken => ("broken", "Fails after the migration", true),
             FindingKind::Stuck => ("stuck", "Blocked forever", true),
             FindingKind::Leak => ("leak", "Left a lock or a transaction open", true),
+            FindingKind::Refused => ("refused", "Check this: refused after the migration", false),
             FindingKind::Overwrite => ("overwrite", "May overwrite a newer value", false),
             FindingKind::Differs => ("differs", "Check this: the data differs", false),
             FindingKind::Answer => ("answer", "Check this: the answer differs", false),
@@ -76,6 +85,11 @@ impl FindingKind {
     /// Returns whether its verdict is `violated`. Otherwise it is `review`.
     pub const fn is_violation(self) -> bool {
         self.traits().2
+    }
+
+    /// Returns whether the new schema of a migration causes it, so that it needs no concurrency.
+    pub const fn is_due_to_new_schema(self) -> bool {
+        matches!(self, FindingKind::Broken | FindingKind::Refused)
     }
 }
 

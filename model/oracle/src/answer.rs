@@ -6,8 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use regex::Regex;
 use rowlock_model::http::Response;
-use rowlock_model::sql_text::Statement;
-use rowlock_model::{DbError, Dialect, ErrorClass};
+use rowlock_model::{DbError, ErrorClass};
 
 use crate::lines::looks_generated;
 
@@ -27,11 +26,9 @@ pub struct Answer {
     pub is_excused: bool,
     /// Whether it is only the end of a script, which has no status or output to say anything with.
     pub(crate) is_mute: bool,
-    /// Whether it is that of a script which changes the schema, and which an error has stopped.
-    pub(crate) is_stopped_migration: bool,
-    /// The code of the constraint error that has stopped a script, if that has only turned it away.
-    pub(crate) violation: Option<Arc<str>>,
-    /// The path to which a response redirects.
+    /// The class and the code of the error that has stopped a script.
+    pub(crate) stop: Option<(ErrorClass, Arc<str>)>,
+    /// The path and the query to which a response redirects.
     pub(crate) location: Option<Content>,
     /// The body of a response, or the standard output of a process.
     pub(crate) content: Content,
@@ -121,14 +118,6 @@ pub(crate) fn error_text(code: &str) -> Arc<str> {
     format!("error {code}").into()
 }
 
-/// Returns whether a script is a *migration*: whether one of its `steps`, which are given as SQL,
-/// changes the schema. The text decides, because an error can stop a script before that step has run.
-pub fn is_migration_script<'a>(steps: impl IntoIterator<Item = &'a str>, dialect: Dialect) -> bool {
-    let steps = steps.into_iter();
-    let mut statements = steps.flat_map(|sql| Statement::batch(sql, dialect));
-    statements.any(|statement| statement.has_schema_change())
-}
-
 impl Answer {
     /// Returns the answer of a process that has succeeded.
     pub fn success() -> Answer {
@@ -144,27 +133,25 @@ impl Answer {
     }
 
     /// Returns the answer of a script that has stopped at an error which its step does not handle.
-    /// `is_migration` is the result of [`is_migration_script`] for that script.
     ///
     /// A conflict is no [failure](Self::is_failure), because it only turns the script away, and a fault
-    /// has rules of its own. But a *migration*, which is a script that changes the schema, leaves a
-    /// deployment undone when it stops. The only conflict that it may give way to is a lock timeout,
-    /// which is how it asks to do so.
-    pub fn of_stopped_script(error: &DbError, is_migration: bool) -> Answer {
-        use ErrorClass::{Cancelled, Constraint, Deadlock, Invalid, Other, Serialization, Unique};
-        let is_failure = match error.class {
-            Cancelled | Deadlock | Invalid | Other => true,
-            Constraint | Serialization | Unique => is_migration,
-            _ => false,
+    /// has rules of its own. The judge is stricter if a migration is involved.
+    pub fn of_stopped_script(error: &DbError) -> Answer {
+        use ErrorClass::{Cancelled, Deadlock, Invalid, Other};
+        let mut answer = Answer {
+            stop: Some((error.class, Arc::clone(&error.code))),
+            ..Answer::of_script()
         };
-        let mut answer = Answer::of_script();
-        answer.is_stopped_migration = is_migration;
-        if is_failure {
+        if matches!(error.class, Cancelled | Deadlock | Invalid | Other) {
             answer.fail_with(&error.code);
-        } else if matches!(error.class, Constraint | Unique) {
-            answer.violation = Some(Arc::clone(&error.code));
         }
         answer
+    }
+
+    /// Returns the code of the constraint error that has stopped a script, if one has.
+    pub(crate) fn violation(&self) -> Option<&str> {
+        let (class, code) = self.stop.as_ref()?;
+        matches!(class, ErrorClass::Constraint | ErrorClass::Unique).then_some(code)
     }
 
     /// Makes it the answer of a script that has not handled the error with this code.
@@ -196,8 +183,7 @@ impl Answer {
             kind,
             is_excused: false,
             is_mute: false,
-            is_stopped_migration: false,
-            violation: None,
+            stop: None,
             location: None,
             content: Content::default(),
             exceptions: match kind {
@@ -222,7 +208,8 @@ impl Answer {
             Ok(status) => status.to_string(),
             Err(reason) => reason.clone(),
         };
-        if let Some(path) = &response.location {
+        if let Some(location) = &response.location {
+            let path = location.split('?').next().unwrap_or_default();
             text += &format!(" {}", route(path));
         }
         Answer {
@@ -236,8 +223,7 @@ impl Answer {
             },
             is_excused: false,
             is_mute: false,
-            is_stopped_migration: false,
-            violation: None,
+            stop: None,
             location: response.location.as_deref().map(|l| Content(l.into())),
             content: Content(Arc::clone(&response.content)),
             exceptions: BTreeSet::new(),

@@ -77,6 +77,14 @@ impl Violation {
     }
 }
 
+/// An error that the same statement would get again on the same schema and rows.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Rejection {
+    pub(crate) code: Arc<str>,
+    /// The table of the statement.
+    pub(crate) table: Option<Arc<str>>,
+}
+
 /// A way in which the database turns a statement away. A deadlock is none, because the code has not
 /// asked for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -106,7 +114,10 @@ pub struct Conduct {
     has_changed_schema: bool,
     /// The folded names that follow `CONSTRAINT` in its schema changes.
     named_constraints: BTreeSet<String>,
+    /// The folded names of its `CREATE TABLE IF NOT EXISTS` statements.
+    ensured_tables: BTreeSet<String>,
     violations: BTreeSet<Violation>,
+    rejections: BTreeSet<Rejection>,
     /// The tables of the statements that have failed with a conflict or a deadlock.
     refused_tables: BTreeSet<Arc<str>>,
     /// The columns that a write which matched no row has compared with `=`, each with its table.
@@ -209,8 +220,7 @@ impl Conduct {
     }
 
     fn record_schema_change(&mut self, statement: &Statement<'_>) {
-        // Many programs make sure of their tables whenever they start.
-        if statement.is(0, &["create"]) && statement.has_phrase(&["if", "not", "exists"]) {
+        if self.record_ensured_object(statement) {
             return;
         }
         self.has_changed_schema = true;
@@ -218,6 +228,23 @@ impl Conduct {
         let names = (1..tokens.len()).filter(|at| statement.is(at - 1, &["constraint"]));
         self.named_constraints
             .extend(names.filter_map(|at| tokens[at].name().map(fold)));
+    }
+
+    /// Returns whether a statement only makes sure that an object exists, as many programs do whenever
+    /// they start. That is `CREATE ... IF NOT EXISTS`, except for an index on a table that the process has
+    /// not made sure of.
+    fn record_ensured_object(&mut self, statement: &Statement<'_>) -> bool {
+        if !statement.is(0, &["create"]) || !statement.has_phrase(&["if", "not", "exists"]) {
+            return false;
+        }
+        let tokens = statement.tokens();
+        let head = (0..tokens.len()).take_while(|at| !statement.is_symbol(*at, '('));
+        let mut names = head.filter_map(|at| tokens[at].name().map(fold));
+        if (1..=2).any(|at| statement.is(at, &["index"])) {
+            return names.any(|name| self.ensured_tables.contains(&name));
+        }
+        self.ensured_tables.extend(names.last());
+        true
     }
 
     fn control(&mut self, connection: usize, control: TransactionControl, reply: &QueryResult) {
@@ -246,6 +273,15 @@ impl Conduct {
     }
 
     fn record_error(&mut self, error: &DbError, statement: Option<&Statement<'_>>) {
+        use ErrorClass::{Constraint, Invalid, Other, Unique};
+        let table = statement.and_then(Statement::table);
+        let table: Option<Arc<str>> = table.map(|table| table.name.into());
+        if matches!(error.class, Constraint | Invalid | Other | Unique) {
+            self.rejections.insert(Rejection {
+                code: Arc::clone(&error.code),
+                table: table.clone(),
+            });
+        }
         match error.class {
             ErrorClass::Deadlock => self.has_deadlocked = true,
             ErrorClass::Contention | ErrorClass::Serialization => {
@@ -260,8 +296,7 @@ impl Conduct {
             self.has_rejected_schema_change |= statement.is_some_and(Statement::has_schema_change);
         }
         self.violations.extend(Violation::of(error));
-        let table = statement.and_then(Statement::table);
-        self.refused_tables.extend(table.map(|t| t.name.into()));
+        self.refused_tables.extend(table);
     }
 
     fn commit(&mut self, connection: usize) {
@@ -306,8 +341,8 @@ impl Conduct {
         self.has_rejected_schema_change
     }
 
-    /// Returns whether a schema change other than `CREATE ... IF NOT EXISTS` has succeeded.
-    pub(crate) fn has_changed_schema(&self) -> bool {
+    /// Returns whether a schema change has succeeded that does more than make sure that an object exists.
+    pub fn has_changed_schema(&self) -> bool {
         self.has_changed_schema
     }
 
@@ -318,6 +353,10 @@ impl Conduct {
 
     pub(crate) fn violations(&self) -> impl Iterator<Item = &Violation> {
         self.violations.iter()
+    }
+
+    pub(crate) fn rejections(&self) -> impl Iterator<Item = &Rejection> {
+        self.rejections.iter()
     }
 
     pub(crate) fn searches(&self) -> &Searches {

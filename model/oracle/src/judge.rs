@@ -1,6 +1,7 @@
 //! The rules that decide the result of a run. `docs/reference/results.md` states them for users.
 //!
-//! Only [`Comparison::is_serial`] lets a run pass. The other rules choose the words for a run that does
+//! Only [`Comparison::is_serial`] lets a run pass, and not if a migration has [broken](Oracle::breakage) an
+//! actor. The other rules choose the words for a run that does
 //! not, and whatever they do not recognize is for the author to review. They have no exceptions.
 
 use std::collections::BTreeSet;
@@ -54,6 +55,9 @@ pub fn judge(
     accesses: &[Access],
     dialect: Dialect,
 ) -> Option<Judgment> {
+    if let Some(judgment) = oracle.breakage(run) {
+        return Some(judgment);
+    }
     let run = oracle.with_rejections_unhandled(run);
     let run: &Run = &run;
     let widened = oracle.with_masks_of(run);
@@ -194,8 +198,9 @@ impl Comparison<'_> {
     fn has_unfinished_migration(&self) -> bool {
         let is_unfinished = |outcome: &Outcome| {
             outcome.actors.iter().any(|actor| {
-                let conduct = &outcome.processes[actor.process].conduct;
-                actor.answer.is_stopped_migration || conduct.has_rejected_schema_change()
+                let process = &outcome.processes[actor.process];
+                (actor.answer.stop.is_some() && self.oracle.migrations.includes(process))
+                    || process.conduct.has_rejected_schema_change()
             })
         };
         is_unfinished(&self.run) && !self.oracle.complete().any(|serial| is_unfinished(serial))
@@ -204,8 +209,8 @@ impl Comparison<'_> {
     /// Returns whether there are more rows or effects than in any serial run, and nothing else that
     /// could make up for them.
     fn has_extra_work(&self) -> bool {
-        // A request that has failed need not have done its work, which may have been to delete rows.
-        let has_failure = self.unhandled_error().is_some_and(Actor::is_request);
+        // An actor that has failed need not have done its work, which may have been to delete rows.
+        let has_failure = self.unhandled_error().is_some();
         let samples = self.oracle.samples.iter();
         let serial = || samples.clone().filter(|s| s.is_complete || has_failure);
         let occurrences = |outcome: &Outcome, line: &Line| -> i32 {

@@ -41,7 +41,7 @@ use std::sync::Arc;
 use rowlock_model::program::{CALL_STEP, REPORT_STEP};
 use rowlock_model::{Row, Value};
 
-pub use answer::{Answer, AnswerKind, is_call, is_migration_script};
+pub use answer::{Answer, AnswerKind, is_call};
 pub use conduct::{Conduct, Exchange};
 pub use contrast::Contrast;
 pub use failure::{SerialFailure, output_tail};

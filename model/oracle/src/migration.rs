@@ -1,55 +1,247 @@
-//! Recognizes the errors that a process gets only because it runs in the middle of a *migration*, which
-//! is a process that changes the schema. What succeeds before and after one must not fail during it.
+//! Judges the processes that run beside a *migration*.
+//!
+//! A migration is a process that changes the schema in a serial run. An actor that works on the old
+//! schema must work after a migration, and also in the middle of it. A serial run in which it fails after
+//! one therefore excuses nothing, and is itself the evidence of a finding.
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use rowlock_model::DbError;
+use rowlock_model::finding::{Finding, FindingKind, Subject};
+use rowlock_model::{DbError, ErrorClass};
 
 use crate::answer::error_text;
 use crate::conduct::Violation;
-use crate::{Oracle, Participant, Run};
+use crate::form::count;
+use crate::outcome::Class;
+use crate::{
+    Answer, AnswerKind, Contrast, Differences, Judgment, Oracle, Participant, Run, SerialRun,
+};
 
-impl Participant {
-    /// A server that changes the schema is none, because its statements include those of its requests.
-    fn is_migration(&self) -> bool {
-        self.conduct.has_changed_schema() && self.answers.iter().all(|a| a.request.is_none())
+/// A sign that an actor has not done its work.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Symptom {
+    class: Class,
+    sign: Sign,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Sign {
+    /// An unhandled error, or one that has stopped a script, with the summary of the answer.
+    Error(Arc<str>),
+    /// Another failure, with the summary of the answer.
+    Refusal(Arc<str>),
+    /// A statement on this table has failed, and the process has written nothing to it.
+    DroppedWrite(Arc<str>),
+}
+
+impl Sign {
+    fn of(answer: &Answer) -> Option<Sign> {
+        if answer.kind == AnswerKind::Unhandled {
+            Some(Sign::Error(Arc::clone(&answer.text)))
+        } else if let Some(code) = answer.violation() {
+            Some(Sign::Error(error_text(code)))
+        } else {
+            let text = Arc::clone(&answer.text);
+            answer.reports_failure().then_some(Sign::Refusal(text))
+        }
     }
 }
 
-impl Oracle {
-    fn serial_processes(&self) -> impl Iterator<Item = &Participant> {
-        self.samples.iter().flat_map(|sample| &sample.processes)
+/// Returns the symptoms of a process, apart from those that the case accepts.
+fn symptoms(process: &Participant) -> Vec<Symptom> {
+    let symptom = |request: Option<Arc<str>>, sign| Symptom {
+        class: (Arc::clone(&process.group), request),
+        sign,
+    };
+    let mut found = Vec::new();
+    for answer in process.answers.iter().filter(|answer| !answer.is_excused) {
+        found.extend(Sign::of(answer).map(|sign| symptom(answer.request.clone(), sign)));
+    }
+    // A script that continues after an error has declared that it expects the error.
+    let is_accepted = |answer: &Answer| answer.is_mute || answer.is_excused;
+    if found.is_empty() && !process.answers.is_empty() && !process.answers.iter().any(is_accepted) {
+        let rejections = process.conduct.rejections();
+        let tables = BTreeSet::from_iter(rejections.filter_map(|own| own.table.clone()));
+        let dropped = tables
+            .into_iter()
+            .filter(|table| !process.conduct.has_written(table));
+        found.extend(dropped.map(|table| symptom(None, Sign::DroppedWrite(table))));
+    }
+    found
+}
+
+/// Returns how often each symptom occurs in a run.
+fn count_symptoms(run: &Run) -> BTreeMap<Symptom, i32> {
+    let all = run.processes.iter().flat_map(symptoms);
+    count(all.map(|symptom| (symptom, 1)))
+}
+
+/// The migrations among the processes of a case, and their effect on the others in the serial runs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Migrations {
+    groups: BTreeSet<Arc<str>>,
+    /// The symptoms that occur more often after a migration than on the old schema, each with its
+    /// greatest number on the old schema. Two requests that insert one key have one failure there too.
+    breakages: BTreeMap<Symptom, i32>,
+}
+
+impl Migrations {
+    pub(crate) fn learn(serial: &[SerialRun]) -> Migrations {
+        let mut migrations = Migrations {
+            groups: migrating_groups(serial),
+            breakages: BTreeMap::new(),
+        };
+        if migrations.groups.is_empty() {
+            return migrations;
+        }
+        let has_migrated = |run: &&Run| {
+            let mut ended = run.answers().map(|(at, _)| &run.processes[at]);
+            ended.any(|process| migrations.includes(process))
+        };
+        let (new, old): (Vec<&Run>, Vec<&Run>) =
+            serial.iter().map(|own| &own.run).partition(has_migrated);
+        let old_counts = Vec::from_iter(old.iter().map(|run| count_symptoms(run)));
+        let mut breakages = BTreeMap::new();
+        for (symptom, number) in new.into_iter().flat_map(count_symptoms) {
+            let usual = old_counts.iter().filter_map(|counts| counts.get(&symptom));
+            let usual = usual.copied().max().unwrap_or(0);
+            let mut old_processes = old.iter().flat_map(|run| &run.processes);
+            if number > usual && old_processes.any(|process| has_worked(process, &symptom)) {
+                breakages.insert(symptom, usual);
+            }
+        }
+        migrations.breakages = breakages;
+        migrations
     }
 
-    /// Returns whether a schema change can have caused the `error` that stops a script of this `group`,
-    /// and no serial run has it. It is then for the [judge](crate::judge()), even if it calls the SQL
-    /// invalid. Otherwise, [invalid SQL](DbError::is_invalid_sql) is a mistake in the script.
+    /// Returns whether a process is a migration, even if it has stopped before its first change.
+    pub(crate) fn includes(&self, process: &Participant) -> bool {
+        self.groups.contains(&process.group)
+    }
+}
+
+/// Returns the groups that change the schema in a serial run, or create a table when they run alone. A
+/// server is not among them, because its statements include those of its requests.
+fn migrating_groups(serial: &[SerialRun]) -> BTreeSet<Arc<str>> {
+    let mut groups = BTreeSet::new();
+    let mut servers = BTreeSet::new();
+    for SerialRun { run, order, .. } in serial {
+        let has_created_table = order.len() == 1 && run.tables.len() > run.initial.len();
+        for (at, answer) in run.answers() {
+            let process = &run.processes[at];
+            if answer.request.is_some() {
+                servers.insert(Arc::clone(&process.group));
+            } else if has_created_table || process.conduct.has_changed_schema() {
+                groups.insert(Arc::clone(&process.group));
+            }
+        }
+    }
+    &groups - &servers
+}
+
+/// Returns whether `process` has done the work that is missing with `symptom`. Code that needs the new
+/// schema has not.
+fn has_worked(process: &Participant, symptom: &Symptom) -> bool {
+    let (group, request) = &symptom.class;
+    let is_handled =
+        |answer: &Answer| answer.request == *request && answer.kind != AnswerKind::Unhandled;
+    process.group == *group
+        && match &symptom.sign {
+            Sign::Error(_) | Sign::Refusal(_) => process.answers.iter().any(is_handled),
+            Sign::DroppedWrite(table) => process.conduct.has_written(table),
+        }
+}
+
+impl Oracle {
+    /// Returns what the processes of a group have done in the serial runs.
+    fn serial_processes(&self, group: &str) -> impl Iterator<Item = &Participant> {
+        let all = self.samples.iter().flat_map(|sample| &sample.processes);
+        all.filter(move |process| *process.group == *group)
+    }
+
+    /// Returns whether a migration can have caused the `error` that stops a script of this `group`. It
+    /// is then for the [judge](crate::judge()), even if it calls the SQL invalid. Otherwise,
+    /// [invalid SQL](DbError::is_invalid_sql) is a mistake in the script.
     pub fn blames_schema_change(&self, group: &str, error: &DbError) -> bool {
         let text = error_text(&error.code);
-        let own = self.serial_processes().filter(|p| *p.group == *group);
-        let mut answers = own.flat_map(|process| &process.answers);
-        let mut conducts = self.serial_processes().map(|process| &process.conduct);
-        conducts.any(|conduct| conduct.has_changed_schema())
-            && answers.all(|answer| answer.text != text)
+        let symptom = Symptom {
+            class: (group.into(), None),
+            sign: Sign::Error(Arc::clone(&text)),
+        };
+        let mut answers = self.serial_processes(group).flat_map(|own| &own.answers);
+        self.migrations.breakages.contains_key(&symptom)
+            || (!self.migrations.groups.is_empty() && answers.all(|answer| answer.text != text))
     }
 
-    /// Returns whether the process at an index has violated a constraint because of a migration, which is
-    /// not to be turned away. In no serial run does it violate such a constraint, and no rival's rows can
-    /// explain the violation.
+    /// Returns the finding for an actor of `run` that works on the old schema, but fails as it does in
+    /// a serial run after a migration.
+    pub(crate) fn breakage(&self, run: &Run) -> Option<Judgment> {
+        let Migrations { groups, breakages } = &self.migrations;
+        if breakages.is_empty() {
+            return None;
+        }
+        let mut found = count_symptoms(run);
+        found
+            .retain(|symptom, number| breakages.get(symptom).is_some_and(|usual| *number > *usual));
+        let symptom = found.keys().min_by_key(|symptom| &symptom.sign)?;
+        let mut processes = run.processes.iter();
+        let at = processes.position(|process| symptoms(process).contains(symptom))?;
+        let rejections = Vec::from_iter(run.processes[at].conduct.rejections());
+        let tables = rejections.iter().filter_map(|own| own.table.clone());
+        let mut subjects = BTreeSet::from_iter(tables.map(Subject::Table));
+        let (group, request) = &symptom.class;
+        let mut how = match (&symptom.sign, request) {
+            (Sign::DroppedWrite(table), _) => format!("it writes nothing to `{table}`"),
+            (Sign::Error(text) | Sign::Refusal(text), Some(_)) => {
+                subjects.insert(Subject::Status);
+                format!("it answers {text}")
+            }
+            (Sign::Error(text) | Sign::Refusal(text), None) => format!("it ends with {text}"),
+        };
+        let errors = BTreeSet::from_iter(rejections.iter().map(|own| error_text(&own.code)));
+        let is_script = run.processes[at].answers.iter().any(|own| own.is_mute);
+        if !is_script && !errors.is_empty() {
+            how += &format!(" ({})", Vec::from_iter(errors).join(", "));
+        }
+        let detail = format!(
+            "`{}` works on the old schema, but after `{}` {how}, even without concurrency",
+            request.as_ref().unwrap_or(group),
+            Vec::from_iter(groups.iter().cloned()).join("` and `")
+        );
+        let kind = match symptom.sign {
+            Sign::Error(_) => FindingKind::Broken,
+            Sign::Refusal(_) | Sign::DroppedWrite(_) => FindingKind::Refused,
+        };
+        Some(Judgment {
+            finding: Finding { kind, subjects },
+            detail_without_group: detail.clone(),
+            detail,
+            differences: Differences::default(),
+            contrast: Contrast::default(),
+            failed: Some(at),
+        })
+    }
+
+    /// Returns whether the process at an index has violated a constraint in the middle of a migration,
+    /// which is not to be turned away. In no serial run does it violate such a constraint, and no rival's
+    /// rows can explain the violation.
     pub(crate) fn is_rejected_by_migration(&self, processes: &[Participant], at: usize) -> bool {
         let own = &processes[at];
-        let migrations = || processes.iter().filter(|process| process.is_migration());
-        if own.is_migration() || migrations().next().is_none() {
+        let is_migration = |process: &Participant| self.migrations.includes(process);
+        let migrations = || processes.iter().filter(|process| is_migration(process));
+        if is_migration(own) || migrations().next().is_none() {
             return false;
         }
         let has_rival = processes.iter().enumerate().any(|(other, process)| {
             // The requests of a server are each other's rivals.
             let has_other_actor = other != at || process.answers.len() > 1;
-            has_other_actor && process.writes > 0 && !process.is_migration()
+            has_other_actor && process.writes > 0 && !is_migration(process)
         });
         // Code that writes a null violates first the check that a migration adds, and then `NOT NULL`.
         let is_serial = |violation: &Violation| {
-            let identical = self.serial_processes().filter(|p| p.group == own.group);
+            let identical = self.serial_processes(&own.group);
             let mut serial = identical.flat_map(|process| process.conduct.violations());
             serial.any(|other| (*other == Violation::Unique) == (*violation == Violation::Unique))
         };
@@ -64,15 +256,37 @@ impl Oracle {
         violations.any(|violation| is_caused(violation) && !is_serial(violation))
     }
 
-    /// Returns `run` with an unhandled error as the answer of each script that has stopped because it was
-    /// [rejected by a migration](Self::is_rejected_by_migration).
+    /// Returns the code of the conflict that has stopped the script at an index, if the script may not
+    /// give way to it.
+    ///
+    /// A migration that stops leaves a deployment undone, and so does any schema change that fails. They
+    /// may give way only to a lock timeout, which is how they ask to do so.
+    fn intolerable_conflict<'a>(&self, processes: &'a [Participant], at: usize) -> Option<&'a str> {
+        use ErrorClass::{Constraint, Serialization, Unique};
+        let process = &processes[at];
+        let [answer] = &process.answers[..] else {
+            return None;
+        };
+        let (class, code) = answer.stop.as_ref()?;
+        let mut serial = self
+            .serial_processes(&process.group)
+            .flat_map(|own| &own.answers);
+        let is_intolerable =
+            if self.migrations.includes(process) || process.conduct.has_rejected_schema_change() {
+                matches!(class, Constraint | Serialization | Unique)
+                    && serial.all(|other| other.stop != answer.stop)
+            } else {
+                answer.violation().is_some() && self.is_rejected_by_migration(processes, at)
+            };
+        is_intolerable.then_some(code)
+    }
+
+    /// Returns `run` with an unhandled error as the answer of each script that has stopped at an
+    /// [intolerable conflict](Self::intolerable_conflict).
     pub(crate) fn with_rejections_unhandled<'a>(&self, run: &'a Run) -> Cow<'a, Run> {
         let mut result = Cow::Borrowed(run);
-        for (at, process) in run.processes.iter().enumerate() {
-            if let [answer] = &process.answers[..]
-                && let Some(code) = &answer.violation
-                && self.is_rejected_by_migration(&run.processes, at)
-            {
+        for at in 0..run.processes.len() {
+            if let Some(code) = self.intolerable_conflict(&run.processes, at) {
                 result.to_mut().processes[at].answers[0].fail_with(code);
             }
         }

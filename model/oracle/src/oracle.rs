@@ -12,6 +12,7 @@ use crate::form::{Anchors, Canonicalizer, Form, count};
 use crate::ignore::Ignored;
 use crate::lines::{Atom, Cell, Line, Source, Splitter};
 use crate::masks::Masks;
+use crate::migration::Migrations;
 use crate::order::Orders;
 use crate::outcome::{Outcome, Sample};
 use crate::overwrites::{self, Column};
@@ -51,6 +52,7 @@ pub struct Oracle {
     familiar: BTreeSet<u64>,
     /// The columns in which the outcome cannot show a lost update.
     pub(crate) watched: BTreeSet<Column>,
+    pub(crate) migrations: Migrations,
     volatility: Volatility,
     masks: Masks,
     shifts: Shifts,
@@ -176,6 +178,7 @@ impl Oracle {
             data_forms: Vec::new(),
             familiar: BTreeSet::new(),
             watched: BTreeSet::new(),
+            migrations: Migrations::learn(serial),
             volatility,
             masks: Masks::default(),
             shifts,

@@ -9,7 +9,7 @@ use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::{DbError, Dialect, ErrorClass};
 use rowlock_oracle::{
     Answer, AnswerKind, Conduct, Judgment, KnownTurn, Oracle, Participant, Run, SerialFailure,
-    SerialOutcomes, SerialRun, Table, TurnPosition, is_migration_script, judge, setup_error,
+    SerialOutcomes, SerialRun, Table, TurnPosition, judge, setup_error,
 };
 use rowlock_scenarios::Case;
 
@@ -107,11 +107,7 @@ impl Execution<'_> {
             }
             None if member.is_program() => return Ok(answers),
             None => match &member.unhandled_error {
-                Some(error) => {
-                    let steps = member.steps().iter().filter_map(|step| step.sql());
-                    let is_migration = is_migration_script(steps.map(|sql| &**sql), self.dialect());
-                    Answer::of_stopped_script(error, is_migration)
-                }
+                Some(error) => Answer::of_stopped_script(error),
                 None => Answer::of_script(),
             },
             Some(_) => Answer::success(),
@@ -885,7 +881,9 @@ impl Baseline {
         }
         let kind = judgment.finding.kind;
         // Their data is that of a serial run, so no value that varies can have caused them.
-        if matches!(kind, FindingKind::Overwrite | FindingKind::Error) {
+        if matches!(kind, FindingKind::Overwrite | FindingKind::Error)
+            || kind.is_due_to_new_schema()
+        {
             return Ok(Some(judgment));
         }
         self.suspect.replace(Some(Suspect {

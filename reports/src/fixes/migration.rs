@@ -219,6 +219,22 @@ pub(super) fn need(
             format!("if {last} does not get its lock on {table}"),
             "Or end the transaction that it waits for.".to_owned(),
         ),
+        MigrationNeed::SupportOldRelease => (
+            "first deploy code that works with both schemas",
+            format!("instead of {last}, and only then migrate with {first}"),
+            "Or split the migration. Add a column as nullable or with a default in the database, and \
+             keep an old name or type beside the new one. Drop the old one, or add a constraint, when no \
+             running release depends on the old schema."
+                .to_owned(),
+        ),
+        MigrationNeed::BuildWithoutWrites => (
+            "keep writers out",
+            format!("of {table} during {last}, with LOCK=SHARED"),
+            "An online build fails on a row that violates a constraint only for a moment, as an upsert \
+             does on MySQL before it finds its duplicate. If the row remains, first deploy code that no \
+             longer writes such rows."
+                .to_owned(),
+        ),
         MigrationNeed::StopRejectedWrites => stop_writes(
             "A concurrent build that fails leaves an invalid index, which must be dropped before a retry."
                 .to_owned(),

@@ -264,6 +264,8 @@ pub enum MigrationNeed {
     RetryMigration,
     /// The schema must suit the release that is running until that has been replaced.
     SupportOldRelease,
+    /// An online `ALTER TABLE` must keep writers out, because it cannot apply one of their changes.
+    BuildWithoutWrites,
     /// No row that a schema change rejects may be written before it, and no table lock can ensure that.
     StopRejectedWrites,
     /// The same, but a table lock from the cleanup of such rows on would do too.

@@ -538,7 +538,7 @@ impl InvalidStep {
         (!self.error.is_parser_failure()).then(|| {
             format!(
                 "this happened after {} had changed the schema. With `no race` in `guarantees`, such \
-                 an error is reported as a race, unless it also occurs without concurrency",
+                 an error is reported as a finding, unless it also occurs on the old schema",
                 change.actor
             )
         })

@@ -291,8 +291,8 @@ impl Explorer<'_> {
         let has_events = !violation.schedule.events.is_empty();
         let is_judged = violation.property == Guarantee::NoRace
             || (violation.property == Property::Failed && violation.finding.is_some());
-        if !has_events || !is_judged || !violation.blame.is_empty() || self.options.trial.is_some()
-        {
+        let lacks_check = violation.blame.is_empty() && !violation.is_due_to_new_schema();
+        if !has_events || !is_judged || !lacks_check || self.options.trial.is_some() {
             return Some(violation);
         }
         self.findings.unblamed = Some(violation);

@@ -84,9 +84,17 @@ impl GlobalState {
         };
         let process = usize::from(process);
         let group = &race.specs[self.config.actors[process].trie].name;
-        let oracle = race.baseline.oracle.as_ref();
+        let is_blamed = || match &race.baseline.oracle {
+            Some(oracle) => oracle.blames_schema_change(group, error),
+            // A serial run goes on, and the oracle that it yields decides in the search.
+            None => {
+                let mut others = (0..self.state.processes.len()).filter(|other| *other != process);
+                race.baseline.shortfall.is_none()
+                    && others.any(|other| self.tally(other).conduct.has_changed_schema())
+            }
+        };
         error.is_invalid_sql()
-            && oracle.is_some_and(|oracle| oracle.blames_schema_change(group, error))
+            && is_blamed()
             // The judge accepts any answer after a fault.
             && !self.tally(process).is_interrupted
     }

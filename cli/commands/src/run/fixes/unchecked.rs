@@ -134,10 +134,17 @@ fn rejected_schema_change(history: &History<'_>, dialect: Dialect) -> Option<Unc
         let others = history
             .statements
             .iter()
-            .filter(|other| other.process.label != act.process.label && other.has_rows());
-        let mut writes = others.flat_map(|other| other.statement.writes());
-        let write = writes.find(|write| names_any(&act.statement, &[&write.table.name]))?;
-        let need = if act.statement.has_phrase(&["concurrently"]) {
+            .filter(|other| other.process.label != act.process.label)
+            .filter(|other| other.has_rows() || other.event > act.event);
+        let mut writes = others.flat_map(|other| {
+            let writes = other.statement.writes().into_iter();
+            writes.map(|write| (other.event, write))
+        });
+        let (event, write) =
+            writes.find(|(_, write)| names_any(&act.statement, &[&write.table.name]))?;
+        let need = if matches!(dialect, Dialect::MySql | Dialect::MariaDb) && event > act.event {
+            MigrationNeed::BuildWithoutWrites
+        } else if act.statement.has_phrase(&["concurrently"]) {
             MigrationNeed::StopRejectedWrites
         } else if dialect == Dialect::Postgres && error.class == ErrorClass::Constraint {
             MigrationNeed::ConstrainBeforeCleanup

@@ -234,8 +234,7 @@ impl ActiveExploration {
         if self.global.race.is_some() {
             return Ok(());
         }
-        let dialect = self.global.db.dialect();
-        self.global.race = Some(OutcomeTracker::new(&self.specs, Vec::new(), dialect));
+        self.global.race = Some(OutcomeTracker::new(&self.specs, Vec::new()));
         let found = SerialRuns::collect(&mut self.global, None);
         self.global.race = None;
         let error = found.ok().and_then(|found| found.setup_error(&self.specs));

@@ -9,8 +9,8 @@ pub(crate) mod tally;
 use std::sync::Arc;
 
 use rowlock_engine::database::{Progress, Request, Response};
-use rowlock_model::{Dialect, Guarantee};
-use rowlock_oracle::{Access, Answer, Participant, Run, Table, is_migration_script};
+use rowlock_model::Guarantee;
+use rowlock_oracle::{Access, Answer, Participant, Run, Table};
 use rustc_hash::FxHashMap;
 
 use self::baseline::Baseline;
@@ -22,8 +22,6 @@ use crate::program::ProcessSpec;
 #[derive(Default)]
 pub(crate) struct OutcomeTracker {
     pub(crate) specs: Vec<ProcessSpec>,
-    /// Whether each of `specs` is a [script that changes the schema](is_migration_script).
-    is_migration: Vec<bool>,
     /// The rows and the time at which every run starts.
     pub(crate) initial: Arc<[Table]>,
     pub(crate) start_micros: i64,
@@ -41,18 +39,9 @@ pub(crate) struct OutcomeTracker {
 }
 
 impl OutcomeTracker {
-    pub(crate) fn new(
-        specs: &[ProcessSpec],
-        ignore: Vec<String>,
-        dialect: Dialect,
-    ) -> Box<OutcomeTracker> {
-        let is_migration = |spec: &ProcessSpec| {
-            let steps = spec.steps.iter().filter_map(|step| step.sql.as_deref());
-            is_migration_script(steps, dialect)
-        };
+    pub(crate) fn new(specs: &[ProcessSpec], ignore: Vec<String>) -> Box<OutcomeTracker> {
         Box::new(OutcomeTracker {
             specs: specs.to_vec(),
-            is_migration: specs.iter().map(is_migration).collect(),
             baseline: Baseline {
                 ignore,
                 ..Baseline::default()

@@ -125,12 +125,7 @@ impl GlobalState {
         let spec = &race.specs[trie];
         let step = spec.steps.iter().find(|step| step.name == *label)?;
         let is_handled = step.continues_on_error || step.retried_errors.contains(&error.class);
-        if is_handled {
-            return None;
-        }
-        let answer = Answer::of_stopped_script(error, race.is_migration[trie]);
-        // Without this, a script that was turned away would have a state of its own.
-        (answer != Answer::of_script()).then_some(answer)
+        (!is_handled).then(|| Answer::of_stopped_script(error))
     }
 
     /// Adds the events and answers of the node that a process has just entered.
