@@ -284,14 +284,15 @@ fn on_a_server() -> Result<(), Failed> {
     )
 }
 
-/// A refused request that leaves a row has not given way. No serial run has fewer rows, and the winner's
-/// write is not lost, so the author must decide.
+/// A refused request that leaves a row has not given way, even if that row is in an audit log. No serial
+/// run has fewer rows, and the winner's write is not lost, so the author must decide.
 fn refusals() -> Result<(), Failed> {
     let expected = [
         "Raced: 4 of 4 distinct requests",
+        "in POST /audit",
         "in POST /pay",
         "in POST /bill",
-        "2 findings: 2 for review",
+        "3 findings: 3 for review",
     ];
     let paths = ["/audit", "/pay", "/bill", "/busy"];
     scan_with_status(6, &[], "SELECT 1", &paths, &expected)

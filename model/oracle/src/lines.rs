@@ -293,10 +293,8 @@ impl Splitter<'_> {
         // The body of an error page describes the error, which `Answer::is_like` compares.
         if answer.request.is_some() && answer.kind != AnswerKind::Unhandled {
             if let Some(location) = &answer.location {
-                let segments = Value::text(location.0.replace('/', " / "));
-                let mut cell = self.cell(&page, &"redirect".into(), &segments, Subject::Redirect);
-                cell.value = Value::Text(Arc::clone(&location.0));
-                cells.push(cell);
+                let words = Value::text(location.0.replace('/', " / ").replace('?', " ? "));
+                cells.push(self.cell(&page, &"redirect".into(), &words, Subject::Redirect));
             }
             cells.extend(self.body(&page, &answer.content.0));
         }

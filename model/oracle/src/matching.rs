@@ -134,7 +134,7 @@ impl Comparison<'_> {
         // The error keeps the run from passing. But the client of a request knows that it has failed, so
         // the rows are right without its work.
         if self.has_unhandled_error(actor) {
-            return actor.is_request().then_some(Excuse::GaveWay);
+            return actor.has_client().then_some(Excuse::GaveWay);
         }
         if actor.answer.asks_for_retry() {
             return Some(Excuse::GaveWay);

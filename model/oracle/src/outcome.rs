@@ -23,6 +23,13 @@ impl Actor {
         self.answer.request.is_some()
     }
 
+    /// Returns whether an HTTP client waits for its answer. Nobody may be waiting for a process, or for a
+    /// task that a scan [calls directly](crate::is_call).
+    pub(crate) fn has_client(&self) -> bool {
+        let title = self.answer.request.as_deref();
+        title.is_some_and(|title| !crate::is_call(title))
+    }
+
     pub(crate) fn succeeds(&self) -> bool {
         self.answer.kind == AnswerKind::Accepted
     }

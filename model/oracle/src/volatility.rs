@@ -370,11 +370,13 @@ impl Volatility {
 
     /// Chooses the domains to rename, which are those that a serial run stores. Also finds their
     /// *signatures*: the places at which one turn puts a new value on several rows or effects, where a
-    /// concurrent run may divide those among the processes. The lines of an order are no such place if
-    /// each turn adds lines of its own.
+    /// concurrent run may divide those among the processes. An example is the column `locked_by` of a
+    /// queue. The key of a purchase in its items is no signature, because each turn adds items of its own.
+    /// Neither is a value that the next turn replaces, because the first has then not taken any work away.
     fn choose_renamed(&mut self, samples: &[Sample]) {
         let mut repeated = BTreeSet::new();
         let mut divisible = BTreeSet::new();
+        let mut replaced = BTreeSet::new();
         // The earlier runs of an order precede it, so the last one of each length is its prefix.
         let mut prefixes: BTreeMap<usize, Contents<'_>> = BTreeMap::new();
         for sample in samples {
@@ -391,6 +393,9 @@ impl Volatility {
                 if count(new.map(|value| (value, 1))).values().any(|n| *n > 1) {
                     repeated.insert(place);
                 }
+                if earlier.is_some_and(|old| old.iter().any(|value| !values.contains(value))) {
+                    replaced.insert(place);
+                }
                 let of_domain = stored.iter().filter(|(p, _)| self.domains[**p] == domain);
                 let mut all = of_domain.flat_map(|(_, values)| values);
                 let is_of_one = values.iter().all(|value| *value == values[0]);
@@ -403,6 +408,7 @@ impl Volatility {
             prefixes.insert(turns, stored);
         }
         let signatures = repeated.intersection(&divisible);
+        let signatures = signatures.filter(|place| !replaced.contains(*place));
         self.signatures = signatures.map(|place| (*place).clone()).collect();
     }
 

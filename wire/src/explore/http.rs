@@ -92,10 +92,12 @@ fn merge_pair([first, second]: [&Response; 2], bindings: [&Bindings; 2]) -> Resp
     }
 }
 
-/// Generalizes each segment of a path. One that varies becomes `*`, as a key does in an answer.
+/// Generalizes each segment of a path and each parameter of its query. One that varies becomes `*`, as a
+/// key does in an answer.
 fn merge_paths([first, second]: [&str; 2], bindings: [&Bindings; 2]) -> String {
-    let mut others = second.split('/');
-    let segments = first.split('/').map(|segment| {
+    const SEPARATORS: [char; 4] = ['/', '?', '&', '='];
+    let mut others = second.split(SEPARATORS);
+    let segments = first.split(SEPARATORS).map(|segment| {
         let other = others.next().unwrap_or_default();
         let merged = generalize([&segment.into(), &other.into()], bindings);
         if merged.contains(VARIES) {
@@ -104,7 +106,11 @@ fn merge_paths([first, second]: [&str; 2], bindings: [&Bindings; 2]) -> String {
             merged
         }
     });
-    Vec::from_iter(segments).join("/")
+    let separators = first.matches(SEPARATORS).chain([""]);
+    let pieces = segments.zip(separators);
+    pieces.fold(String::new(), |text, (segment, next)| {
+        text + &segment + next
+    })
 }
 
 /// Replaces generated values by placeholders, and cuts the text off before the first word that still
@@ -219,7 +225,7 @@ mod tests {
         let of_run = |number: u8, token: &str| {
             let own = uuid(number);
             let content = format!("{token} {own} {} 7", uuid(9));
-            response(&format!("/{token}/{own}"), &content)
+            response(&format!("/{token}/{own}?state={token}&id={own}"), &content)
         };
         let runs = [&[of_run(1, "abc")][..], &[of_run(2, "xyz")]];
         let merged = merge(runs, [&having_sent(1), &having_sent(2)]);

@@ -154,6 +154,23 @@ fn workers_may_divide_the_rows_that_the_first_one_signs_in_a_serial_run() {
 }
 
 #[test]
+fn a_key_that_each_turn_puts_on_all_rows_is_not_the_name_of_a_worker() {
+    let state = |releases: &str, [first, second, live]: [&str; 3]| {
+        format!(
+            "release(id): {releases}; page(id,release): 7,{first}|8,{second}; site(live): {live}"
+        )
+    };
+    let pair = Pair::new(&state("", ["none"; 3]))
+        .serial(&state("1", ["1"; 3]), ONE)
+        .serial(&state("1|2", ["2"; 3]), BOTH);
+    let perturbed = state("1001|2002", ["2002"; 3]);
+    let judge = |references| pair.judge(Some(&perturbed), &state("1|2", references), BOTH);
+    assert_eq!(judge(["1", "1", "1"]), None);
+    assert_ne!(judge(["1", "1", "2"]), None);
+    assert_ne!(judge(["1", "2", "2"]), None);
+}
+
+#[test]
 fn a_difference_in_the_columns_of_a_table_is_named() {
     let pair = Pair::new("t(id): 1")
         .serial("t(id,a): 1,x", ONE)

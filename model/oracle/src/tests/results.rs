@@ -34,31 +34,32 @@ fn record(conduct: &mut Conduct, text: &str, is_in_transaction: &mut bool) {
     conduct.record(&exchange, Dialect::Postgres);
 }
 
-/// Parses `POST /a 200 BODY`, `exit 0 OUTPUT`, `trace 1`, `excused`, `script`, or `stopped SQLSTATE SQL`
-/// for a script with that statement.
+/// Parses `POST /a 200 BODY`, `POST /a 303 LOCATION`, `exit 0 OUTPUT`, `trace 1`, `excused`, `script`, or `stopped SQLSTATE`
+/// for a script.
 fn answer(text: &str) -> Answer {
     let mut words = text.splitn(if text.contains(" /") { 4 } else { 3 }, ' ');
     let mut next = || words.next().unwrap_or_default();
     match next() {
         "exit" => Answer::of_exit(Ok(next().parse().unwrap()), "", &[]).with_output(next()),
         "script" => Answer::of_script(),
-        "stopped" => {
-            let error = DbError::postgres(next(), "refused");
-            let is_migration = crate::is_migration_script([next()], Dialect::Postgres);
-            Answer::of_stopped_script(&error, is_migration)
-        }
+        "stopped" => Answer::of_stopped_script(&DbError::postgres(next(), "refused")),
         "excused" => Answer {
             is_excused: true,
             ..answer("trace 1")
         },
         "trace" => Answer::of_exit(Ok(1), "Traceback (most recent call last)", &[]),
-        method => Answer::of_response(&Response {
-            request: format!("{method} {}", next()).into(),
-            status: Ok(next().parse().unwrap()),
-            location: None,
-            body: String::new(),
-            content: next().into(),
-        }),
+        method => {
+            let request = format!("{method} {}", next()).into();
+            let status = next().parse().unwrap();
+            let location = (status == 303).then(|| next().to_owned());
+            Answer::of_response(&Response {
+                request,
+                status: Ok(status),
+                location,
+                body: String::new(),
+                content: next().into(),
+            })
+        }
     }
 }
 
@@ -159,84 +160,178 @@ fn result(oracle: &Oracle, run: &Run, accesses: &[Access]) -> String {
     format!("{} {}", judgment.finding.kind, subjects.join(","))
 }
 
-/// Returns the result of a run that ends with `rows`, in which a request adds a duplicate after the
-/// migration has looked for one. In the serial runs, the migration gives the answer `success`.
-fn result_of_migration(success: &str, rows: &str, migration: &str) -> String {
-    const INITIAL: &str = "t(id,a): 1,x";
-    const INSERT: &str = "INSERT INTO t => script";
-    let mut program = Program {
-        initial: tables(INITIAL).into(),
-        serial: Vec::new(),
-        perturbed: Vec::new(),
-    };
-    let run = |rows: &str, processes: &[(&str, &str)]| {
-        let mut run = program.run(rows, &Vec::from_iter(processes.iter().map(|own| own.1)));
+/// The processes of a run, each with its group.
+type Named<'a> = [(&'a str, &'a str)];
+
+impl Program {
+    /// Each of `orders` is the tables after some turns, and those turns.
+    fn of_orders(initial: &str, orders: &[(&str, &Named<'_>)]) -> Program {
+        let mut program = Program {
+            initial: tables(initial).into(),
+            serial: Vec::new(),
+            perturbed: Vec::new(),
+        };
+        let turns = orders.iter().map(|(_, processes)| processes.len()).max();
+        for (rows, processes) in [(initial, &[][..])].iter().chain(orders) {
+            program.serial.push(SerialRun {
+                order: processes.iter().map(|own| own.0.into()).collect(),
+                is_complete: Some(processes.len()) == turns,
+                run: program.named_run(rows, processes),
+            });
+        }
+        program
+    }
+
+    fn named_run(&self, rows: &str, processes: &Named<'_>) -> Run {
+        let mut run = self.run(rows, &Vec::from_iter(processes.iter().map(|own| own.1)));
         for (process, (group, _)) in run.processes.iter_mut().zip(processes) {
             process.group = (*group).into();
         }
         run
-    };
-    let first = format!("DELETE FROM t ?none; ALTER TABLE t => {success}");
-    let second = format!("DELETE FROM t; ALTER TABLE t => {success}");
-    let refused = "INSERT INTO t ?23505 => stopped 23505 INSERT INTO t";
-    let orders: [(&str, &[(&str, &str)]); 5] = [
-        (INITIAL, &[]),
-        (INITIAL, &[("migration", &first)]),
-        (INITIAL, &[("migration", &first), ("request", refused)]),
-        ("t(id,a): 1,x | 2,x", &[("request", INSERT)]),
-        (INITIAL, &[("request", INSERT), ("migration", &second)]),
+    }
+}
+
+/// Returns the result of a run in which a request adds a duplicate after a cleanup has looked for one.
+/// In the serial runs, the cleanup ends with `usual`, and in this run with `ending`.
+fn result_of_cleanup(usual: &str, ending: &str) -> String {
+    const INITIAL: &str = "t(id,a): 1,x";
+    const DOUBLED: &str = "t(id,a): 1,x | 2,x";
+    const INSERT: &str = "INSERT INTO t => script";
+    let first = format!("DELETE FROM t ?none; {usual}");
+    let second = format!("DELETE FROM t; {usual}");
+    let refused = "INSERT INTO t ?23505 => stopped 23505";
+    let orders: [(&str, &Named<'_>); 4] = [
+        (INITIAL, &[("cleanup", &first)]),
+        (INITIAL, &[("cleanup", &first), ("request", refused)]),
+        (DOUBLED, &[("request", INSERT)]),
+        (INITIAL, &[("request", INSERT), ("cleanup", &second)]),
     ];
-    let serial = orders.map(|(rows, processes)| SerialRun {
-        order: processes.iter().map(|own| own.0.into()).collect(),
-        is_complete: processes.len() == 2,
-        run: run(rows, processes),
-    });
-    let concurrent = run(rows, &[("migration", migration), ("request", INSERT)]);
-    program.serial = serial.into();
-    result(&program.oracle(), &concurrent, &[])
+    let program = Program::of_orders(INITIAL, &orders);
+    let cleanup = format!("DELETE FROM t ?none; {ending}");
+    let run = program.named_run(DOUBLED, &[("cleanup", &cleanup), ("request", INSERT)]);
+    result(&program.oracle(), &run, &[])
 }
 
 #[test]
 fn a_migration_gives_way_only_to_a_lock_timeout() {
-    for (success, ending, expected) in [
+    const SCRIPT: &str = "ALTER TABLE t => script";
+    const PROGRAM: &str = "ALTER TABLE t => exit 0";
+    const NO_MIGRATION: &str = "SELECT 1 => script";
+    for (usual, ending, expected) in [
+        (SCRIPT, "ALTER TABLE t ?23505 => stopped 23505", "failed"),
+        (SCRIPT, "INSERT INTO u ?23505 => stopped 23505", "failed"),
+        (SCRIPT, "UPDATE t ?40001 => stopped 40001", "failed"),
+        (SCRIPT, "ALTER TABLE t ?55P03 => stopped 55P03", "holds"),
+        (SCRIPT, "ALTER TABLE t ?23505 => script", "differs"),
         (
-            "script",
-            "ALTER TABLE t ?23505 => stopped 23505 ALTER TABLE t",
-            "failed",
-        ),
-        (
-            "script",
-            "INSERT INTO u ?23505 => stopped 23505 ALTER TABLE t",
-            "failed",
-        ),
-        (
-            "script",
-            "UPDATE t ?40001 => stopped 40001 ALTER TABLE t",
-            "failed",
-        ),
-        (
-            "script",
-            "ALTER TABLE t ?55P03 => stopped 55P03 ALTER TABLE t",
+            NO_MIGRATION,
+            "INSERT INTO u ?23505 => stopped 23505",
             "holds",
         ),
         (
-            "script",
-            "INSERT INTO u ?23505 => stopped 23505 INSERT INTO u",
-            "holds",
+            NO_MIGRATION,
+            "CREATE SCHEMA IF NOT EXISTS s ?23505 => stopped 23505",
+            "failed",
         ),
-        ("script", "ALTER TABLE t ?23505 => script", "differs"),
-        ("exit 0", "ALTER TABLE t ?23505 => trace 1", "failed"),
-        ("exit 0", "ALTER TABLE t ?23505 => exit 1", "failed"),
-        (
-            "exit 0",
-            "ALTER TABLE t ?23505 => exit 0 skipped",
-            "differs",
-        ),
-        ("exit 0", "ALTER TABLE t ?55P03 => exit 1", "holds"),
+        (PROGRAM, "ALTER TABLE t ?23505 => trace 1", "failed"),
+        (PROGRAM, "ALTER TABLE t ?23505 => exit 1", "failed"),
+        (PROGRAM, "ALTER TABLE t ?23505 => exit 0 skipped", "differs"),
+        (PROGRAM, "ALTER TABLE t ?55P03 => exit 1", "holds"),
     ] {
-        let migration = format!("DELETE FROM t ?none; {ending}");
-        let found = result_of_migration(success, "t(id,a): 1,x | 2,x", &migration);
+        let found = result_of_cleanup(usual, ending);
         assert_eq!(found.split(' ').next(), Some(expected), "{ending}");
+    }
+}
+
+/// Returns the result of the serial run in which a request follows `other`. The request does as in
+/// `before` when it runs first, and as in `after` in that run. It changes no row.
+fn result_after(other: &str, before: &str, after: &str) -> String {
+    const ROWS: &str = "t(id,a): 1,x";
+    let other = ("other", other);
+    let last = [other, ("request", after)];
+    let orders: [(&str, &Named<'_>); 4] = [
+        (ROWS, &[other]),
+        (ROWS, &last),
+        (ROWS, &[("request", before)]),
+        (ROWS, &[("request", before), other]),
+    ];
+    let program = Program::of_orders(ROWS, &orders);
+    result(&program.oracle(), &program.named_run(ROWS, &last), &[])
+}
+
+#[test]
+fn a_request_must_work_after_a_migration_as_on_the_old_schema() {
+    const SCRIPT: &str = "UPDATE t => script";
+    const PROGRAM: &str = "UPDATE t => exit 0";
+    const REQUEST: &str = "UPDATE t => POST /a 200";
+    for (before, after, expected) in [
+        (SCRIPT, SCRIPT, "holds"),
+        (SCRIPT, "UPDATE t ?23502 => stopped 23502", "broken t"),
+        (SCRIPT, "UPDATE t ?42703 => stopped 42703", "broken t"),
+        // The step has `on_error = "continue"`.
+        (SCRIPT, "UPDATE t ?23502 => script", "holds"),
+        (PROGRAM, "UPDATE t ?42703 => trace 1", "broken t"),
+        // It cannot decode a new type.
+        (PROGRAM, "SELECT a FROM t => trace 1", "broken "),
+        (PROGRAM, "UPDATE t ?23502 => exit 0", "refused t"),
+        (PROGRAM, "UPDATE t ?0A000; UPDATE t => exit 0", "holds"),
+        (PROGRAM, "UPDATE t ?42703 => excused", "holds"),
+        (
+            REQUEST,
+            "UPDATE t ?23502 => POST /a 500",
+            "broken t,response:status",
+        ),
+        // No retry can succeed.
+        (
+            REQUEST,
+            "UPDATE t ?23502 => POST /a 409",
+            "refused t,response:status",
+        ),
+        // The new release needs the new schema.
+        ("UPDATE t ?42703 => POST /a 500", REQUEST, "holds"),
+        (
+            "UPDATE t ?42703 => POST /a 500",
+            "UPDATE t ?none => POST /a 404",
+            "holds",
+        ),
+        (
+            "UPDATE t ?23505 => stopped 23505",
+            "UPDATE t ?23505 => stopped 23505",
+            "holds",
+        ),
+    ] {
+        let found = result_after("ALTER TABLE t => script", before, after);
+        assert_eq!(found, expected, "{before}; {after}");
+    }
+}
+
+#[test]
+fn a_migration_is_a_process_that_changes_the_schema_in_a_serial_run() {
+    const TABLE: &str = "CREATE TABLE IF NOT EXISTS t (id int)";
+    const INDEX: &str = "CREATE UNIQUE INDEX IF NOT EXISTS i ON t (a)";
+    for (other, is_migration) in [
+        ("ALTER TABLE t => script".to_owned(), true),
+        ("ALTER TABLE t => exit 0".to_owned(), true),
+        ("ALTER TABLE t => POST /b 200".to_owned(), false),
+        ("INSERT INTO t => script".to_owned(), false),
+        (format!("{INDEX} => script"), true),
+        (
+            format!("CREATE TABLE IF NOT EXISTS log (id int); {INDEX} => exit 0"),
+            true,
+        ),
+        (format!("{TABLE}; {INDEX} => script"), false),
+        (format!("{TABLE}; {INDEX} => exit 0"), false),
+    ] {
+        let found = result_after(
+            &other,
+            "UPDATE t => script",
+            "UPDATE t ?23505 => stopped 23505",
+        );
+        assert_eq!(
+            found,
+            if is_migration { "broken t" } else { "holds" },
+            "{other}"
+        );
     }
 }
 
@@ -244,11 +339,12 @@ fn a_migration_gives_way_only_to_a_lock_timeout() {
 /// `code` while a third process sends `third`. In a serial run, it does as in `serial`.
 fn is_rejected(serial: &str, migration: &str, code: &str, third: &str) -> bool {
     const ROWS: &str = "t(id,a): 1,x";
-    let serial = format!("{serial} => script");
-    let program = Program::new(ROWS, [(ROWS, serial.as_str()); 2]);
     let request = format!("UPDATE t ?{code}");
-    let texts = [request.as_str(), migration, third].map(|text| format!("{text} => script"));
-    let run = program.run(ROWS, &texts.each_ref().map(String::as_str));
+    let [serial, request, migration, third] =
+        [serial, &request, migration, third].map(|text| format!("{text} => script"));
+    let order = [("request", &*serial), ("migration", &migration)];
+    let program = Program::of_orders(ROWS, &[(ROWS, &order)]);
+    let run = program.named_run(ROWS, &[("request", &request), order[1], ("third", &third)]);
     program.oracle().is_rejected_by_migration(&run.processes, 0)
 }
 
@@ -671,6 +767,21 @@ fn the_rows_that_a_failed_deletion_leaves_are_not_extra_work() {
 }
 
 #[test]
+fn the_work_of_a_process_or_a_call_that_fails_is_missing_although_it_is_rolled_back() {
+    for (success, failure) in [("exit 0", "trace 1"), ("call job 204", "call job 500")] {
+        let reply = format!("INSERT INTO reply => {success}");
+        let remove = format!("DELETE FROM reply; DELETE FROM topic => {success}");
+        let fail = format!("DELETE FROM topic ?23503 => {failure}");
+        let replied = "topic(id): 1; reply(id): 1";
+        let turns = [(replied, &*reply), ("topic(id):; reply(id):", &*remove)];
+        let program = Program::new("topic(id): 1; reply(id):", turns);
+        let run = program.run(replied, &[&reply, &fail]);
+        let found = result(&program.oracle(), &run, &[]);
+        assert!(found.starts_with("failed "), "{failure}: {found}");
+    }
+}
+
+#[test]
 fn a_write_that_never_matches_does_not_turn_a_call_away() {
     const PURGE: &str = "DELETE FROM t WHERE n < 0 ?none";
     let redeem = format!("{PURGE}; UPDATE t SET n = 0 => call redeem 201");
@@ -1034,11 +1145,13 @@ fn wrong_rows_have_no_secrets() {
 #[test]
 fn an_answer_must_refer_to_the_only_token_that_is_stored() {
     for body in [
-        r#"{"token": "TOKEN"}"#,
-        r#"{"url": "https://example.com/share/TOKEN?page=1"}"#,
-        r#"<a href="/share/TOKEN/">link</a>"#,
+        r#"200 {"token": "TOKEN"}"#,
+        r#"200 {"url": "https://example.com/share/TOKEN?page=1"}"#,
+        r#"200 <a href="/share/TOKEN/">link</a>"#,
+        "303 /share/TOKEN",
+        "303 /share?token=TOKEN",
     ] {
-        let share = |token: &str| format!("=> POST /share 200 {}", body.replace("TOKEN", token));
+        let share = |token: &str| format!("=> POST /share {}", body.replace("TOKEN", token));
         let turn = ("t(id,token): 1,a1b2", &*share("a1b2"));
         let program = Program::new("t(id,token): 1,none", [turn; 2])
             .perturbed("t(id,token): 1,c3d4", [&share("c3d4"), &share("c3d4")]);

@@ -126,7 +126,7 @@ pub(super) fn message(
         return Ok(Message {
             status,
             cookies: cookies.collect(),
-            location: location.as_deref().map(path_of),
+            location: location.as_deref().map(path_and_query),
             body,
             decompressed,
             bytes: start,
@@ -154,13 +154,15 @@ pub(super) fn add_headers(secrets: &mut Secrets, headers: &[Header<'_>]) {
     }
 }
 
-/// Returns the path of a URL. Its host may contain the port, which differs between runs.
-fn path_of(url: &str) -> String {
-    let url = url.trim().split(['?', '#']).next().unwrap_or_default();
-    match url.split_once("://") {
-        Some((_, rest)) => rest.find('/').map_or("/", |at| &rest[at..]).to_owned(),
-        None => url.to_owned(),
-    }
+/// Returns the path and the query of a URL. Its host may contain the port, which differs between runs.
+fn path_and_query(url: &str) -> String {
+    let url = url.trim().split('#').next().unwrap_or_default();
+    let (address, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let path = match address.split_once("://") {
+        Some((_, rest)) => rest.find('/').map_or("/", |at| &rest[at..]),
+        None => address,
+    };
+    format!("{path}{query}")
 }
 
 pub(super) fn join_chunks(mut bytes: &[u8]) -> Result<Vec<u8>, Problem> {
@@ -224,6 +226,21 @@ mod tests {
     }
 
     #[test]
+    fn a_redirect_keeps_its_query_but_not_its_host() {
+        for (url, expected) in [
+            ("http://localhost:4711/a?b=1#c", "/a?b=1"),
+            ("http://localhost:4711", "/"),
+            ("http://localhost:4711?b=/c", "/?b=/c"),
+            (
+                "/login?next=http://shop/cart",
+                "/login?next=http://shop/cart",
+            ),
+        ] {
+            assert_eq!(path_and_query(url), expected);
+        }
+    }
+
+    #[test]
     fn the_content_is_the_whole_body_without_its_coding_and_is_not_shown() {
         let text = "word\n".repeat(100) + "last";
         let mut bytes =
@@ -263,13 +280,6 @@ mod tests {
         let bytes = "HTTP/1.0 200 OK\r\n\r\nab";
         assert_eq!(parsed("GET", bytes, false), None);
         assert_eq!(parsed("GET", bytes, true).as_deref(), Some("r: 200 ab"));
-    }
-
-    #[test]
-    fn a_redirect_has_only_the_path_of_its_target() {
-        assert_eq!(path_of("http://localhost:8123/done?n=1"), "/done");
-        assert_eq!(path_of("http://localhost:8123"), "/");
-        assert_eq!(path_of("/login?next=http://a/b"), "/login");
     }
 
     #[test]
