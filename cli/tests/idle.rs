@@ -56,6 +56,19 @@ fn a_heartbeat_before_the_first_poll_does_not_let_a_worker_pass() {
 }
 
 #[test]
+fn a_worker_that_abandons_a_batch_of_jobs_does_not_pass() {
+    let finish = "UPDATE counter SET n = n + 1";
+    let job = format!("sleep 1; {finish}");
+    let worker = format!("stop-when-idle; {CLAIM}; poll 5; {job}; {job}; again");
+    let checked = check("--never=SELECT n FROM counter WHERE n > 1", &worker);
+    assert_reports(
+        &checked,
+        3,
+        &["vacuous", &format!("before it had sent: {finish}")],
+    );
+}
+
+#[test]
 fn maintenance_before_the_next_poll_is_only_noted() {
     let sweep = "DELETE FROM counter WHERE n < 0";
     let worker = format!("stop-when-idle; {CLAIM}; sleep 1; {sweep}; sleep 4; again");

@@ -6,7 +6,8 @@
 //! [`LATER_WAKEUPS`] times. A statement that it then sends, and that no run of the search has had, is *new*.
 //!
 //! A new statement is harmless only if it is maintenance: the worker has polled, and sends the statement
-//! on a timer of its own. A *poll* is a statement that has both found rows and found none, and that the
+//! on a timer of its own, and so still in the second half of these wake-ups.
+//! A *poll* is a statement that has both found rows and found none, and that the
 //! worker sends again after a sleep. A heartbeat always finds its row, so it is not taken for a poll.
 
 use std::collections::BTreeSet;
@@ -82,10 +83,11 @@ impl<K: Ord> SearchedStatements<K> {
     /// none is new.
     pub fn judge(&self, name: &str, later: &[LaterStatement<K>]) -> Option<StopFinding> {
         let has_polled = later.iter().any(|sent| self.is_poll(&sent.kind));
-        // A timer that fires in the first half of the wake-ups has the time to fire again.
+        // A timer that fires in the first half of the wake-ups fires again in the second. The end of a
+        // handler is repeated too, but only until the jobs are done.
         let is_on_timer = |new: &LaterStatement<K>| {
             let mut repetitions = later.iter().filter(|sent| sent.kind == new.kind);
-            new.wakeup >= LATER_WAKEUPS / 2 || repetitions.any(|sent| sent.wakeup != new.wakeup)
+            repetitions.any(|sent| sent.wakeup >= LATER_WAKEUPS / 2)
         };
         let text = |new: &LaterStatement<K>| {
             let statement = Vec::from_iter(new.sql.split_whitespace()).join(" ");
@@ -148,6 +150,13 @@ mod tests {
         statements.judge("w", &Vec::from_iter(later))
     }
 
+    /// Fills the wake-ups after the `first` ones with polls and maintenance.
+    fn with_routine(first: &[&'static str]) -> Vec<&'static str> {
+        let routine = ["claim", "sweep"].into_iter().cycle();
+        let all = first.iter().copied().chain(routine);
+        all.take(LATER_WAKEUPS).collect()
+    }
+
     fn unsent(sql: &str) -> String {
         format!("`w` always stopped as idle before it had sent: {sql}")
     }
@@ -165,13 +174,16 @@ mod tests {
 
     #[test]
     fn maintenance_between_two_polls_is_only_noted() {
-        let found = judge(&["claim"], &["sweep", "sweep", "claim", "sweep"]);
+        let found = judge(&["claim"], &with_routine(&["sweep", "sweep"]));
         assert_eq!(found, Some(StopFinding::OmitsMaintenance(unsent("sweep"))));
     }
 
     #[test]
     fn polls_and_maintenance_do_not_hide_an_abandoned_handler() {
-        let found = judge(&["claim"], &["sweep", "claim", "finish", "sweep", "claim"]);
-        assert_eq!(found, Some(StopFinding::TooEarly(unsent("finish"))));
+        for jobs in [1, 2] {
+            let work = ["sweep", "claim", "finish"].repeat(jobs);
+            let found = judge(&["claim"], &with_routine(&work));
+            assert_eq!(found, Some(StopFinding::TooEarly(unsent("finish"))));
+        }
     }
 }

@@ -30,8 +30,9 @@ use crate::explore::{listens, sql_of};
 /// gets the same replies may never sleep again.
 const INPUTS_MAX: usize = 64;
 
-/// The number of inputs for which a program is followed in all its later rounds together.
-const LATER_INPUTS_MAX: usize = 16 * LATER_WAKEUPS;
+/// The number of inputs that count as one wake-up if a program's later rounds are longer on average. This
+/// bounds the cost of following a program that never sleeps again.
+const INPUTS_PER_WAKEUP: usize = 16;
 
 /// Returns whether two requests differ at most in their parameters, timestamps and UUIDs, so that the
 /// reply to one fits the other.
@@ -164,7 +165,8 @@ impl<'a> Sequel<'a> {
             .as_ref()
             .map(|server| server.clone_boxed());
         let mut later = Vec::new();
-        for wakeup in 0..LATER_WAKEUPS {
+        let mut wakeup = 0;
+        while wakeup < LATER_WAKEUPS && self.behavior.is_some() {
             let statements = self.next_round().statements.into_iter();
             // A request that prepares a statement counts as that statement, which may never follow.
             let is_work = |sent: &ClientRequest| {
@@ -178,9 +180,7 @@ impl<'a> Sequel<'a> {
             if self.is_lost && (wakeup == 0 || self.recording.limits.must_stop()) {
                 return None;
             }
-            if self.behavior.is_none() || self.inputs > LATER_INPUTS_MAX {
-                break;
-            }
+            wakeup = (wakeup + 1).max(self.inputs / INPUTS_PER_WAKEUP);
         }
         Some(later)
     }
