@@ -14,7 +14,7 @@ use rowlock_model::{Dialect, TransactionStatus};
 
 use super::Input;
 use super::effects::{effect_of, effects};
-use super::upkeep::Upkeep;
+use super::upkeep::{Upkeep, is_work_or_prepares_it};
 use crate::explore::run::Behavior;
 use crate::explore::tokens::Tokens;
 
@@ -61,10 +61,13 @@ impl Condition {
 
     /// Returns the kind of upkeep that a request is on this session. In a transaction, a setting can be
     /// one that the work relies on, such as `SET LOCAL lock_timeout`, and a lookup can take the snapshot
-    /// that the work then reads. Preparing a statement takes it too, but just before that statement would.
+    /// that the work then reads. Preparing a statement of the work takes it too, but just before that
+    /// statement would.
     pub(super) fn upkeep(&self, request: &ClientRequest, dialect: Dialect) -> Option<Upkeep> {
         Upkeep::of(request, dialect).filter(|kind| match kind {
-            Upkeep::Lookup if self.awaits_snapshot => is_preparation(request),
+            Upkeep::Lookup if self.awaits_snapshot => {
+                is_preparation(request) && is_work_or_prepares_it(request, dialect)
+            }
             Upkeep::Lookup => self.status != TransactionStatus::Failed,
             Upkeep::Setting => self.is_replaceable(),
         })
@@ -453,6 +456,11 @@ mod tests {
     #[test]
     fn a_lookup_may_not_take_the_snapshot_of_a_transaction() {
         let recorded = [WORK, "BEGIN", WORK, WORK];
+        let prepare = "prepare SELECT 1";
+        assert!(!follows(
+            &recorded,
+            &[WORK, "close", "BEGIN", prepare, "SELECT 1", WORK, WORK]
+        ));
         assert!(!follows(
             &recorded,
             &[WORK, "close", "BEGIN", "SELECT 1", WORK, WORK]

@@ -20,7 +20,7 @@ use super::alignment::{Condition, is_preparation};
 use super::effects::{effect_of, effects, hash_of, kind_of, results, shows_change};
 use super::late_run::ask;
 use super::seed_sweep::bind_symbols;
-use super::upkeep::Upkeep;
+use super::upkeep::{Upkeep, is_work_or_prepares_it};
 use super::{Input, NodeId, Recording};
 use crate::explore::run::{Behavior, Run, Waking, WhenIdle};
 use crate::explore::tokens::Tokens;
@@ -169,9 +169,7 @@ impl<'a> Sequel<'a> {
         while wakeup < LATER_WAKEUPS && self.behavior.is_some() {
             let statements = self.next_round().statements.into_iter();
             // A request that prepares a statement counts as that statement, which may never follow.
-            let is_work = |sent: &ClientRequest| {
-                Upkeep::of(&ClientRequest::Query(sql_of(sent).into()), dialect).is_none()
-            };
+            let is_work = |sent: &ClientRequest| is_work_or_prepares_it(sent, dialect);
             later.extend(statements.filter(is_work).map(|sent| LaterStatement {
                 kind: kind_of(&sent, dialect),
                 sql: sql_of(&sent).into(),

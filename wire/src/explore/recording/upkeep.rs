@@ -159,6 +159,11 @@ fn reads_only_types(statement: &Statement<'_>, start: usize) -> bool {
     })
 }
 
+/// Returns whether the statement of a request may be work, even if the request only prepares it.
+pub(super) fn is_work_or_prepares_it(request: &ClientRequest, dialect: Dialect) -> bool {
+    Upkeep::of(&ClientRequest::Query(sql_of(request).into()), dialect).is_none()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
