@@ -46,7 +46,6 @@ pub enum Launch {
     },
 }
 
-/// Shows the command, or the name of the function.
 impl Launch {
     /// Returns the subject of a message about this program as a step of the setup.
     pub fn name_in_setup(&self) -> String {
@@ -65,6 +64,7 @@ impl Launch {
     }
 }
 
+/// Shows the command, or the name of the function.
 impl fmt::Display for Launch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
