@@ -57,6 +57,15 @@ fn a_call_is_repeated_after_a_crash_unless_it_has_an_idempotency_key() {
 }
 
 #[test]
+fn a_worker_that_stops_as_idle_before_its_call_does_not_pass() {
+    let worker = "stop-when-idle; UPDATE counter SET n = 1 WHERE n = 0 RETURNING n; poll 5; \
+                  sleep 1; call POST /charges; UPDATE counter SET n = :last; again";
+    let options = ["--never=SELECT n FROM counter WHERE n > 1", "--delays=0"];
+    let checked = check(&stub(), &options, worker);
+    assert_reports(&checked, 3, &["vacuous", "/charges"]);
+}
+
+#[test]
 fn a_get_is_no_event_and_must_not_depend_on_other_calls() {
     let service = stub();
     let options = ["--count=1", "--never-reports=GET *"];

@@ -24,7 +24,7 @@ use crate::START_UP_ADVICE;
 pub const LATER_WAKEUPS: usize = 64;
 
 /// A statement that a worker has sent after that sleep. Statements of one kind `K` differ only in
-/// their values.
+/// their values. A call to a service counts as a statement.
 #[derive(Clone, Debug)]
 pub struct LaterStatement<K> {
     /// Its kind.

@@ -22,6 +22,7 @@ use super::late_run::ask;
 use super::seed_sweep::bind_symbols;
 use super::upkeep::{Upkeep, is_work_or_prepares_it};
 use super::{Input, NodeId, Recording};
+use crate::explore::calls::RecordedCall;
 use crate::explore::run::{Behavior, Run, Waking, WhenIdle};
 use crate::explore::tokens::Tokens;
 use crate::explore::{listens, sql_of};
@@ -49,8 +50,9 @@ struct Round {
     statements: Vec<ClientRequest>,
     /// The events that it reports, without their timestamps and UUIDs.
     events: Vec<Arc<str>>,
-    /// Whether it calls a service or fails.
-    has_other_effects: bool,
+    /// Its calls to services, which get no response.
+    calls: Vec<RecordedCall>,
+    has_failed: bool,
 }
 
 /// A run that goes on after a history, without an idle signal.
@@ -118,8 +120,8 @@ impl<'a> Sequel<'a> {
             round
                 .events
                 .extend(behavior.events.drain(..).map(|line| line.masked()));
-            round.has_other_effects |=
-                !behavior.calls.is_empty() || !matches!(behavior.exit, None | Some(Exit::Success));
+            round.calls.append(&mut behavior.calls);
+            round.has_failed |= !matches!(behavior.exit, None | Some(Exit::Success));
             let waking = std::mem::take(&mut behavior.waking);
             if behavior.exit.is_some() || matches!(waking, Waking::Never | Waking::NotSoon) {
                 break;
@@ -155,8 +157,8 @@ impl<'a> Sequel<'a> {
         round
     }
 
-    /// Returns the statements of the later rounds, apart from the upkeep of a pool. Returns `None` if
-    /// the first round cannot be followed, or a limit has been reached.
+    /// Returns the statements and calls of the later rounds, apart from the upkeep of a pool. Returns
+    /// `None` if the first round cannot be followed, or a limit has been reached.
     fn later_statements(mut self) -> Option<Vec<LaterStatement<u64>>> {
         let dialect = self.recording.greeting.dialect;
         self.server = self
@@ -167,12 +169,18 @@ impl<'a> Sequel<'a> {
         let mut later = Vec::new();
         let mut wakeup = 0;
         while wakeup < LATER_WAKEUPS && self.behavior.is_some() {
-            let statements = self.next_round().statements.into_iter();
+            let round = self.next_round();
+            let statements = round.statements.into_iter();
             // A request that prepares a statement counts as that statement, which may never follow.
             let is_work = |sent: &ClientRequest| is_work_or_prepares_it(sent, dialect);
             later.extend(statements.filter(is_work).map(|sent| LaterStatement {
                 kind: kind_of(&sent, dialect),
                 sql: sql_of(&sent).into(),
+                wakeup,
+            }));
+            later.extend(round.calls.iter().map(|call| LaterStatement {
+                kind: hash_of(call.form()),
+                sql: Arc::clone(&call.line),
                 wakeup,
             }));
             if self.is_lost && (wakeup == 0 || self.recording.limits.must_stop()) {
@@ -302,12 +310,17 @@ impl Recording {
             && behaviors().all(|behavior| behavior.events.is_empty() && behavior.calls.is_empty())
     }
 
-    /// Returns the [kinds](kind_of) of the requests in the steps of these nodes.
+    /// Returns the [kinds](kind_of) of the requests in the steps of these nodes, and a hash of each call.
     fn kinds_sent(&self, nodes: impl Iterator<Item = NodeId>) -> HashSet<u64> {
         let steps = nodes.filter_map(|id| self.nodes[id].step.as_ref());
-        let requests = steps.flat_map(|step| &step.behavior.requests);
         let dialect = self.greeting.dialect;
-        requests.map(|(_, sent)| kind_of(sent, dialect)).collect()
+        let mut kinds = HashSet::new();
+        for step in steps {
+            let requests = step.behavior.requests.iter();
+            kinds.extend(requests.map(|(_, sent)| kind_of(sent, dialect)));
+            kinds.extend(step.behavior.calls.iter().map(|call| hash_of(call.form())));
+        }
+        kinds
     }
 
     /// Returns a recorded reply to such a request. One without rows comes first, so that a poll finds no
@@ -369,7 +382,8 @@ impl Recording {
         let round = Sequel::new(self, path, run, late.clone(), time).next_round();
         repeats(&work(&round), &work(&poll))
             && round.events.iter().all(|event| poll.events.contains(event))
-            && !round.has_other_effects
+            && round.calls.is_empty()
+            && !round.has_failed
     }
 
     /// Lets the program sleep at the end of `path` instead of telling it that it is idle, and passes
