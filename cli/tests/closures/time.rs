@@ -276,3 +276,31 @@ fn a_worker_that_catches_up_on_missed_ticks_is_idle() {
         .delays(0)
         .assert_holds();
 }
+
+/// The worker is behind in every history, and sends the mail only when it shuts down.
+#[test]
+fn a_timeout_after_missed_ticks_loses_the_mail() {
+    one_mail()
+        .client("mailer", |db| async move {
+            let mut connection = PgConnection::connect(db.url()).await?;
+            let mut interval = tokio::time::interval(Duration::from_secs(1));
+            sleep(Duration::from_secs(100)).await;
+            loop {
+                tokio::select! {
+                    biased;
+                    () = db.idle() => break,
+                    _ = interval.tick() => {}
+                }
+                let poll = sqlx::raw_sql("SELECT id FROM sent");
+                poll.execute(&mut connection).await?;
+            }
+            let pool = PgPool::connect(db.url()).await?;
+            let attempt = timeout(Duration::from_secs(5), send_next(&pool, Duration::ZERO));
+            attempt.await.unwrap_or(Ok(()))
+        })
+        .at_end(
+            "none lost",
+            "SELECT id FROM outbox WHERE id NOT IN (SELECT id FROM sent)",
+        )
+        .assert_violated("none lost");
+}

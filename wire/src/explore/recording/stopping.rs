@@ -21,7 +21,7 @@ use super::effects::{effect_of, effects, hash_of, kind_of, results, shows_change
 use super::late_run::ask;
 use super::seed_sweep::bind_symbols;
 use super::upkeep::{Upkeep, is_work_or_prepares_it};
-use super::{Input, NodeId, Recording};
+use super::{Input, NodeId, ROOT, Recording};
 use crate::explore::calls::RecordedCall;
 use crate::explore::run::{Behavior, Run, Waking, WhenIdle};
 use crate::explore::tokens::Tokens;
@@ -211,13 +211,45 @@ impl Recording {
         step.is_some_and(|step| step.behavior.is_told_idle)
     }
 
+    /// Returns the effects, without their values, that the program has had in some history before it began
+    /// to catch up on missed polls.
+    pub(super) fn effects_without_backlog(&self) -> HashSet<u64> {
+        let mut found = HashSet::new();
+        let mut pending = vec![ROOT];
+        while let Some(id) = pending.pop() {
+            let node = &self.nodes[id];
+            if let Some(step) = &node.step
+                && !step.behavior.is_catching_up
+            {
+                found.extend(effects(&step.behavior, false));
+                pending.extend(node.children.values().copied());
+            }
+        }
+        found
+    }
+
     /// Removes the end of a history in which the program is told that it is idle while it catches up on
     /// missed polls, from the step after which it only repeats its statements. Those are later polls, and
     /// their number depends on the length of each pause.
-    pub(super) fn without_missed_polls(&self, mut path: Vec<NodeId>) -> Vec<NodeId> {
+    ///
+    /// The end remains if it has an effect that is not among the [`covered`](Self::effects_without_backlog)
+    /// ones, such as a statement of the shutdown. No other history would show a timeout around that.
+    pub(super) fn without_missed_polls(
+        &self,
+        mut path: Vec<NodeId>,
+        covered: &HashSet<u64>,
+    ) -> Vec<NodeId> {
+        let is_covered = |id: &NodeId| {
+            let mut behavior = self.recorded(*id).behavior.clone();
+            behavior.exit = None;
+            effects(&behavior, false)
+                .iter()
+                .all(|effect| covered.contains(effect))
+        };
         let is_catching_up = |id: &NodeId| self.recorded(*id).behavior.is_catching_up;
         if let Some(end) = path.iter().position(is_catching_up)
             && path[end..].iter().any(|id| self.is_told_idle(*id))
+            && path[end..].iter().all(is_covered)
         {
             let mut known = HashSet::new();
             let mut length = 0;

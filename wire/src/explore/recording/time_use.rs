@@ -190,7 +190,8 @@ impl Recording {
         let is_followed = |id: &NodeId| self.nodes[*id].step.is_some();
         let is_last = move |id: &NodeId| !self.nodes[*id].children.values().any(is_followed);
         let ends = (1..self.nodes.len()).filter(is_followed).filter(is_last);
-        ends.map(|id| self.without_missed_polls(self.path_to(id).split_off(1)))
+        let covered = self.effects_without_backlog();
+        ends.map(move |id| self.without_missed_polls(self.path_to(id).split_off(1), &covered))
     }
 
     /// Returns whether the program has a timer while it waits for the input of a node.
