@@ -96,3 +96,16 @@ fn a_pause_is_explored_if_a_worker_then_does_more_than_poll() {
     let checked = run(directory().path(), &options, &shell_command(&worker));
     assert_reports(&checked, 1, &["violated"]);
 }
+
+#[test]
+fn a_loop_with_equal_replies_is_stopped_only_with_a_note_and_at_the_users_limit() {
+    let work = ["UPDATE counter SET n = n + 1"; 15].join("; ");
+    let worker = shell_command(&format!("{CLAIM}; sleep 1; stop-when-idle; {work}"));
+    let never = "--never=SELECT n FROM counter WHERE n > 15";
+    let with = |repeats: &str| {
+        let options = [never, "--count=1", "--delays=0", repeats];
+        run(directory().path(), &options, &worker)
+    };
+    assert_reports(&with("--program-repeats=10"), 0, &["`--program-repeats`"]);
+    assert_reports(&with("--program-repeats=20"), 1, &["violated"]);
+}

@@ -359,6 +359,7 @@ impl ExternalProgram for SharedRecording {
             .map(|(_, text)| Note::assumption(format!("`{name}` {text}")))
             .chain(supervision::notes(name, &recording))
             .chain(recording.note_on_early_stop())
+            .chain(recording.note_on_backlog())
             .chain(http::notes(name, &recording))
             .collect()
     }

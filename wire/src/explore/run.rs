@@ -321,7 +321,7 @@ impl Run {
     /// Lets the program run until it waits for the database or a virtual timer, or has exited.
     pub(super) fn settle(&mut self, limits: &ProgramLimits) -> Result<Behavior, Stop> {
         let slept = self.wait_until_idle(limits)?;
-        let behavior = self.take_behavior(slept);
+        let behavior = self.take_behavior(slept, limits);
         self.look_ahead(behavior, limits)
     }
 
@@ -374,7 +374,7 @@ impl Run {
             if is_idle && self.stop_finished_server() {
                 continue;
             }
-            if is_idle && self.is_catching_up() && self.instance.post_idle_signal()? {
+            if is_idle && self.is_catching_up(limits) && self.instance.post_idle_signal()? {
                 interval = first_interval;
                 continue;
             }
@@ -419,8 +419,9 @@ impl Run {
     }
 
     /// Returns whether the program is to be told that it is idle without waiting for it to sleep.
-    fn is_catching_up(&self) -> bool {
-        let is_behind = |clock: &VirtualClock| self.backlog.is_catching_up(clock.start);
+    fn is_catching_up(&self, limits: &ProgramLimits) -> bool {
+        let is_behind =
+            |clock: &VirtualClock| self.backlog.is_catching_up(clock.start, limits.repeats);
         self.when_idle == WhenIdle::Tell && self.clock.as_ref().is_some_and(is_behind)
     }
 
@@ -535,7 +536,7 @@ impl Run {
         Ok(false)
     }
 
-    fn take_behavior(&mut self, slept: Duration) -> Behavior {
+    fn take_behavior(&mut self, slept: Duration, limits: &ProgramLimits) -> Behavior {
         match &self.clock {
             Some(clock) => self.active = clock.periods(),
             None => self.active.push(self.active_since..=real_time_micros()),
@@ -577,7 +578,7 @@ impl Run {
         if !self.awaits_reply() {
             self.backlog.note_sleep();
         }
-        let is_catching_up = self.is_catching_up();
+        let is_catching_up = self.is_catching_up(limits);
         let is_told_idle = self.instance.take_idle_signal();
         if is_told_idle {
             self.backlog.note_signal();

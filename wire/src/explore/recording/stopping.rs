@@ -287,6 +287,20 @@ impl Recording {
         })
     }
 
+    /// Returns a note if the program was told that it is idle because it repeated itself. A loop that does
+    /// real work looks the same if its replies do not tell its jobs apart.
+    pub(in crate::explore) fn note_on_backlog(&self) -> Option<Note> {
+        let mut behaviors = self.steps().map(|step| &step.behavior);
+        let applies = behaviors.any(|own| own.is_catching_up && own.is_told_idle);
+        applies.then(|| {
+            Note::assumption(format!(
+                "`{}` counted as idle while it kept getting the same reply to the same statement; \
+                 if that loop does work, raise `--program-repeats`",
+                self.name
+            ))
+        })
+    }
+
     /// Finds out whether the program has stopped too early in all histories. This starts it once for each
     /// set of statements after which it has stopped.
     pub(in crate::explore) fn examine_stops(&self) -> Option<StopFinding> {

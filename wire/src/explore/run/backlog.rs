@@ -86,8 +86,10 @@ impl Backlog {
     }
 
     /// Returns whether the run only repeats itself at a time after `start`. It cannot be behind earlier.
-    pub(super) fn is_catching_up(&self, start: i64) -> bool {
-        self.time > start && self.counts.values().any(|count| *count >= REPETITIONS)
+    /// `repeats` is the user's limit on the length of a loop, and no shorter loop counts.
+    pub(super) fn is_catching_up(&self, start: i64, repeats: u32) -> bool {
+        let needed = repeats.max(REPETITIONS);
+        self.time > start && self.counts.values().any(|count| *count >= needed)
     }
 
     /// Starts counting again, so that a worker that waits for the signal twice does not get both at once.
@@ -120,7 +122,7 @@ mod tests {
             backlog.note_request(0, &ClientRequest::Query("DELETE FROM job".into()));
             backlog.note_reply(0, &reply, time);
         }
-        backlog.is_catching_up(0)
+        backlog.is_catching_up(0, REPETITIONS)
     }
 
     #[test]

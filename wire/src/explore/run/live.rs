@@ -30,6 +30,6 @@ impl Run {
             self.instance.expire_timer();
             self.wait_until_idle(limits)?;
         }
-        Ok(self.take_behavior(std::time::Duration::ZERO))
+        Ok(self.take_behavior(std::time::Duration::ZERO, limits))
     }
 }

@@ -155,7 +155,7 @@ impl Run {
             let reaction = Behavior {
                 // A step shows an exit only once the outstanding requests have been answered.
                 exit: self.exit.clone(),
-                ..self.take_behavior(Duration::ZERO)
+                ..self.take_behavior(Duration::ZERO, limits)
             };
             if matters(self, reaction)? {
                 return Ok(true);
@@ -218,7 +218,7 @@ impl Run {
                 // Unlike a worker, a server is not finished just because it is idle.
                 return Err(Stop::ServerHangs(state.clone()));
             }
-            let behavior = self.take_behavior(Duration::ZERO);
+            let behavior = self.take_behavior(Duration::ZERO, limits);
             return Ok(Behavior {
                 waking,
                 silent_timers: expired,
