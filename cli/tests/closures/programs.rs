@@ -180,3 +180,24 @@ fn a_missing_report_is_named_and_routine_steps_are_left_out() {
     assert!(!text.contains("SERIALIZABLE"), "{text}");
     assert!(text.matches("disconnected").count() <= 1, "{text}");
 }
+
+/// The server could notice the twenty disconnects in a million combinations.
+#[test]
+fn closing_idle_connections_does_not_multiply_the_states() {
+    jobs()
+        .client("worker", |db| async move {
+            let mut connections = Vec::new();
+            for _ in 0..10 {
+                let mut connection = PgConnection::connect(db.url()).await?;
+                sqlx::raw_sql("SELECT 1").execute(&mut connection).await?;
+                connections.push(connection);
+            }
+            let claim = sqlx::raw_sql("UPDATE job SET runs = runs + 1 WHERE id = 1 AND runs = 0");
+            claim.execute(&mut connections[0]).await
+        })
+        .count(2)
+        .delays(0)
+        .never(RUNS_ONCE, RUNS_TWICE)
+        .options(["--max-states=20000"])
+        .assert_holds();
+}
