@@ -116,6 +116,7 @@ pub struct Conduct {
     named_constraints: BTreeSet<String>,
     /// The folded names of its `CREATE TABLE IF NOT EXISTS` statements.
     ensured_tables: BTreeSet<String>,
+    temporary_tables: BTreeSet<TableName>,
     violations: BTreeSet<Violation>,
     rejections: BTreeSet<Rejection>,
     /// The tables of the statements that have failed with a conflict or a deadlock.
@@ -147,6 +148,19 @@ fn compared_columns(statement: &Statement<'_>) -> impl Iterator<Item = String> {
     let condition = statement.find(0, &["where"]).unwrap_or(end)..end;
     let compared = condition.filter(|at| statement.is_symbol(at + 1, '='));
     compared.filter_map(|at| statement.tokens()[at].name().map(fold))
+}
+
+/// Returns the first table that a `CREATE TABLE`, `ALTER TABLE`, `DROP TABLE` or `CREATE INDEX` statement
+/// names, and the others in the list of a `DROP TABLE`.
+fn target_tables(statement: &Statement<'_>) -> Vec<TableName> {
+    let Some(keyword) = statement.find(0, &["table", "on"]) else {
+        return Vec::new();
+    };
+    let mut rest = keyword + 1..statement.tokens().len();
+    let first = rest.find(|at| !statement.is(*at, &["if", "not", "exists", "only"]));
+    let others = rest.filter(|at| statement.is(0, &["drop"]) && statement.is_symbol(at - 1, ','));
+    let positions = first.into_iter().chain(others);
+    positions.filter_map(|at| statement.table_at(at)).collect()
 }
 
 fn has_rows(reply: &QueryResult) -> bool {
@@ -188,6 +202,9 @@ impl Conduct {
         }
         if statement.has_schema_change() {
             self.record_schema_change(statement);
+        } else if statement.is(0, &["create"]) {
+            // Only a temporary object is created without a schema change.
+            self.temporary_tables.extend(target_tables(statement));
         }
         self.searches.record(statement);
         let is_matched = has_rows(reply) || exchange.has_matched;
@@ -220,7 +237,10 @@ impl Conduct {
     }
 
     fn record_schema_change(&mut self, statement: &Statement<'_>) {
-        if self.record_ensured_object(statement) {
+        let tables = target_tables(statement);
+        let is_temporary =
+            !tables.is_empty() && tables.iter().all(|t| self.temporary_tables.contains(t));
+        if is_temporary || self.record_ensured_object(statement) {
             return;
         }
         self.has_changed_schema = true;
@@ -342,6 +362,7 @@ impl Conduct {
     }
 
     /// Returns whether a schema change has succeeded that does more than make sure that an object exists.
+    /// Changes of the process's own temporary tables do not count.
     pub fn has_changed_schema(&self) -> bool {
         self.has_changed_schema
     }

@@ -309,7 +309,14 @@ fn a_request_must_work_after_a_migration_as_on_the_old_schema() {
 fn a_migration_is_a_process_that_changes_the_schema_in_a_serial_run() {
     const TABLE: &str = "CREATE TABLE IF NOT EXISTS t (id int)";
     const INDEX: &str = "CREATE UNIQUE INDEX IF NOT EXISTS i ON t (a)";
+    const TEMPORARY: &str = "CREATE TEMP TABLE s (a int, b int); CREATE INDEX ON s (a, b)";
     for (other, is_migration) in [
+        (
+            format!("{TEMPORARY}; DROP TABLE IF EXISTS s => script"),
+            false,
+        ),
+        (format!("{TEMPORARY}; DROP TABLE s, t => script"), true),
+        (format!("{TEMPORARY}; ALTER TABLE t => script"), true),
         ("ALTER TABLE t => script".to_owned(), true),
         ("ALTER TABLE t => exit 0".to_owned(), true),
         ("ALTER TABLE t => POST /b 200".to_owned(), false),
