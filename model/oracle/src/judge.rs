@@ -1,8 +1,8 @@
 //! The rules that decide the result of a run. `docs/reference/results.md` states them for users.
 //!
 //! Only [`Comparison::is_serial`] lets a run pass, and not if a migration has [broken](Oracle::breakage) an
-//! actor. The other rules choose the words for a run that does
-//! not, and whatever they do not recognize is for the author to review. They have no exceptions.
+//! actor. The other rules choose the words for a run that does not pass, and whatever they do not recognize
+//! is for the author to review. They have no exceptions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,9 +55,23 @@ pub fn judge(
     accesses: &[Access],
     dialect: Dialect,
 ) -> Option<Judgment> {
-    if let Some(judgment) = oracle.breakage(run) {
-        return Some(judgment);
+    let race = || find_race(oracle, run, accesses, dialect);
+    let is_violation = |judgment: &Judgment| judgment.finding.kind.is_violation();
+    match oracle.breakage(run) {
+        Some(broken) if is_violation(&broken) => Some(broken),
+        // A refusal is only for review, so it must not hide a violation in the same run.
+        Some(refused) => race().filter(is_violation).or(Some(refused)),
+        None => race(),
     }
+}
+
+/// Compares a run with the serial ones.
+fn find_race(
+    oracle: &Oracle,
+    run: &Run,
+    accesses: &[Access],
+    dialect: Dialect,
+) -> Option<Judgment> {
     let run = oracle.with_rejections_unhandled(run);
     let run: &Run = &run;
     let widened = oracle.with_masks_of(run);

@@ -306,6 +306,24 @@ fn a_request_must_work_after_a_migration_as_on_the_old_schema() {
 }
 
 #[test]
+fn a_refusal_after_a_migration_does_not_hide_a_violation() {
+    const ROWS: &str = "t(id,a): 1,x";
+    let migration = ("migration", "ALTER TABLE t => script");
+    let accepted = ("request", "!mail; UPDATE t => POST /a 200");
+    let refused = ("request", "!mail; UPDATE t ?23505 => POST /a 409");
+    let orders: [(&str, &Named<'_>); 4] = [
+        (ROWS, &[migration]),
+        (ROWS, &[migration, refused]),
+        (ROWS, &[accepted]),
+        (ROWS, &[accepted, migration]),
+    ];
+    let program = Program::of_orders(ROWS, &orders);
+    let retried = ("request", "!mail; !mail; UPDATE t ?23505 => POST /a 409");
+    let run = program.named_run(ROWS, &[migration, retried]);
+    assert_eq!(result(&program.oracle(), &run, &[]), "twice effect:mail");
+}
+
+#[test]
 fn a_migration_is_a_process_that_changes_the_schema_in_a_serial_run() {
     const TABLE: &str = "CREATE TABLE IF NOT EXISTS t (id int)";
     const INDEX: &str = "CREATE UNIQUE INDEX IF NOT EXISTS i ON t (a)";
