@@ -127,7 +127,7 @@ pub enum Subject {
     Effect(Arc<str>),
     /// The status of a response: `response:status`.
     Status,
-    /// The path to which a response redirects: `response:redirect`.
+    /// The path and the query to which a response redirects: `response:redirect`.
     Redirect,
     /// The body of a response, or one field of a JSON object: `response:body.total`.
     Body(Option<Arc<str>>),

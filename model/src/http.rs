@@ -65,7 +65,7 @@ pub struct Response {
     pub request: Arc<str>,
     /// The status code, or the reason why there is none.
     pub status: Result<u16, String>,
-    /// The path in the `Location` header of a redirect, without its query.
+    /// The path and the query in the `Location` header of a redirect. Its secrets are not masked.
     pub location: Option<String>,
     /// The start of the body, on one line, for reports.
     pub body: String,
@@ -79,7 +79,6 @@ impl fmt::Debug for Response {
         f.debug_struct("Response")
             .field("request", &self.request)
             .field("status", &self.status)
-            .field("location", &self.location)
             .field("body", &self.body)
             .finish_non_exhaustive()
     }

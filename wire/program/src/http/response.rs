@@ -55,7 +55,7 @@ pub(super) fn parse(request: &Request, bytes: &[u8], is_closed: bool) -> Option<
 /// A complete response.
 pub(super) struct Message<'a> {
     pub(super) status: u16,
-    /// The path of a redirect.
+    /// The path and the query of a redirect.
     location: Option<String>,
     /// The values of its `Set-Cookie` headers.
     cookies: Vec<String>,
@@ -251,6 +251,7 @@ mod tests {
         let response = parse(&request("GET"), &bytes, true).unwrap();
         assert_eq!(*response.content, text);
         assert_eq!(response.location.as_deref(), Some("/aB"));
+        assert!(!format!("{response:?}").contains("/aB"));
         assert!(!format!("{response} {response:?}").contains("last"));
     }
 
