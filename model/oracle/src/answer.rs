@@ -9,6 +9,7 @@ use rowlock_model::http::Response;
 use rowlock_model::{DbError, ErrorClass};
 
 use crate::lines::looks_generated;
+use crate::varying::VARIES;
 
 /// The exit status and the standard output of a process, or an HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -101,6 +102,7 @@ fn exceptions(output: &str) -> BTreeSet<Arc<str>> {
 pub(crate) fn route(path: &str) -> String {
     let is_key = |segment: &str| {
         segment.contains(|c: char| c.is_ascii_digit())
+            || segment.contains(VARIES)
             || (looks_generated(segment) && !segment.contains(['-', '_']))
     };
     let masked = path.split('/').map(|s| if is_key(s) { "*" } else { s });

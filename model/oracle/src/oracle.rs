@@ -514,8 +514,10 @@ impl Oracle {
     /// Returns an oracle that also erases the words that a backend has masked in `run`, if the serial runs
     /// have not shown all of them. Their values can agree by chance.
     pub(crate) fn with_masks_of(&self, run: &Run) -> Option<Oracle> {
-        let mut contents = run.answers().map(|(_, answer)| &answer.content.0);
-        if !contents.any(|content| content.contains(VARIES)) {
+        let mut contents = run
+            .answers()
+            .flat_map(|(_, answer)| answer.location.iter().chain([&answer.content]));
+        if !contents.any(|content| content.0.contains(VARIES)) {
             return None;
         }
         let places = self.volatility.unknown_masks(&self.changes(run));

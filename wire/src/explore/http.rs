@@ -92,19 +92,14 @@ fn merge_pair([first, second]: [&Response; 2], bindings: [&Bindings; 2]) -> Resp
     }
 }
 
-/// Generalizes each segment of a path and each parameter of its query. One that varies becomes `*`, as a
-/// key does in an answer.
+/// Generalizes each segment of a path and each parameter of its query separately, so that one that varies
+/// does not hide the others.
 fn merge_paths([first, second]: [&str; 2], bindings: [&Bindings; 2]) -> String {
     const SEPARATORS: [char; 4] = ['/', '?', '&', '='];
     let mut others = second.split(SEPARATORS);
     let segments = first.split(SEPARATORS).map(|segment| {
         let other = others.next().unwrap_or_default();
-        let merged = generalize([&segment.into(), &other.into()], bindings);
-        if merged.contains(VARIES) {
-            "*".into()
-        } else {
-            merged
-        }
+        generalize([&segment.into(), &other.into()], bindings)
     });
     let separators = first.matches(SEPARATORS).chain([""]);
     let pieces = segments.zip(separators);
@@ -231,7 +226,7 @@ mod tests {
         let merged = merge(runs, [&having_sent(1), &having_sent(2)]);
         let actual = instantiate(&merged[0], &having_sent(3));
         assert_eq!(actual.content, of_run(3, VARIES).content);
-        assert_eq!(actual.location, of_run(3, "*").location);
+        assert_eq!(actual.location, of_run(3, VARIES).location);
     }
 
     #[test]

@@ -975,6 +975,27 @@ fn a_word_that_a_backend_has_masked_in_either_run_stands_for_any_value() {
 }
 
 #[test]
+fn a_masked_part_of_a_redirect_stands_for_any_value() {
+    let get = |page: &str, nonce: &str| format!("=> GET /t 303 /{page}/{nonce}?state={nonce}");
+    let masked = crate::varying::VARIES;
+    assert_eq!(
+        &*answer(&format!("GET /t 303 /a/{masked}")).text,
+        "303 /a/*"
+    );
+    for [serial, concurrent] in [["a1b2", masked], [masked, "a1b2"]] {
+        let usual = get("cart", serial);
+        Program::new("t(n): 1", [("t(n): 1", usual.as_str()); 2]).assert(&[
+            ("t(n): 1", &[&usual, &get("cart", concurrent)], "holds"),
+            (
+                "t(n): 1",
+                &[&usual, &get("login", concurrent)],
+                "answer response:redirect",
+            ),
+        ]);
+    }
+}
+
+#[test]
 fn a_failure_that_leaves_a_change_which_serial_runs_undo_has_wrong_rows() {
     const BORROW: &str = "UPDATE t SET n = 1; UPDATE t SET n = 0 => exit 0";
     let program = Program::new("t(n): 0", [("t(n): 0", BORROW); 2]);
