@@ -470,11 +470,16 @@ impl Exec<'_> {
             return Ok(Value::Text(value));
         }
         self.store.observe_setting(name);
-        match self.store.session(self.session).settings.get().show(name) {
+        let shown = match self.store.session(self.session).settings.get().show(name) {
             Ok(value) => Ok(Value::Text(value)),
             Err(error) if missing_ok && &*error.code == "42704" => Ok(Value::Null),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(Stop::from(error)),
+        };
+        if self.depth == 0 {
+            return shown;
         }
+        // A function may change the setting and then wait. When it is resumed, it must read the old value again.
+        self.run.once_value(|| shown)
     }
 
     /// Returns a setting that belongs to the transaction, as `SHOW` prints it.
