@@ -28,6 +28,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         long(on_postgres("awaits_a_slow_run", awaits_a_slow_run)),
         long(on_postgres("allows_for_chance", allows_for_chance)),
         on_postgres("omits_the_default_delay", omits_the_default_delay),
+        on_postgres("omits_the_default_advance", omits_the_default_advance),
         on_postgres("obeys_forced_policies", obeys_forced_policies),
         on_postgres("obeys_the_option", obeys_the_option),
         long(on_postgres("imports_a_setup", imports_a_setup)),
@@ -183,6 +184,19 @@ fn omits_the_default_delay() -> TestResult {
     assert_case(&cases[0], "incomplete", "notes", "`bounds.delays` to 0");
     assert_case(&cases[1], "holds", "notes", "continued on");
     assert!(errors.contains("sleeps take real time"), "{errors}");
+    Ok(())
+}
+
+/// No lease can expire on a server, so steps that read the clock pass only if the user excludes advances.
+fn omits_the_default_advance() -> TestResult {
+    let read = format!("{TEXT_SEARCH} AND now() > '2000-01-01'");
+    let upsert = format!("{INSERT} ON CONFLICT DO NOTHING");
+    let text = scenario("postgres", UNIQUE, &read, &upsert);
+    let stopped = format!("{text}\n[bounds]\nclock = 0");
+    let (cases, _) = check(&[text, stopped], &[], 3)?;
+    assert_case(&cases[0], "incomplete", "detail", "clock advances");
+    assert_case(&cases[0], "incomplete", "notes", "`bounds.clock` to 0");
+    assert_case(&cases[1], "holds", "notes", "continued on");
     Ok(())
 }
 

@@ -289,6 +289,28 @@ pub fn words(sql: &str, dialect: Dialect) -> impl Iterator<Item = &str> {
     tokens(sql, dialect).filter(|token| token.starts_with(is_in_word))
 }
 
+/// Returns whether one of the [`words`] of a statement is the name of a function that reads the clock in
+/// some dialect, or that of the binding `:now`.
+pub fn names_clock(word: &str) -> bool {
+    const NAMES: [&str; 13] = [
+        "clock_timestamp",
+        "curdate",
+        "current_date",
+        "current_timestamp",
+        "datetime",
+        "localtimestamp",
+        "now",
+        "statement_timestamp",
+        "sysdate",
+        "transaction_timestamp",
+        "unix_timestamp",
+        "unixepoch",
+        "utc_timestamp",
+    ];
+    let name = word.rsplit_once('.').map_or(word, |(_, name)| name);
+    NAMES.iter().any(|known| name.eq_ignore_ascii_case(known))
+}
+
 /// Returns the keywords and names of a statement. Constants are omitted, and so are names with a
 /// digit, because programs generate those of savepoints, cursors and prepared statements.
 pub fn shape(sql: &str, dialect: Dialect) -> String {

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::Dialect;
 use rowlock_model::scope::{DelayLevel, duration_text};
+use rowlock_model::sql_text::{names_clock, words};
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::layout::truncate;
-use rowlock_scenarios::scenario::Expectation;
+use rowlock_scenarios::scenario::{Expectation, Process, Step};
 
 use super::backend::{SearchOptions, ServerCase};
 use super::check::Checker;
@@ -128,6 +129,15 @@ impl Checker<'_> {
         let target = temporary_target(&case)?;
         let level = simulated.and_then(|scope| scope.delays);
         let omits_delays = case.has_programs() && needs_delays(case.bounds.delays, level);
+        // A search that the simulator has finished has already added the default advance if it needs one.
+        if case.has_default_clock && simulated.is_none() && has_step_with_clock(&case) {
+            case.bounds.clock = 1;
+        }
+        let omitted_bound = if case.has_default_clock && case.bounds.clock > 0 {
+            Some(Setting::ClockBound)
+        } else {
+            omits_delays.then_some(Setting::DelayBound)
+        };
         let searched = ServerCase {
             left_out: leave_out(&mut case, omits_delays, self.config),
             note: Some(format!("continued on {server}: {reason}")),
@@ -148,12 +158,12 @@ impl Checker<'_> {
             let start = Instant::now();
             let mut outcome = backend.search(&options)?.outcome;
             if let CaseOutcome::Done(exploration, notes) = &mut outcome
-                && omits_delays
+                && let Some(bound) = omitted_bound
                 && matches!(exploration.verdict, Verdict::Incomplete(_))
             {
                 let lead =
                     "no lease expires and no timeout fires there; if the code has neither, set ";
-                notes.push(Note::hint(lead).setting(Setting::DelayBound, " to 0"));
+                notes.push(Note::hint(lead).setting(bound, " to 0"));
             }
             if let CaseOutcome::Invalid(problem) | CaseOutcome::Unsupported(problem) = outcome {
                 return Err(Failure::Usage(problem.title));
@@ -254,6 +264,15 @@ fn add_help(diagnostic: &mut Diagnostic, is_unsupported: bool, obstacle: &Failur
 fn needs_delays(bound: Option<u32>, level: Option<DelayLevel>) -> bool {
     let is_unnoticed = level.is_some_and(|level| level.count == 0 && level.is_exhaustive);
     bound != Some(0) && !is_unnoticed
+}
+
+/// Returns whether the SQL of a step reads the clock. Only the simulator could tell whether that time is
+/// compared or just stored.
+fn has_step_with_clock(case: &Case) -> bool {
+    let steps = case.processes.iter().flat_map(Process::steps);
+    steps
+        .filter_map(Step::sql)
+        .any(|sql| words(sql, case.database).any(names_clock))
 }
 
 /// Removes from a case what a server cannot explore, and returns the name of each part.

@@ -3,28 +3,13 @@
 use rowlock_model::finding::FindingKind;
 use rowlock_model::inconclusive::{RejectedStep, VacuousReason};
 use rowlock_model::note::{Note, NoteKind, Setting};
-use rowlock_model::sql_text::{Statement, statements};
+use rowlock_model::sql_text::{Statement, names_clock, statements, words};
 use rowlock_model::verdict::{Bounds, Verdict};
 use rowlock_model::{DbError, Dialect, ErrorClass, Property};
 
 use super::{Coverage, SleepCoverage, StatementCoverage};
 use crate::explorer::ActiveExploration;
 use crate::program::DeclaredStep;
-
-/// The SQL functions that read the clock, across all dialects, and the binding that does.
-const CLOCK_READS: [&str; 11] = [
-    ":now",
-    "now(",
-    "current_timestamp",
-    "clock_timestamp(",
-    "statement_timestamp(",
-    "localtimestamp",
-    "unix_timestamp(",
-    "utc_timestamp",
-    "sysdate(",
-    "datetime(",
-    "unixepoch(",
-];
 
 /// The number of characters of its SQL by which a note identifies an unnamed step.
 const SQL_SHOWN_MAX: usize = 60;
@@ -126,7 +111,7 @@ impl ActiveExploration {
                 notes.push(note.setting(Setting::SleepBound, format!(" is {}", bounds.sleeps)));
             }
             if bounds.clock == 0 {
-                notes.extend(coverage.frozen_clock_note(has_slept));
+                notes.extend(coverage.frozen_clock_note(dialect, has_slept));
             }
         }
         if let Verdict::Vacuous(VacuousReason::NotExercised(reason)) = verdict {
@@ -414,12 +399,13 @@ impl Coverage<'_> {
     }
 
     /// Returns a note if a `WHERE` clause reads the clock, for a search without a clock budget.
-    fn frozen_clock_note(&self, has_slept: bool) -> Option<Note> {
+    fn frozen_clock_note(&self, dialect: Dialect, has_slept: bool) -> Option<Note> {
         let reads_clock = |statement: &&StatementCoverage| {
             let source = self.declared(statement).and_then(|step| step.sql.as_ref());
-            let sql = source.unwrap_or(&statement.sql).to_lowercase();
-            let condition = sql.find("where").map_or("", |at| &sql[at..]);
-            CLOCK_READS.iter().any(|read| condition.contains(read))
+            let sql = source.unwrap_or(&statement.sql);
+            words(sql, dialect)
+                .skip_while(|word| !word.eq_ignore_ascii_case("where"))
+                .any(names_clock)
         };
         let note = Note::assumption(format!(
             "{} of `{}` reads the clock, but the clock {}; ",
