@@ -59,6 +59,17 @@ fn a_process_that_stops_on_a_timeout_after_the_default_advance_violates_nothing(
 }
 
 #[test]
+fn a_lease_that_is_taken_after_a_timeout_expires_by_default() {
+    let steps = r#"{ sql = "SET lock_timeout = '1s'" },
+        { name = "lock", sql = "SELECT pg_advisory_lock(1)", on_error = "continue" },
+        { when = "lock.class == 'contention'", sql = "UPDATE t SET due = now() + interval '30 s'" },
+        { sql = "UPDATE t SET n = 2 WHERE due < now()" },
+        { sql = "SELECT pg_advisory_unlock_all()" }"#;
+    let (found, clock) = verdict("postgres", LEASE, steps);
+    assert!(found.violation().is_some() && clock == 1, "{found}");
+}
+
+#[test]
 fn the_clock_stops_just_before_the_end_of_a_window() {
     for (database, key_type, key, minutes) in [
         (

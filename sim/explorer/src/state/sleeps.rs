@@ -238,7 +238,15 @@ impl GlobalState {
         let backoff = self.backoff_choice().filter(|(own, _)| *own == choice);
         let is_free = is_for_programs || backoff.is_some() || self.ends_sleep(choice);
         if !is_free && !self.ends_cycle(choice) {
-            match self.state.budget.clock.checked_sub(1) {
+            // The timeout that each run may reach leaves the default advance for a lease.
+            let is_timeout = self.config.has_default_clock && self.timeout_choice() == Some(choice);
+            match self
+                .state
+                .budget
+                .clock
+                .checked_sub(1)
+                .filter(|_| !is_timeout)
+            {
                 Some(clock) => {
                     let times_out = self.config.has_default_clock && self.reaches_timeout(by);
                     self.findings.has_timeouts |= times_out;
