@@ -43,6 +43,13 @@ fn a_confirmation_does_not_wait_beyond_the_time_limit() {
     assert_reports(&rowlock(directory.path(), &args), 3, &["not checked"]);
 }
 
+#[test]
+fn a_confirmation_refuses_to_wait_for_more_than_two_minutes() {
+    let expected = ["violated: the lease lasts", "waits for at most 120 s"];
+    let checked = confirm(&EXPIRES.replace("50 seconds", "5 minutes"));
+    assert_reports(&checked, 1, &expected);
+}
+
 const LATE_WRITE: &str = r#"
 title = "A write comes after the deadline"
 databases = ["sqlite"]
