@@ -558,7 +558,10 @@ impl Exec<'_> {
             let mode = snapshot_mode(frame.routine);
             let count =
                 self.run_nested_plan(&planned, &values, mode, &mut |_, _| Ok(Flow::Continue))?;
-            frame.set_found(count > 0);
+            // A utility statement, such as `LOCK TABLE` or a schema change, leaves `FOUND` unchanged.
+            if matches!(planned.plan.kind, PlanKind::Query(_) | PlanKind::Write(_)) {
+                frame.set_found(count > 0);
+            }
             frame.state.row_count = count;
             return Ok(());
         };
