@@ -42,6 +42,14 @@ fn a_lease_expires_by_default_however_it_is_written() {
 }
 
 #[test]
+fn a_lease_that_a_condition_compares_expires_by_default() {
+    let steps = r#"{ name = "look", sql = "SELECT due, n, localtimestamp AS seen FROM t" },
+        { when = "look.due is null or look.due < look.seen", sql = "UPDATE t SET due = now() + interval '30 s', n = n + 1 WHERE n = :look.n" }"#;
+    let (found, clock) = verdict("postgres", LEASE, steps);
+    assert!(found.violation().is_some() && clock == 1, "{found}");
+}
+
+#[test]
 fn a_time_that_is_only_stored_needs_no_advance() {
     let store = "{ sql = 'UPDATE t SET due = now()' }";
     assert_eq!(verdict("postgres", LEASE, store), (Verdict::Holds, 0));

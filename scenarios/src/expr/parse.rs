@@ -221,7 +221,14 @@ impl Parser<'_> {
             return Err(self.problem(span, "expression is nested too deeply"));
         }
         let mut left = self.unary(level)?;
-        while let Some((operator, precedence)) = self.operator() {
+        loop {
+            while level <= COMPARISON_PRECEDENCE && self.at_word("is") {
+                self.check_length()?;
+                left = self.parse_is_null(left)?;
+            }
+            let Some((operator, precedence)) = self.operator() else {
+                break;
+            };
             if precedence < level {
                 break;
             }
@@ -233,10 +240,6 @@ impl Parser<'_> {
             }
             let right = self.binary(precedence + 1)?;
             left = self.combine(operator, left, right)?;
-        }
-        while level <= 3 && self.at_word("is") {
-            self.check_length()?;
-            left = self.parse_is_null(left)?;
         }
         self.depth -= 1;
         Ok(left)
