@@ -158,6 +158,17 @@ impl Store {
         self.log_change(at, layout, &layout.key(index, row), &rows);
     }
 
+    /// Logs the version of a row that a rollback has just restored, as MySQL does. Another session may
+    /// have inserted a row with the same unique key, and be waiting for the secondary index.
+    pub(crate) fn log_undo(&mut self, table: TableId, index: IndexId, key: &Key) {
+        let is_built = self.metadata().builds.iter().any(|b| b.table == table);
+        if is_built && let Some(record) = self.records(index).get(key) {
+            let row = Row::clone(&record.newest.row);
+            let layout = self.layout(table);
+            self.log_write(&layout, &row, WriteStage::Clustered);
+        }
+    }
+
     /// Logs the changes of a transaction that is about to commit, as MariaDB does.
     pub(crate) fn log_commit(&mut self, session: SessionId, undo: &[Undo]) {
         if !self.flavor.is_mariadb() {

@@ -192,6 +192,7 @@ impl Store {
         if record.newest.deleted != undone {
             self.record_row_distribution_write(index);
         }
+        self.log_undo(table, index, key);
         self.server_mut().history.push((table, index, key.clone()));
     }
 
