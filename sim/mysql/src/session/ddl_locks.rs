@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
-use rowlock_model::DbError;
 use rowlock_model::preemption::LockStage;
 use rowlock_model::schedule::SessionId;
-use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, Table};
+use rowlock_model::{DbError, Value};
+use rowlock_sql_mysql_sqlite::catalog::{Column, ForeignKey, Table};
+use rowlock_sql_mysql_sqlite::plan::expr::Expr;
 use rowlock_sql_mysql_sqlite::plan::program::ProgramKind;
 use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
 
@@ -22,6 +23,7 @@ use crate::lock::LockError;
 use crate::lock::mdl::{MdlMode, MdlRequest};
 use crate::storage::journal::StatementJournal;
 use crate::storage::layout::TableLayout;
+use crate::storage::online_build::Target;
 use crate::storage::write::WriteError;
 use crate::utility::algorithm::{Algorithm, has_option};
 
@@ -267,10 +269,25 @@ impl MySql {
         // `OPTIMIZE TABLE` succeeds although the log has a duplicate.
         if !matches!(actions, [Alter::Option(name, _)] if name.eq_ignore_ascii_case("optimize")) {
             let is_rebuilt = self.algorithm(session, table, actions) == Algorithm::Rebuild;
-            self.store
-                .begin_online_build(session, table, actions, is_rebuilt);
+            let target = Target::new(table, actions, is_rebuilt, |column| {
+                self.logged_value(session, column)
+            });
+            self.store.begin_online_build(session, table.id, target);
         }
         Ok(())
+    }
+
+    /// Returns the value of a new column in the rows that an in-place build logs. If that is not a
+    /// constant, returns NULL, which is never a duplicate. An invalid default is reported later.
+    fn logged_value(&mut self, session: SessionId, column: &Column) -> Value {
+        let is_constant = !column.auto_increment
+            && column.generated.is_none()
+            && matches!(column.default, None | Some(Expr::Const(_)));
+        if !is_constant {
+            return Value::Null;
+        }
+        self.new_column_value(session, column)
+            .unwrap_or(Value::Null)
     }
 
     /// Locks a table exclusively after it has been copied or built in place.

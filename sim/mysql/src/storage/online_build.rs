@@ -16,7 +16,7 @@ use std::sync::Arc;
 use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::{Table, TableId};
+use rowlock_sql_mysql_sqlite::catalog::{Column, Table, TableId};
 use rowlock_sql_mysql_sqlite::plan::Alter;
 
 use super::key::{Key, KeyField, Pos};
@@ -38,12 +38,20 @@ pub(crate) struct OnlineBuild {
     error: Option<DbError>,
 }
 
+/// The source of the values for a column of an altered table.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum ColumnSource {
+    /// The column at this position in the old table.
+    Column(usize),
+    /// The value that every existing row gets in a new column.
+    Default(Value),
+}
+
 /// The table that an `ALTER TABLE` builds.
 #[derive(Debug)]
-struct Target {
+pub(crate) struct Target {
     layout: TableLayout,
-    /// The position of each column in the old table, unless the column is new.
-    sources: Vec<Option<usize>>,
+    sources: Vec<ColumnSource>,
     /// The positions in `layout` of the unique indexes that are built.
     unique_indexes: Vec<usize>,
     /// Whether all of the table is built, and not only its new indexes.
@@ -67,13 +75,22 @@ impl OnlineBuild {
 }
 
 impl Target {
-    fn new(old: &Table, actions: &[Alter], is_rebuilt: bool) -> Target {
+    /// Applies `actions` to the `old` table. `value_of` returns what its rows get in a new column.
+    pub(crate) fn new(
+        old: &Table,
+        actions: &[Alter],
+        is_rebuilt: bool,
+        mut value_of: impl FnMut(&Column) -> Value,
+    ) -> Target {
         let mut new = old.clone();
-        let mut sources = Vec::from_iter((0..old.columns.len()).map(Some));
+        let mut sources = Vec::from_iter((0..old.columns.len()).map(ColumnSource::Column));
         let mut added = Vec::new();
         for action in actions {
             match action {
-                Alter::AddColumn { at, .. } => sources.insert(at.unwrap_or(sources.len()), None),
+                Alter::AddColumn { column, at, .. } => {
+                    let source = ColumnSource::Default(value_of(column.as_ref()));
+                    sources.insert(at.unwrap_or(sources.len()), source);
+                }
                 Alter::DropColumn(at) => drop(sources.remove(*at)),
                 Alter::MoveColumn { from, to } => {
                     let source = sources.remove(*from);
@@ -96,28 +113,25 @@ impl Target {
         }
     }
 
-    /// Converts a row of the old table. The new columns and a hidden row ID are left NULL.
+    /// Converts a row of the old table. A hidden row ID is left NULL.
     fn convert(&self, row: &[Value]) -> Vec<Value> {
-        let value = |source: &Option<usize>| source.map_or(Value::Null, |at| row[at].clone());
+        let value = |source: &ColumnSource| match source {
+            ColumnSource::Column(at) => row[*at].clone(),
+            ColumnSource::Default(value) => value.clone(),
+        };
         let values = self.sources.iter().map(value);
         values.chain([Value::Null]).collect()
     }
 }
 
 impl Store {
-    /// Starts to log the changes to `table`, to which the session applies `actions`. The log ends when
+    /// Starts to log the changes to `table`, from which the session builds `target`. The log ends when
     /// the session releases its metadata locks.
-    pub(crate) fn begin_online_build(
-        &mut self,
-        owner: SessionId,
-        table: &Table,
-        actions: &[Alter],
-        is_rebuilt: bool,
-    ) {
+    pub(crate) fn begin_online_build(&mut self, owner: SessionId, table: TableId, target: Target) {
         self.metadata_mut().builds.push(OnlineBuild {
             owner,
-            table: table.id,
-            target: Rc::new(Target::new(table, actions, is_rebuilt)),
+            table,
+            target: Rc::new(target),
             error: None,
         });
     }
@@ -226,7 +240,7 @@ impl Store {
         let layout = &target.layout;
         let row = target.convert(rows.get(key)?);
         let is_forbidden_null = |at: usize| {
-            target.sources[at].is_some()
+            matches!(target.sources[at], ColumnSource::Column(_))
                 && layout.table.columns[at].not_null.is_some()
                 && row[at].is_null()
         };

@@ -19,13 +19,7 @@ use crate::database::MySql;
 use crate::exec::handler::Handler;
 use crate::storage::journal::StatementJournal;
 use crate::storage::layout::{TableLayout, clustered_index_position};
-
-/// The source of the values for a column of the altered table.
-#[derive(Clone, PartialEq)]
-enum ColumnSource {
-    Column(usize),
-    Default(Value),
-}
+use crate::storage::online_build::ColumnSource;
 
 /// Returns the old layout with its index columns remapped to their positions in the altered table.
 fn remap_index_columns(old: &TableLayout, sources: &[ColumnSource]) -> TableLayout {
