@@ -184,6 +184,11 @@ impl Context {
         if is(&["alter", "default", "privileges"]) && are_absent(after(words, &["for", "role"])) {
             return true;
         }
+        // The sessions connect as `postgres`, and its memberships decide which policies apply to them.
+        let revokes_role = is(&["revoke"]) && after(words, &["on"]).is_none();
+        if revokes_role && after(words, &["from", "postgres"]).is_some() {
+            return false;
+        }
         if is(&["grant"]) || is(&["revoke"]) || is(&["alter", "default", "privileges"]) {
             return are_absent(after(words, &["to"]).or_else(|| after(words, &["from"])));
         }

@@ -145,10 +145,13 @@ fn obeys_forced_policies() -> TestResult {
         format!("allow_no_contention = true\n{text}")
     };
     let force = "ALTER TABLE doc FORCE ROW LEVEL SECURITY;";
+    let revoked = "CREATE ROLE auditor; REVOKE auditor FROM postgres;
+        CREATE POLICY everything ON doc TO auditor USING (true);";
     let scenarios = [
         with_policy(force, "PUBLIC"),
         with_policy("", "PUBLIC"),
         with_policy(force, "absent"),
+        with_policy(&format!("{force} {revoked}"), "PUBLIC"),
     ];
     let (cases, errors) = check(&scenarios, &[], 1)?;
     assert_case(&cases[0], "violated", "notes", "policy own on doc");
@@ -158,6 +161,7 @@ fn obeys_forced_policies() -> TestResult {
         "notes",
         "row-level security of doc does not apply",
     );
+    assert_case(&cases[3], "violated", "notes", "continued on PostgreSQL");
     assert_eq!(cases[2]["verdict"], "unsupported");
     assert!(
         errors.contains(r#"role "absent" does not exist"#),
