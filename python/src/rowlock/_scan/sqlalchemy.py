@@ -215,6 +215,9 @@ class _Adapter(Database):
         url = self._engine.url
         # The other parameters are those of a particular driver.
         query = {key: url.query[key] for key in ("host", "port", "sslmode") if key in url.query}
+        if "host" in query:
+            # A standard URL cannot have a user without a host. The parameter takes precedence.
+            url = url.set(host="localhost")
         return str(url.set("postgresql", query=query).render_as_string(hide_password=False))
 
     def schema(self, target: str) -> Schema:
