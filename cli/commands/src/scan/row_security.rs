@@ -60,6 +60,10 @@ impl RowSecurity {
         let mut script = String::new();
         for (role, is_member) in &self.roles {
             script += &format!("CREATE ROLE {role};\n");
+            // The dump has no privileges, but a request may assume the role with `SET ROLE`.
+            for objects in ["SCHEMAS", "TABLES", "SEQUENCES"] {
+                script += &format!("ALTER DEFAULT PRIVILEGES GRANT ALL ON {objects} TO {role};\n");
+            }
             // The sandbox makes `postgres` a member of each new role.
             if !is_member {
                 script += &format!("REVOKE {role} FROM postgres;\n");
