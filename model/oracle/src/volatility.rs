@@ -408,8 +408,40 @@ impl Volatility {
             prefixes.insert(turns, stored);
         }
         let signatures = repeated.intersection(&divisible);
-        let signatures = signatures.filter(|place| !replaced.contains(*place));
+        let signatures = signatures
+            .filter(|place| !replaced.contains(*place) && self.is_contested(place, samples));
         self.signatures = signatures.map(|place| (*place).clone()).collect();
+    }
+
+    /// Returns whether the actors compete for the rows or effects that get a generated value at a place:
+    /// a complete run does not simply have those that each of its actors has alone. Two customers who
+    /// each attach their own items to a new order do not compete.
+    fn is_contested(&self, place: &Place, samples: &[Sample]) -> bool {
+        samples.iter().filter(|s| s.is_complete).any(|complete| {
+            let turns = complete.order.chunks(1);
+            let alone = turns.filter_map(|turn| samples.iter().find(|s| s.order == turn));
+            let separately = alone.flat_map(|sample| self.signed_lines(place, sample));
+            count(separately) != count(self.signed_lines(place, complete))
+        })
+    }
+
+    /// Returns the rows and effects of a run that have a generated value at a place. Each consists of its
+    /// atoms other than generated values and times, and of its [sign](Line::sign).
+    fn signed_lines<'a>(
+        &self,
+        place: &Place,
+        sample: &'a Sample,
+    ) -> impl Iterator<Item = (Vec<&'a Atom>, i32)> {
+        let is_signature = move |own: &(Place, Atom)| own.0 == *place && self.is_generated(own);
+        let is_stated =
+            move |own: &&(Place, Atom)| !self.is_generated(own) && !matches!(own.1, Atom::Time(_));
+        let lines = sample
+            .data()
+            .filter(move |line| line.atoms().any(is_signature));
+        lines.map(move |line| {
+            let atoms = line.atoms().filter(is_stated).map(|(_, atom)| atom);
+            (atoms.collect(), line.sign)
+        })
     }
 
     /// Returns whether an atom is a generated key or token.

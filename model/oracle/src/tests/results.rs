@@ -1301,3 +1301,27 @@ fn a_deletion_that_finds_its_row_gone_is_no_lost_write() {
         "differs t",
     )]);
 }
+
+#[test]
+fn a_key_on_rows_for_which_nobody_competes_is_not_the_name_of_a_worker() {
+    const ANN: (&str, &str) = ("ann", "UPDATE item => exit 0");
+    const BOB: (&str, &str) = ("bob", "UPDATE item => exit 0");
+    let state = |orders: &str, ann: &str, bob: &str| {
+        format!("orders(id,who): {orders}; item(name,parent): a,{ann}|b,{ann}|c,{bob}|d,{bob}")
+    };
+    let orders: [(&str, &Named<'_>); 4] = [
+        (&state("1,ann", "1", "none"), &[ANN]),
+        (&state("1,ann|2,bob", "1", "2"), &[ANN, BOB]),
+        (&state("1,bob", "none", "1"), &[BOB]),
+        (&state("1,bob|2,ann", "2", "1"), &[BOB, ANN]),
+    ];
+    let mut program = Program::of_orders(&state("", "none", "none"), &orders);
+    let perturbed = state("1001,ann|2002,bob", "1001", "2002");
+    program.perturbed = vec![program.named_run(&perturbed, &[ANN, BOB])];
+    let found = |ann| {
+        let run = program.named_run(&state("3,ann|4,bob", ann, "4"), &[ANN, BOB]);
+        result(&program.oracle(), &run, &[])
+    };
+    assert_eq!(found("3"), "holds");
+    assert_eq!(found("4"), "differs item.parent,orders.id");
+}
