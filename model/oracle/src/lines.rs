@@ -129,6 +129,15 @@ impl Line {
         self.cells.iter().flat_map(|cell| &cell.atoms)
     }
 
+    /// Returns the cells of an answer or an output, except for a status.
+    pub(crate) fn contents(&self) -> &[Cell] {
+        match self.source {
+            Source::Answer(_) => &self.cells[1..],
+            Source::Output(_) => &self.cells,
+            Source::Row | Source::Shift | Source::Order | Source::Effect { .. } => &[],
+        }
+    }
+
     /// Returns whether it describes the database.
     pub(crate) fn is_stored(&self) -> bool {
         matches!(self.source, Source::Row | Source::Shift)

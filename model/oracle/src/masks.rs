@@ -30,15 +30,6 @@ fn whole_text(place: &Place) -> Place {
     }
 }
 
-/// Returns the cells of an answer or an output, except for a status.
-fn contents(line: &Line) -> &[Cell] {
-    match line.source {
-        Source::Answer(_) => &line.cells[1..],
-        Source::Output(_) => &line.cells,
-        Source::Row | Source::Shift | Source::Order | Source::Effect { .. } => &[],
-    }
-}
-
 impl Masks {
     /// Masks the parts in which two runs of the same order differ.
     pub(crate) fn learn(&mut self, forms: &Canonicalizer<'_>, base: &[Line], repeated: &[Line]) {
@@ -54,7 +45,7 @@ impl Masks {
         }
         let cells = signed.flat_map(|(line, sign)| {
             let key = |cell| (&line.table, forms.erased_cell(cell));
-            let each = contents(line).iter();
+            let each = line.contents().iter();
             each.map(move |cell| ((key(cell), &cell.subject), sign))
         });
         for ((table, _), subject) in count(cells).into_keys() {

@@ -168,8 +168,22 @@ impl Comparison<'_> {
         } else if actor.answer.reports_failure() {
             Some(Excuse::TurnedAway)
         } else {
-            Some(Excuse::Skipped)
+            (!self.repeats_usual_content(at)).then_some(Excuse::Skipped)
         }
+    }
+
+    /// Returns whether a response has the redirect, the body or a JSON field that its request gets when it
+    /// does its work. The client may rely on that part, whatever else the response says.
+    fn repeats_usual_content(&self, at: usize) -> bool {
+        let contents = |outcome: &Outcome, actor: usize| {
+            let lines = outcome.lines_from(Source::Answer(actor));
+            let cells = lines.flat_map(Line::contents);
+            let filled = cells.filter(|cell| !cell.atoms.is_empty());
+            BTreeSet::from_iter(filled.map(|cell| self.forms.erased_cell(cell)))
+        };
+        let own = contents(&self.run, at);
+        self.runs_alone(&self.run.actors[at].class)
+            .any(|alone| !contents(alone, 0).is_disjoint(&own))
     }
 
     fn has_process_given_way(&self, at: usize) -> bool {

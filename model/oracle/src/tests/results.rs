@@ -752,13 +752,14 @@ fn a_worker_that_gets_no_job_gives_way_although_it_always_ends_with_a_miss() {
 
 #[test]
 fn a_request_may_skip_only_the_work_that_an_identical_one_does() {
-    let add = |path: &str| format!("UPDATE t => POST {path} 200 {{}}");
+    let add = |path: &str| format!(r#"UPDATE t => POST {path} 200 {{"report": "paid"}}"#);
     let skip = |path: &str, body: &str| {
         format!("SELECT pg_try_advisory_lock(1) ?false => POST {path} 200 {body}")
     };
     for (other, body, holds) in [
         ("/a", r#"{"skipped": true}"#, true),
         ("/a", "{}", false),
+        ("/a", r#"{"report": "paid", "unlimited": true}"#, false),
         ("/b", r#"{"skipped": true}"#, false),
     ] {
         let program = Program::new(
