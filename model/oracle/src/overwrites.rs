@@ -44,7 +44,8 @@ fn new_cells(sample: &Sample) -> impl Iterator<Item = (&Line, &Cell)> {
 }
 
 /// Returns the columns that hold tokens or random values, or times that each turn pushes further ahead,
-/// and in which a turn replaces the value of an earlier one.
+/// and in which a turn replaces the value of an earlier one. Also returns the
+/// [columns whose random value a client gets](handed_out_values).
 pub(crate) fn columns(samples: &[Sample], forms: &Canonicalizer<'_>) -> BTreeSet<Column> {
     let mut columns = BTreeSet::new();
     // The earlier runs of an order precede it, so the last one of each length is its prefix.
@@ -56,20 +57,46 @@ pub(crate) fn columns(samples: &[Sample], forms: &Canonicalizer<'_>) -> BTreeSet
             columns.extend(replaced_tokens(previous, sample, forms));
             columns.extend(pushed_times(previous, sample, elapsed));
         }
+        columns.extend(handed_out_values(sample, forms));
         prefixes.push(sample);
     }
     columns
+}
+
+/// Returns whether a run has updated or deleted a row in the table of `line`.
+fn is_updated(sample: &Sample, line: &Line) -> bool {
+    let mut lines = sample.lines.iter();
+    lines.any(|old| old.sign < 0 && old.table == line.table)
+}
+
+/// Returns the updated columns whose new value is also in a response, where it is erased. An example is a
+/// code of six digits, which is too short to be renamed. The outcome then cannot show that a client has
+/// got a value which is no longer stored.
+fn handed_out_values(sample: &Sample, forms: &Canonicalizer<'_>) -> Vec<Column> {
+    let lines = sample.lines.iter();
+    let answers = lines.filter(|line| matches!(line.source, Source::Answer(_)));
+    let erased = answers
+        .flat_map(Line::atoms)
+        .filter(|placed| forms.is_erased(placed));
+    let values = erased.map(|(_, atom)| atom);
+    let values = BTreeSet::from_iter(values.filter(|atom| **atom != Atom::Null && !atom.is_flag()));
+    let removed = sample.lines.iter().filter(|line| line.sign < 0);
+    let old = BTreeSet::from_iter(removed.flat_map(Line::atoms));
+    let is_handed_out =
+        |placed: &(Place, Atom)| values.contains(&placed.1) && !old.contains(placed);
+    new_cells(sample)
+        .filter(|(line, cell)| cell.atoms.iter().any(is_handed_out) && is_updated(sample, line))
+        .map(|(line, cell)| Column::of(line, cell))
+        .collect()
 }
 
 /// Returns the latest time that a run has stored in each column.
 fn latest_times(sample: &Sample) -> BTreeMap<Column, i64> {
     let mut latest = BTreeMap::new();
     for (line, cell) in new_cells(sample) {
-        let is_updated = sample
-            .lines
-            .iter()
-            .any(|l| l.sign < 0 && l.table == line.table);
-        if let (true, [(_, Atom::Time(micros))]) = (is_updated, &cell.atoms[..]) {
+        if let [(_, Atom::Time(micros))] = &cell.atoms[..]
+            && is_updated(sample, line)
+        {
             let known = latest.entry(Column::of(line, cell)).or_insert(*micros);
             *known = (*known).max(*micros);
         }

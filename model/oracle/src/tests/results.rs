@@ -1326,3 +1326,17 @@ fn a_key_on_rows_for_which_nobody_competes_is_not_the_name_of_a_worker() {
     assert_eq!(found("3"), "holds");
     assert_eq!(found("4"), "differs item.parent,orders.id");
 }
+
+#[test]
+fn a_short_random_code_is_watched_if_a_client_gets_it() {
+    let is_watched = |body: &str| {
+        let answer = |code: &str| format!("=> POST /code 200 {}", body.replace("CODE", code));
+        let turn = ("t(id,code): 1,471147", &*answer("471147"));
+        let program = Program::new("t(id,code): 1,none", [turn; 2]);
+        let redrawn = program.run("t(id,code): 1,815815", &[&*answer("815815"); 2]);
+        let oracle = program.oracle().with_draws(&[redrawn]);
+        oracle.watches_read("SELECT code FROM t", Dialect::Postgres)
+    };
+    assert!(is_watched(r#"{"code": CODE}"#));
+    assert!(!is_watched("{}"));
+}
