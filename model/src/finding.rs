@@ -27,7 +27,7 @@ pub enum FindingKind {
     /// A process has ended with an open transaction or a lock.
     Leak,
     /// A request or a process that works on the old schema reports a failure after a migration, or
-    /// ignores the error of a write.
+    /// ignores the error of a statement.
     Refused,
     /// A value that cannot be compared was replaced by a process that had read an older one.
     Overwrite,

@@ -34,6 +34,8 @@ enum Sign {
     Refusal(Arc<str>),
     /// A statement on this table has failed, and the process has written nothing to it.
     DroppedWrite(Arc<str>),
+    /// A statement on this table has failed, and no query of the process has read it.
+    DroppedRead(Arc<str>),
 }
 
 impl Sign {
@@ -64,10 +66,14 @@ fn symptoms(process: &Participant) -> Vec<Symptom> {
     if found.is_empty() && !process.answers.is_empty() && !process.answers.iter().any(is_accepted) {
         let rejections = process.conduct.rejections();
         let tables = BTreeSet::from_iter(rejections.filter_map(|own| own.table.clone()));
-        let dropped = tables
-            .into_iter()
-            .filter(|table| !process.conduct.has_written(table));
-        found.extend(dropped.map(|table| symptom(None, Sign::DroppedWrite(table))));
+        for table in tables {
+            let signs = [
+                Sign::DroppedWrite(Arc::clone(&table)),
+                Sign::DroppedRead(table),
+            ];
+            let suspected = signs.into_iter().map(|sign| symptom(None, sign));
+            found.extend(suspected.filter(|symptom| !has_worked(process, symptom)));
+        }
     }
     found
 }
@@ -151,6 +157,7 @@ fn has_worked(process: &Participant, symptom: &Symptom) -> bool {
         && match &symptom.sign {
             Sign::Error(_) | Sign::Refusal(_) => process.answers.iter().any(is_handled),
             Sign::DroppedWrite(table) => process.conduct.has_written(table),
+            Sign::DroppedRead(table) => process.conduct.searches().has_read(table),
         }
 }
 
@@ -194,6 +201,7 @@ impl Oracle {
         let (group, request) = &symptom.class;
         let mut how = match (&symptom.sign, request) {
             (Sign::DroppedWrite(table), _) => format!("it writes nothing to `{table}`"),
+            (Sign::DroppedRead(table), _) => format!("it cannot read `{table}`"),
             (Sign::Error(text) | Sign::Refusal(text), Some(_)) => {
                 subjects.insert(Subject::Status);
                 format!("it answers {text}")
@@ -212,7 +220,7 @@ impl Oracle {
         );
         let kind = match symptom.sign {
             Sign::Error(_) => FindingKind::Broken,
-            Sign::Refusal(_) | Sign::DroppedWrite(_) => FindingKind::Refused,
+            Sign::Refusal(_) | Sign::DroppedWrite(_) | Sign::DroppedRead(_) => FindingKind::Refused,
         };
         Some(Judgment {
             finding: Finding { kind, subjects },

@@ -151,7 +151,12 @@ impl Searches {
         let mut comparisons = self.comparisons.iter();
         comparisons.any(|(table, name, own)| {
             own == bound && table.matches(&place.table) && *name == fold(&place.column)
-        }) && (place.table == other.table || self.tables.iter().any(|t| t.matches(&other.table)))
+        }) && (place.table == other.table || self.has_read(&other.table))
+    }
+
+    /// Returns whether a statement that has succeeded has read a table.
+    pub(crate) fn has_read(&self, table: &str) -> bool {
+        self.tables.iter().any(|name| name.matches(table))
     }
 }
 

@@ -263,6 +263,7 @@ fn result_after(other: &str, before: &str, after: &str) -> String {
 fn a_request_must_work_after_a_migration_as_on_the_old_schema() {
     const SCRIPT: &str = "UPDATE t => script";
     const PROGRAM: &str = "UPDATE t => exit 0";
+    const READER: &str = "SELECT a FROM t => exit 0";
     const REQUEST: &str = "UPDATE t => POST /a 200";
     for (before, after, expected) in [
         (SCRIPT, SCRIPT, "holds"),
@@ -276,6 +277,13 @@ fn a_request_must_work_after_a_migration_as_on_the_old_schema() {
         (PROGRAM, "UPDATE t ?23502 => exit 0", "refused t"),
         (PROGRAM, "UPDATE t ?0A000; UPDATE t => exit 0", "holds"),
         (PROGRAM, "UPDATE t ?42703 => excused", "holds"),
+        (READER, "SELECT a FROM t ?42703 => exit 0", "refused t"),
+        // It supports both schemas.
+        (
+            READER,
+            "SELECT a FROM t ?42703; SELECT b FROM t => exit 0",
+            "holds",
+        ),
         (
             REQUEST,
             "UPDATE t ?23502 => POST /a 500",
