@@ -238,7 +238,7 @@ fn requests_that_exercise_nothing_do_not_pass() {
     assert_reports(
         &rejected,
         3,
-        &["rejected POST / in every run", "POST /: 403"],
+        &["rejected POST / in every run", "POST /: 403", "--may-fail"],
     );
     let silent = send_to_single_server(&["respond 200"], never);
     assert_reports(&silent, 3, &["without sending a statement"]);

@@ -54,6 +54,8 @@ pub enum Setting {
     WorkerProperty,
     /// Recommends a statement that adds a job for workers that never exit.
     Enqueue,
+    /// Recommends accepting the failures of a program.
+    MayFail,
 }
 
 impl Setting {
@@ -64,6 +66,7 @@ impl Setting {
             Setting::MaxDelay => "`bounds.max_delay`",
             Setting::OneClockAdvance => "set `bounds = { clock = 1 }`",
             Setting::NoContention => "if this is intended, set `allow_no_contention = true`",
+            Setting::MayFail => "set `may_fail = true`",
             Setting::SleepBound => "`bounds.sleeps`",
             Setting::ClockBound => "`bounds.clock`",
             Setting::AllowService => "add its address to `allow_services`",

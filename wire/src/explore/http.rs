@@ -11,7 +11,7 @@ use rowlock_explorer::runtime::SimHost;
 use rowlock_model::Host;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
-use rowlock_model::note::Note;
+use rowlock_model::note::{Note, Setting};
 use rowlock_oracle::Answer;
 use rowlock_oracle::varying::VARIES;
 
@@ -165,7 +165,11 @@ pub(super) fn unexercised(name: &str, recording: &Recording, may_fail: bool) -> 
             let response = by_status.values().next()?;
             let reason = format!("`{name}` rejected {} in every run", response.request);
             let cutoff = Cutoff::new(&reason).hint(&response.to_string());
-            return Some(cutoff.hint("check the path, the headers and the body of the request"));
+            let advice = Note::hint(
+                "check the path, the headers and the body of the request; if it is meant to be \
+                 rejected, as a wrong password is, ",
+            );
+            return Some(cutoff.notes([advice.setting(Setting::MayFail, "")]));
         }
     }
     let is_serving = |step: &&Step| step.behavior.has_received_request;

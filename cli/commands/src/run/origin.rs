@@ -22,6 +22,7 @@ fn flag_phrase(setting: Setting) -> &'static str {
         Setting::DelayBound => "`--delays`",
         Setting::MaxDelay => "`--max-delay`",
         Setting::NoContention => "make sure that `--setup` creates the rows that they compete for",
+        Setting::MayFail => "add `--may-fail`",
         // These concern the steps of a file.
         Setting::OneClockAdvance | Setting::SleepBound | Setting::ClockBound => {
             setting.file_phrase()
@@ -41,6 +42,7 @@ fn method_phrase(setting: Setting) -> &'static str {
         Setting::DelayBound => "`.delays(N)`",
         Setting::MaxDelay => "`.max_delay(DURATION)`",
         Setting::NoContention => "if this is intended, add `.allow_no_contention()`",
+        Setting::MayFail => "add `.may_fail()`",
         // These concern the steps of a file.
         Setting::OneClockAdvance | Setting::SleepBound | Setting::ClockBound => {
             setting.file_phrase()
