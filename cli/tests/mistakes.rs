@@ -42,7 +42,7 @@ fn a_program_that_fails_alone_is_an_error_and_one_that_fails_in_a_race_is_a_viol
     let directory = directory();
     let command = shell_command("UPDATE counter SET n = 1");
     let alone = "fails even without concurrency";
-    let advice = "add `--setup FILE`";
+    let advice = "create them with `--setup FILE`";
     for options in [&[][..], &["--never", "SELECT 1 WHERE false"]] {
         let arguments = [&["run"], options, &["--", "sh", "-c", &command]].concat();
         assert_reports(&rowlock(directory.path(), &arguments), 2, &[alone, advice]);
