@@ -221,8 +221,8 @@ pub(super) fn need(
         ),
         MigrationNeed::SupportOldRelease => (
             "first deploy code that works with both schemas",
-            format!("instead of {last}, and only then migrate with {first}"),
-            "Or split the migration. Add a column as nullable or with a default in the database, and \
+            format!("instead of {last}, and only then run the migration"),
+            "Or split the migration. Add a column as nullable or with a default that stays in the database, and \
              keep an old name or type beside the new one. Drop the old one, or add a constraint, when no \
              running release depends on the old schema."
                 .to_owned(),

@@ -97,7 +97,8 @@ fn writes_checked_row(check: &Sent<'_>, act: &Sent<'_>, changed: &Change) -> boo
         && changed.key.iter().all(is_required)
 }
 
-/// Returns the advice for a request that fails on the new schema of a migration.
+/// Returns the advice for a request that fails on the new schema of a migration. It names no statement of
+/// the migration, because one run does not show which of them causes the failure.
 fn unsupported_release(history: &History<'_>) -> Option<Unchecked> {
     let statements = || history.statements.iter();
     let changes = || statements().filter(|sent| sent.statement.has_schema_change());
@@ -106,18 +107,11 @@ fn unsupported_release(history: &History<'_>) -> Option<Unchecked> {
     let has_failed = |sent: &&Sent<'_>| matches!(sent.outcome, Some(Outcome::Failed(_)));
     let requests = || statements().filter(|sent| !is_migrating(sent));
     let act = requests().find(has_failed)?;
-    let table = act.statement.table().map(|table| table.name);
-    let is_related = |sent: &&Sent<'_>| {
-        table
-            .as_deref()
-            .is_some_and(|name| names_any(&sent.statement, &[name]))
-    };
-    let change = changes().find(is_related).or_else(|| changes().next())?;
     Some(Unchecked {
         need: Need::Migration(MigrationNeed::SupportOldRelease),
-        check: history.sender(change),
+        check: history.sender(act),
         act: history.sender(act),
-        table,
+        table: act.statement.table().map(|table| table.name),
     })
 }
 
