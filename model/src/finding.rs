@@ -21,6 +21,7 @@ pub enum FindingKind {
     /// An error was not handled, and the rows are wrong, or the work of a process is missing.
     Failed,
     /// A request or a process that works on the old schema has an unhandled error after a migration.
+    /// Or a migration that works alone fails after a request.
     Broken,
     /// A process is blocked forever.
     Stuck,
@@ -61,7 +62,11 @@ impl FindingKind {
             FindingKind::Twice => ("twice", "Done twice", true),
             FindingKind::Lost => ("lost", "Reported success, but its write is lost", true),
             FindingKind::Failed => ("failed", "Crashed, and its work is missing", true),
-            FindingKind::Broken => ("broken", "Fails after the migration", true),
+            FindingKind::Broken => (
+                "broken",
+                "The migration and the running code are incompatible",
+                true,
+            ),
             FindingKind::Stuck => ("stuck", "Blocked forever", true),
             FindingKind::Leak => ("leak", "Left a lock or a transaction open", true),
             FindingKind::Refused => ("refused", "Check this: refused after the migration", false),

@@ -2,7 +2,8 @@
 //!
 //! A migration is a process that changes the schema in a serial run. An actor that works on the old
 //! schema must work after a migration, and also in the middle of it. A serial run in which it fails after
-//! one therefore excuses nothing, and is itself the evidence of a finding.
+//! one therefore excuses nothing, and is itself the evidence of a finding. Likewise, a migration that works
+//! alone must work on the rows that the other actors leave.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,6 +91,7 @@ pub(crate) struct Migrations {
     groups: BTreeSet<Arc<str>>,
     /// The symptoms that occur more often after a migration than on the old schema, each with its
     /// greatest number on the old schema. Two requests that insert one key have one failure there too.
+    /// The symptoms of a migration itself are compared with those that it has without requests.
     breakages: BTreeMap<Symptom, i32>,
 }
 
@@ -102,20 +104,24 @@ impl Migrations {
         if migrations.groups.is_empty() {
             return migrations;
         }
-        let has_migrated = |run: &&Run| {
-            let mut ended = run.answers().map(|(at, _)| &run.processes[at]);
-            ended.any(|process| migrations.includes(process))
-        };
-        let (new, old): (Vec<&Run>, Vec<&Run>) =
-            serial.iter().map(|own| &own.run).partition(has_migrated);
-        let old_counts = Vec::from_iter(old.iter().map(|run| count_symptoms(run)));
+        let runs = || serial.iter().map(|own| &own.run);
+        let counts = Vec::from_iter(runs().map(count_symptoms));
         let mut breakages = BTreeMap::new();
-        for (symptom, number) in new.into_iter().flat_map(count_symptoms) {
-            let usual = old_counts.iter().filter_map(|counts| counts.get(&symptom));
+        for (symptom, number) in counts.iter().flatten() {
+            // A migration is compared with its runs without requests, and a request with those without
+            // migrations.
+            let is_of_migration = migrations.groups.contains(&symptom.class.0);
+            let undisturbed = runs().zip(&counts).filter(|(run, _)| {
+                let mut ended = run.answers().map(|(at, _)| &run.processes[at]);
+                ended.all(|process| migrations.includes(process) == is_of_migration)
+            });
+            let usual = undisturbed
+                .clone()
+                .filter_map(|(_, counts)| counts.get(symptom));
             let usual = usual.copied().max().unwrap_or(0);
-            let mut old_processes = old.iter().flat_map(|run| &run.processes);
-            if number > usual && old_processes.any(|process| has_worked(process, &symptom)) {
-                breakages.insert(symptom, usual);
+            let mut processes = undisturbed.flat_map(|(run, _)| &run.processes);
+            if *number > usual && processes.any(|process| has_worked(process, symptom)) {
+                breakages.insert(symptom.clone(), usual);
             }
         }
         migrations.breakages = breakages;
@@ -183,7 +189,7 @@ impl Oracle {
     }
 
     /// Returns the finding for an actor of `run` that works on the old schema, but fails as it does in
-    /// a serial run after a migration.
+    /// a serial run after a migration. The actor can also be a migration that fails after a request.
     pub(crate) fn breakage(&self, run: &Run) -> Option<Judgment> {
         let Migrations { groups, breakages } = &self.migrations;
         if breakages.is_empty() {
@@ -213,13 +219,21 @@ impl Oracle {
         if !is_script && !errors.is_empty() {
             how += &format!(" ({})", Vec::from_iter(errors).join(", "));
         }
-        let detail = format!(
-            "`{}` works on the old schema, but after `{}` {how}, even without concurrency",
-            request.as_ref().unwrap_or(group),
-            Vec::from_iter(groups.iter().cloned()).join("` and `")
-        );
+        let is_of_migration = groups.contains(group);
+        let detail = if is_of_migration {
+            format!(
+                "`{group}` works alone, but after the other processes {how}, even without concurrency"
+            )
+        } else {
+            format!(
+                "`{}` works on the old schema, but after `{}` {how}, even without concurrency",
+                request.as_ref().unwrap_or(group),
+                Vec::from_iter(groups.iter().cloned()).join("` and `")
+            )
+        };
         let kind = match symptom.sign {
             Sign::Error(_) => FindingKind::Broken,
+            Sign::Refusal(_) if is_of_migration => FindingKind::Broken,
             Sign::Refusal(_) | Sign::DroppedWrite(_) | Sign::DroppedRead(_) => FindingKind::Refused,
         };
         Some(Judgment {

@@ -243,7 +243,7 @@ fn a_migration_gives_way_only_to_a_lock_timeout() {
     }
 }
 
-/// Returns the result of the serial run in which a request follows `other`. The request does as in
+/// Returns the result of the serial run in which a process follows `other`. That process does as in
 /// `before` when it runs first, and as in `after` in that run. It changes no row.
 fn result_after(other: &str, before: &str, after: &str) -> String {
     const ROWS: &str = "t(id,a): 1,x";
@@ -1347,4 +1347,17 @@ fn a_short_random_code_is_watched_if_a_client_gets_it() {
     };
     assert!(is_watched(r#"{"code": CODE}"#));
     assert!(!is_watched("{}"));
+}
+
+#[test]
+fn a_migration_must_work_after_a_request_as_it_does_alone() {
+    for (alone, after, expected) in [
+        ("=> script", "=> script", "holds"),
+        ("=> script", "?23502 => stopped 23502", "broken"),
+        ("=> exit 0", "?23502 => exit 1", "broken"),
+    ] {
+        let [alone, after] = [alone, after].map(|end| format!("ALTER TABLE t {end}"));
+        let found = result_after("UPDATE t => script", &alone, &after);
+        assert_eq!(found.split(' ').next(), Some(expected), "{after}");
+    }
 }

@@ -15,11 +15,11 @@ use super::statement::{is_row_query, literal};
 
 /// Returns the advice for the migration of a violation, or else for its first check and act, if it has any.
 pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecked> {
-    if history.violation.is_due_to_new_schema() {
-        return unsupported_release(history);
-    }
     if let Some(advice) = rejected_schema_change(history, dialect) {
         return Some(advice);
+    }
+    if history.violation.is_due_to_new_schema() {
+        return unsupported_release(history);
     }
     if let Some(migration) = Migration::find(history, dialect) {
         return Some(migration.advice());
