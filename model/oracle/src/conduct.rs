@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rowlock_model::inconclusive::is_rejection;
 use rowlock_model::sql_text::{Statement, TableName, TransactionControl, Verb, fold};
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, Value};
 
@@ -29,6 +30,8 @@ pub struct Exchange<'a> {
     pub replies: &'a [QueryResult],
     /// The error of the one that has not.
     pub error: Option<&'a DbError>,
+    /// Whether it is a step of a script that declares its errors to be expected, with `on_error = "continue"`.
+    pub accepts_error: bool,
     /// Whether a write has matched a row although it counts none, as MySQL's `UPDATE` does if the values
     /// are equal.
     pub has_matched: bool,
@@ -181,7 +184,15 @@ impl Conduct {
             self.record_reply(exchange, statement, reply);
         }
         if let Some(error) = exchange.error {
-            self.record_error(error, statements.get(replies.len()));
+            let failed = statements.get(replies.len());
+            self.record_error(error, failed);
+            if is_rejection(error) && !exchange.accepts_error {
+                let table = failed.and_then(Statement::table);
+                self.rejections.insert(Rejection {
+                    code: Arc::clone(&error.code),
+                    table: table.map(|table| table.name.into()),
+                });
+            }
         }
         match (exchange.is_in_transaction, exchange.error) {
             (true, _) => {}
@@ -293,15 +304,6 @@ impl Conduct {
     }
 
     fn record_error(&mut self, error: &DbError, statement: Option<&Statement<'_>>) {
-        use ErrorClass::{Constraint, Invalid, Other, Unique};
-        let table = statement.and_then(Statement::table);
-        let table: Option<Arc<str>> = table.map(|table| table.name.into());
-        if matches!(error.class, Constraint | Invalid | Other | Unique) {
-            self.rejections.insert(Rejection {
-                code: Arc::clone(&error.code),
-                table: table.clone(),
-            });
-        }
         match error.class {
             ErrorClass::Deadlock => self.has_deadlocked = true,
             ErrorClass::Contention | ErrorClass::Serialization => {
@@ -316,7 +318,8 @@ impl Conduct {
             self.has_rejected_schema_change |= statement.is_some_and(Statement::has_schema_change);
         }
         self.violations.extend(Violation::of(error));
-        self.refused_tables.extend(table);
+        let table = statement.and_then(Statement::table);
+        self.refused_tables.extend(table.map(|t| t.name.into()));
     }
 
     fn commit(&mut self, connection: usize) {

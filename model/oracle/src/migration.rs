@@ -62,8 +62,7 @@ fn symptoms(process: &Participant) -> Vec<Symptom> {
     for answer in process.answers.iter().filter(|answer| !answer.is_excused) {
         found.extend(Sign::of(answer).map(|sign| symptom(answer.request.clone(), sign)));
     }
-    // A script that continues after an error has declared that it expects the error.
-    let is_accepted = |answer: &Answer| answer.is_mute || answer.is_excused;
+    let is_accepted = |answer: &Answer| answer.is_excused;
     if found.is_empty() && !process.answers.is_empty() && !process.answers.iter().any(is_accepted) {
         let rejections = process.conduct.rejections();
         let tables = BTreeSet::from_iter(rejections.filter_map(|own| own.table.clone()));
@@ -215,8 +214,11 @@ impl Oracle {
             (Sign::Error(text) | Sign::Refusal(text), None) => format!("it ends with {text}"),
         };
         let errors = BTreeSet::from_iter(rejections.iter().map(|own| error_text(&own.code)));
-        let is_script = run.processes[at].answers.iter().any(|own| own.is_mute);
-        if !is_script && !errors.is_empty() {
+        let has_named_error = run.processes[at]
+            .answers
+            .iter()
+            .any(|own| own.stop.is_some());
+        if !has_named_error && !errors.is_empty() {
             how += &format!(" ({})", Vec::from_iter(errors).join(", "));
         }
         let is_of_migration = groups.contains(group);

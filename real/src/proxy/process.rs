@@ -164,10 +164,15 @@ impl Member {
         }
     }
 
+    /// Returns the step that a script is running.
+    pub(crate) fn current_step(&self) -> Option<&Step> {
+        let name = self.step_name()?;
+        self.steps().iter().find(|step| step.name == name)
+    }
+
     /// Returns the current step if it does not handle `error`.
     fn step_stopped_by(&self, error: &DbError) -> Option<&Step> {
-        let name = self.step_name()?;
-        let step = self.steps().iter().find(|step| step.name == name)?;
+        let step = self.current_step()?;
         let is_expected = step.continue_on_error
             || step.retry.contains(&error.class)
             || step.retry_statement.contains(&error.class);

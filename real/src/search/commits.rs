@@ -226,6 +226,9 @@ impl Listener for CommitLog {
                     sql: statement.map_or("", |statement| &statement.sql),
                     replies: &running.result.replies,
                     error: running.result.error.as_ref(),
+                    accepts_error: run.members[process]
+                        .current_step()
+                        .is_some_and(|step| step.continue_on_error),
                     has_matched: running.has_matched,
                     is_in_transaction,
                 };

@@ -11,8 +11,10 @@ use crate::{
 };
 
 /// Records one statement, which is followed by `?` and an SQLSTATE if it fails, by `?none` if it finds no
-/// row, or by `?false` if it returns that.
+/// row, or by `?false` if it returns that. A final `accepted` stands for `on_error = "continue"`.
 fn record(conduct: &mut Conduct, text: &str, is_in_transaction: &mut bool) {
+    let accepts_error = text.ends_with(" accepted");
+    let text = text.trim_end_matches(" accepted");
     let (sql, result) = text.split_once(" ?").unwrap_or((text, "row"));
     let mut reply = QueryResult::tag(sql.split(' ').next().unwrap());
     reply.affected = u64::from(result != "none");
@@ -28,6 +30,7 @@ fn record(conduct: &mut Conduct, text: &str, is_in_transaction: &mut bool) {
         sql,
         replies: &[reply][..usize::from(!is_error)],
         error: error.as_ref(),
+        accepts_error,
         has_matched: false,
         is_in_transaction: *is_in_transaction,
     };
@@ -269,8 +272,9 @@ fn a_request_must_work_after_a_migration_as_on_the_old_schema() {
         (SCRIPT, SCRIPT, "holds"),
         (SCRIPT, "UPDATE t ?23502 => stopped 23502", "broken t"),
         (SCRIPT, "UPDATE t ?42703 => stopped 42703", "broken t"),
-        // The step has `on_error = "continue"`.
-        (SCRIPT, "UPDATE t ?23502 => script", "holds"),
+        (SCRIPT, "UPDATE t ?23502 accepted => script", "holds"),
+        // It has used up its retries.
+        (SCRIPT, "UPDATE t ?23502 => script", "refused t"),
         (PROGRAM, "UPDATE t ?42703 => trace 1", "broken t"),
         // It cannot decode a new type.
         (PROGRAM, "SELECT a FROM t => trace 1", "broken "),

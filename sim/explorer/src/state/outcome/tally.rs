@@ -11,6 +11,7 @@ use rowlock_engine::protocol::{ClientRequest, ExtendedAction};
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, http};
 use rowlock_oracle::{Answer, Conduct, Event, Exchange};
 
+use crate::program::DeclaredStep;
 use crate::runtime::HostRequest;
 use crate::state::global::{ClientState, GlobalState, ProcessState};
 use crate::state::hash::digest_of;
@@ -115,15 +116,20 @@ impl GlobalState {
         steps.any(|step| step.sql.is_some())
     }
 
-    /// Returns the answer of a script if the `error` of its pending request stops it.
-    fn script_failure(&self, process: usize, request: u32, error: &DbError) -> Option<Answer> {
+    /// Returns the step of a script that has sent a pending request.
+    fn pending_step(&self, process: usize, request: u32) -> Option<&DeclaredStep> {
         let node = self.node(process);
         let (at, _) = node.find(request)?;
         let label = node.pending[at].label.as_ref()?;
         let race = self.race.as_ref()?;
         let trie = self.config.actors[process].trie;
         let spec = &race.specs[trie];
-        let step = spec.steps.iter().find(|step| step.name == *label)?;
+        spec.steps.iter().find(|step| step.name == *label)
+    }
+
+    /// Returns the answer of a script if the `error` of its pending request stops it.
+    fn script_failure(&self, process: usize, request: u32, error: &DbError) -> Option<Answer> {
+        let step = self.pending_step(process, request)?;
         let is_handled = step.continues_on_error || step.retried_errors.contains(&error.class);
         (!is_handled).then(|| Answer::of_stopped_script(error))
     }
@@ -172,6 +178,9 @@ impl GlobalState {
             sql: &sql,
             replies: replies(response),
             error,
+            accepts_error: error
+                .and_then(|_| self.pending_step(process, request))
+                .is_some_and(|step| step.continues_on_error),
             // The count also grows if an `UPDATE` leaves a row as it is.
             has_matched: dialect == Dialect::MySql
                 && self.write_count() > self.race().writes_before_step,
@@ -185,7 +194,7 @@ impl GlobalState {
         let key = digest_of(&(
             self.state.processes[process].tally,
             (self.config.actors[process].is_external, is_script),
-            &failure,
+            (&failure, exchange.accepts_error),
             (exchange.connection, exchange.sql, response),
             (exchange.has_matched, exchange.is_in_transaction),
         ));
