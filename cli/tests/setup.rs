@@ -504,3 +504,13 @@ fn an_archive_or_a_url_in_place_of_a_file_is_explained() {
         assert!(!text.contains("s3cret"), "{text}");
     }
 }
+
+#[test]
+fn a_migration_whose_last_step_always_fails_does_not_hold() {
+    let text = "title = 't'\ndatabases = ['postgres']\nguarantees = ['no race']\n\
+                setup = 'CREATE TABLE u (n int); INSERT INTO u VALUES (1), (1)'\n\
+                process = [{ name = 'm', step = [{ sql = 'ALTER TABLE u ADD UNIQUE (n)' }] }, \
+                { name = 'r', step = [{ sql = 'INSERT INTO u VALUES (2)' }] }]";
+    let output = rowlock(project(&[("m.toml", text)]), &["check", "m.toml"], 3);
+    assert_contains(&output, "vacuous: `step1` never succeeds");
+}

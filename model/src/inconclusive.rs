@@ -5,7 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::plan::PlanChoice;
-use crate::{DbError, ErrorClass};
+use crate::sql_text::Statement;
+use crate::{DbError, Dialect, ErrorClass};
 
 /// Why a search did not cover every interleaving. The strings are meant for display only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -213,16 +214,20 @@ pub struct RejectedStep<'a> {
     pub condition: Option<&'a str>,
     /// Whether it is from a file of SQL, all of which is meant to run.
     pub is_from_file: bool,
+    /// Its SQL.
+    pub sql: &'a str,
     /// Its first [rejection](is_rejection).
     pub error: &'a DbError,
 }
 
 impl RejectedStep<'_> {
     /// Returns the text of a [`VacuousReason::NotExercised`] if the step keeps later ones from running,
-    /// or is from a file. `unreached` has the condition of each later step with SQL that never ran.
+    /// is from a file, or changes the schema. `unreached` has the condition of each later step with SQL that
+    /// never ran.
     pub fn dead_end<'c>(
         &self,
         mut unreached: impl Iterator<Item = Option<&'c str>>,
+        dialect: Dialect,
     ) -> Option<String> {
         let title = &self.title;
         let process = self.process;
@@ -232,7 +237,8 @@ impl RejectedStep<'_> {
                 "{title} never succeeds, so the rest of `{process}` never runs: {error}"
             ));
         }
-        self.is_from_file
+        let mut statements = Statement::batch(self.sql, dialect);
+        (self.is_from_file || statements.any(|statement| statement.has_schema_change()))
             .then(|| format!("{title} never succeeds: {error}"))
     }
 }

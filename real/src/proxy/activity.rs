@@ -56,7 +56,7 @@ impl StepResults {
     }
 
     /// Describes the first step that is a [dead end](RejectedStep::dead_end).
-    pub(crate) fn dead_end(&self, processes: &[Process]) -> Option<String> {
+    pub(crate) fn dead_end(&self, processes: &[Process], dialect: Dialect) -> Option<String> {
         processes.iter().find_map(|process| {
             let results = |step: &Step| {
                 let own = self.0.iter().filter(|((at, name), _)| {
@@ -79,12 +79,13 @@ impl StepResults {
                     process: &process.group,
                     condition: step.when_text.as_deref(),
                     is_from_file: step.origin.is_some(),
+                    sql: step.sql().map_or("", |sql| sql),
                     error,
                 };
                 let unreached = steps[at..]
                     .iter()
                     .filter(|later| later.sql().is_some() && results(later).is_empty());
-                rejected.dead_end(unreached.map(|later| later.when_text.as_deref()))
+                rejected.dead_end(unreached.map(|later| later.when_text.as_deref()), dialect)
             })
         })
     }

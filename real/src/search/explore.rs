@@ -637,7 +637,11 @@ impl<'a> Explorer<'a> {
         let mut properties = self.case.properties.iter();
         let missed =
             properties.find(|p| p.when == When::Sometimes && !progress.occurred.contains(&*p.name));
-        let dead_end = || progress.steps.dead_end(&self.case.processes);
+        let dead_end = || {
+            progress
+                .steps
+                .dead_end(&self.case.processes, self.case.database)
+        };
         SearchFacts {
             unexercised: progress.invalid_sql.clone().or_else(dead_end),
             // The search does not start if no serial order ends.

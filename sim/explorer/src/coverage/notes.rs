@@ -28,7 +28,11 @@ impl ActiveExploration {
         let invalid = coverage.iter().find_map(Coverage::ignored_invalid_sql);
         let bounds = &self.scope.bounds;
         invalid
-            .or_else(|| coverage.iter().find_map(Coverage::dead_end))
+            .or_else(|| {
+                coverage
+                    .iter()
+                    .find_map(|c| c.dead_end(self.global.db.dialect()))
+            })
             .or_else(|| coverage.iter().find_map(|c| c.endless_sleep(bounds)))
             .or_else(|| self.unraced_connect_script())
     }
@@ -92,7 +96,7 @@ impl ActiveExploration {
         let mut notes = Vec::new();
         for (coverage, left_asleep) in all.iter().zip(&self.checks.left_asleep) {
             let unexercised = coverage
-                .error_notes()
+                .error_notes(dialect)
                 .into_iter()
                 .chain(coverage.skipped_step_notes())
                 .chain(coverage.deadlock_note());
@@ -216,12 +220,12 @@ impl Coverage<'_> {
     }
 
     /// Describes the first step that is a [dead end](RejectedStep::dead_end).
-    fn dead_end(&self) -> Option<String> {
+    fn dead_end(&self, dialect: Dialect) -> Option<String> {
         let mut statements = self.statements.iter();
-        statements.find_map(|statement| self.describe_dead_end(statement))
+        statements.find_map(|statement| self.describe_dead_end(statement, dialect))
     }
 
-    fn describe_dead_end(&self, statement: &StatementCoverage) -> Option<String> {
+    fn describe_dead_end(&self, statement: &StatementCoverage, dialect: Dialect) -> Option<String> {
         let error = statement.rejection.as_ref()?;
         let step = self.declared(statement)?;
         if statement.succeeded || step.continues_on_error {
@@ -232,13 +236,14 @@ impl Coverage<'_> {
             process: &self.spec.name,
             condition: step.condition.as_deref(),
             is_from_file: step.origin.is_some(),
+            sql: &statement.sql,
             error,
         };
         let steps = self.spec.steps.iter();
         let unreached = steps
             .skip_while(|own| own.name != step.name)
             .filter(|later| later.sql.is_some() && !self.index.contains_key(&later.name));
-        rejected.dead_end(unreached.map(|later| later.condition.as_deref()))
+        rejected.dead_end(unreached.map(|later| later.condition.as_deref()), dialect)
     }
 
     /// Describes a sleep that keeps the code after it from ever running.
@@ -279,7 +284,7 @@ impl Coverage<'_> {
     }
 
     /// Returns a note for each step that never succeeds or that can fail with class `invalid`.
-    fn error_notes(&self) -> Vec<String> {
+    fn error_notes(&self, dialect: Dialect) -> Vec<String> {
         let note = |statement: &StatementCoverage| {
             // Code that runs only after a connection is lost is expected to fail.
             let is_notable = |error: &&DbError| {
@@ -303,7 +308,7 @@ impl Coverage<'_> {
         };
         let statements = self.statements.iter();
         statements
-            .filter_map(|own| self.describe_dead_end(own).or_else(|| note(own)))
+            .filter_map(|own| self.describe_dead_end(own, dialect).or_else(|| note(own)))
             .collect()
     }
 
