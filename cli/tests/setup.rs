@@ -328,6 +328,12 @@ fn an_online_rebuild_fails_beside_an_upsert_on_mysql() {
     );
     assert_contains(&output, "m: error 1062");
     assert_contains(&output, "LOCK=SHARED");
+    let text = text.replace(
+        "ALTER TABLE u ADD m int, ALGORITHM=INPLACE",
+        "OPTIMIZE TABLE u",
+    );
+    let output = rowlock(project(&[("m.toml", &text)]), &["check", "m.toml"], 3);
+    assert_contains(&output, "OPTIMIZE TABLE that fails");
 }
 
 #[test]

@@ -164,7 +164,13 @@ impl MySql {
         {
             self.lock_for_build(session, ddl, table, journal)?;
             self.lock_to_finish(session, name)?;
-            self.store.apply_online_log(session)?;
+            let applied = self.store.apply_online_log(session);
+            // `OPTIMIZE TABLE` reports the error only in its result set, which would pass for a success.
+            if applied.is_err() && has_option(ddl, "optimize", "") {
+                let feature = "OPTIMIZE TABLE that fails because of a concurrent write";
+                return Err(DbError::unsupported(feature, None).into());
+            }
+            applied?;
         } else {
             self.lock_for_ddl(session, name, MdlMode::Exclusive)?;
         }
@@ -266,14 +272,11 @@ impl MySql {
             Ddl::CreateIndex { index, .. } => &[Alter::AddIndex(index.clone())],
             _ => actions(ddl),
         };
-        // `OPTIMIZE TABLE` succeeds although the log has a duplicate.
-        if !matches!(actions, [Alter::Option(name, _)] if name.eq_ignore_ascii_case("optimize")) {
-            let is_rebuilt = self.algorithm(session, table, actions) == Algorithm::Rebuild;
-            let target = Target::new(table, actions, is_rebuilt, |column| {
-                self.logged_value(session, column)
-            });
-            self.store.begin_online_build(session, table.id, target);
-        }
+        let is_rebuilt = self.algorithm(session, table, actions) == Algorithm::Rebuild;
+        let target = Target::new(table, actions, is_rebuilt, |column| {
+            self.logged_value(session, column)
+        });
+        self.store.begin_online_build(session, table.id, target);
         Ok(())
     }
 
