@@ -152,6 +152,7 @@ fn obeys_forced_policies() -> TestResult {
         with_policy("", "PUBLIC"),
         with_policy(force, "absent"),
         with_policy(&format!("{force} {revoked}"), "PUBLIC"),
+        with_policy(force, "PUBLIC").replace("(body = 'cats')", "(false)"),
     ];
     let (cases, errors) = check(&scenarios, &[], 1)?;
     assert_case(&cases[0], "violated", "notes", "policy own on doc");
@@ -162,6 +163,8 @@ fn obeys_forced_policies() -> TestResult {
         "row-level security of doc does not apply",
     );
     assert_case(&cases[3], "violated", "notes", "continued on PostgreSQL");
+    // The last policy rejects the new row, which is no reason to bypass it.
+    assert!(!errors.contains("--no-sandbox"), "{errors}");
     assert_eq!(cases[2]["verdict"], "unsupported");
     assert!(
         errors.contains(r#"role "absent" does not exist"#),

@@ -193,7 +193,7 @@ fn fields(body: &[u8]) -> Vec<(u8, &str)> {
 }
 
 /// Returns the name of the server routine that raised an `ErrorResponse`.
-pub(super) fn routine(body: &[u8]) -> &str {
+pub(crate) fn routine(body: &[u8]) -> &str {
     let fields = fields(body);
     fields
         .iter()

@@ -91,7 +91,11 @@ END $$;
 
 /// Records a message of the server if it is an error that the sandbox may have caused.
 pub(crate) fn observe(received: &Message) {
-    if received.is_error() && &*message::error(&received.body, "").code == "42501" {
+    // A row that violates a policy gets the same code, but also does so in production.
+    if received.is_error()
+        && &*message::error(&received.body, "").code == "42501"
+        && message::routine(&received.body) != "ExecWithCheckOptions"
+    {
         record_denial();
     }
 }
