@@ -131,3 +131,37 @@ fn a_condition_in_the_write_is_advised_only_if_the_check_reads_the_written_row()
     assert!(advises_condition([3, 3]));
     assert!(!advises_condition([2, 1]));
 }
+
+#[test]
+fn a_fix_is_checked_with_the_default_clock_advance() {
+    // FOR UPDATE prevents two claims at the same time, but not a second claim after the lease has expired.
+    let scenario = r#"
+        title = "t"
+        databases = ["postgres"]
+        setup = "CREATE TABLE job (id int PRIMARY KEY, t timestamptz, n int); INSERT INTO job VALUES (1, NULL, 0)"
+        never = [{ name = "once", sql = "SELECT 1 FROM job WHERE n > 1" }]
+        [[process]]
+        name = "worker"
+        count = 2
+        step = [
+            { sql = "BEGIN" },
+            { name = "find", sql = "SELECT id FROM job WHERE n = 0 AND (t IS NULL OR t < now() - interval '30 s')" },
+            { when = "find.rows > 0", sql = "UPDATE job SET t = now() WHERE id = :find.id" },
+            { sql = "COMMIT" },
+            { when = "find.rows > 0", sql = "UPDATE job SET n = n + 1 WHERE id = :find.id" },
+        ]"#;
+    let directory = directory();
+    let check = |bounds: &str| {
+        fs::write(
+            directory.path().join("t.toml"),
+            format!("{bounds}{scenario}"),
+        )
+        .unwrap();
+        rowlock(directory.path(), &["check", "t.toml", "--fixes", "auto"])
+    };
+    let fix = "fix: add FOR UPDATE to step `find` of `worker`\n";
+    assert_reports(&check("bounds = { clock = 0 }"), 1, &[fix.trim_end()]);
+    let checked = check("");
+    assert_reports(&checked, 1, &["violated: once"]);
+    assert!(!checked.1.contains(fix), "{}", checked.1);
+}

@@ -110,7 +110,7 @@ pub(crate) fn attempt(
 }
 
 /// Returns whether a search has ended without a finding, but has left out a clock advance that the code would notice.
-fn calls_for_clock_advance(found: &Exploration) -> bool {
+pub(crate) fn calls_for_clock_advance(found: &Exploration) -> bool {
     found.needs_clock_advance
         && matches!(
             found.verdict,

@@ -150,6 +150,7 @@ impl TrialLimits {
 }
 
 /// A case with a change that may be a fix.
+#[derive(Clone)]
 pub(crate) struct Trial<'a> {
     /// The case, with the changes to its processes.
     pub(crate) case: Case,

@@ -28,6 +28,7 @@ use crate::report::Diagnostic;
 use crate::run::servers::{Servers, TimeLimit};
 use crate::run::suite::{self, SelectedCase};
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt};
+use crate::search::attempt::calls_for_clock_advance;
 use crate::search::programs::{Programs, load as load_programs, resume};
 use crate::{
     BoxedEngine, DbError, ErrorClass, Exploration, IncompleteReason, Limits, Progress,
@@ -450,10 +451,16 @@ impl Trials for SimulatorTrials<'_> {
     }
 
     fn search(&mut self, trial: &Trial<'_>) -> Option<(Exploration, Errors)> {
+        let mut trial = trial.clone();
         loop {
             let errors = Rc::default();
-            let explorer = self.explorer(trial, &errors)?;
+            let explorer = self.explorer(&trial, &errors)?;
             let found = explorer.run_with(&mut |_| ControlFlow::Continue(()));
+            // A check of the changed scenario would add this advance too.
+            if found.as_ref().is_ok_and(calls_for_clock_advance) {
+                trial.case.bounds.clock += 1;
+                continue;
+            }
             let holds = found
                 .as_ref()
                 .is_ok_and(|found| found.verdict == Verdict::Holds);
