@@ -414,8 +414,8 @@ pub struct Exploration {
     pub scope: Scope,
     /// Remarks on the verdict, one sentence each, such as a step that never ran.
     pub notes: Vec<Note>,
-    /// Whether the search was asked to look out for code that compares a time with the clock, and has
-    /// met some while the bounds allowed no clock advance.
+    /// Whether the user has not chosen the bound on clock advances, and the code needs a higher one. A
+    /// comparison with the clock needs one advance, and a window of time, such as the current hour, needs two.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_clock_advance: bool,
 }

@@ -90,8 +90,7 @@ fn the_clock_stops_just_before_the_end_of_a_window() {
         ("mysql", "bigint", "UNIX_TIMESTAMP() DIV 3600", "10 minute"),
     ] {
         let keys = format!(
-            r#"bounds = {{ clock = 2 }}
-            setup = 'CREATE TABLE t (k {key_type} PRIMARY KEY, issued timestamp NOT NULL)'
+            r#"setup = 'CREATE TABLE t (k {key_type} PRIMARY KEY, issued timestamp NOT NULL)'
             [[never]]
             name = 'apart'
             sql = "SELECT 1 FROM t a, t b WHERE a.k < b.k AND b.issued < a.issued + interval {minutes}"
@@ -101,7 +100,10 @@ fn the_clock_stops_just_before_the_end_of_a_window() {
             step = [{{ sql = 'INSERT INTO t VALUES ({key}, now())', on_error = 'continue' }}]"#
         );
         let text = format!("title = 't'\ndatabases = ['{database}']\n{keys}");
-        let found = check(&text).expect("the scenario is valid").verdict;
-        assert!(found.violation().is_some(), "{key}: {found}");
+        for bounds in ["", "bounds = { clock = 2 }"] {
+            let found = check(&format!("{bounds}\n{text}")).expect("the scenario is valid");
+            assert!(found.verdict.violation().is_some(), "{key}: {found}");
+            assert_eq!(found.scope.bounds.clock, 2, "{key}");
+        }
     }
 }

@@ -147,7 +147,7 @@ struct Bounds {
     kills: Option<Bound>,
     /// The number of connections that may be dropped with a statement in flight.
     drops: Option<Bound>,
-    /// The number of times that the clock may advance to the next relevant time. The default is 1 if a step compares a time with the clock, and otherwise 0.
+    /// The number of times that the clock may advance to the next relevant time. The default is 1 if a step compares a time with the clock, 2 if it uses a window of time such as the current hour, and otherwise 0.
     clock: Option<Bound>,
     /// The number of client timeouts per process.
     cancels: Option<Bound>,

@@ -269,8 +269,8 @@ impl Explorer {
         self
     }
 
-    /// Declares that the user has not chosen [`Bounds::clock`]. If that bound is 0, the result says whether
-    /// the code [needs an advance](Exploration::needs_clock_advance). Otherwise, a server timeout that an advance
+    /// Declares that the user has not chosen [`Bounds::clock`]. The result then says whether
+    /// the code [needs another advance](Exploration::needs_clock_advance). A server timeout that an advance
     /// reaches is treated as it is without the bound: a process that fails on it violates nothing.
     #[doc(hidden)]
     #[must_use]
@@ -802,8 +802,12 @@ impl ActiveExploration {
             },
             plans: PlanCoverage::default(),
             needs_clock_advance: self.global.config.has_default_clock
-                && self.bounds.clock == 0
-                && self.global.compares_with_clock(),
+                && match self.bounds.clock {
+                    0 => self.global.compares_with_clock(),
+                    // One advance stops just before the end of a window, and a second one passes it.
+                    1 => self.global.findings.has_window,
+                    _ => false,
+                },
         }
     }
 

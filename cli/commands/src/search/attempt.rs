@@ -86,7 +86,8 @@ impl From<CaseOutcome> for Attempt {
 /// time, so the simulator's clock starts there.
 ///
 /// A case with the [default clock](Case::has_default_clock) is searched without a clock advance first, which
-/// shows whether its code compares a time with the clock. If so, the result is that of a search with one advance.
+/// shows whether its code compares a time with the clock. If so, it is searched again with one advance, and
+/// then with two if that search finds a window of time, such as the current hour in a unique key.
 pub(crate) fn attempt(
     scenario: &Scenario,
     case: &Case,
@@ -95,18 +96,21 @@ pub(crate) fn attempt(
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
     let start = limits::now();
-    let first = attempt_within_bounds(scenario, case, is_imported, options, on_progress);
-    if !matches!(&first.outcome, CaseOutcome::Done(found, _) if calls_for_clock_advance(found)) {
-        return first;
-    }
+    let time_ms = options.limits.time_ms;
     let mut case = case.clone();
-    case.bounds.clock = 1;
     let mut options = options.clone();
-    if options.limits.time_ms > 0 {
-        let spent_ms = (limits::now() - start).as_millis() as u64;
-        options.limits.time_ms = options.limits.time_ms.saturating_sub(spent_ms).max(1);
+    loop {
+        let attempt = attempt_within_bounds(scenario, &case, is_imported, &options, on_progress);
+        if !matches!(&attempt.outcome, CaseOutcome::Done(found, _) if calls_for_clock_advance(found))
+        {
+            return attempt;
+        }
+        case.bounds.clock += 1;
+        if time_ms > 0 {
+            let spent_ms = (limits::now() - start).as_millis() as u64;
+            options.limits.time_ms = time_ms.saturating_sub(spent_ms).max(1);
+        }
     }
-    attempt_within_bounds(scenario, &case, is_imported, &options, on_progress)
 }
 
 /// Returns whether a search has ended without a finding, but has left out a clock advance that the code would notice.

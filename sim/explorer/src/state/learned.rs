@@ -65,6 +65,8 @@ pub(crate) struct Findings {
     pub(crate) has_further_round: bool,
     /// Whether a clock experiment has found more deadlines than the clock stops at.
     pub(crate) has_skipped_deadlines: bool,
+    /// Whether a clock experiment has found the end of a window, such as the current hour.
+    pub(crate) has_window: bool,
     /// Whether the bound on delays has disabled a choice.
     pub(crate) has_more_delays: bool,
     /// Whether a run has had a deadlock, and has passed `no race` all the same.
@@ -94,6 +96,7 @@ impl Findings {
             has_clock_advance,
             has_further_round,
             has_skipped_deadlines,
+            has_window,
             has_more_delays,
             has_harmless_deadlock,
             has_timeouts,
@@ -110,6 +113,7 @@ impl Findings {
             has_clock_advance,
             has_further_round,
             has_skipped_deadlines,
+            has_window,
             has_more_delays,
             has_harmless_deadlock,
             has_timeouts,

@@ -86,9 +86,13 @@ impl GlobalState {
                 }
             }
             // No stored value shows the end of a window before a step has used the window.
-            if stops_before {
-                let ends = self.window_ends().into_iter();
-                times.extend(ends.map(|at| at - MARGIN_MICROS));
+            // The default bound on advances depends on whether there is a window.
+            if stops_before || (self.config.has_default_clock && !self.findings.has_window) {
+                let ends = self.window_ends();
+                self.findings.has_window |= !ends.is_empty();
+                if stops_before {
+                    times.extend(ends.into_iter().map(|at| at - MARGIN_MICROS));
+                }
             }
         }
         // A number that grows with the time may pass any limit, however many steps later that shows.
