@@ -132,11 +132,12 @@ fn process_spec(
     };
     let mut spec = match &process.body {
         Body::Steps(_) => {
-            let script = Script::for_process(process, case.database);
+            let script = Script::for_process(process, case.database)
+                .ok_or_else(|| failed("it has no steps".to_owned()))?;
+            let start = script.start_within(&case.bounds);
             script_process(
-                script
-                    .ok_or_else(|| failed("it has no steps".to_owned()))?
-                    .shared(|| SimHost::default().process_name()),
+                script.shared(|| SimHost::default().process_name()),
+                start,
                 process,
                 rewriter.map(|rewriter| (Arc::clone(rewriter), case.database)),
             )
@@ -176,10 +177,10 @@ fn process_spec(
 /// [`ScriptState`], and with a rewriter the state of its transactions.
 fn script_process(
     script: Script,
+    start: ScriptState,
     process: &Process,
     rewriting: Option<(Arc<dyn Rewriter>, Dialect)>,
 ) -> ProcessSpec {
-    let start = script.start();
     let is_opaque = script.has_opaque_identifiers();
     let script = Arc::new(script);
     let label = process.label.to_string();

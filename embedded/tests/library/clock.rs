@@ -29,10 +29,8 @@ fn a_lease_expires_by_default_however_it_is_written() {
         ("mysql", "now()", "TIMESTAMPDIFF(SECOND, due, now()) > 30"),
         ("sqlite", "unixepoch()", "due < unixepoch() - 30"),
     ] {
-        // A process reads `now` when its previous step ends.
         let take = format!(
-            r#"{{ sql = "SELECT 1" }},
-            {{ sql = "UPDATE t SET due = {now}, n = n + 1 WHERE due IS NULL OR {has_expired}" }}"#
+            r#"{{ sql = "UPDATE t SET due = {now}, n = n + 1 WHERE due IS NULL OR {has_expired}" }}"#
         );
         let (found, clock) = verdict(database, LEASE, &take);
         assert!(found.violation().is_some() && clock == 1, "{take}: {found}");

@@ -280,7 +280,7 @@ impl Execution<'_> {
                     }
                 }
                 (_, Some(script)) => Client::Script(Scripted {
-                    state: script.start(),
+                    state: script.start_within(&case.bounds),
                     script,
                     current: None,
                     skew_micros: process.skew_micros,

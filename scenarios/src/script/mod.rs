@@ -9,11 +9,13 @@
 mod environment;
 mod identifiers;
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::Statement;
+use rowlock_model::verdict::Bounds;
 use rowlock_model::{
     BatchResult, DbError, Dialect, QueryResult, TransactionStatus, Value, sql_text,
 };
@@ -101,6 +103,8 @@ enum SessionStatus {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Mode {
+    /// The process has yet to read the clock for its first step. See [`Script::start_within`].
+    Starting,
     Running,
     /// The process is retrying, and first rolls back its open transactions.
     RollingBack,
@@ -220,6 +224,28 @@ impl Script {
         }
     }
 
+    /// Returns the initial state for a search within `bounds`.
+    ///
+    /// A process reads `now` when its previous action ends, so its first step would always see the start
+    /// time. If that step reads a clock that can advance, it is preceded by an action that does nothing.
+    pub fn start_within(&self, bounds: &Bounds) -> ScriptState {
+        let mut state = self.start();
+        if bounds.clock > 0 && self.first_step_reads_clock() {
+            state.mode = Mode::Starting;
+        }
+        state
+    }
+
+    fn first_step_reads_clock(&self) -> bool {
+        let has_read = Cell::new(false);
+        // An error in an expression is reported when the process runs.
+        _ = self.next(&mut self.start(), &|| {
+            has_read.set(true);
+            0
+        });
+        has_read.get()
+    }
+
     /// Returns the number of the running process in its group, starting at 1. It is derived from
     /// the label, so the explorer sees it as a read of the process's identity.
     fn index(&self) -> i64 {
@@ -253,6 +279,10 @@ impl Script {
         let mut skipped = 0;
         loop {
             match state.mode {
+                Mode::Starting => {
+                    let action = Action::App("reads its clock".into());
+                    return Ok(NextAction::plain("read_clock", 0, action));
+                }
                 Mode::Ended => return Ok(NextAction::plain("end", 0, Action::End)),
                 Mode::Stopped => return Ok(NextAction::plain("stop", 0, Action::Stop)),
                 Mode::RollingBack => match self.open_transaction(state) {
@@ -309,6 +339,10 @@ impl Script {
     ) -> Result<Vec<PropertyEvent>, EvalError> {
         let context = Context::new(now);
         let events = match state.mode {
+            Mode::Starting => {
+                state.mode = Mode::Running;
+                Ok(Vec::new())
+            }
             Mode::Ended | Mode::Stopped => Ok(Vec::new()),
             Mode::RollingBack => {
                 let result = StepResult::new(action_result);
