@@ -104,3 +104,20 @@ fn a_scenario_can_excuse_only_a_missing_answer() {
         &["requires an expected violation"],
     );
 }
+
+#[test]
+fn a_schedule_that_needs_the_end_of_a_window_is_not_refuted() {
+    // The window lasts for decades, and ends two seconds after the start of the simulated clock.
+    let scenario = r#"
+        title = "A key changes with the time"
+        databases = ["sqlite"]
+        setup = "CREATE TABLE t (k int PRIMARY KEY)"
+        bounds = { clock = 1 }
+        never = [{ name = "once", sql = "SELECT 1 FROM t a, t b WHERE a.k < b.k" }]
+        [[process]]
+        name = "a"
+        count = 2
+        step = [{ sql = "INSERT OR IGNORE INTO t VALUES (unixepoch() / 1893456002)" }]"#;
+    let expected = ["not checked on SQLite", "must start at a particular time"];
+    assert_reports(&confirm(scenario), 1, &expected);
+}

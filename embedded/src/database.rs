@@ -126,7 +126,23 @@ pub fn simulator(version: ServerVersion, pool_size: Option<u8>) -> BoxedEngine {
 /// Returns a harness that runs schedules on the [`simulator`] of `version`.
 #[cfg(feature = "live")]
 pub fn harness(version: ServerVersion) -> Box<dyn rowlock_scenarios::harness::Harness> {
-    // The pool size is set later, by a schedule that uses a pooler.
-    let create = move || simulator(version, Some(0));
+    harness_ahead(version, 0)
+}
+
+/// Like [`harness`], but the clock of the server starts `micros` microseconds later.
+#[cfg(feature = "live")]
+pub(crate) fn harness_ahead(
+    version: ServerVersion,
+    micros: i64,
+) -> Box<dyn rowlock_scenarios::harness::Harness> {
+    let create = move || {
+        // The pool size is set later, by a schedule that uses a pooler.
+        let mut db = simulator(version, Some(0));
+        if micros != 0 {
+            let start = db.now_micros().saturating_add(micros);
+            db.set_now_micros(start);
+        }
+        db
+    };
     Box::new(SimHarness::boxed(format!("simulated {version}"), create))
 }
