@@ -172,3 +172,28 @@ impl AbstractState for MySql {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rowlock_engine::database::BoxedEngine;
+    use rowlock_engine::dataflow::UsageOptions;
+    use rowlock_model::DefaultVersions;
+
+    use crate::MySql;
+    use crate::flavor::Flavor;
+
+    fn inspects_timestamps(sql: &str) -> bool {
+        let flavor = Flavor::mysql(DefaultVersions::default().mysql);
+        let mut db: BoxedEngine = Box::new(MySql::new(flavor));
+        db.track_usage(UsageOptions::default());
+        rowlock_engine::setup::run(&mut db, sql, &[sql.to_owned()]).unwrap();
+        db.usage_summary().time_uses.inspects_timestamps
+    }
+
+    #[test]
+    fn a_test_for_the_time_zone_tables_inspects_no_time() {
+        let convert = "SELECT CONVERT_TZ('2001-01-01 01:00:00', 'UTC', 'UTC')";
+        assert!(!inspects_timestamps(&format!("{convert} IS NOT NULL")));
+        assert!(inspects_timestamps(convert));
+    }
+}

@@ -16,6 +16,7 @@ use super::query::{
 };
 use super::{Assignment, Insert, InsertSource, Plan, PlanKind, Update, walk};
 use crate::catalog::{ConflictAction, KeyPart, Table};
+use crate::functions::Function;
 use crate::types::DeclaredType;
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
@@ -508,6 +509,7 @@ impl<'a> Analyzer<'a> {
     /// Analyzes a comparison or a test. Returns `false` for any other expression.
     fn predicate(&mut self, expr: &mut Expr) -> bool {
         match expr {
+            Expr::IsNull { expr, .. } if converts_constant_time(expr) => {}
             Expr::IsNull { expr, .. } => {
                 let value = self.expr(expr);
                 self.flow.test_null(value);
@@ -574,6 +576,13 @@ impl<'a> Analyzer<'a> {
             _ => None,
         }
     }
+}
+
+/// Returns whether `expr` is a call of `CONVERT_TZ` with constant arguments. A test of its result for NULL
+/// shows whether the server knows the time zones, and has the same outcome for every valid time.
+fn converts_constant_time(expr: &Expr) -> bool {
+    matches!(expr, Expr::Call { function: Function::ConvertTz, args, .. }
+        if args.iter().all(|arg| matches!(arg, Expr::Const(_))))
 }
 
 fn reads_clock(function: HostFunction) -> bool {
