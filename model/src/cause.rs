@@ -50,7 +50,8 @@ pub enum Pattern {
     LockQueue,
     /// A cycle of waits includes an insert into a locked gap of an index.
     GapLock,
-    /// The clock passed a deadline that one process had stored, and another took over the row.
+    /// The clock passed a deadline that one process had stored, and another took over the row, or
+    /// the same process claimed it again.
     ExpiredLease,
     /// A process stopped after an effect that lasts, and before its end.
     CrashBetweenEffects,
@@ -169,13 +170,13 @@ pub enum Fact {
         /// the state. `None` if that is unknown, or if the session is only ahead in the queue.
         held: Option<(usize, usize)>,
     },
-    /// The clock passed a deadline, which let another process take a row.
+    /// The clock passed a deadline, which let another process take a row, or its holder claim it again.
     Expired {
         /// The change that stored the deadline.
         claim: Change,
         /// The step in which the clock advanced.
         advance: usize,
-        /// The step in which the other process changed the row.
+        /// The step in which the row was taken.
         takeover: usize,
     },
     /// This step is a crash, a lost connection, a cancellation, a timeout or an advance of the clock.

@@ -389,6 +389,45 @@ In this run, worker-1 crashed in step 4.
     assert_eq!(all, expected);
 }
 
+#[test]
+fn a_worker_can_lose_its_lease_to_itself() {
+    let twice = |search: &str| {
+        let round = |name: &str| {
+            format!(
+                "{{ sql = 'BEGIN' }},
+                 {{ name = '{name}', sql = 'SELECT id FROM job WHERE {search} FOR UPDATE' }},
+                 {{ when = '{name}.rows > 0', sql = \"UPDATE job SET until = now() + interval '30 s'\" }},
+                 {{ when = '{name}.rows > 0', sql = 'INSERT INTO sent VALUES (now())' }},
+                 {{ sql = 'COMMIT' }},
+                 {{ sql = 'SELECT id FROM job WHERE until < now()' }},"
+            )
+        };
+        let steps = round("first") + &round("second");
+        let text = format!(
+            "title = 't'
+             databases = ['postgres']
+             bounds = {{ clock = 1 }}
+             setup = '''
+             CREATE TABLE job (id int PRIMARY KEY, until timestamptz);
+             CREATE TABLE sent (at timestamptz);
+             INSERT INTO job VALUES (1, '2000-01-01');'''
+             never = [{{ name = 'p', sql = \"SELECT 1 FROM sent HAVING max(at) - min(at) > '30 s'\" }}]
+             [[process]]
+             name = 'worker'
+             step = [{steps}]"
+        );
+        let scenario = Scenario::parse(Source::new("test.toml", text)).unwrap();
+        explore(&scenario, &scenario.cases[0]).unwrap()
+    };
+    for search in ["until < now()", "until < now() ORDER BY until LIMIT 1"] {
+        let claimed = twice(search);
+        assert_eq!(pattern(&claimed), Some("expired lease"));
+        assert!(text(&claimed).contains("and worker claimed the row again in step"));
+    }
+    let renewed_late = twice("id = 1");
+    assert_ne!(pattern(&renewed_late), Some("expired lease"));
+}
+
 /// Returns the first counterexample of a file in the corpus.
 fn corpus_violation(name: &str) -> Violation {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../scenarios/{name}.toml"));

@@ -382,8 +382,7 @@ impl Narrator<'_> {
             } if is_of_workers(self.frames.iter().copied()) => phrase![
                 by_author(claim),
                 ". Its deadline passed, and ",
-                self.actor(*takeover),
-                " took over the row ",
+                self.takeover(claim.step, *takeover),
                 self.time_between(claim.step, *takeover).as_str(),
                 " later, ",
                 step(*takeover)
@@ -397,8 +396,7 @@ impl Narrator<'_> {
                 ". Its deadline passed when ",
                 self.fault(*advance)?,
                 ", and ",
-                self.actor(*takeover),
-                " took over the row ",
+                self.takeover(claim.step, *takeover),
                 step(*takeover)
             ],
             Fact::Held { .. } => self.held(fact)?,
@@ -410,6 +408,17 @@ impl Narrator<'_> {
             _ => self.result(fact)?,
         };
         Some(phrase![clause, "."])
+    }
+
+    /// Says who took the row of a [`Fact::Expired`], given the steps of its two writes.
+    fn takeover(&self, claim: usize, takeover: usize) -> Phrase {
+        let is_own = process(&self.frames[claim].actor) == process(&self.frames[takeover].actor);
+        let action = if is_own {
+            " claimed the row again "
+        } else {
+            " took over the row "
+        };
+        phrase![self.actor(takeover), action]
     }
 
     /// Words a [`Fact::Preceded`].

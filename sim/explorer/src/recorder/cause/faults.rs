@@ -7,7 +7,7 @@ use rowlock_model::cause::{Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, Event, Loss};
 
-use super::accesses::{Accesses, Write};
+use super::accesses::{Accesses, Target, Write};
 use super::{Derivation, Effects, process};
 
 /// How far a stored time must lie ahead to be a deadline, in microseconds. The clock of a program may
@@ -60,8 +60,8 @@ pub(super) fn explain(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<Deriv
     Some(found)
 }
 
-/// Finds a row that a process took over from another one because the clock had advanced, before one
-/// of the effects of either. Returns its table and the fact.
+/// Finds a row that a process took over from its holder because the clock had advanced, before one
+/// of the effects of either. The two can be the same process. Returns the row's table and the fact.
 fn expired_lease(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<(u32, Fact)> {
     let events = log.events;
     let advances = (0..events.len()).filter(|at| matches!(events[*at].choice, Choice::Advance(_)));
@@ -82,13 +82,42 @@ fn expired_lease(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<(u32, Fact
         let passing = between.clone().find(|at| passes_deadline(claim, **at, log));
         let advance =
             passing.or_else(|| between.rfind(|_| matches_only_later(claim, takeover, log)));
+        // A process that takes a row from itself does not explain the effects of another one.
+        let is_takeover = || {
+            let mut steps = effects.steps.range(claim.step..);
+            holder != taker
+                || (steps.all(|step| process(&events[*step]) == holder)
+                    && claims_again(claim, takeover, log))
+        };
         let fact = Fact::Expired {
-            advance: *advance.filter(|_| has_effect && holder != taker)?,
+            advance: *advance.filter(|_| has_effect && is_takeover())?,
             claim: log.change(claim)?,
             takeover: takeover.step,
         };
         Some((claim.table, fact))
     })
+}
+
+/// Returns whether the holder of a row claims it a second time with the write `next`, as opposed to
+/// finishing its work or renewing its lease.
+///
+/// A renewal also repeats its statement, but only a claim hides the row from the search that found it.
+/// That search is the write itself, or an earlier query in its transaction.
+fn claims_again(claim: &Write<'_>, next: &Write<'_>, log: &Accesses<'_>) -> bool {
+    let sql = |step| log.statement(step).map(|statement| &statement.sql);
+    let reads = log.reads.iter().filter(|read| {
+        read.transaction == claim.transaction
+            && read.step < claim.step
+            && matches!(read.target, Target::Version { chain, .. } if chain == claim.chain)
+    });
+    let steps = reads.map(|read| read.step).chain([claim.step]);
+    let mut scans = steps.flat_map(|step| log.scans(step, claim.table));
+    sql(claim.step) == sql(next.step)
+        && scans.any(|scan| {
+            claim
+                .new
+                .is_some_and(|row| scan.condition.evaluate(row).is_none())
+        })
 }
 
 /// Returns whether a write stored a future time that has come after the step `advance`.
