@@ -1,7 +1,9 @@
 //! The check and the act of a violation, and the answers of its requests, as all formats show them.
 
+use std::collections::BTreeMap;
+
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
-use rowlock_model::call_stack::{Mention, StackFrame};
+use rowlock_model::call_stack::{CallStack, Mention, StackFrame};
 use rowlock_model::cause::{Change, Fact, Pattern};
 use rowlock_model::schedule::{Event, final_outcome};
 use rowlock_model::verdict::Violation;
@@ -336,7 +338,7 @@ pub(crate) fn answers(routes: &[String], answers: &[String], serial: &[String]) 
 
 /// Returns a place as `path:line`. One in a published crate starts at the directory of that crate, as in
 /// `queue-1.2.0/src/job.rs:7`.
-pub fn short_place(place: &StackFrame) -> String {
+fn short_place(place: &StackFrame) -> String {
     let own = place.to_string();
     let is_rust = std::path::Path::new(&place.path)
         .extension()
@@ -345,6 +347,19 @@ pub fn short_place(place: &StackFrame) -> String {
     in_crate
         .filter(|line| is_rust && own.ends_with(line))
         .unwrap_or(own)
+}
+
+/// Returns the one line that identifies a statement in a run with these `stacks`.
+///
+/// That is its place, unless the place sends statements through several lines of packages, as
+/// the line that starts a worker does. It is then the line in the package.
+pub fn distinct_place(place: &StackFrame, stacks: &BTreeMap<usize, CallStack>) -> String {
+    let mut calls = stacks.values().filter_map(|stack| stack.first());
+    let is_shared = calls.any(|other| {
+        (&other.path, other.line) == (&place.path, place.line) && other.library != place.library
+    });
+    let in_package = place.library.clone().filter(|_| is_shared);
+    in_package.unwrap_or_else(|| short_place(place))
 }
 
 /// Returns the line of an installed package that has sent the statement of a place, unless that is the
@@ -414,5 +429,34 @@ mod tests {
         let list = |texts: [&str; 2]| texts.map(str::to_owned);
         let told = answers(&list(routes), &list(ours), &list(serial)).unwrap();
         assert!(told.ends_with("in the most similar order, they get 403 and 200."));
+    }
+
+    #[test]
+    fn a_line_that_starts_a_worker_gives_way_to_the_lines_of_its_package() {
+        let calls = [
+            (5, Some("queue/claim.rs:1")),
+            (5, Some("queue/finish.rs:2")),
+            (6, Some("queue/add.rs:3")),
+            (7, None),
+        ];
+        let calls = calls.map(|(line, library)| StackFrame {
+            path: "main.rs".to_owned(),
+            line,
+            function: None,
+            excerpt: Vec::new(),
+            orm: None,
+            library: library.map(str::to_owned),
+            mention: Mention::Statement,
+        });
+        let stacks = BTreeMap::from_iter(calls.iter().map(|call| vec![call.clone()]).enumerate());
+        assert_eq!(
+            calls.map(|call| distinct_place(&call, &stacks)),
+            [
+                "queue/claim.rs:1",
+                "queue/finish.rs:2",
+                "main.rs:6",
+                "main.rs:7"
+            ]
+        );
     }
 }

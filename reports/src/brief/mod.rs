@@ -23,7 +23,7 @@ use rowlock_model::inspection::{RowVersion, Trace};
 use rowlock_model::schedule::{Choice, Event, ProtocolStep, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
 
-use crate::blame::{BlameView, is_script_step, short_place};
+use crate::blame::{BlameView, distinct_place, is_script_step};
 use crate::check::detail::paragraph;
 use crate::explain::{Explanation, is_of_workers, is_same_version, process};
 use crate::frame::{EventKind, Frame, Tone};
@@ -401,24 +401,17 @@ fn decisive_columns(trace: &Trace, at: usize) -> Vec<&str> {
     columns
 }
 
-/// Returns the source line of each of the steps `shown`. If all those of a process have the same
-/// one, it returns the lines in the packages that this one calls, which tell them apart.
-fn locations(frames: &[Frame], shown: &BTreeSet<usize>) -> BTreeMap<usize, String> {
-    let mut lines: BTreeMap<&str, BTreeSet<(&str, u32)>> = BTreeMap::new();
+/// Returns the source line of each of the steps `shown`.
+fn locations(
+    violation: &Violation,
+    frames: &[Frame],
+    shown: &BTreeSet<usize>,
+) -> BTreeMap<usize, String> {
     let located = shown
         .iter()
         .filter_map(|&at| Some((at, frames[at].stack.first()?)));
-    for (at, call) in located.clone() {
-        let own = lines.entry(process(&frames[at].actor)).or_default();
-        own.insert((&call.path, call.line));
-    }
     let location = |(at, call): (usize, &StackFrame)| {
-        let own = lines.get(process(&frames[at].actor));
-        let library = call
-            .library
-            .clone()
-            .filter(|_| own.is_some_and(|own| own.len() == 1));
-        let text = library.unwrap_or_else(|| short_place(call));
+        let text = distinct_place(call, &violation.stacks);
         // The heading names a scenario file, so the end of its path is not worth the room.
         if is_script_step(call) && width(&call.path) + ":999".len() > LOCATION_MAX_WIDTH {
             (at, format!("line {}", call.line))
@@ -460,7 +453,7 @@ impl<'a> Listing<'a> {
         shown: BTreeSet<usize>,
         options: &'a RenderOptions,
     ) -> Listing<'a> {
-        let locations = locations(frames, &shown);
+        let locations = locations(violation, frames, &shown);
         let column = |most: Option<usize>| most.filter(|most| *most > 0).map_or(0, |most| most + 2);
         let actors = shown.iter().map(|at| width(&frames[*at].actor));
         Listing {

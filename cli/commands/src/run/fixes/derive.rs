@@ -204,7 +204,7 @@ impl<'a> Deriver<'a> {
                 .stack(other)
                 .iter()
                 .find(|frame| !own.contains(frame));
-            let location = frame.map(ToString::to_string);
+            let location = frame.map(|frame| history.location(frame));
             let is_new =
                 |new: &String| !sender.locations.is_empty() && !sender.locations.contains(new);
             let location = location.filter(is_new);

@@ -10,7 +10,7 @@ use rowlock_model::schedule::{Choice, Event, StatementKind, final_outcome};
 use rowlock_model::sql_text::{Statement, Token};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Value};
-use rowlock_reports::blame::short_place;
+use rowlock_reports::blame::distinct_place;
 use rowlock_reports::fixes::Sender;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, Step};
@@ -209,6 +209,11 @@ impl<'a> History<'a> {
         }
     }
 
+    /// Returns a place as `path:line`, as the steps of the report show it.
+    pub(super) fn location(&self, place: &StackFrame) -> String {
+        distinct_place(place, &self.violation.stacks)
+    }
+
     /// Describes who sends a statement.
     pub(super) fn sender(&self, sent: &Sent<'_>) -> Sender {
         // The steps of an `sql_file` have no names that their author would know.
@@ -218,7 +223,7 @@ impl<'a> History<'a> {
         let step = step.filter(|_| origin.is_none());
         // The violation of a trial has no places.
         let origin = origin.map(|(file, line)| format!("{}:{line}", file.path));
-        let place = self.place(sent).map(short_place).or(origin);
+        let place = self.place(sent).map(|at| self.location(at)).or(origin);
         let orm = self.stack(sent).first().and_then(|frame| frame.orm);
         Sender {
             process: sent.site.process.to_string(),
