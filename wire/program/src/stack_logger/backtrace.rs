@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::Path;
 
-use rowlock_model::call_stack::{CallStack, Orm};
+use rowlock_model::call_stack::{CallStack, Mention, Orm};
 use rowlock_scenarios::source::{file_frame, rust_frame};
 
 use super::mention::{Names, rust_function};
@@ -131,21 +131,28 @@ impl Backtrace {
     }
 
     /// Returns the frames in the user's workspace, for a statement that has these `names`. If there
-    /// are none, as in a task that a job queue has spawned, returns the innermost line of that package.
+    /// are none, as in a task that a job queue has spawned, returns a line of that package.
     pub(super) fn call_stack(&self, names: &Names) -> CallStack {
         let mut stack = CallStack::new();
-        let mut packaged = None;
+        let mut in_packages: Vec<&(String, u32)> = Vec::new();
         let mut orm = None;
         for frame in &self.0 {
             let place = frame.place.as_ref();
             if let Some(own) = place.and_then(|(path, line)| rust_frame(path, *line)) {
                 stack.push(own);
-            } else if stack.is_empty() && packaged.is_none() {
-                let known = ORMS.iter().find(|(package, _)| frame.is_within(package));
-                orm = known.map(|(_, orm)| *orm).or(orm);
-                packaged = place.filter(|_| !frame.is_intermediary());
+            } else if stack.is_empty() {
+                if in_packages.is_empty() {
+                    let known = ORMS.iter().find(|(package, _)| frame.is_within(package));
+                    orm = known.map(|(_, orm)| *orm).or(orm);
+                }
+                in_packages.extend(place.filter(|_| !frame.is_intermediary()));
             }
         }
+        // A package may pass all of its statements through one helper, which names none of their tables.
+        let naming = in_packages.iter().find(|(path, line)| {
+            function_at(path, *line, names).is_some_and(|(_, mention)| mention >= Mention::Table)
+        });
+        let packaged = naming.or(in_packages.first()).copied();
         // A macro such as `select!` adds several frames with the line of its call.
         stack.dedup();
         if stack.is_empty() {
@@ -153,11 +160,9 @@ impl Backtrace {
                 .extend(packaged.and_then(|(path, line)| file_frame(Path::new(path), *line, None)));
         }
         for frame in &mut stack {
-            // Only the name of the function is kept, so the file may be one outside the project.
-            let source = fs::read_to_string(&frame.path).unwrap_or_default();
-            if let Some((name, first)) = rust_function(&source, frame.line) {
-                frame.function = Some(name.to_owned());
-                frame.mention = names.mention(&source, first, frame.line);
+            if let Some((name, mention)) = function_at(&frame.path, frame.line, names) {
+                frame.function = Some(name);
+                frame.mention = mention;
             }
         }
         if let Some(innermost) = stack.first_mut() {
@@ -171,8 +176,19 @@ impl Backtrace {
     }
 }
 
+/// Returns the name of the function around a line, and how much it spells out of a statement that has
+/// these `names`.
+fn function_at(path: &str, line: u32, names: &Names) -> Option<(String, Mention)> {
+    // Only the name of the function is kept, so the file may be one outside the project.
+    let source = fs::read_to_string(path).ok()?;
+    let (name, first) = rust_function(&source, line)?;
+    Some((name.to_owned(), names.mention(&source, first, line)))
+}
+
 #[cfg(test)]
 mod tests {
+    use rowlock_model::Dialect;
+
     use super::*;
 
     fn modules(text: &str) -> Vec<String> {
@@ -234,5 +250,20 @@ mod tests {
         assert_eq!(describe(&in_package), (2, Some("claim".to_owned())));
         let from_user = format!("{in_package}\n2: 0x30 - poll\nat {}:1:1", file!());
         assert_eq!(describe(&from_user), (1, None));
+    }
+
+    #[test]
+    fn the_line_in_a_package_is_that_of_the_function_that_names_the_table() {
+        let registry = tempfile::tempdir().unwrap();
+        let source = registry.path().join("queue-1.2.0/src");
+        fs::create_dir_all(&source).unwrap();
+        let code = "fn execute() {\n    send(sql)\n}\nfn claim() {\n    execute(JOBS)\n}";
+        fs::write(source.join("lib.rs"), code).unwrap();
+        let call = |line: u32| format!("1: 0x20 - poll\nat {}/lib.rs:{line}:5\n", source.display());
+        let text = format!("0: 0x10 - sqlx_postgres::run::h01\n{}{}", call(2), call(5));
+        let backtrace = Backtrace::parse(&text, &["sqlx_postgres"]);
+        let line = |sql: &str| backtrace.call_stack(&Names::of(sql, Dialect::Postgres))[0].line;
+        assert_eq!(line("SELECT id FROM jobs"), 5);
+        assert_eq!(line("COMMIT"), 2);
     }
 }
