@@ -424,13 +424,16 @@ fn locations(
     located.map(location).collect()
 }
 
-/// Fits a line of a package into its column, if possible as `queue-1.2.0/…/job.rs:7`.
+/// Fits a line of a package into its column, if possible as `queue-1.2.0/…/job.rs:7`. If that is too
+/// long, the package loses the end of its name.
 fn shorten_package_line(text: &str) -> String {
     let ends = text.split_once('/').zip(text.rsplit_once('/'));
-    let short = ends.map(|((package, _), (_, file))| format!("{package}/…/{file}"));
-    let fits = |text: &str| width(text) <= LOCATION_MAX_WIDTH;
-    let short = short.filter(|short| !fits(text) && fits(short));
-    short.unwrap_or_else(|| truncate_start(text, LOCATION_MAX_WIDTH))
+    let short = ends.map(|((package, _), (_, file))| {
+        let room = LOCATION_MAX_WIDTH.saturating_sub(width(file) + 1).max(1);
+        format!("{}/{file}", truncate(&format!("{package}/…"), room))
+    });
+    let short = short.filter(|_| width(text) > LOCATION_MAX_WIDTH);
+    truncate_start(short.as_deref().unwrap_or(text), LOCATION_MAX_WIDTH)
 }
 
 /// Steps to be listed in aligned columns.
@@ -728,5 +731,10 @@ mod tests {
         assert_eq!(shorten_package_line(short), short);
         let long = "queue-1.2.0/src/backends/postgres/job.rs:7";
         assert_eq!(shorten_package_line(long), "queue-1.2.0/…/job.rs:7");
+        let long_name = "graphile_worker_queries-0.1.8/src/get_job.rs:99";
+        assert_eq!(
+            shorten_package_line(long_name),
+            "graphile_worker_queri…/get_job.rs:99"
+        );
     }
 }
