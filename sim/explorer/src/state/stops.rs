@@ -44,6 +44,13 @@ impl GlobalState {
             }
             None => self.clock_stops(&mut times),
         }
+        // Code uses a timeout beyond the longest delay to wait forever, so it expires only on request.
+        if self.config.has_default_clock
+            && let Some(timeout) = self.db.next_timeout()
+            && timeout - now > self.max_delay_micros()
+        {
+            times.retain(|time| *time < timeout);
+        }
         times.retain(|time| *time > now);
         times.sort_unstable();
         times.dedup();
