@@ -109,3 +109,27 @@ fn a_loop_with_equal_replies_is_stopped_only_with_a_note_and_at_the_users_limit(
     assert_reports(&with("--program-repeats=10"), 0, &["`--program-repeats`"]);
     assert_reports(&with("--program-repeats=20"), 1, &["violated"]);
 }
+
+#[test]
+#[ignore = "long"]
+fn workers_that_can_keep_each_other_busy_are_run_in_episodes() {
+    // A worker starts over if the other one has set the counter to 1 just before the query.
+    let contend = "UPDATE counter SET n = 0; SELECT n FROM counter; UPDATE counter SET n = 1; \
+                   above 0 again";
+    let lease = "UPDATE counter SET due = now() + interval '1 minute' \
+                 WHERE due IS NULL OR due < now() RETURNING n";
+    let finish = "UPDATE counter SET due = now() + interval '1 year'";
+    let worker =
+        format!("stop-when-idle; {contend}; {lease}; poll 30; report handled; {finish}; again");
+    let options = ["--at-most-once=handled", "--program-repeats=3"];
+    let (code, text) = run(directory().path(), &options, &shell_command(&worker));
+    let checked = (code, Vec::from_iter(text.split_whitespace()).join(" "));
+    assert_reports(&checked, 1, &["happened twice", "kept sending requests"]);
+}
+
+#[test]
+fn a_loop_that_is_never_idle_is_incomplete_and_names_its_limit() {
+    let worker = "stop-when-idle; SELECT n FROM counter; again";
+    let checked = check("--never=SELECT n FROM counter WHERE n > 1", worker);
+    assert_reports(&checked, 3, &["10 times in one run", "`--program-repeats`"]);
+}

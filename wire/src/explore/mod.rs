@@ -112,6 +112,8 @@ enum Stop {
     /// It is an HTTP server that does not get beyond this state.
     ServerHangs(ServerState),
     /// It has repeated a cycle of requests and replies this many times.
+    Repeats(usize),
+    /// It is an HTTP server that has slept and woken up this many times.
     Polls(usize),
     /// It keeps sleeping and waking up, as a worker that polls does.
     NeverExits,
@@ -155,6 +157,17 @@ impl Stop {
                 state.describe_hang(),
                 limits.timeout
             )),
+            Stop::Repeats(count) => Cutoff::new(&format!(
+                "`{name}` repeated the same requests {count} times in one run"
+            ))
+            .hint(
+                "an exhaustive search needs every run to end, even one in which processes keep \
+                 making each other retry",
+            )
+            .hint(
+                "if the loop ends by itself, raise `--program-repeats`; otherwise limit its \
+                 attempts, or sleep between them",
+            ),
             Stop::Polls(count) => Cutoff::new(&format!(
                 "`{name}` keeps polling: it repeated the same requests {count} times"
             ))

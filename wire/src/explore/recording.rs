@@ -216,6 +216,8 @@ pub(super) struct Recording {
     pub(super) command_error: Option<String>,
     /// Whether that cause is that two runs with the same history behaved differently.
     pub(super) is_nondeterministic: bool,
+    /// Whether that cause is that the program kept sending requests in some history.
+    pub(super) has_endless_history: bool,
     pub(super) denials: Denials,
     pub(super) supervision: Supervision,
     pub(super) time: TimeFindings,
@@ -257,6 +259,7 @@ impl Recording {
             cutoff: None,
             command_error: None,
             is_nondeterministic: false,
+            has_endless_history: false,
             denials: Denials::default(),
             supervision,
             time: TimeFindings::default(),
@@ -435,12 +438,14 @@ impl Recording {
         if self.cutoff.is_none() {
             self.cutoff = Some(stop.describe(&self.name, &self.limits));
             self.is_nondeterministic = matches!(stop, Stop::Differs(..));
+            self.has_endless_history = matches!(stop, Stop::Repeats(_) | Stop::TooLong(_));
             if let Stop::InvalidCommand(error) = stop {
                 self.command_error = Some(error.clone());
             }
             let grace = match stop {
                 Stop::Hangs
                 | Stop::ServerHangs(_)
+                | Stop::Repeats(_)
                 | Stop::Polls(_)
                 | Stop::TooLong(_)
                 | Stop::Cancels
@@ -581,7 +586,7 @@ impl Recording {
             tail[period..] == tail[..tail.len() - period]
         };
         if (1..=signatures.len() / repeats).any(is_periodic) {
-            return Err(Stop::Polls(repeats));
+            return Err(Stop::Repeats(repeats));
         }
         Ok(())
     }

@@ -114,6 +114,17 @@ impl Seeds {
         Some(self.programs.values().find(is_worker)?.name.clone())
     }
 
+    /// Returns the name of a worker that stops when it is idle, but has kept sending requests in some
+    /// history. For example, two workers may defeat each other's claims for as long as they take turns.
+    /// The random schedules of the live mode soon leave such a cycle.
+    pub fn busy_worker(&self) -> Option<String> {
+        let is_busy = |program: &&Rc<SharedRecording>| {
+            let recording = program.recording.borrow();
+            recording.has_endless_history && recording.stops_when_idle()
+        };
+        Some(self.programs.values().find(is_busy)?.name.clone())
+    }
+
     /// Returns the history of the program `name` that ends at a step of the latest search. A trace has the
     /// [numbers](rowlock_model::inspection::Trace::last_recorded_steps) of such steps.
     pub fn transcript(&self, name: &str, step: usize) -> Option<Transcript> {

@@ -150,8 +150,17 @@ fn cause_of_live_mode(case: &Case, reason: &IncompleteReason, seeds: &Seeds) -> 
             "`{name}` did not exit within the limits of an exhaustive search"
         ));
     }
+    if case.properties.is_empty() {
+        return None;
+    }
+    if let Some(name) = seeds.busy_worker() {
+        return Some(format!(
+            "in one run of the exhaustive search, `{name}` kept sending requests instead of \
+             stopping when idle"
+        ));
+    }
     let name = seeds.unrepeatable_worker()?;
-    (!case.properties.is_empty()).then(|| format!("`{name}` is nondeterministic"))
+    Some(format!("`{name}` is nondeterministic"))
 }
 
 /// Returns the error for the process `name`, whose command cannot be executed.
