@@ -26,10 +26,20 @@ const OPTIONS: [&str; 5] = [
 /// command has printed cannot be relied on.
 const VERDICT_CODES: [i32; 4] = [0, 1, 3, 6];
 
-/// Checks a scenario with these options of `rowlock check`.
-pub(crate) fn check(scenario: &str, options: &[String]) -> Result<Outcome, Error> {
+/// Checks a scenario with these options of `rowlock check`. If the test `expects_violation`, no fix is
+/// tried unless an option or `ROWLOCK_FIXES` asks for it.
+pub(crate) fn check(
+    scenario: &str,
+    options: &[String],
+    expects_violation: bool,
+) -> Result<Outcome, Error> {
     let found = locate::command().map_err(Error::new)?;
-    let output = run(&found.path, scenario, options).map_err(|error| {
+    let mut command = Command::new(&found.path);
+    if expects_violation && std::env::var_os("ROWLOCK_FIXES").is_none() {
+        // Unlike a second `--fixes`, the variable does not conflict with the test's own option.
+        command.env("ROWLOCK_FIXES", "never");
+    }
+    let output = run(command, scenario, options).map_err(|error| {
         let path = found.path.display();
         let cure = &found.cure;
         Error::new(format!("cannot run {path}: {error}. {cure}"))
@@ -62,10 +72,10 @@ pub(crate) fn check(scenario: &str, options: &[String]) -> Result<Outcome, Error
 }
 
 /// Passes the scenario on standard input, which leaves no file behind even if the test is killed.
-fn run(program: &Path, scenario: &str, options: &[String]) -> std::io::Result<Output> {
+fn run(mut command: Command, scenario: &str, options: &[String]) -> std::io::Result<Output> {
     // While the command serves a debugger, the user needs its instructions at once.
     let is_debugging = std::env::var_os("ROWLOCK_DEBUG").is_some_and(|name| !name.is_empty());
-    let mut child = Command::new(program)
+    let mut child = command
         .args(["check", "-", INTERFACE])
         .args(OPTIONS)
         .args(options)

@@ -373,6 +373,11 @@ impl Explorer {
     /// the setup has failed, or a property has invalid SQL.
     #[track_caller]
     pub fn check(&self) -> Result<Outcome, Error> {
+        self.check_expecting(None)
+    }
+
+    #[track_caller]
+    fn check_expecting(&self, expectation: Option<Expectation<'_>>) -> Result<Outcome, Error> {
         if let Some(mistake) = &self.mistake {
             return Err(Error::new(mistake));
         }
@@ -382,7 +387,8 @@ impl Explorer {
         let mut options = self.options.clone();
         options.extend(self.server.iter().map(|server| format!("--on={server}")));
         options.extend(self.confirms.then(|| "--confirm".to_owned()));
-        let mut outcome = command::check(&self.scenario.to_string(), &options)?;
+        let expects_violation = matches!(expectation, Some(Expectation::Violated { .. }));
+        let mut outcome = command::check(&self.scenario.to_string(), &options, expects_violation)?;
         if options.iter().any(|option| option == "--update-baseline") {
             return Err(Error::new(format!(
                 "`--update-baseline` accepts every finding, so this check has no verdict; review \
@@ -423,6 +429,7 @@ impl Explorer {
     /// result.
     ///
     /// Use this on a version of the code that is known to be wrong, to show that the check can fail.
+    /// It does not look for a fix, unless `ROWLOCK_FIXES` or the option `--fixes` asks for one.
     ///
     /// # Panics
     ///
@@ -438,7 +445,7 @@ impl Explorer {
 
     #[track_caller]
     fn assert(&self, expectation: Expectation<'_>) -> Outcome {
-        let outcome = match self.check() {
+        let outcome = match self.check_expecting(Some(expectation)) {
             Ok(outcome) => outcome,
             Err(error) => panic!("{error}"),
         };

@@ -172,3 +172,27 @@ fn another_command_is_refused_with_the_line_that_installs_it() {
         );
     }
 }
+
+#[test]
+fn an_expected_violation_gets_no_fix_by_default() {
+    if std::env::var_os("ROWLOCK_FIXES").is_some() {
+        let mut test = Command::new(std::env::current_exe().unwrap());
+        test.arg("an_expected_violation_gets_no_fix_by_default");
+        let output = test.env_remove("ROWLOCK_FIXES").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        return;
+    }
+    let statements = [
+        "BEGIN",
+        "SELECT runs FROM job WHERE id = 1",
+        "UPDATE job SET runs = 1 WHERE id = 1",
+        "COMMIT",
+    ];
+    let workers = script(jobs(), "worker", &statements).count(2);
+    let workers = workers.never(RUNS_ONCE, RUNS_TWICE);
+    let workers = workers.options(["--guarantee=serializable"]);
+    let unexpected = workers.check().unwrap().to_string();
+    assert!(unexpected.contains("FOR UPDATE"), "{unexpected}");
+    let expected = workers.assert_violated("serializable").to_string();
+    assert!(!expected.contains("FOR UPDATE"), "{expected}");
+}
