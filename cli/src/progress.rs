@@ -1,7 +1,8 @@
 //! The progress bar of long checks.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, Once};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressDrawTarget, ProgressStyle};
@@ -23,6 +24,11 @@ const TICK: Duration = Duration::from_millis(100);
 /// The least time between two lines of progress in a log.
 const LINE_INTERVAL: Duration = Duration::from_secs(20);
 
+/// Follows the first line of progress of a Rust test.
+const HOW_TO_SHORTEN: &str = "ROWLOCK_MAX_TIME=2min sets a time limit, and ROWLOCK_FIXES=never \
+    skips the search for a fix; a search is shorter with fewer jobs, with fewer concurrent tasks in \
+    each client, or with `.delays(0)`, which leaves out timeouts and expiring leases";
+
 /// A bar on standard error that counts the cases and describes the current search. It is not drawn
 /// with `--quiet`, or if standard error is not a terminal.
 #[derive(Debug)]
@@ -31,6 +37,8 @@ pub(crate) struct ProgressBar {
     output: Output,
     /// Whether a notice is a JSON object on standard output, for a caller that passes it on.
     has_json_notices: bool,
+    /// What the check is doing, for [`with_notices`](Self::with_notices).
+    activity: Mutex<String>,
     start: Instant,
     shown: Once,
 }
@@ -49,6 +57,7 @@ impl ProgressBar {
             bar: bar.with_style(style.progress_chars("=> ")),
             output: *output,
             has_json_notices: false,
+            activity: Mutex::new("starting".to_owned()),
             start: Instant::now(),
             shown: Once::new(),
         }
@@ -57,6 +66,28 @@ impl ProgressBar {
     /// Makes each notice an object of the type `notice` on standard output.
     pub(crate) fn use_json_notices(&mut self) {
         self.has_json_notices = true;
+    }
+
+    /// Calls `check`. Meanwhile, if notices go to a Rust test, which cannot show the bar, sends one from
+    /// time to time that says what the check is doing.
+    pub(crate) fn with_notices<T>(&self, check: impl FnOnce() -> T) -> T {
+        if !self.has_json_notices || !self.output.log_progress {
+            return check();
+        }
+        let mut advice = Some(HOW_TO_SHORTEN);
+        let remind = || {
+            let seconds = self.start.elapsed().as_secs();
+            let activity = self.activity().clone();
+            self.notify(&format!("running for {seconds} s, now {activity}"));
+            if let Some(advice) = advice.take() {
+                self.notify(advice);
+            }
+        };
+        repeat_during(LINE_INTERVAL, remind, check)
+    }
+
+    fn activity(&self) -> MutexGuard<'_, String> {
+        self.activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_due(&self) -> bool {
@@ -82,8 +113,27 @@ impl ProgressBar {
     }
 }
 
+/// Calls `work`, and on another thread calls `tick` after each `interval` until `work` has ended.
+fn repeat_during<T>(
+    interval: Duration,
+    mut tick: impl FnMut() + Send,
+    work: impl FnOnce() -> T,
+) -> T {
+    std::thread::scope(|scope| {
+        // Dropping the sender ends the thread, also if `work` panics.
+        let (_sender, receiver) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while receiver.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                tick();
+            }
+        });
+        work()
+    })
+}
+
 impl Observer for ProgressBar {
     fn update(&self, case: &Case, progress: &Progress, elapsed: Duration) {
+        *self.activity() = "searching for a violation".to_owned();
         if !self.is_due() {
             return;
         }
@@ -103,6 +153,7 @@ impl Observer for ProgressBar {
     }
 
     fn announce(&self, activity: &str) {
+        *self.activity() = activity.to_owned();
         if self.output.show_progress {
             self.show(activity.to_owned());
         }
@@ -216,5 +267,23 @@ impl ScanObserver for ScanDisplay {
 
     fn recorded(&self) {
         self.have_tests_ended.store(true, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticks_repeat_while_the_work_is_blocked() {
+        let (sender, ticks) = mpsc::channel();
+        let tick = move || sender.send(()).unwrap();
+        let work = || ticks.iter().take(2).count();
+        assert_eq!(repeat_during(Duration::from_millis(1), tick, work), 2);
+    }
+
+    #[test]
+    fn short_work_does_not_wait_for_a_tick() {
+        repeat_during(LINE_INTERVAL, || panic!("the work has ended"), || ());
     }
 }

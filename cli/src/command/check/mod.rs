@@ -91,19 +91,21 @@ pub(super) fn report(
     }
     let mut reporter = reporter::for_format(suite.files(), config, output);
     reporter.start()?;
-    let report = suite.run(&progress, &mut |event| {
-        progress.suspend(|| match event {
-            SuiteEvent::Finding {
-                file,
-                earlier,
-                report,
-            } => reporter.finding(file, earlier, report),
-            SuiteEvent::Case {
-                file,
-                earlier,
-                report,
-            } => reporter.case(file, earlier, report),
-            SuiteEvent::File(report) => reporter.file(report),
+    let report = progress.with_notices(|| {
+        suite.run(&progress, &mut |event| {
+            progress.suspend(|| match event {
+                SuiteEvent::Finding {
+                    file,
+                    earlier,
+                    report,
+                } => reporter.finding(file, earlier, report),
+                SuiteEvent::Case {
+                    file,
+                    earlier,
+                    report,
+                } => reporter.case(file, earlier, report),
+                SuiteEvent::File(report) => reporter.file(report),
+            })
         })
     })?;
     progress.clear();

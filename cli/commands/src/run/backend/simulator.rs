@@ -153,6 +153,8 @@ impl Backend for Simulator<'_> {
         }
         let start = Instant::now();
         let _ctrl_c = supervise::watch_ctrl_c();
+        // A search that spends its time on running programs can take minutes to report progress.
+        observer.update(&selected.named, &Progress::default(), Duration::ZERO);
         let on_progress = &mut |progress: &Progress| {
             observer.update(&selected.named, progress, start.elapsed());
             ControlFlow::Continue(())

@@ -106,7 +106,7 @@ impl Checker<'_> {
         else {
             return Ok(());
         };
-        self.progress.announce("trying fixes");
+        self.progress.announce("trying fixes for a violation");
         let each = Limits {
             states: explore
                 .limits
