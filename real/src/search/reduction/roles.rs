@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rowlock_model::Dialect;
 use rowlock_model::sql_text::Token::{self, Symbol};
 use rowlock_model::sql_text::{Statement, fold};
 
@@ -72,10 +73,14 @@ pub(super) fn takes_strong_locks(statement: &Statement<'_>) -> bool {
     if statement.is(0, &["create"]) {
         let links = ["references", "partition", "inherits", "replace"];
         // A concurrent build waits for the locks of other transactions while it holds its table.
+        // MySQL builds every index in that way.
         return statement.has_phrase(&["index", "concurrently"])
+            || (statement.dialect() != Dialect::Postgres
+                && (1..=2).any(|at| statement.is(at, &["index"])))
             || links.iter().any(|word| statement.has_phrase(&[word]));
     }
-    statement.has_schema_change() || statement.is(0, &["truncate", "lock", "cluster", "refresh"])
+    statement.has_schema_change()
+        || statement.is(0, &["truncate", "lock", "cluster", "refresh", "optimize"])
 }
 
 /// Returns each name in some SQL with the role that it has if it is a table.
@@ -184,14 +189,18 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
-    use rowlock_model::Dialect;
-
     use super::*;
 
     #[test]
     fn only_changes_to_existing_tables_take_strong_locks() {
-        let is_strong =
-            |sql| takes_strong_locks(&Statement::parse(sql, Dialect::Postgres).unwrap());
+        let is_strong_on =
+            |dialect, sql| takes_strong_locks(&Statement::parse(sql, dialect).unwrap());
+        assert!(is_strong_on(Dialect::MySql, "OPTIMIZE TABLE team"));
+        assert!(is_strong_on(
+            Dialect::MySql,
+            "CREATE UNIQUE INDEX i ON team (name)"
+        ));
+        let is_strong = |sql| is_strong_on(Dialect::Postgres, sql);
         assert!(is_strong("DROP TABLE event"));
         assert!(is_strong("CREATE INDEX CONCURRENTLY ON team (name)"));
         assert!(is_strong("TRUNCATE team, person"));

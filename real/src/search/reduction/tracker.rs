@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rowlock_model::Dialect;
 use rowlock_model::sql_text::Statement;
 use rowlock_model::{Isolation, TransactionStatus};
 use rowlock_scenarios::Case;
@@ -521,7 +522,12 @@ impl Execution<'_> {
         })?;
         senders().any(|other| other.actor != event.actor).then(|| {
             let actor = &event.actor;
-            format!("a deadlock between the table locks of one statement of {actor}")
+            // On MySQL, a write during an online schema change can make that change fail.
+            let race = match dialect {
+                Dialect::Postgres => "a deadlock",
+                _ => "a deadlock or a write",
+            };
+            format!("{race} between the table locks of one statement of {actor}")
         })
     }
 
