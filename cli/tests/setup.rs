@@ -520,3 +520,13 @@ fn a_migration_whose_last_step_always_fails_does_not_hold() {
     let output = rowlock(project(&[("m.toml", text)]), &["check", "m.toml"], 3);
     assert_contains(&output, "vacuous: `step1` never succeeds");
 }
+
+#[test]
+fn a_request_that_retries_forever_after_a_migration_does_not_hold() {
+    let text = "title = 't'\ndatabases = ['postgres']\nguarantees = ['no race']\n\
+                setup = 'CREATE TABLE u (n int)'\n\
+                process = [{ name = 'm', step = [{ sql = 'ALTER TABLE u ADD CHECK (n > 0) NOT VALID' }] }, \
+                { name = 'r', step = [{ sql = 'INSERT INTO u VALUES (0)', retry = ['constraint'] }] }]";
+    let output = rowlock(project(&[("m.toml", text)]), &["check", "m.toml"], 3);
+    assert_contains(&output, "`r` never ends");
+}

@@ -78,6 +78,7 @@ impl GlobalState {
         if let Some(error) = found.setup_error(&race.specs) {
             return Err(error.into());
         }
+        race.baseline.looping.clone_from(&found.looping);
         // A history that was cut off may be the one with the outcome in question.
         let mut programs = race.specs.iter().filter_map(|spec| spec.external.as_ref());
         let cutoff = programs.find_map(|program| program.cutoff());
@@ -243,7 +244,14 @@ impl ActiveExploration {
 
     /// Returns why the check cannot pass although it has found no race, if there is a reason.
     pub(crate) fn race_shortfall(&self) -> Option<VacuousReason> {
-        self.global.race.as_ref()?.baseline.shortfall.clone()
+        let baseline = &self.global.race.as_ref()?.baseline;
+        baseline.shortfall.clone().or_else(|| {
+            Some(VacuousReason::NotExercised(format!(
+                "`{}` never ends when it runs after the other processes, so such a run cannot be \
+                 compared; if it retries, limit that with `rounds`",
+                baseline.looping.as_ref()?
+            )))
+        })
     }
 
     /// Returns the remarks of the check on a verdict.

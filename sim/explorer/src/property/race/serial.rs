@@ -77,6 +77,8 @@ pub(super) struct SerialRuns {
     failures: BTreeMap<usize, (Turn, String)>,
     /// A process whose turn did not end.
     endless: Option<Arc<str>>,
+    /// A process that kept taking steps in the last turn of an order, where it cannot be waiting for another.
+    pub(super) looping: Option<Arc<str>>,
     /// Why some runs are missing.
     gap: Option<String>,
 }
@@ -212,13 +214,12 @@ impl SerialRuns {
         let process = turn.process;
         let is_external = global.config.actors[process].is_external;
         let mut next = first;
-        while turn.steps
-            < if is_external {
-                STEPS_MAX.0
-            } else {
-                STEPS_MAX.1
-            }
-        {
+        let steps_max = if is_external {
+            STEPS_MAX.0
+        } else {
+            STEPS_MAX.1
+        };
+        while turn.steps < steps_max {
             turn.steps += 1;
             if let Some(choice) = next.take() {
                 self.take(global, &mut turn, choice)?;
@@ -255,6 +256,11 @@ impl SerialRuns {
         // It waits for a process that comes later in this order, or never exits.
         let name = &global.config.actors[process].name;
         self.endless.get_or_insert_with(|| Arc::clone(name));
+        let processes = global.state.processes.iter();
+        let is_last = processes.filter(|own| own.phase == Phase::Running).count() == 1;
+        if is_last && turn.steps >= steps_max {
+            self.looping.get_or_insert_with(|| Arc::clone(name));
+        }
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 //! state because a step depends on it: it tells which tables to watch, and whether runs are judged.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::plan::PlanChoice;
@@ -22,6 +23,8 @@ pub(crate) struct Baseline {
     pub(crate) turns: usize,
     /// Why there is no oracle, unless the serial runs are still in progress.
     pub(crate) shortfall: Option<VacuousReason>,
+    /// A process that never ends when it runs after all others. Such a run cannot be judged.
+    pub(crate) looping: Option<Arc<str>>,
     /// The oracle for runs in which the clock has jumped, once there has been one.
     pub(crate) after_jump: Option<Oracle>,
     /// The serial runs with a jump of the clock, by its length in microseconds.
