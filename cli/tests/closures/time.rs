@@ -240,20 +240,23 @@ fn timestamps_in_whole_seconds_may_be_equal_or_different() {
         .assert_holds();
 }
 
+/// Looks for a mail at each tick of an interval, until the worker is idle.
+async fn send_each_second(db: Database, work: Duration) -> Result<(), sqlx::Error> {
+    let pool = PgPool::connect(db.url()).await?;
+    let mut interval = tokio::time::interval(Duration::from_secs(1));
+    loop {
+        tokio::select! {
+            () = db.idle() => return Ok(()),
+            _ = interval.tick() => send_next(&pool, work).await?,
+        }
+    }
+}
+
 /// After a pause, `interval` makes up for every tick that it has missed.
 #[test]
 fn a_worker_on_an_interval_stops_when_it_is_idle() {
     one_mail()
-        .client("mailer", |db| async move {
-            let pool = PgPool::connect(db.url()).await?;
-            let mut interval = tokio::time::interval(Duration::from_secs(1));
-            loop {
-                tokio::select! {
-                    () = db.idle() => return Ok::<(), sqlx::Error>(()),
-                    _ = interval.tick() => send_next(&pool, Duration::ZERO).await?,
-                }
-            }
-        })
+        .client("mailer", |db| send_each_second(db, Duration::ZERO))
         .count(2)
         .assert_holds();
 }
@@ -262,15 +265,8 @@ fn a_worker_on_an_interval_stops_when_it_is_idle() {
 #[test]
 fn a_worker_that_catches_up_on_missed_ticks_is_idle() {
     one_mail()
-        .client("mailer", |db| async move {
-            let pool = PgPool::connect(db.url()).await?;
-            let mut interval = tokio::time::interval(Duration::from_secs(1));
-            loop {
-                tokio::select! {
-                    () = db.idle() => return Ok::<(), sqlx::Error>(()),
-                    _ = interval.tick() => send_next(&pool, Duration::from_secs(3600)).await?,
-                }
-            }
+        .client("mailer", |db| {
+            send_each_second(db, Duration::from_secs(3600))
         })
         .count(2)
         .delays(0)
