@@ -105,3 +105,11 @@ fn the_clock_stops_just_before_the_end_of_a_window() {
         }
     }
 }
+
+#[test]
+fn an_atomic_counter_for_each_minute_has_no_race() {
+    let keys = "guarantees = ['no race']\nsetup = 'CREATE TABLE t (k bigint PRIMARY KEY, n int)'";
+    let count = "{ sql = 'INSERT INTO t VALUES (floor(extract(epoch FROM now()) / 60), 1) \
+                 ON CONFLICT (k) DO UPDATE SET n = t.n + 1' }";
+    assert_eq!(verdict("postgres", keys, count), (Verdict::Holds, 2));
+}

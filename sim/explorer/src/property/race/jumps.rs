@@ -1,7 +1,7 @@
 //! Judges the runs in which the clock has jumped.
 //!
 //! Such a run may differ from the serial ones only because a lease or a code has expired, so it is also
-//! compared with the serial runs that have the same jump between two turns. Those start from the initial
+//! compared with the serial runs that have the same jumps between their turns. Those start from the initial
 //! state, and for programs they are costly. So a run that needs them passes for now, and makes the search
 //! start again, as an observation of the server does. Its next start runs them.
 
@@ -14,11 +14,11 @@ use crate::state::global::{GlobalState, PathAbort};
 use crate::state::outcome::baseline::{Baseline, JumpRuns};
 
 impl Baseline {
-    /// Judges a run with these jumps by calling `judge_with` for one oracle after another. Returns the
+    /// Judges a run by calling `judge_with` for the oracle of each series of `jumps`. Returns the
     /// mildest judgment, or `None` if the run holds or serial runs are missing.
     pub(super) fn judge(
         &mut self,
-        jumps: &[i64],
+        jumps: &[Vec<i64>],
         judge_with: impl Fn(&Oracle) -> Option<Judgment>,
     ) -> Option<Judgment> {
         if jumps.is_empty() {
@@ -30,8 +30,8 @@ impl Baseline {
             return Some(first);
         }
         let mut judgments = Vec::new();
-        for micros in jumps {
-            let runs = self.jumps.entry(*micros).or_insert_with(|| {
+        for series in jumps {
+            let runs = self.jumps.entry(series.clone()).or_insert_with(|| {
                 self.jump_requests += 1;
                 JumpRuns::Wanted
             });
@@ -44,15 +44,38 @@ impl Baseline {
     }
 }
 
+/// Returns every way to place jumps of these lengths, in order, in a serial run with this number of turns.
+/// Any jump but the first may also follow the last turn, where it has no effect.
+fn placements(series: &[i64], turns: usize) -> Vec<Vec<Jump>> {
+    let Some((&micros, earlier)) = series.split_last() else {
+        return vec![Vec::new()];
+    };
+    let mut all = Vec::new();
+    for placed in placements(earlier, turns) {
+        let (start, end) = placed
+            .last()
+            .map_or((0, turns), |last| (last.turn, turns + 1));
+        for turn in start..end {
+            let mut jumps = placed.clone();
+            jumps.push(Jump { turn, micros });
+            all.push(jumps);
+        }
+    }
+    all
+}
+
 impl GlobalState {
-    /// Returns the lengths of the jumps to consider for the current run, in microseconds: their sum, and
-    /// then each one. Sleeps and timeouts count as one if no serial run takes that long.
-    pub(super) fn jumps(&self) -> Vec<i64> {
+    /// Returns the series of jumps to consider for the current run, as lengths in microseconds: the sum of
+    /// its jumps, and then each one alone. Sleeps and timeouts count as one if no serial run takes that long.
+    ///
+    /// The last series has all of its jumps in order. That is left out for programs, which would have to
+    /// run again for each way to place them.
+    pub(super) fn jumps(&self) -> Vec<Vec<i64>> {
         let (Some(race), false) = (&self.race, self.state.processes.is_empty()) else {
             return Vec::new();
         };
         let elapsed = self.tally(0).elapsed;
-        let mut each = elapsed.jumps;
+        let mut each = elapsed.jumps.clone();
         let mut serial = race.baseline.complete_runs.iter();
         if serial.all(|run| run.end_micros - run.start_micros < elapsed.waits) {
             each.push(elapsed.waits);
@@ -60,30 +83,34 @@ impl GlobalState {
         if each.len() > 1 {
             each.insert(0, each.iter().sum());
         }
-        each
+        let mut series = Vec::from_iter(each.into_iter().map(|micros| vec![micros]));
+        if elapsed.jumps.len() > 1 && !self.config.has_programs {
+            series.push(elapsed.jumps);
+        }
+        series
     }
 
-    /// Returns the jump for which a run has lacked the serial runs, if there is one.
-    pub(crate) fn wanted_jump(&self) -> Option<i64> {
+    /// Returns the series of jumps for which a run has lacked the serial runs, if there is one.
+    pub(crate) fn wanted_jump(&self) -> Option<Vec<i64>> {
         let mut jumps = self.race.as_ref()?.baseline.jumps.iter();
-        let (micros, _) = jumps.find(|(_, runs)| matches!(runs, JumpRuns::Wanted))?;
-        Some(*micros)
+        let (series, _) = jumps.find(|(_, runs)| matches!(runs, JumpRuns::Wanted))?;
+        Some(series.clone())
     }
 
     /// Runs the serial runs that earlier runs have lacked. The current state must be the initial one.
     pub(crate) fn learn_wanted_jumps(&mut self) -> Result<(), ExploreError> {
-        while let Some(micros) = self.wanted_jump() {
+        while let Some(series) = self.wanted_jump() {
             let tracks_footprints = std::mem::take(&mut self.config.tracks_footprints);
             let is_hashed = std::mem::replace(&mut self.config.is_hashed, true);
-            let runs = self.run_with_jump(micros);
+            let runs = self.run_with_jumps(&series);
             self.config.tracks_footprints = tracks_footprints;
             self.config.is_hashed = is_hashed;
-            self.race().baseline.jumps.insert(micros, runs?);
+            self.race().baseline.jumps.insert(series, runs?);
         }
         Ok(())
     }
 
-    fn run_with_jump(&mut self, micros: i64) -> Result<JumpRuns, ExploreError> {
+    fn run_with_jumps(&mut self, series: &[i64]) -> Result<JumpRuns, ExploreError> {
         let refusals = |global: &mut GlobalState| -> u64 {
             let specs = global.race().specs.iter();
             let programs = specs.filter_map(|spec| spec.external.as_ref());
@@ -92,8 +119,8 @@ impl GlobalState {
         let before = refusals(self);
         let baseline = &self.race().baseline;
         let mut oracle = baseline.after_jump.clone().expect("a run has had a jump");
-        for turn in 0..baseline.turns {
-            match SerialRuns::collect(self, Some(Jump { turn, micros })) {
+        for jumps in placements(series, baseline.turns) {
+            match SerialRuns::collect(self, &jumps) {
                 Ok(found) => oracle = oracle.with_serial_runs(&found.into_runs()),
                 Err(PathAbort::Error(error)) => return Err(error),
                 // Fewer serial runs let no other run pass.

@@ -73,7 +73,7 @@ impl GlobalState {
             omits_jumps: old.omits_jumps,
             ..Baseline::default()
         };
-        let found = SerialRuns::collect(self, None)?;
+        let found = SerialRuns::collect(self, &[])?;
         let race = self.race();
         if let Some(error) = found.setup_error(&race.specs) {
             return Err(error.into());
@@ -236,7 +236,7 @@ impl ActiveExploration {
             return Ok(());
         }
         self.global.race = Some(OutcomeTracker::new(&self.specs, Vec::new()));
-        let found = SerialRuns::collect(&mut self.global, None);
+        let found = SerialRuns::collect(&mut self.global, &[]);
         self.global.race = None;
         let error = found.ok().and_then(|found| found.setup_error(&self.specs));
         error.map_or(Ok(()), Err)

@@ -65,7 +65,7 @@ pub(super) struct Jump {
 
 #[derive(Debug, Default)]
 pub(super) struct SerialRuns {
-    jump: Option<Jump>,
+    jumps: Vec<Jump>,
     runs: Vec<SerialRun>,
     order: Vec<Arc<str>>,
     path: Vec<Step>,
@@ -87,7 +87,7 @@ impl SerialRuns {
     /// Collects the runs from the current state, which is restored afterward.
     pub(super) fn collect(
         global: &mut GlobalState,
-        jump: Option<Jump>,
+        jumps: &[Jump],
     ) -> Result<SerialRuns, PathAbort> {
         let mark = global.mark();
         let counters = global.counters;
@@ -95,7 +95,7 @@ impl SerialRuns {
         let result = loop {
             let observed = global.observation_count();
             let mut found = SerialRuns {
-                jump,
+                jumps: jumps.to_vec(),
                 ..SerialRuns::default()
             };
             for process in 0..global.state.processes.len() {
@@ -159,7 +159,8 @@ impl SerialRuns {
         if waiting.is_empty() {
             self.first.get_or_insert_with(|| self.path.clone());
         }
-        if let Some(jump) = self.jump.filter(|jump| jump.turn == self.order.len()) {
+        let turn = self.order.len();
+        for jump in self.jumps.iter().filter(|jump| jump.turn == turn) {
             let now = global.db.now_micros();
             global.db.set_now_micros(now + jump.micros);
         }

@@ -27,8 +27,8 @@ pub(crate) struct Baseline {
     pub(crate) looping: Option<Arc<str>>,
     /// The oracle for runs in which the clock has jumped, once there has been one.
     pub(crate) after_jump: Option<Oracle>,
-    /// The serial runs with a jump of the clock, by its length in microseconds.
-    pub(crate) jumps: BTreeMap<i64, JumpRuns>,
+    /// The serial runs with a series of jumps of the clock, by their lengths in microseconds.
+    pub(crate) jumps: BTreeMap<Vec<i64>, JumpRuns>,
     /// How often such runs have been wanted. Each time, the search starts again.
     pub(crate) jump_requests: usize,
     /// Whether a run that needs such runs counts as a violation instead. The other threads of a search
@@ -36,7 +36,7 @@ pub(crate) struct Baseline {
     pub(crate) omits_jumps: bool,
 }
 
-/// The serial runs with one jump of the clock before each turn.
+/// The serial runs with a series of jumps of the clock, placed between the turns in every way.
 pub(crate) enum JumpRuns {
     /// They must be run once the explorer is back in the initial state.
     Wanted,
