@@ -530,3 +530,16 @@ fn a_request_that_retries_forever_after_a_migration_does_not_hold() {
     let output = rowlock(project(&[("m.toml", text)]), &["check", "m.toml"], 3);
     assert_contains(&output, "`r` never ends");
 }
+
+#[test]
+fn columns_keep_their_names_when_a_migration_moves_them() {
+    let text = "title = 't'\ndatabases = ['postgres']\nguarantees = ['no race']\nignore = ['u.note']\n\
+                setup = 'CREATE TABLE u (id int, n int, note int); INSERT INTO u VALUES (1, 0, 0)'\n\
+                process = [{ name = 'm', sql_file = 'm.sql' }, \
+                { name = 'r', step = [{ sql = 'UPDATE u SET n = 5' }] }]";
+    let sql = "ALTER TABLE u ADD v bigint;\nUPDATE u SET v = n;\n\
+               BEGIN;\nALTER TABLE u DROP n;\nALTER TABLE u RENAME v TO n;\nCOMMIT;";
+    let directory = project(&[("m.toml", text), ("m.sql", sql)]);
+    let output = rowlock(&directory, &["check", "m.toml"], 1);
+    assert_contains(&output, "u.n is 0 instead of 5");
+}

@@ -57,25 +57,38 @@ impl GlobalState {
         self.race.as_mut().expect("outcomes are compared")
     }
 
-    /// Returns the names of the columns of a query.
-    fn column_names(&mut self, sql: &str, count: usize) -> Arc<[Arc<str>]> {
-        if let Some(names) = self.race().columns.get(sql).filter(|n| n.len() >= count) {
-            return Arc::clone(names);
+    /// Returns the names of the columns of a query. `count` is their number, or 0 if the query has no rows.
+    /// The names are remembered only for runs in which no process `has_changed_schema`.
+    fn column_names(
+        &mut self,
+        sql: &str,
+        count: usize,
+        has_changed_schema: bool,
+    ) -> Arc<[Arc<str>]> {
+        let fits = |names: &Arc<[Arc<str>]>| count == 0 || names.len() == count;
+        let known = self.race().columns.get(sql).cloned().filter(fits);
+        if !has_changed_schema && let Some(names) = known {
+            return names;
         }
         let mark = self.db.mark();
         let session = self.db.connect(None);
         let query = format!("{sql} LIMIT 0");
         let request = Request::Exec(self.db.prepare(&query), [].into());
-        let names: Arc<[Arc<str>]> = match self.db.submit(session, &request) {
-            Progress::Done(Response::Exec(Ok(result))) if result.columns.len() >= count => {
-                result.columns.iter().map(|c| Arc::clone(&c.name)).collect()
+        let current = match self.db.submit(session, &request) {
+            Progress::Done(Response::Exec(Ok(result))) => {
+                Some(result.columns.iter().map(|c| Arc::clone(&c.name)).collect())
             }
-            _ => (1..=count).map(|n| format!("column{n}").into()).collect(),
+            // A schema change that has not been committed blocks the query.
+            _ => None,
         };
         self.db.undo_to(mark);
-        self.race()
-            .columns
-            .insert(sql.to_owned(), Arc::clone(&names));
+        let numbered = || (1..=count).map(|n| format!("column{n}").into()).collect();
+        let names = current.filter(fits).or(known).unwrap_or_else(numbered);
+        if !has_changed_schema {
+            self.race()
+                .columns
+                .insert(sql.to_owned(), Arc::clone(&names));
+        }
         names
     }
 
@@ -84,6 +97,8 @@ impl GlobalState {
         &mut self,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<Table>, PathAbort> {
+        let mut processes = 0..self.state.processes.len();
+        let has_changed_schema = processes.any(|at| self.tally(at).conduct.has_changed_schema());
         let mut tables = Vec::new();
         for name in self.db.tables() {
             let plain = name.trim_start_matches("ONLY ").replace(['"', '`'], "");
@@ -95,9 +110,10 @@ impl GlobalState {
             let rows = self.db.query(query, &[]);
             let rows =
                 rows.map_err(|error| PathAbort::from_query_error(Guarantee::NoRace.name(), error))?;
+            let count = rows.first().map_or(0, |row| row.len());
             tables.push(Table {
                 name: plain.into(),
-                columns: self.column_names(&sql, rows.first().map_or(0, |row| row.len())),
+                columns: self.column_names(&sql, count, has_changed_schema),
                 rows,
             });
         }
