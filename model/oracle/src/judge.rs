@@ -105,7 +105,9 @@ fn apply_rules(
     let failed = comparison.unhandled_error();
     // The rows that a migration has failed to remove or to change look like extra or lost work.
     let has_unfinished_migration = comparison.has_unfinished_migration();
-    let kind = if failed.is_some() && comparison.has_right_data() {
+    let kind = if failed.is_some_and(|actor| comparison.leaves_deployment_undone(actor)) {
+        Some(FindingKind::Failed)
+    } else if failed.is_some() && comparison.has_right_data() {
         Some(FindingKind::Error)
     } else if !has_unfinished_migration
         && (comparison.has_extra_work() || comparison.has_extra_success())
@@ -206,6 +208,15 @@ impl Comparison<'_> {
     /// that have failed.
     fn has_right_data(&self) -> bool {
         self.pairings(true).next().is_some()
+    }
+
+    /// Returns whether an actor that has failed is the only migration. Its work is then missing, even if
+    /// that is a constraint or an index, which the rows do not show.
+    fn leaves_deployment_undone(&self, failed: &Actor) -> bool {
+        let is_migration = |at: &usize| self.oracle.migrations.includes(&self.run.processes[*at]);
+        (0..self.run.processes.len())
+            .filter(is_migration)
+            .eq([failed.process])
     }
 
     /// Returns whether a migration has not reached its end, although it does in every serial run.

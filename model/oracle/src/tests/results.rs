@@ -1365,3 +1365,18 @@ fn a_migration_must_work_after_a_request_as_it_does_alone() {
         assert_eq!(found.split(' ').next(), Some(expected), "{after}");
     }
 }
+
+#[test]
+fn the_work_of_a_migration_that_fails_is_missing_although_the_rows_are_right() {
+    const ROWS: &str = "t(id,a): 1,x";
+    const MIGRATION: (&str, &str) = ("migration", "ALTER TABLE t => script");
+    const REQUEST: (&str, &str) = ("request", "UPDATE t => script");
+    let program = Program::of_orders(ROWS, &[(ROWS, &[MIGRATION]), (ROWS, &[MIGRATION, REQUEST])]);
+    let failed = ("migration", "ALTER TABLE t ?23505 => stopped 23505");
+    let found = result(
+        &program.oracle(),
+        &program.named_run(ROWS, &[failed, REQUEST]),
+        &[],
+    );
+    assert_eq!(found.split(' ').next(), Some("failed"));
+}
