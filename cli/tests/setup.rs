@@ -543,3 +543,10 @@ fn columns_keep_their_names_when_a_migration_moves_them() {
     let output = rowlock(&directory, &["check", "m.toml"], 1);
     assert_contains(&output, "u.n is 0 instead of 5");
 }
+
+#[test]
+fn a_request_that_makes_sure_of_a_table_must_work_after_a_migration() {
+    let request = "CREATE TABLE IF NOT EXISTS log (n int)' }, { sql = 'UPDATE u SET n = 1";
+    let text = check_request("ALTER TABLE u DROP n;", request, "no race", 1);
+    assert_contains(&text, "`r` works on the old schema");
+}

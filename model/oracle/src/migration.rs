@@ -100,10 +100,12 @@ impl Migrations {
             groups: migrating_groups(serial),
             breakages: BTreeMap::new(),
         };
-        if migrations.groups.is_empty() {
+        let runs = || serial.iter().map(|own| &own.run);
+        // A failure is not blamed on a program that has only made sure of its tables.
+        let mut processes = runs().flat_map(|run| &run.processes);
+        if !processes.any(|own| migrations.includes(own) && own.conduct.has_changed_schema()) {
             return migrations;
         }
-        let runs = || serial.iter().map(|own| &own.run);
         let counts = Vec::from_iter(runs().map(count_symptoms));
         let mut breakages = BTreeMap::new();
         for (symptom, number) in counts.iter().flatten() {
@@ -133,10 +135,12 @@ impl Migrations {
     }
 }
 
-/// Returns the groups that change the schema in a serial run, or create a table when they run alone. A
-/// server is not among them, because its statements include those of its requests.
+/// Returns the groups that change the schema in a serial run. If there are none, returns those that add a
+/// table with `IF NOT EXISTS` when they run alone, which an application may also do when it starts.
+/// A server is not among them, because its statements include those of its requests.
 fn migrating_groups(serial: &[SerialRun]) -> BTreeSet<Arc<str>> {
     let mut groups = BTreeSet::new();
+    let mut creators = BTreeSet::new();
     let mut servers = BTreeSet::new();
     for SerialRun { run, order, .. } in serial {
         let has_created_table = order.len() == 1 && run.tables.len() > run.initial.len();
@@ -144,11 +148,14 @@ fn migrating_groups(serial: &[SerialRun]) -> BTreeSet<Arc<str>> {
             let process = &run.processes[at];
             if answer.request.is_some() {
                 servers.insert(Arc::clone(&process.group));
-            } else if has_created_table || process.conduct.has_changed_schema() {
+            } else if process.conduct.has_changed_schema() {
                 groups.insert(Arc::clone(&process.group));
+            } else if has_created_table {
+                creators.insert(Arc::clone(&process.group));
             }
         }
     }
+    let groups = if groups.is_empty() { creators } else { groups };
     &groups - &servers
 }
 
@@ -235,7 +242,7 @@ impl Oracle {
         };
         let kind = match symptom.sign {
             Sign::Error(_) => FindingKind::Broken,
-            Sign::Refusal(_) if is_of_migration => FindingKind::Broken,
+            Sign::Refusal(_) if is_of_migration && !rejections.is_empty() => FindingKind::Broken,
             Sign::Refusal(_) | Sign::DroppedWrite(_) | Sign::DroppedRead(_) => FindingKind::Refused,
         };
         Some(Judgment {
