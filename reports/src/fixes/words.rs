@@ -245,7 +245,7 @@ impl Unchecked {
             ),
             Need::LockOrder => (
                 "take the locks in one order everywhere".to_owned(),
-                format!("or retry after the deadlock in {act}"),
+                format!("or retry whichever transaction gets the error when {act} deadlocks"),
                 None,
             ),
             Need::BeginImmediate => (
