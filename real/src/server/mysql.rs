@@ -185,6 +185,8 @@ impl MySqlServer {
         }
         if flavor == Flavor::MySql {
             arguments.push("--mysqlx=OFF".into());
+            // This is the documented default, but conda-forge compiles MySQL 8 with utf8mb3.
+            arguments.push("--character-set-server=utf8mb4".into());
         }
         arguments.extend(options.iter().map(OsString::from));
         let arguments: Vec<_> = arguments.iter().map(OsString::as_os_str).collect();
