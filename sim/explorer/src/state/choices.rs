@@ -58,8 +58,13 @@ impl GlobalState {
             None
         };
         let work = out[start..].iter().any(|choice| is_work(*choice));
+        let mut sleeps = Vec::new();
         if self.state.budget.clock > 0 {
             self.clock_choices(out);
+            // The default advance passes no timeout, but a sleep may.
+            if self.config.has_default_clock {
+                self.sleep_choices(work, &mut sleeps);
+            }
             // With nothing left to do, it would only put off the end of the run.
             if work && self.config.ticks.is_none() {
                 self.separating_choice(start, out);
@@ -72,6 +77,7 @@ impl GlobalState {
         for advance in [advance, backoff, self.cycle_timeout_choice(work)]
             .into_iter()
             .flatten()
+            .chain(sleeps)
         {
             if !out[start..].contains(&advance) {
                 out.push(advance);

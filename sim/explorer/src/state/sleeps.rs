@@ -38,7 +38,7 @@ pub(crate) const FOREVER_MICROS: i64 = 100 * 365 * 86_400 * 1_000_000;
 
 impl GlobalState {
     /// Appends an advance to the end of each sleep that is within the bound. This is needed only
-    /// without a clock budget, which enables these advances and more.
+    /// without a clock budget that the user has set, which enables these advances and more.
     #[inline(never)]
     pub(super) fn sleep_choices(&mut self, has_work: bool, out: &mut Vec<Choice>) {
         let now = self.db.now_micros();

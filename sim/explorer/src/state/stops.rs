@@ -44,12 +44,14 @@ impl GlobalState {
             }
             None => self.clock_stops(&mut times),
         }
-        // Code uses a timeout beyond the longest delay to wait forever, so it expires only on request.
-        if self.config.has_default_clock
-            && let Some(timeout) = self.db.next_timeout()
-            && timeout - now > self.max_delay_micros()
-        {
-            times.retain(|time| *time < timeout);
+        // The default advance is for deadlines in rows. A timeout that a process has set keeps the rules
+        // that it has without an advance, so a statement cannot outlast it.
+        if self.config.has_default_clock {
+            if self.has_overdue_statement(now) {
+                return;
+            }
+            let timeout = self.db.next_timeout();
+            times.retain(|time| timeout.is_none_or(|timeout| *time < timeout));
         }
         times.retain(|time| *time > now);
         times.sort_unstable();
