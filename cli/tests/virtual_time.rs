@@ -372,11 +372,11 @@ fn a_program_may_connect_anew_for_every_statement() {
     let worker = shell_command(&(round.repeat(42) + "SELECT 2"));
     let checked = check_alone(&worker, "end", &["--delays=0"]);
     assert_reports(&checked, 0, &[" holds "]);
-    // Without a sleep, the server may notice the closed connections in too many orders to exhaust.
+    // Without a sleep, the server could notice the closed connections in many orders, none of which matters.
     let rounds = (0..210).map(|n| format!("SELECT {n}; reconnect; "));
     let worker = shell_command(&(String::from_iter(rounds) + "SELECT 2"));
     let checked = check_alone(&worker, "end", &["--delays=0", "--max-states=1500"]);
-    assert_reports(&checked, 3, &["211 statements"]);
+    assert_reports(&checked, 0, &[" holds ", "211 statements"]);
 }
 
 #[test]
