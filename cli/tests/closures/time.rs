@@ -74,8 +74,21 @@ async fn serve(db: Database) -> sqlx::Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_worker_may_poll_forever() {
+    // This worker reports nothing, so only its row in `sent` shows that it has worked.
+    async fn serve_silently(db: Database) -> sqlx::Result<()> {
+        let pool = PgPool::connect(db.url()).await?;
+        loop {
+            let take = sqlx::query("UPDATE outbox SET taken = true WHERE NOT taken");
+            if take.execute(&pool).await?.rows_affected() == 1 {
+                sqlx::query("INSERT INTO sent VALUES (1)")
+                    .execute(&pool)
+                    .await?;
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
     one_mail()
-        .client("mailer", serve)
+        .client("mailer", serve_silently)
         .count(2)
         .assert_no_violation();
 }

@@ -459,7 +459,11 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
         let reason = format!("no worker reported an event for `{}`", unmatched.name);
         return (unexercised(&reason), Some(Note::hint(how_to_report)));
     }
-    if live.events == 0 && live.completions == 0 && live.occurred.is_empty() {
+    if live.events == 0
+        && live.completions == 0
+        && live.counted.is_empty()
+        && live.occurred.is_empty()
+    {
         let advice = format!(
             "report an event in the handler, or add a query for the end that returns the \
              unfinished jobs; {how_to_report}"

@@ -11,17 +11,18 @@ use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Property};
 
-use super::evidence::{Evidence, REPETITIONS_MAX};
+use super::evidence::{Evidence, REPETITIONS_MAX, inserts_for};
 use super::places::{self, Place};
 use super::plan::{
     Arrival, Fault, FaultKind, MILLISECOND, Plan, SECOND, SETTLING, Sampler, Wakener,
 };
 use super::waiting::{Quiet, Waiting};
 use crate::error::ExploreError;
-use crate::property::check::PropertyChecker;
+use crate::property::check::{PropertyChecker, PropertyKind};
 use crate::runtime::RESTART_EVENT;
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
+use crate::state::outcome::tally::replies;
 use crate::state::trie::Action;
 
 /// The time after which a worker that has ended starts again, as under a process manager.
@@ -530,6 +531,29 @@ impl<'a> Episode<'a> {
         }
     }
 
+    /// Records the properties that read a table into which the last step of a worker has inserted a row.
+    /// Such a row shows work as an event does. An example is a row in a table of deliveries.
+    fn count_inserted_rows(&mut self, process: usize) {
+        let effects = &self.global.effects;
+        let mut results = effects.response.iter().flat_map(replies);
+        let has_rows = results.any(|result| result.affected > 0);
+        let Some((node, at)) = effects.request.filter(|_| has_rows) else {
+            return;
+        };
+        let trie = &self.global.tries[self.global.config.actors[process].trie];
+        let Some(sql) = trie.node(node).host_request(at).sql() else {
+            return;
+        };
+        for property in &self.checks.properties {
+            if property.kind == PropertyKind::Never
+                && !self.tally.counts.counted.contains(&property.name)
+                && inserts_for(sql, &property.sql, self.global.db.dialect())
+            {
+                self.tally.counts.counted.insert(property.name.clone());
+            }
+        }
+    }
+
     /// Applies a choice, checks the invariants, and accounts for its effects.
     pub(super) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
         let process = self.global.process_of(choice);
@@ -562,6 +586,9 @@ impl<'a> Episode<'a> {
             return Ok(());
         };
         self.track_instance(process, choice);
+        if self.deployment.evidence.has_jobs {
+            self.count_inserted_rows(process);
+        }
         let earlier_events = self.deployment.evidence.events();
         if has_written {
             self.deployment

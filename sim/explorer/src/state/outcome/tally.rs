@@ -56,7 +56,7 @@ pub(crate) enum Lapse {
 }
 
 /// Returns the results of the statements that have succeeded.
-pub(super) fn replies(response: &Response) -> &[QueryResult] {
+pub(crate) fn replies(response: &Response) -> &[QueryResult] {
     match response {
         Response::Exec(Ok(result)) => std::slice::from_ref(result),
         Response::Batch(Ok(batch)) => &batch.replies,
