@@ -44,7 +44,7 @@ use rowlock_engine::protocol::{ClientRequest, Protocol};
 use rowlock_explorer::runtime::RequestOrigin;
 use rowlock_explorer::{Cutoff, ExternalProgram, ProcessSpec, TimeUse};
 use rowlock_model::call_stack::CallStack;
-use rowlock_model::note::Note;
+use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::Supervision;
 use rowlock_model::{DbError, Dialect, sql_text};
 use rowlock_oracle::{Answer, AnswerKind};
@@ -167,7 +167,7 @@ impl Stop {
             .hint(
                 "if the loop ends by itself, raise `--program-repeats`; otherwise limit its \
                  attempts, or sleep between them",
-            ),
+            ).notes([Note::hint("if it is a heartbeat that catches up on missed ticks, shorten the pauses with ").setting(Setting::MaxDelay, "")]),
             Stop::Polls(count) => Cutoff::new(&format!(
                 "`{name}` keeps polling: it repeated the same requests {count} times"
             ))
