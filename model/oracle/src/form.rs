@@ -155,7 +155,13 @@ impl Canonicalizer<'_> {
                     });
             (self.erased_line(line), line.sign, Vec::from_iter(renamed))
         };
-        let lines = Vec::from_iter(lines.into_iter().map(prepare));
+        let mut lines = Vec::from_iter(lines.into_iter().map(prepare));
+        // Nothing refers to a new value that occurs only once, so it equals one that is erased.
+        let names = lines.iter().flat_map(|(_, _, renamed)| renamed);
+        let occurrences = count(names.map(|(_, name)| (*name, 1)));
+        for (_, sign, renamed) in &mut lines {
+            renamed.retain(|(_, name)| *sign < 0 || occurrences[name] > 1);
+        }
         let line_hash = |erased: u64, renamed: &[(&Place, Name<'l>)], colors: &Colors<'l>| {
             let own = renamed.iter().map(|(_, name)| colors.get(name));
             hash((erased, Vec::from_iter(own)))

@@ -233,15 +233,17 @@ impl Volatility {
 
     /// Returns whether an atom is a random value, unless it is a token whose copies are tracked.
     pub(crate) fn is_drawn(&self, placed: &(Place, Atom)) -> bool {
-        let is_unique = || match &placed.1 {
+        let is_unique = |atom: &Atom| match atom {
             Atom::Word(word) => looks_generated(word),
             Atom::Number(digits, is_float) => !is_float && digits.len() >= UNIQUE_DIGITS,
             _ => false,
         };
-        self.drawn
-            .get(&placed.0)
-            .is_some_and(|drawn| drawn.contains(&placed.1))
-            && !(is_unique() && self.domain(placed).is_some())
+        self.drawn.get(&placed.0).is_some_and(|drawn| {
+            // The place decides, because one number from a large range can be short by chance.
+            let is_tracked =
+                || drawn.varying.iter().any(is_unique) && self.domain(placed).is_some();
+            drawn.contains(&placed.1) && !is_tracked()
+        })
     }
 
     /// Returns whether an atom is a number that was computed from the time.

@@ -608,3 +608,18 @@ fn a_recent_time_in_the_initial_rows_does_not_separate_those_of_the_runs() {
     assert_eq!(oracle.instability(), None);
     assert_eq!(detail(&oracle, &later(20 * SECOND)), None);
 }
+
+#[test]
+fn a_random_value_that_happens_to_be_short_is_like_any_other() {
+    for (row, [serial, perturbed, repeated, short]) in [
+        ("X,X", ["471147114", "815815815", "123123123", "9876543"]),
+        ("X,0", ["a1b2c3", "d4e5f6", "b7c8d9", "abcdef"]),
+    ] {
+        let state = |value| format!("t(a,b): {}", row.replace('X', value));
+        let pair = Pair::new("t(a,b):").serial(&state(serial), BOTH);
+        let run = |value| pair.run(&state(value), BOTH);
+        let oracle = Oracle::new(&pair.serial, &[run(perturbed)], &[]).unwrap();
+        let oracle = oracle.with_draws(&[run(repeated)]);
+        assert_eq!(detail(&oracle, &run(short)), None, "{short}");
+    }
+}
