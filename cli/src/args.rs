@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use clap::ValueEnum;
-use rowlock_commands::report::policy::FailOn;
+use rowlock_pipeline::report::policy::FailOn;
 
 /// Options shared by all commands.
 #[derive(Clone, Debug, clap::Args)]
@@ -172,7 +172,7 @@ pub(crate) struct CheckOptions {
     /// Where statements can be preempted: `row` (inside statements, the default) or `statement`
     /// (only when they block, which is faster but misses races)
     #[arg(long, value_name = "LEVEL", help_heading = "What to check")]
-    pub(crate) granularity: Option<rowlock_commands::Granularity>,
+    pub(crate) granularity: Option<rowlock_pipeline::Granularity>,
     /// Number of cases to explore in parallel; does not affect the output [default: the number of
     /// cores, or 1 with external programs or --max-memory]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Search")]
@@ -191,7 +191,7 @@ pub(crate) struct CheckOptions {
     /// Alternative query plans: `default` skips them, `warn` reports a violation that needs one as
     /// a warning, and `all` as a violation [default: the file's `plans` key, ROWLOCK_PLANS, or warn]
     #[arg(long, value_name = "MODE", help_heading = "What to check")]
-    pub(crate) plans: Option<rowlock_commands::PlanMode>,
+    pub(crate) plans: Option<rowlock_pipeline::PlanMode>,
     /// Write each counterexample to a schedule file in this directory
     #[arg(long, value_name = "DIR", help_heading = "Counterexamples")]
     #[serde(skip)]
@@ -327,7 +327,7 @@ pub(crate) struct SandboxOption {
     no_sandbox: bool,
 }
 
-impl From<SandboxOption> for rowlock_commands::live::Sandbox {
+impl From<SandboxOption> for rowlock_pipeline::live::Sandbox {
     fn from(option: SandboxOption) -> Self {
         if option.no_sandbox {
             Self::Off

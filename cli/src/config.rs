@@ -4,17 +4,17 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rowlock_commands::baseline::Baseline;
-use rowlock_commands::input::CaseFilter;
-use rowlock_commands::live::{Target as LiveTarget, parse_target, resolve_target};
-use rowlock_commands::replay::Target;
-use rowlock_commands::report::HtmlReport;
-use rowlock_commands::report::policy::{FailOn, Policy};
-use rowlock_commands::run::{
+use rowlock_pipeline::baseline::Baseline;
+use rowlock_pipeline::input::CaseFilter;
+use rowlock_pipeline::live::{Target as LiveTarget, parse_target, resolve_target};
+use rowlock_pipeline::replay::Target;
+use rowlock_pipeline::report::HtmlReport;
+use rowlock_pipeline::report::policy::{FailOn, Policy};
+use rowlock_pipeline::run::{
     CheckOptions, ExploreOptions, Failure, ProgramLimits, RealServer, ReplayHints, SearchMode,
 };
-use rowlock_commands::settings::Settings;
-use rowlock_commands::{
+use rowlock_pipeline::settings::Settings;
+use rowlock_pipeline::{
     DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Strategy, Threads,
 };
 
@@ -75,7 +75,7 @@ fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
     Ok(ProgramLimits {
         timeout: Duration::from_millis(timeout_ms),
         repeats: args.program_repeats,
-        is_interrupted: rowlock_commands::supervise::is_interrupted,
+        is_interrupted: rowlock_pipeline::supervise::is_interrupted,
         ..ProgramLimits::default()
     })
 }
@@ -108,7 +108,7 @@ impl Check {
             live_seed: args.seed,
             series: args.series,
             allow_programs,
-            debugging: rowlock_commands::run::Debugging::from_environment(),
+            debugging: rowlock_pipeline::run::Debugging::from_environment(),
             reductions: parse_reductions(&args.reduce)?,
             search: parse_search(&args)?,
             granularity: args.granularity,
@@ -174,7 +174,7 @@ impl From<args::RealServer> for RealServer {
     }
 }
 
-impl From<args::TryFixes> for rowlock_commands::run::TryFixes {
+impl From<args::TryFixes> for rowlock_pipeline::run::TryFixes {
     fn from(value: args::TryFixes) -> Self {
         match value {
             args::TryFixes::Auto => Self::Auto,
@@ -393,7 +393,7 @@ fn parse_milliseconds(text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use rowlock_commands::Dialect;
+    use rowlock_pipeline::Dialect;
 
     use super::*;
 

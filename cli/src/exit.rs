@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use rowlock_commands::run::Failure;
+use rowlock_pipeline::run::Failure;
 
 /// The exit status of a command. The numeric codes are documented in `rowlock --help` and in
 /// `docs/how-to/ci.md`.

@@ -5,8 +5,8 @@ mod short;
 use std::ffi::OsString;
 
 use clap::{Command, CommandFactory, FromArgMatches};
-use rowlock_commands::report::text::wrap;
-use rowlock_commands::sanitize;
+use rowlock_pipeline::report::text::wrap;
+use rowlock_pipeline::sanitize;
 
 use crate::command::Args;
 use crate::{output, tips};

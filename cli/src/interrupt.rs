@@ -3,7 +3,7 @@
 
 use std::thread;
 
-use rowlock_commands::supervise;
+use rowlock_pipeline::supervise;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The conventional exit code of a process terminated by Ctrl-C (128 + SIGINT).

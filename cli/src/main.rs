@@ -4,9 +4,9 @@
 
 use std::process::ExitCode;
 
-use rowlock_commands::report::text::shell_word;
-use rowlock_commands::run::Failure;
-use rowlock_commands::supervise;
+use rowlock_pipeline::report::text::shell_word;
+use rowlock_pipeline::run::Failure;
+use rowlock_pipeline::supervise;
 
 use command::{Args, Command};
 
@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     let args = help::parse_args();
     let output = output::Output::new(&args.global);
     if args.global.allow_outside_files {
-        rowlock_commands::run::allow_outside_files();
+        rowlock_pipeline::run::allow_outside_files();
     }
     let has_verdict = args.command.is_pass_fail();
     let words = std::env::args_os().skip(1);
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
             exit::Exit::from(&failure).code()
         }
     };
-    if code != ExitCode::SUCCESS && rowlock_commands::live::sandbox_has_denied() {
+    if code != ExitCode::SUCCESS && rowlock_pipeline::live::sandbox_has_denied() {
         output.error_line(
             "note: the server denied a privilege. SQL runs in a sandbox, without a superuser's \
              rights; if it needs them and you trust it, use --no-sandbox",

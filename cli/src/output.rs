@@ -11,10 +11,10 @@ use std::path::Path;
 use std::{env, fs, process};
 
 use anstream::{AutoStream, ColorChoice};
-use rowlock_commands::report::text::{paint, pluralize};
-use rowlock_commands::report::{Case, HtmlReport, Palette, RenderOptions, github, json};
-use rowlock_commands::run::Failure;
-use rowlock_commands::sanitize;
+use rowlock_pipeline::report::text::{paint, pluralize};
+use rowlock_pipeline::report::{Case, HtmlReport, Palette, RenderOptions, github, json};
+use rowlock_pipeline::run::Failure;
+use rowlock_pipeline::sanitize;
 
 use crate::args::{ColorMode, Format, Global};
 use crate::exit::Exit;

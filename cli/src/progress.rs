@@ -6,12 +6,12 @@ use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressDrawTarget, ProgressStyle};
-use rowlock_commands::Progress;
-use rowlock_commands::report::scan::{RaceReport, Sighting, text};
-use rowlock_commands::report::text::{pluralize, with_separators};
-use rowlock_commands::report::{Case, Palette, RenderOptions};
-use rowlock_commands::run::Observer;
-use rowlock_commands::scan::{ScanObserver, ScanProgress};
+use rowlock_pipeline::Progress;
+use rowlock_pipeline::report::scan::{RaceReport, Sighting, text};
+use rowlock_pipeline::report::text::{pluralize, with_separators};
+use rowlock_pipeline::report::{Case, Palette, RenderOptions};
+use rowlock_pipeline::run::Observer;
+use rowlock_pipeline::scan::{ScanObserver, ScanProgress};
 
 use crate::output::{self, Output};
 

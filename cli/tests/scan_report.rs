@@ -5,21 +5,21 @@ use std::path::Path;
 use std::time::Duration;
 
 use expect_test::expect;
-use rowlock_commands::baseline::Baseline;
-use rowlock_commands::report::policy::{Entry, FailOn, Policy};
-use rowlock_commands::report::scan::{
-    Basis, Cost, Coverage, FindingKind, Findings, Opponent, Race, RaceReport, Reason, Replacement,
-    ScanReport, Sighting, formats, text,
-};
-use rowlock_commands::report::{CaseReport, Palette, RenderOptions, Status};
-use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
-use rowlock_commands::run::{Scenario, Source};
-use rowlock_commands::settings::Settings;
 use rowlock_embedded::Verdict;
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
 use rowlock_model::call_stack::{Mention, StackFrame};
 use rowlock_model::cause::{Change, ChangeKind};
 use rowlock_model::finding::{Finding, Subject};
+use rowlock_pipeline::baseline::Baseline;
+use rowlock_pipeline::report::policy::{Entry, FailOn, Policy};
+use rowlock_pipeline::report::scan::{
+    Basis, Cost, Coverage, FindingKind, Findings, Opponent, Race, RaceReport, Reason, Replacement,
+    ScanReport, Sighting, formats, text,
+};
+use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions, Status};
+use rowlock_pipeline::run::{CheckOptions, RealServer, TryFixes, check};
+use rowlock_pipeline::run::{Scenario, Source};
+use rowlock_pipeline::settings::Settings;
 use rowlock_reports::html;
 use serde_json::Value;
 

@@ -319,7 +319,7 @@ pub mod live {
     pub use rowlock_scenarios::replay::free::Evidence;
 }
 
-/// The code that this crate shares with `rowlock-commands`, so that a test and the command write the same
+/// The code that this crate shares with `rowlock-pipeline`, so that a test and the command write the same
 /// files and confirm in the same way. Not stable.
 #[doc(hidden)]
 pub mod internals {

@@ -2,7 +2,7 @@
 
 use clap::CommandFactory;
 use clap_complete::Shell;
-use rowlock_commands::run::Failure;
+use rowlock_pipeline::run::Failure;
 
 use crate::exit::Exit;
 use crate::output::Output;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use rowlock_commands::input::{self, CaseFilter};
-use rowlock_commands::report::text::paint;
-use rowlock_commands::run::{Failure, Scenario};
+use rowlock_pipeline::input::{self, CaseFilter};
+use rowlock_pipeline::report::text::paint;
+use rowlock_pipeline::run::{Failure, Scenario};
 
 use crate::exit::Exit;
 use crate::output::Output;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use rowlock_commands::input;
-use rowlock_commands::run::{Failure, Suite};
-use rowlock_commands::shard::{self, Shards};
+use rowlock_pipeline::input;
+use rowlock_pipeline::run::{Failure, Suite};
+use rowlock_pipeline::shard::{self, Shards};
 
 use super::check;
 use crate::args::{self, CheckFormat};

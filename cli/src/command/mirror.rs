@@ -1,7 +1,7 @@
 //! `rowlock mirror`: runs schedules on both the simulator and a live server and compares the
 //! results.
 
-use rowlock_commands::run::Failure;
+use rowlock_pipeline::run::Failure;
 
 use super::replay::{self, Printer};
 use crate::exit::Exit;
@@ -27,6 +27,6 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return Err(Failure::Usage(message.to_owned()));
     }
     let mut printer = Printer::new("mirror", &args.replay, output);
-    rowlock_commands::replay::mirror(&options, &mut |event| printer.print(event))?;
+    rowlock_pipeline::replay::mirror(&options, &mut |event| printer.print(event))?;
     printer.finish("matched")
 }

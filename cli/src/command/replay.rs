@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use rowlock_commands::DatabaseName;
-use rowlock_commands::replay::{self, ReplayEvent, ReplayOptions, Target};
-use rowlock_commands::report::replay::{self as report, MirrorReport, ReplayReport, Summary};
-use rowlock_commands::report::unforced::{self, UnforcedReport};
-use rowlock_commands::report::{Columns, HtmlReport, ProblemKind, Status, json};
-use rowlock_commands::run::Failure;
+use rowlock_pipeline::DatabaseName;
+use rowlock_pipeline::replay::{self, ReplayEvent, ReplayOptions, Target};
+use rowlock_pipeline::report::replay::{self as report, MirrorReport, ReplayReport, Summary};
+use rowlock_pipeline::report::unforced::{self, UnforcedReport};
+use rowlock_pipeline::report::{Columns, HtmlReport, ProblemKind, Status, json};
+use rowlock_pipeline::run::Failure;
 
 use crate::args::{self, Format};
 use crate::config::parse_resources;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use rowlock_commands::run::{
+use rowlock_pipeline::run::{
     Failure, HttpRequest, Origin, ProgramProperty, ProgramScenario, ServiceAddress, Services,
     Suite, Supervision, parse_duration,
 };
-use rowlock_commands::{Bounds, Dialect, Guarantee, input, sanitize};
+use rowlock_pipeline::{Bounds, Dialect, Guarantee, input, sanitize};
 
 use super::check;
 use crate::exit::Exit;

@@ -3,18 +3,18 @@
 use std::os::unix::process::parent_id;
 use std::path::PathBuf;
 
-use rowlock_commands::baseline::Baseline;
-use rowlock_commands::live::resolve_target;
-use rowlock_commands::replay::Target;
-use rowlock_commands::report::github::Annotation;
-use rowlock_commands::report::policy::{FailOn, Policy};
-use rowlock_commands::report::scan::{Findings, formats, text};
-use rowlock_commands::report::{HtmlReport, Palette, RenderOptions, Status, write_sanitized};
-use rowlock_commands::run::{CheckOptions, Failure};
-use rowlock_commands::scan::{self, ScanOptions, Traffic};
-use rowlock_commands::settings::Settings;
-use rowlock_commands::shard::Shard;
-use rowlock_commands::{DatabaseName, Dialect, sanitize, supervise};
+use rowlock_pipeline::baseline::Baseline;
+use rowlock_pipeline::live::resolve_target;
+use rowlock_pipeline::replay::Target;
+use rowlock_pipeline::report::github::Annotation;
+use rowlock_pipeline::report::policy::{FailOn, Policy};
+use rowlock_pipeline::report::scan::{Findings, formats, text};
+use rowlock_pipeline::report::{HtmlReport, Palette, RenderOptions, Status, write_sanitized};
+use rowlock_pipeline::run::{CheckOptions, Failure};
+use rowlock_pipeline::scan::{self, ScanOptions, Traffic};
+use rowlock_pipeline::settings::Settings;
+use rowlock_pipeline::shard::Shard;
+use rowlock_pipeline::{DatabaseName, Dialect, sanitize, supervise};
 
 use super::run::addresses;
 use crate::args::{self, CheckFormat};

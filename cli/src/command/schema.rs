@@ -1,6 +1,6 @@
 //! `rowlock schema`: prints the JSON Schema of scenario files.
 
-use rowlock_commands::run::{Failure, json_schema};
+use rowlock_pipeline::run::{Failure, json_schema};
 
 use crate::exit::Exit;
 use crate::output::Output;

@@ -4,10 +4,10 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process;
 
-use rowlock_commands::input::default_versions;
-use rowlock_commands::run::Failure;
-use rowlock_commands::serve::{self, ServeOptions};
-use rowlock_commands::{DatabaseName, ServerVersion};
+use rowlock_pipeline::input::default_versions;
+use rowlock_pipeline::run::Failure;
+use rowlock_pipeline::serve::{self, ServeOptions};
+use rowlock_pipeline::{DatabaseName, ServerVersion};
 
 use crate::config::parse_resources;
 use crate::exit::Exit;

@@ -1,9 +1,9 @@
 //! `rowlock servers`: lists the database servers available for replay on this machine.
 
-use rowlock_commands::input::default_versions;
-use rowlock_commands::live::{self, Installed, Target};
-use rowlock_commands::run::Failure;
-use rowlock_commands::{DatabaseName, Dialect, ServerVersion};
+use rowlock_pipeline::input::default_versions;
+use rowlock_pipeline::live::{self, Installed, Target};
+use rowlock_pipeline::run::Failure;
+use rowlock_pipeline::{DatabaseName, Dialect, ServerVersion};
 
 use crate::exit::Exit;
 use crate::output::Output;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use rowlock_commands::input::{self, InputFile, default_versions};
-use rowlock_commands::report::show;
-use rowlock_commands::run::Failure;
+use rowlock_pipeline::input::{self, InputFile, default_versions};
+use rowlock_pipeline::report::show;
+use rowlock_pipeline::run::Failure;
 
 use crate::args;
 use crate::exit::Exit;

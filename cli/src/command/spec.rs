@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use rowlock_commands::live::Sandbox;
-use rowlock_commands::replay::Target;
-use rowlock_commands::report::json;
-use rowlock_commands::run::{Failure, Source};
-use rowlock_commands::{Isolation, Limits, input, supervise};
 use rowlock_engine::interrupt as limits;
+use rowlock_pipeline::live::Sandbox;
+use rowlock_pipeline::replay::Target;
+use rowlock_pipeline::report::json;
+use rowlock_pipeline::run::{Failure, Source};
+use rowlock_pipeline::{Isolation, Limits, input, supervise};
 use rowlock_scenarios::files::Project;
 use rowlock_scenarios::spec::{
     Difference, Expected, PermutationResult, PermutationStatus, Spec, SpecError, SpecHarness,

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_commands::run::{ScheduleFile, Source};
 use rowlock_embedded::{
     DatabaseName, DefaultVersions, Dialect, MariaDbVersion, MySqlVersion, PostgresVersion,
     ServerVersion,
 };
+use rowlock_pipeline::run::{ScheduleFile, Source};
 use rowlock_real::server::{Installed, PostgresServer};
 use rowlock_testing::needs::{needs, needs_version};
 use rowlock_testing::{deep, is_full_run, long};

@@ -2,8 +2,8 @@
 //! signals and choices.
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_commands::run::{Scenario, ScheduleFile, Source};
 use rowlock_embedded::Dialect;
+use rowlock_pipeline::run::{Scenario, ScheduleFile, Source};
 use rowlock_real::LiveHarness;
 use rowlock_real::server::Installed;
 use rowlock_scenarios::replay::ReplaySource;

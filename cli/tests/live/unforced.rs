@@ -3,10 +3,10 @@
 use std::process::Output;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_commands::run::{Scenario, ScheduleFile, Source};
 use rowlock_embedded::{DefaultVersions, Dialect, ServerVersion};
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::Statement;
+use rowlock_pipeline::run::{Scenario, ScheduleFile, Source};
 use rowlock_real::LiveHarness;
 use rowlock_real::server::Installed;
 use rowlock_scenarios::harness::{Harness as _, Pauses as _, Plans as _};

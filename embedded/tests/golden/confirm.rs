@@ -3,12 +3,12 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use libtest_mimic::Trial;
-use rowlock_commands::report::{Confirmation, Evidence, Status};
-use rowlock_commands::run::{CheckOptions, RealServer, check};
-use rowlock_commands::run::{Scenario, Source};
 use rowlock_embedded::{
     BoxedEngine, CheckEffects, Confirm, DbError, Dialect, Effect, Explorer, Session, Worker,
 };
+use rowlock_pipeline::report::{Confirmation, Evidence, Status};
+use rowlock_pipeline::run::{CheckOptions, RealServer, check};
+use rowlock_pipeline::run::{Scenario, Source};
 use rowlock_real::server::Installed;
 use rowlock_testing::needs::needs;
 

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use rowlock_commands::report::detail::{self, Drawing};
-use rowlock_commands::report::fixes::Orm;
-use rowlock_commands::report::{CaseReport, Palette, RenderOptions, json};
-use rowlock_commands::run::{Case, CaseOutcome, ExploreOptions, Scenario, Source, check_case};
-use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
 use rowlock_embedded::{Verdict, Violation};
 use rowlock_model::call_stack::{Mention, StackFrame};
 use rowlock_model::inspection::wait_cycle_through;
 use rowlock_model::sql_text::statements_verbatim;
+use rowlock_pipeline::report::detail::{self, Drawing};
+use rowlock_pipeline::report::fixes::Orm;
+use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions, json};
+use rowlock_pipeline::run::{Case, CaseOutcome, ExploreOptions, Scenario, Source, check_case};
+use rowlock_pipeline::run::{CheckOptions, RealServer, TryFixes, check};
 use rowlock_reports::explain::{Explanation, Piece};
 use rowlock_scenarios::scenario::{Body, StepAction};
 use rowlock_scenarios::source::source_frame;
@@ -780,7 +780,7 @@ fn can_depend_on(table: &str, scenario: &Scenario, case: &Case, violation: &Viol
     let is_indirect = statements_verbatim(setup, case.database)
         .iter()
         .any(|sql| has(sql, table) && indirect.iter().any(|word| has(sql, word)));
-    let query = rowlock_commands::run::schedule_file(scenario, case, violation).check;
+    let query = rowlock_pipeline::run::schedule_file(scenario, case, violation).check;
     let is_checked = query.is_some_and(|sql| has(&sql, table)) || has(&violation.detail, table);
     let uses = violation.schedule.events.iter().filter_map(|event| {
         let sql = &event.statement.as_ref()?.sql;

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rowlock_commands::report::fixes::{Change, ChangedStatement, Fix, Fixes, Orm};
-use rowlock_commands::run::{Case, Scenario, Source};
-use rowlock_commands::run::{CheckOptions, RealServer, Suite, SuiteEvent, TryFixes, check};
 use rowlock_embedded::Verdict;
+use rowlock_pipeline::report::fixes::{Change, ChangedStatement, Fix, Fixes, Orm};
+use rowlock_pipeline::run::{Case, Scenario, Source};
+use rowlock_pipeline::run::{CheckOptions, RealServer, Suite, SuiteEvent, TryFixes, check};
 use rowlock_scenarios::scenario::{Expectation, StepAction};
 use toml::{Table, Value};
 

@@ -3,8 +3,8 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_commands::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_embedded::{Exploration, Verdict};
+use rowlock_pipeline::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 
 const HEADER: &str = "
 title = 't'

@@ -18,8 +18,8 @@ use std::panic::catch_unwind;
 use std::path::Path;
 use std::time::Duration;
 
-use rowlock_commands::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_embedded::{Bounds, DbError, Explorer, Host, Session, Verify};
+use rowlock_pipeline::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 
 const FRONT_PAGE: &str = include_str!("../../src/lib.rs");
 const BEFORE_CLAIM: u32 = line!();

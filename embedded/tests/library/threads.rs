@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
-use rowlock_commands::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_embedded::{Explorer, Limits, Session, Threads, Verdict, Worker};
+use rowlock_pipeline::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 
 const QUEUE: &str = r#"
 title = "Workers claim jobs"

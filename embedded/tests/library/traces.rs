@@ -3,9 +3,6 @@
 use std::fs;
 use std::ops::ControlFlow;
 
-use rowlock_commands::run::{
-    CaseOutcome, ExploreOptions, Scenario, SearchMode, Source, check_case, schedule_file,
-};
 use rowlock_embedded::{
     BoxedEngine, Choice, Control, Exploration, Guarantee, Random, Session, Verdict, Verify,
     Violation,
@@ -13,6 +10,9 @@ use rowlock_embedded::{
 use rowlock_engine::database::{Progress, Request, ServerEvent};
 use rowlock_engine::setup;
 use rowlock_model::inspection::{DependencyKind, ServerState, Trace, VersionStatus};
+use rowlock_pipeline::run::{
+    CaseOutcome, ExploreOptions, Scenario, SearchMode, Source, check_case, schedule_file,
+};
 use rowlock_scenarios::replay::{ReplaySource, replay_with_trace};
 use rowlock_sim::harness::SimHarness;
 

@@ -3,14 +3,14 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_commands::run::{
-    CaseOutcome, ExploreOptions, FileError, Scenario, ScheduleFile, SearchMode, Source, check_case,
-    schedule_file,
-};
 use rowlock_embedded::{Isolation, PostgresVersion, Random, ServerVersion};
 use rowlock_engine::pooler::Pooler;
 use rowlock_model::DefaultVersions;
 use rowlock_model::verdict::Limits;
+use rowlock_pipeline::run::{
+    CaseOutcome, ExploreOptions, FileError, Scenario, ScheduleFile, SearchMode, Source, check_case,
+    schedule_file,
+};
 use rowlock_reports::{Diagnostic, Palette, RenderOptions, terminal};
 use rowlock_scenarios::replay::{ReplaySource, replay_with_trace};
 use rowlock_scenarios::spec::{self, Spec};

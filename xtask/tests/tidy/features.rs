@@ -44,7 +44,7 @@ fn a_feature_compiles_only_what_it_provides() {
         ("libsqlite3-sys", "live-sqlite"),
         ("rowlock-wire", ""),
         ("rowlock-claims", ""),
-        ("rowlock-commands", ""),
+        ("rowlock-pipeline", ""),
         ("rowlock-reports/scan", ""),
         ("quick-junit", ""),
         ("schemars", ""),

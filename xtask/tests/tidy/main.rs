@@ -126,7 +126,7 @@ fn every_guide_is_in_the_index_and_the_book() {
 
 #[test]
 fn paths_in_documents_exist() {
-    const FOLDERS: [&str; 13] = [
+    const FOLDERS: [&str; 14] = [
         "model",
         "scenarios",
         "sim",
@@ -134,6 +134,7 @@ fn paths_in_documents_exist() {
         "reports",
         "benches",
         "embedded",
+        "pipeline",
         "cli",
         "examples",
         "fuzz",

@@ -40,17 +40,17 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "model scenarios engine explorer postgres mysql sqlite sim real reports",
     ),
     (
-        "commands",
+        "pipeline",
         "model oracle scenarios engine explorer sim program wire real reports embedded",
     ),
     ("throughput", "model claims real"),
-    ("cli", "commands throughput engine real scenarios sim"),
+    ("cli", "pipeline throughput engine real scenarios sim"),
     ("examples", "embedded rowlock"),
     ("worker-example", "claims"),
     ("benches", "embedded"),
     (
         "fuzz",
-        "model scenarios engine sim wire reports embedded commands",
+        "model scenarios engine sim wire reports embedded pipeline",
     ),
     ("rowlock", ""),
     ("xtask", ""),
@@ -281,7 +281,7 @@ fn the_claim_library_does_not_pull_in_the_checker() {
     assert_eq!(reached, BTreeSet::from(["claims", "codec", "model"]));
 }
 
-/// The command translates between `rowlock-commands` and the terminal. Only `rowlock spec`, which
+/// The command translates between `rowlock-pipeline` and the terminal. Only `rowlock spec`, which
 /// tests the simulators themselves, may reach behind that crate.
 #[test]
 fn the_command_does_not_reach_behind_its_subcommands() {

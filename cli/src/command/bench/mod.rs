@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use rowlock_commands::Dialect;
-use rowlock_commands::run::Failure;
+use rowlock_pipeline::Dialect;
+use rowlock_pipeline::run::Failure;
 use rowlock_throughput::{BenchDatabase, Load, Measurement, Workload, median};
 
 use crate::exit::Exit;
@@ -103,7 +103,7 @@ impl BenchResult {
 pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> {
     let mut handlers = Vec::new();
     for text in &args.handler {
-        let pause = rowlock_commands::run::parse_duration(text);
+        let pause = rowlock_pipeline::run::parse_duration(text);
         handlers
             .push(pause.map_err(|reason| Failure::Usage(format!("--handler {text}: {reason}")))?);
     }
@@ -152,7 +152,7 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
         }
     }
     if let Some(path) = &args.svg {
-        rowlock_commands::report::write_markup(path, &plot::svg(&results))
+        rowlock_pipeline::report::write_markup(path, &plot::svg(&results))
             .map_err(|error| Failure::Environment(format!("{}: {error}", path.display())))?;
     }
     Ok(Exit::Passed)

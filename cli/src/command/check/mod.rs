@@ -6,10 +6,10 @@ mod shard;
 
 use std::path::PathBuf;
 
-use rowlock_commands::baseline::Baseline;
-use rowlock_commands::input;
-use rowlock_commands::report::{CaseReport, ProblemKind, RunReport, Status};
-use rowlock_commands::run::{Failure, Origin, Suite, SuiteEvent};
+use rowlock_pipeline::baseline::Baseline;
+use rowlock_pipeline::input;
+use rowlock_pipeline::report::{CaseReport, ProblemKind, RunReport, Status};
+use rowlock_pipeline::run::{Failure, Origin, Suite, SuiteEvent};
 
 use crate::exit::Exit;
 use crate::output::Output;

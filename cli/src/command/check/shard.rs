@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::{env, io, process, thread};
 
-use rowlock_commands::report::text::pluralize;
-use rowlock_commands::run::{Failure, Suite};
-use rowlock_commands::shard::{self, Job, Shard};
-use rowlock_commands::{input, supervise};
+use rowlock_pipeline::report::text::pluralize;
+use rowlock_pipeline::run::{Failure, Suite};
+use rowlock_pipeline::shard::{self, Job, Shard};
+use rowlock_pipeline::{input, supervise};
 use serde_json::{Map, Value};
 
 use crate::args::{self, CheckFormat};

@@ -6,10 +6,10 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use rowlock_commands::input::{default_versions, read_setup_files};
-use rowlock_commands::locks::{self, LockOptions};
-use rowlock_commands::run::{Failure, Source};
-use rowlock_commands::{DatabaseName, Dialect, Isolation, ServerVersion};
+use rowlock_pipeline::input::{default_versions, read_setup_files};
+use rowlock_pipeline::locks::{self, LockOptions};
+use rowlock_pipeline::run::{Failure, Source};
+use rowlock_pipeline::{DatabaseName, Dialect, Isolation, ServerVersion};
 
 use crate::exit::Exit;
 use crate::output::Output;

@@ -1,9 +1,9 @@
 //! Formats the locks as a table or as JSON.
 
-use rowlock_commands::locks::{Findings, Lock};
-use rowlock_commands::report::RenderOptions;
-use rowlock_commands::report::text::{padding, paint, truncate, width};
-use rowlock_commands::{Isolation, ServerVersion};
+use rowlock_pipeline::locks::{Findings, Lock};
+use rowlock_pipeline::report::RenderOptions;
+use rowlock_pipeline::report::text::{padding, paint, truncate, width};
+use rowlock_pipeline::{Isolation, ServerVersion};
 use serde_json::json;
 
 /// The number of locks with the same type, table and mode that are shown without `--verbose`.

@@ -1,4 +1,4 @@
-"""The client of ``rowlock scan --capture``, whose protocol is in ``cli/commands/src/scan``."""
+"""The client of ``rowlock scan --capture``, whose protocol is in ``pipeline/src/scan``."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 //! The formats for CI services: `--format junit`, `--format sarif` and `--format github`.
 
-use rowlock_commands::report::{
+use rowlock_pipeline::report::{
     CaseReport, FileReport, Palette, RenderOptions, RunReport, github, junit, overview, sarif,
 };
-use rowlock_commands::run::Failure;
+use rowlock_pipeline::run::Failure;
 
 use super::human::Human;
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};

@@ -1,9 +1,9 @@
 //! `--format human`: results in the style of a test runner.
 
-use rowlock_commands::report::detail::{self, Drawing};
-use rowlock_commands::report::text::width;
-use rowlock_commands::report::{CaseReport, FileReport, RunReport, overview};
-use rowlock_commands::run::{Failure, Origin};
+use rowlock_pipeline::report::detail::{self, Drawing};
+use rowlock_pipeline::report::text::width;
+use rowlock_pipeline::report::{CaseReport, FileReport, RunReport, overview};
+use rowlock_pipeline::run::{Failure, Origin};
 
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
 use crate::config;

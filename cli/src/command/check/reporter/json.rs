@@ -1,10 +1,10 @@
 //! `--format json`: one JSON object per line.
 
-use rowlock_commands::Verdict;
-use rowlock_commands::report::{
+use rowlock_pipeline::Verdict;
+use rowlock_pipeline::report::{
     CaseReport, FileReport, ProblemKind, RunReport, Tally, json, replay,
 };
-use rowlock_commands::run::Failure;
+use rowlock_pipeline::run::Failure;
 
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
 use crate::config;

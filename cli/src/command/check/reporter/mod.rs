@@ -4,8 +4,8 @@ mod ci;
 mod human;
 mod json;
 
-use rowlock_commands::report::{CaseReport, Diagnostic, FileReport, RunReport};
-use rowlock_commands::run::{Failure, SelectedFile};
+use rowlock_pipeline::report::{CaseReport, Diagnostic, FileReport, RunReport};
+use rowlock_pipeline::run::{Failure, SelectedFile};
 
 use crate::args::CheckFormat;
 use crate::config;

@@ -14,9 +14,9 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_commands::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_embedded::{Isolation, Value, Verdict};
 use rowlock_model::schedule::Loss;
+use rowlock_pipeline::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock_real::LiveHarness;
 use rowlock_real::server::Installed;
 use rowlock_scenarios::harness::Harness;

@@ -12,10 +12,10 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_commands::run::{CaseOutcome, ExploreOptions, check_case, schedule_file};
 use rowlock_embedded::{Isolation, Verdict, Violation};
 use rowlock_model::Dialect;
 use rowlock_model::guarantee::Guarantee;
+use rowlock_pipeline::run::{CaseOutcome, ExploreOptions, check_case, schedule_file};
 use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHarness, Sandbox, Target};
 use rowlock_scenarios::replay::free::{

@@ -15,12 +15,12 @@ use rowlock_reports::terminal::CrossCheck;
 use rowlock_scenarios::replay::{Conclusion, ReplaySource, replay, replay_with_any_plans};
 use rowlock_scenarios::scenario::Expectation;
 
-use super::backend::{Backend, SearchOptions, Simulator, Subject};
 use super::suite::{self, Search, SelectedCase};
 use super::{
     Attempt, Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
     ScheduleFile, live, locations, origin, real, schedule_file, schedule_file_name,
 };
+use crate::backend::{Backend, SearchOptions, Simulator, Subject};
 use crate::output::{file, write_schedule};
 use crate::replay::scripts::{ReplayFailure, ReplayItem, pinned_items};
 use crate::report::{CaseResult, Diagnostic};
@@ -149,7 +149,7 @@ impl<'a> Checker<'a> {
             others.chain(&result.accepted)
         });
         let others = Vec::from_iter(others.cloned());
-        let surroundings = super::fixes::Surroundings {
+        let surroundings = crate::fixes::Surroundings {
             others: &others,
             recorded_input: None,
         };

@@ -13,7 +13,6 @@ use rowlock_reports::check::CaseReport;
 use rowlock_reports::layout::truncate;
 use rowlock_scenarios::scenario::{Expectation, Process, Step};
 
-use super::backend::{SearchOptions, ServerCase};
 use super::check::Checker;
 use super::real::{interruption, temporary_target};
 use super::suite::{self, SelectedCase};
@@ -21,6 +20,7 @@ use super::{
     Attempt, Case, CaseOutcome, CheckOptions, Failure, RealServer, Rejected, ReplayHints, Setup,
     Source, schedule_file_name,
 };
+use crate::backend::{SearchOptions, ServerCase};
 use crate::output::file::{self, Access};
 use crate::report::Diagnostic;
 use crate::{Granularity, Note, PlanMode, Scope, Setting, Verdict};

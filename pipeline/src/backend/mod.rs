@@ -20,10 +20,10 @@ use rowlock_reports::scan::Reason;
 
 pub(crate) use self::server::{Server, ServerCase};
 pub(crate) use self::simulator::Simulator;
-use super::real::Servers;
-use super::suite::SelectedCase;
-use super::{Attempt, Case, CheckOptions, Failure, Observer};
 use crate::report::Diagnostic;
+use crate::run::real::Servers;
+use crate::run::suite::SelectedCase;
+use crate::run::{Attempt, Case, CheckOptions, Failure, Observer};
 use crate::{ErrorClass, Exploration, Limits, Violation};
 
 /// Searches one case.

@@ -9,8 +9,8 @@ use rowlock_reports::scan::Cost;
 use super::super::aging::Delay;
 use super::super::probe::{Miss, Probed};
 use super::{Job, RACE_TIME, Racer};
+use crate::backend::{Orders, SearchOptions, Server, ServerCase};
 use crate::run::Failure;
-use crate::run::backend::{Orders, SearchOptions, Server, ServerCase};
 use crate::run::check::Checker;
 use crate::run::suite::SelectedCase;
 

@@ -8,7 +8,7 @@ use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::schedule::final_outcome;
 
 use crate::Violation;
-use crate::run::fixes::reads_session;
+use crate::fixes::reads_session;
 
 /// Returns whether the rows, the effects, the statuses, the redirects and the JSON fields are all right.
 fn is_only_text(finding: &Finding) -> bool {

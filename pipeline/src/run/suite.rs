@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 pub(crate) use rowlock_embedded::internals::confirm::SelectedCase;
 use rowlock_engine::limits;
 
-use super::backend::{Backend, SearchOptions, Simulator, Subject};
 use super::check::Checker;
 use super::{
     Attempt, Case, CaseOutcome, CheckOptions, ExploreOptions, Failure, Observer, Scenario,
     SearchMode, origin,
 };
+use crate::backend::{Backend, SearchOptions, Simulator, Subject};
 use crate::input::LoadedScenario;
 use crate::report::{Case as ReportCase, CaseReport, Diagnostic, FileReport, RunReport};
 use crate::{Threads, supervise};
@@ -257,7 +257,7 @@ pub(super) fn jobs(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> usize 
 }
 
 /// Returns the exploration options for a case.
-pub(super) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> ExploreOptions {
+pub(crate) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> ExploreOptions {
     let mut options = config.explore.clone();
     // Every report explains its counterexample from the trace.
     options.record_traces = true;

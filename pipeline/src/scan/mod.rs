@@ -35,7 +35,7 @@ pub use protocol::capture;
 pub use record::{Traffic, record};
 
 use crate::Dialect;
-use crate::run::fixes::CACHE_TABLE;
+use crate::fixes::CACHE_TABLE;
 use crate::run::{CheckOptions, Services};
 use crate::shard::Shard;
 

@@ -3,9 +3,11 @@
 //!
 //! This crate has no stable API. A Rust test needs the crate `rowlock` or `rowlock-embedded` instead.
 
+mod backend;
 pub mod baseline;
 mod database;
 mod failure;
+mod fixes;
 mod html;
 pub mod input;
 pub mod live;
@@ -15,10 +17,10 @@ mod route;
 pub mod run;
 pub mod sanitize;
 pub mod scan;
-mod search;
 pub mod serve;
 pub mod settings;
 pub mod shard;
+mod simulation;
 pub mod supervise;
 
 use rowlock_embedded::internals::output;

@@ -28,8 +28,8 @@ use crate::report::Diagnostic;
 use crate::run::servers::{Servers, TimeLimit};
 use crate::run::suite::{self, SelectedCase};
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt};
-use crate::search::attempt::calls_for_clock_advance;
-use crate::search::programs::{Programs, load as load_programs, resume};
+use crate::simulation::attempt::calls_for_clock_advance;
+use crate::simulation::programs::{Programs, load as load_programs, resume};
 use crate::{
     BoxedEngine, DbError, ErrorClass, Exploration, IncompleteReason, Limits, Progress,
     VacuousReason, Value, Verdict, Violation, supervise,

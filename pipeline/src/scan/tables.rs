@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::shape::head;
 use crate::Dialect;
-use crate::run::fixes::{may_violate, searched_columns};
+use crate::fixes::{may_violate, searched_columns};
 
 /// The size of all the scripts that are kept, in bytes.
 const BYTES_MAX: usize = 128 << 20;

@@ -10,11 +10,11 @@ use rowlock_reports::real::ConfirmationReport;
 use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::scenario::When;
 
-use super::backend::Backend;
 use super::check::Checker;
 use super::suite::SelectedCase;
 use super::{Case, CheckOptions, Origin};
 use crate::Violation;
+use crate::backend::Backend;
 
 /// The longest run that a real server is made to wait through.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(180);

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_reports::check::CaseReport;
 
-use super::backend::{Backend, SearchOptions, Server, ServerCase};
 use super::check::Checker;
 pub(crate) use super::servers::{Servers, target_for};
 use super::servers::{TimeLimit, get_or_open};
 use super::suite::SelectedCase;
+use crate::backend::{Backend, SearchOptions, Server, ServerCase};
 use crate::live::Target as LiveTarget;
 use crate::run::{Case, CheckOptions, Failure, Observer};
-use crate::search::permission::refuse_programs;
+use crate::simulation::permission::refuse_programs;
 
 /// Chooses the server that Rowlock may use without being asked to, which is never an existing one.
 pub(crate) fn temporary_target(case: &Case) -> Result<LiveTarget, Failure> {

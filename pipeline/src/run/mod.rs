@@ -4,18 +4,16 @@
 //! the verdict with the file's expectation, confirms a counterexample on a real server, tries fixes
 //! and runs the pinned schedules. A [`Suite`] does all that for several files.
 
-pub(crate) mod backend;
 pub(crate) mod check;
 mod cross_check;
 mod fallback;
-pub(crate) mod fixes;
 mod live;
 mod locations;
 mod older_version;
 mod options;
 mod origin;
 pub(crate) mod real;
-mod servers;
+pub(crate) mod servers;
 pub(crate) mod suite;
 pub(crate) mod tasks;
 
@@ -33,11 +31,11 @@ pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
 pub use rowlock_wire::explore::ProgramLimits;
 
 pub use crate::failure::Failure;
-pub(crate) use crate::search::attempt::{
+pub(crate) use crate::simulation::attempt::{
     Attempt, Outlines, Rejected, attempt, cross_check_obstacle,
 };
-pub use crate::search::debugging::Debugging;
-pub use crate::search::{CaseOutcome, ExploreOptions, SearchMode, check_case};
+pub use crate::simulation::debugging::Debugging;
+pub use crate::simulation::{CaseOutcome, ExploreOptions, SearchMode, check_case};
 pub use check::check;
 pub use options::{CheckOptions, Observer, RealServer, ReplayHints, TryFixes};
 pub use origin::Origin;

@@ -18,7 +18,7 @@ use super::{Backend, Orders, SearchOptions, Subject, Trial, TrialLimits, Trials}
 use crate::report::Diagnostic;
 use crate::run::real::{self, Servers};
 use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
-use crate::search::coverage::vacuous_hint;
+use crate::simulation::coverage::vacuous_hint;
 use crate::{Counts, Exploration, Granularity, Note, Progress, Verdict, Violation, supervise};
 
 /// The number of runs that the search of one change may have: a constant, and a multiple of the runs

@@ -33,10 +33,10 @@ pub(crate) use self::lookup::searched_columns;
 use self::migration::Migration;
 use self::trial::{Rejection, Trier};
 pub(crate) use self::unchecked::reads_session;
-use super::backend::{Backend, SearchOptions, TrialLimits, Trials};
-use super::check::Checker;
-use super::suite::SelectedCase;
-use super::{Case, Failure, TryFixes};
+use crate::backend::{Backend, SearchOptions, TrialLimits, Trials};
+use crate::run::check::Checker;
+use crate::run::suite::SelectedCase;
+use crate::run::{Case, Failure, TryFixes};
 use crate::{Exploration, Limits, Violation, supervise};
 
 /// The table that stands in for a cache in a scan. The pytest plugin creates it.

@@ -16,7 +16,7 @@ use rowlock_scenarios::scenario::Body;
 use rowlock_scenarios::source::Text;
 
 use super::edit::Candidate;
-use crate::run::backend::{ErrorRules, Trial, Trials, is_transient};
+use crate::backend::{ErrorRules, Trial, Trials, is_transient};
 
 #[derive(Debug)]
 struct Rules {

@@ -32,9 +32,9 @@ use super::shape::{head, names};
 use super::state::State;
 use super::warm::WarmForks;
 use super::{ScanOptions, aging};
-use crate::run::backend::{Backend, Orders, SearchOptions, Server, ServerCase, Simulator};
+use crate::backend::{Backend, Orders, SearchOptions, Server, ServerCase, Simulator};
+use crate::fixes::{CACHE_TABLE, Surroundings};
 use crate::run::check::Checker;
-use crate::run::fixes::{CACHE_TABLE, Surroundings};
 use crate::run::real::{target_for, temporary_target};
 use crate::run::suite::SelectedCase;
 use crate::run::{
