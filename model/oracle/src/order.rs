@@ -18,30 +18,6 @@ use crate::outcome::Sample;
 use crate::tokens::SECOND;
 use crate::volatility::Volatility;
 
-/// The keywords that end an operand of a comparison, or a list of tables.
-const BOUNDARIES: [&str; 20] = [
-    "and",
-    "else",
-    "end",
-    "for",
-    "from",
-    "group",
-    "having",
-    "limit",
-    "not",
-    "on",
-    "or",
-    "order",
-    "returning",
-    "select",
-    "set",
-    "then",
-    "union",
-    "using",
-    "when",
-    "where",
-];
-
 /// What a column is compared with.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Bound {
@@ -60,21 +36,6 @@ pub(crate) struct Searches {
     comparisons: BTreeSet<(TableName, String, Bound)>,
 }
 
-fn searched_tables(statement: &Statement<'_>) -> Vec<TableName> {
-    let mut positions = Vec::new();
-    for at in 0..statement.tokens().len() {
-        if statement.is(at, &["from", "join", "update"]) {
-            let list = at + 1..statement.clause_end(at + 1, &BOUNDARIES);
-            let commas = list.filter(|comma| {
-                statement.is_symbol(*comma, ',') && statement.depth(*comma) == statement.depth(at)
-            });
-            positions.extend(commas.chain([at]).map(|before| before + 1));
-        }
-    }
-    let tables = positions.into_iter().map(|at| statement.table_at(at));
-    tables.flatten().collect()
-}
-
 /// Returns the positions of the two operands, if `<`, `<=`, `>`, `>=` or `BETWEEN` starts at a position.
 fn operands(statement: &Statement<'_>, at: usize) -> Option<[Range<usize>; 2]> {
     let is_among = |at: usize, symbols: &str| symbols.chars().any(|c| statement.is_symbol(at, c));
@@ -88,7 +49,8 @@ fn operands(statement: &Statement<'_>, at: usize) -> Option<[Range<usize>; 2]> {
     let is_boundary = |other: &usize| {
         statement.depth(*other) < depth
             || (statement.depth(*other) == depth
-                && (statement.is(*other, &BOUNDARIES) || statement.is_symbol(*other, ',')))
+                && (statement.is(*other, &Statement::BOUNDARIES)
+                    || statement.is_symbol(*other, ',')))
     };
     let start = (0..at).rfind(is_boundary).map_or(0, |before| before + 1);
     let next = at + 1 + usize::from(statement.is_symbol(at + 1, '='));
@@ -102,7 +64,7 @@ fn column_names(statement: &Statement<'_>, operand: Range<usize>) -> Vec<String>
     let last_parts = operand.filter(|at| {
         !statement.is_symbol(at + 1, '(')
             && !statement.is_symbol(at + 1, '.')
-            && !statement.is(*at, &BOUNDARIES)
+            && !statement.is(*at, &Statement::BOUNDARIES)
     });
     let names = last_parts.filter_map(|at| statement.tokens()[at].name());
     let names = names.filter(|name| !name.starts_with(|c: char| c.is_ascii_digit()));
@@ -120,7 +82,7 @@ fn starts_with_value(statement: &Statement<'_>, mut operand: Range<usize>) -> bo
 
 impl Searches {
     pub(crate) fn record(&mut self, statement: &Statement<'_>) {
-        let tables = searched_tables(statement);
+        let tables = statement.searched_tables();
         let positions = 0..statement.tokens().len();
         for [mut left, mut right] in positions.filter_map(|at| operands(statement, at)) {
             if starts_with_value(statement, left.clone()) {

@@ -27,6 +27,30 @@ struct Place {
 }
 
 impl<'a> Statement<'a> {
+    /// The keywords that end an operand of a comparison, or a list of tables.
+    pub const BOUNDARIES: [&'static str; 20] = [
+        "and",
+        "else",
+        "end",
+        "for",
+        "from",
+        "group",
+        "having",
+        "limit",
+        "not",
+        "on",
+        "or",
+        "order",
+        "returning",
+        "select",
+        "set",
+        "then",
+        "union",
+        "using",
+        "when",
+        "where",
+    ];
+
     /// Returns `None` unless `sql` is exactly one statement.
     pub fn parse(sql: &'a str, dialect: Dialect) -> Option<Statement<'a>> {
         let mut batch = Statement::batch(sql, dialect);
@@ -255,6 +279,23 @@ impl<'a> Statement<'a> {
     /// Returns the first table that the main command reads or writes.
     pub fn table(&self) -> Option<TableName> {
         self.table_at(self.table_position()?)
+    }
+
+    /// Returns the tables that follow `FROM`, `JOIN` or `UPDATE` at any depth, including each table of a
+    /// list such as `FROM job, worker`.
+    pub fn searched_tables(&self) -> Vec<TableName> {
+        let mut positions = Vec::new();
+        for at in 0..self.tokens().len() {
+            if self.is(at, &["from", "join", "update"]) {
+                let list = at + 1..self.clause_end(at + 1, &Self::BOUNDARIES);
+                let commas = list.filter(|comma| {
+                    self.is_symbol(*comma, ',') && self.depth(*comma) == self.depth(at)
+                });
+                positions.extend(commas.chain([at]).map(|before| before + 1));
+            }
+        }
+        let tables = positions.into_iter().map(|at| self.table_at(at));
+        tables.flatten().collect()
     }
 
     /// Returns the position of the locking clause of the main query, such as `FOR UPDATE`.

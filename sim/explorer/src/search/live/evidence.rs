@@ -78,8 +78,7 @@ pub(super) fn inserts_for(sql: &str, query: &str, dialect: Dialect) -> bool {
     let Some(query) = Statement::parse(query, dialect) else {
         return false;
     };
-    let keywords = (0..query.tokens().len()).filter(|at| query.is(*at, &["from", "join"]));
-    let tables = Vec::from_iter(keywords.filter_map(|at| query.table_at(at + 1)));
+    let tables = query.searched_tables();
     let mut writes = Statement::batch(sql, dialect).flat_map(|statement| statement.writes());
     writes.any(|write| {
         write.verb == Verb::Insert && tables.iter().any(|table| table.name == write.table.name)
