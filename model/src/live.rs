@@ -43,7 +43,7 @@ pub struct LiveCounts {
     /// The number of events and calls to services that show work on a job.
     pub events: u64,
     /// The names of the properties that have counted an event, or whose query reads a table into which a
-    /// worker has inserted.
+    /// worker has committed an insert.
     pub counted: BTreeSet<String>,
     /// The number of episodes in which the conditions for the end were first unmet and then met.
     pub completions: u64,

@@ -11,7 +11,8 @@ use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Property};
 
-use super::evidence::{Evidence, REPETITIONS_MAX, inserts_for};
+use super::evidence::{Evidence, REPETITIONS_MAX};
+use super::inserts::InsertTracker;
 use super::places::{self, Place};
 use super::plan::{
     Arrival, Fault, FaultKind, MILLISECOND, Plan, SECOND, SETTLING, Sampler, Wakener,
@@ -110,6 +111,7 @@ pub(super) struct Deployment {
     /// wait for, in microseconds. `None` if no timer was left.
     pub(super) idle_micros: Option<i64>,
     evidence: Evidence,
+    inserts: InsertTracker,
 }
 
 /// The statistics of a series, and the places for faults that its episodes have found.
@@ -147,7 +149,13 @@ pub(super) struct Episode<'a> {
 
 impl Deployment {
     /// Returns the deployment of processes that are all about to start.
-    pub(super) fn new(global: &GlobalState) -> Deployment {
+    pub(super) fn new(global: &GlobalState, checks: &PropertyChecker) -> Deployment {
+        let mut inserts = InsertTracker::default();
+        for property in &checks.properties {
+            if property.kind == PropertyKind::Never {
+                inserts.watch(&property.name, &property.sql, global.db.dialect());
+            }
+        }
         let processes = 0..global.state.processes.len();
         let workers = processes
             .clone()
@@ -157,6 +165,7 @@ impl Deployment {
             producer: processes
                 .into_iter()
                 .find(|p| job_step(global, *p).is_some()),
+            inserts,
             ..Deployment::default()
         }
     }
@@ -531,27 +540,25 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Records the properties that read a table into which the last step of a worker has inserted a row.
-    /// Such a row shows work as an event does. An example is a row in a table of deliveries.
-    fn count_inserted_rows(&mut self, process: usize) {
-        let effects = &self.global.effects;
-        let mut results = effects.response.iter().flat_map(replies);
-        let has_rows = results.any(|result| result.affected > 0);
-        let Some((node, at)) = effects.request.filter(|_| has_rows) else {
+    /// Follows the inserts of a worker's last step. If that step has committed, counts the properties that
+    /// read the new rows.
+    fn count_inserted_rows(&mut self, process: usize, has_committed: bool) {
+        let global = &*self.global;
+        let Some(connection) = global.effects.session.map(usize::from) else {
             return;
         };
-        let trie = &self.global.tries[self.global.config.actors[process].trie];
-        let Some(sql) = trie.node(node).host_request(at).sql() else {
-            return;
-        };
-        for property in &self.checks.properties {
-            if property.kind == PropertyKind::Never
-                && !self.tally.counts.counted.contains(&property.name)
-                && inserts_for(sql, &property.sql, self.global.db.dialect())
-            {
-                self.tally.counts.counted.insert(property.name.clone());
-            }
+        let inserts = &mut self.deployment.inserts;
+        let trie = &global.tries[global.config.actors[process].trie];
+        if let Some(response) = &global.effects.response
+            && let Some((node, at)) = global.effects.request
+            && let Some(sql) = trie.node(node).host_request(at).sql()
+        {
+            inserts.record(connection, sql, replies(response), global.db.dialect());
         }
+        if has_committed {
+            self.tally.counts.counted.extend(inserts.commit(connection));
+        }
+        inserts.forget_aborted(|at| global.db.has_transaction(global.server_id(at)));
     }
 
     /// Applies a choice, checks the invariants, and accounts for its effects.
@@ -587,7 +594,7 @@ impl<'a> Episode<'a> {
         };
         self.track_instance(process, choice);
         if self.deployment.evidence.has_jobs {
-            self.count_inserted_rows(process);
+            self.count_inserted_rows(process, has_written);
         }
         let earlier_events = self.deployment.evidence.events();
         if has_written {

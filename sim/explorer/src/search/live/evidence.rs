@@ -4,9 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_model::Dialect;
-use rowlock_model::sql_text::{Statement, Verb};
-
 /// How often jobs can explain the same event. A heartbeat may be reported forever.
 pub(super) const REPETITIONS_MAX: u32 = 8;
 
@@ -73,29 +70,9 @@ impl Evidence {
     }
 }
 
-/// Returns whether `sql` inserts into a table from which `query` selects.
-pub(super) fn inserts_for(sql: &str, query: &str, dialect: Dialect) -> bool {
-    let Some(query) = Statement::parse(query, dialect) else {
-        return false;
-    };
-    let tables = query.searched_tables();
-    let mut writes = Statement::batch(sql, dialect).flat_map(|statement| statement.writes());
-    writes.any(|write| {
-        write.verb == Verb::Insert && tables.iter().any(|table| table.name == write.table.name)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_new_row_that_a_property_reads_shows_work() {
-        let shows_work = |sql| inserts_for(sql, "SELECT worker FROM sent", Dialect::Postgres);
-        assert!(shows_work("INSERT INTO sent VALUES ($1)"));
-        assert!(!shows_work("INSERT INTO worker VALUES ($1)"));
-        assert!(!shows_work("UPDATE sent SET seen = now()"));
-    }
 
     #[test]
     fn the_events_of_a_start_show_no_work() {

@@ -10,6 +10,7 @@
 
 mod episode;
 mod evidence;
+mod inserts;
 mod places;
 mod plan;
 mod story;
@@ -136,7 +137,7 @@ impl<'a> SeriesRun<'a> {
             initial: (run.global.mark(), sizes),
             start_micros: run.global.db.now_micros(),
             deployments: 0,
-            deployment: Deployment::new(&run.global),
+            deployment: Deployment::new(&run.global, &run.checks),
             tally: Tally::default(),
             run,
             limits,
@@ -300,7 +301,7 @@ impl<'a> SeriesRun<'a> {
     fn deploy(&mut self) -> Result<(), Halt> {
         let global = &mut self.run.global;
         global.undo_to(self.initial.0);
-        self.deployment = Deployment::new(global);
+        self.deployment = Deployment::new(global, &self.run.checks);
         let mut started = self.run.checks.check_state(global);
         if self.deployments > 0 {
             started = started
