@@ -251,7 +251,7 @@ impl Conduct {
         let tables = target_tables(statement);
         let is_temporary =
             !tables.is_empty() && tables.iter().all(|t| self.temporary_tables.contains(t));
-        if is_temporary || self.record_ensured_object(statement) {
+        if is_temporary || self.record_ensured_object(statement, tables) {
             return;
         }
         self.has_changed_schema = true;
@@ -263,18 +263,18 @@ impl Conduct {
 
     /// Returns whether a statement only makes sure that an object exists, as many programs do whenever
     /// they start. That is `CREATE ... IF NOT EXISTS`, except for an index on a table that the process has
-    /// not made sure of.
-    fn record_ensured_object(&mut self, statement: &Statement<'_>) -> bool {
+    /// not made sure of. `tables` are the [targets](target_tables) of the statement.
+    fn record_ensured_object(&mut self, statement: &Statement<'_>, tables: Vec<TableName>) -> bool {
         if !statement.is(0, &["create"]) || !statement.has_phrase(&["if", "not", "exists"]) {
             return false;
         }
-        let tokens = statement.tokens();
-        let head = (0..tokens.len()).take_while(|at| !statement.is_symbol(*at, '('));
-        let mut names = head.filter_map(|at| tokens[at].name().map(fold));
+        let mut names = tables.into_iter().map(|table| table.name);
         if (1..=2).any(|at| statement.is(at, &["index"])) {
             return names.any(|name| self.ensured_tables.contains(&name));
         }
-        self.ensured_tables.extend(names.last());
+        if statement.find(0, &["table"]).is_some() {
+            self.ensured_tables.extend(names);
+        }
         true
     }
 

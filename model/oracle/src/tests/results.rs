@@ -356,6 +356,10 @@ fn a_migration_is_a_process_that_changes_the_schema_in_a_serial_run() {
             format!("CREATE TABLE IF NOT EXISTS log (id int); {INDEX} => exit 0"),
             true,
         ),
+        (
+            format!("CREATE TABLE IF NOT EXISTS t AS SELECT a FROM u; {INDEX} => script"),
+            false,
+        ),
         (format!("{TABLE}; {INDEX} => script"), false),
         (format!("{TABLE}; {INDEX} => exit 0"), false),
     ] {
