@@ -99,10 +99,9 @@ impl Masks {
     /// leaves no trace in the outcome.
     pub(crate) fn updated_columns(&self, samples: &[Sample]) -> Vec<Column> {
         let is_updated = |place: &&Place| {
-            let mut lines = samples.iter().flat_map(|sample| &sample.lines);
-            lines.any(|line| {
-                line.source == Source::Row && line.sign < 0 && line.table == place.table
-            })
+            samples
+                .iter()
+                .any(|sample| sample.has_updated(&place.table))
         };
         let column = |place: &Place| Column {
             table: Arc::clone(&place.table),

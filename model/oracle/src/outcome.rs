@@ -66,6 +66,12 @@ impl Outcome {
         }
     }
 
+    /// Returns whether the run has updated or deleted a row of a table.
+    pub(crate) fn has_updated(&self, table: &str) -> bool {
+        let mut lines = self.lines.iter();
+        lines.any(|line| line.sign < 0 && *line.table == *table)
+    }
+
     /// Returns the rows and the effects.
     pub(crate) fn data(&self) -> impl Iterator<Item = &Line> + Clone {
         self.lines.iter().filter(|line| line.actor().is_none())

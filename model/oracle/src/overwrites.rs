@@ -63,12 +63,6 @@ pub(crate) fn columns(samples: &[Sample], forms: &Canonicalizer<'_>) -> BTreeSet
     columns
 }
 
-/// Returns whether a run has updated or deleted a row in the table of `line`.
-fn is_updated(sample: &Sample, line: &Line) -> bool {
-    let mut lines = sample.lines.iter();
-    lines.any(|old| old.sign < 0 && old.table == line.table)
-}
-
 /// Returns the updated columns whose new value is also in a response, where it is erased. An example is a
 /// code of six digits, which is too short to be renamed. The outcome then cannot show that a client has
 /// got a value which is no longer stored.
@@ -85,7 +79,9 @@ fn handed_out_values(sample: &Sample, forms: &Canonicalizer<'_>) -> Vec<Column> 
     let is_handed_out =
         |placed: &(Place, Atom)| values.contains(&placed.1) && !old.contains(placed);
     new_cells(sample)
-        .filter(|(line, cell)| cell.atoms.iter().any(is_handed_out) && is_updated(sample, line))
+        .filter(|(line, cell)| {
+            cell.atoms.iter().any(is_handed_out) && sample.has_updated(&line.table)
+        })
         .map(|(line, cell)| Column::of(line, cell))
         .collect()
 }
@@ -95,7 +91,7 @@ fn latest_times(sample: &Sample) -> BTreeMap<Column, i64> {
     let mut latest = BTreeMap::new();
     for (line, cell) in new_cells(sample) {
         if let [(_, Atom::Time(micros))] = &cell.atoms[..]
-            && is_updated(sample, line)
+            && sample.has_updated(&line.table)
         {
             let known = latest.entry(Column::of(line, cell)).or_insert(*micros);
             *known = (*known).max(*micros);

@@ -292,10 +292,6 @@ impl Volatility {
                 continue;
             };
             let is_stored_twice = ours.iter().filter(|other| *other == atom).count() > 1;
-            let is_updated = sample
-                .lines
-                .iter()
-                .any(|l| l.sign < 0 && l.table == place.table);
             match atom {
                 Atom::Word(word) if looks_generated(word) => self.add(place, true),
                 // Whichever instance comes first puts its name or process ID on all the work.
@@ -305,7 +301,7 @@ impl Volatility {
                 Atom::Number(digits, false)
                     if digits.len() >= 3
                         && !digits.contains('.')
-                        && (is_stored_twice || !is_updated) =>
+                        && (is_stored_twice || !sample.has_updated(&place.table)) =>
                 {
                     self.add(place, false);
                 }
