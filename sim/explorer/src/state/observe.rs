@@ -90,7 +90,7 @@ impl GlobalState {
             None => {
                 let mut others = (0..self.state.processes.len()).filter(|other| *other != process);
                 race.baseline.shortfall.is_none()
-                    && others.any(|other| self.tally(other).conduct.has_changed_schema())
+                    && others.any(|other| self.has_changed_schema(other))
             }
         };
         error.is_invalid_sql()

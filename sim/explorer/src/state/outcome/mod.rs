@@ -98,7 +98,7 @@ impl GlobalState {
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<Table>, PathAbort> {
         let mut processes = 0..self.state.processes.len();
-        let has_changed_schema = processes.any(|at| self.tally(at).conduct.has_changed_schema());
+        let has_changed_schema = processes.any(|at| self.has_changed_schema(at));
         let mut tables = Vec::new();
         for name in self.db.tables() {
             let plain = name.trim_start_matches("ONLY ").replace(['"', '`'], "");

@@ -73,10 +73,19 @@ fn only_describes(request: &HostRequest) -> bool {
 }
 
 impl GlobalState {
-    pub(crate) fn tally(&self, process: usize) -> Tally {
+    /// Returns the tally of a process without copying it, or `None` if nothing has been recorded.
+    fn stored_tally(&self, process: usize) -> Option<&Tally> {
         let digest = self.state.processes[process].tally;
-        let stored = self.race.as_ref().and_then(|r| r.tallies.get(&digest));
-        stored.cloned().unwrap_or_default()
+        self.race.as_ref()?.tallies.get(&digest)
+    }
+
+    pub(crate) fn tally(&self, process: usize) -> Tally {
+        self.stored_tally(process).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn has_changed_schema(&self, process: usize) -> bool {
+        self.stored_tally(process)
+            .is_some_and(|tally| tally.conduct.has_changed_schema())
     }
 
     fn set_tally(&mut self, process: usize, tally: u64) {
