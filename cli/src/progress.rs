@@ -37,7 +37,7 @@ pub(crate) struct ProgressBar {
     output: Output,
     /// Whether a notice is a JSON object on standard output, for a caller that passes it on.
     has_json_notices: bool,
-    /// What the check is doing, for [`with_notices`](Self::with_notices).
+    /// The current activity of the check, for [`with_notices`](Self::with_notices).
     activity: Mutex<String>,
     start: Instant,
     shown: Once,
@@ -69,7 +69,7 @@ impl ProgressBar {
     }
 
     /// Calls `check`. Meanwhile, if notices go to a Rust test, which cannot show the bar, sends one from
-    /// time to time that says what the check is doing.
+    /// time to time that names the current activity of the check.
     pub(crate) fn with_notices<T>(&self, check: impl FnOnce() -> T) -> T {
         if !self.has_json_notices || !self.output.log_progress {
             return check();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::lines::{Line, Source};
 use crate::{Answer, AnswerKind, Participant, Run, SerialRun};
 
-/// What identical actors have in common: the group of their process, and the title of a request.
+/// The key that identical actors share: the group of their process, and the title of a request.
 pub(crate) type Class = (Arc<str>, Option<Arc<str>>);
 
 /// A request or a process that has answered.

@@ -88,7 +88,7 @@ impl Checker<'_> {
         spent: Duration,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        // Only the author knows what the right outcome of a run for review would be, and no lock makes
+        // Only the author knows the right outcome of a run for review, and no lock makes
         // a request work on another schema.
         let is_wanted = self
             .violation_to_fix(report)

@@ -36,7 +36,7 @@ use crate::style::{Palette, paint};
 use crate::terminal::{self, RenderOptions, highlighted_events};
 use crate::timeline::{action_text, full_width_text, tone_style};
 
-/// The most lines that the short form takes, which leaves room for the verdict and what follows.
+/// The most lines that the short form takes, which leaves room for the verdict and the lines after it.
 pub(crate) const MAX_LINES: usize = 28;
 /// The fewest lines to which it can be limited.
 const MIN_LINES: usize = 16;
@@ -77,7 +77,7 @@ pub(crate) fn explanation(violation: &Violation, limit: usize, options: &RenderO
 
 /// Renders a counterexample in at most `limit` lines, or in full in verbose mode. A short run in
 /// which every step counts, and which has no source lines to show, is drawn as a timeline. `rest`
-/// names what shows everything.
+/// tells the reader where to find the full run.
 pub(crate) fn counterexample(
     violation: &Violation,
     limit: usize,
@@ -159,7 +159,7 @@ pub(crate) fn counterexample(
 }
 
 /// Renders the headline of a counterexample, its answers, and its `blames`. The output of its programs
-/// gets what is left of `limit` lines.
+/// gets the remainder of `limit` lines.
 fn blamed_counterexample(
     violation: &Violation,
     blames: &[BlameView],
@@ -204,7 +204,7 @@ pub(crate) fn all_steps(violation: &Violation, options: &RenderOptions) -> Strin
 }
 
 /// Returns the steps on which the violation depends, with the `notable` ones if its cause is
-/// not fully known, and the statements that determine what their transactions see.
+/// not fully known, and the statements that determine which rows their transactions see.
 fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<usize> {
     let events = &violation.schedule.events;
     let relevant = violation.relevant_events.iter().copied();
@@ -304,7 +304,7 @@ fn notable_steps(violation: &Violation) -> BTreeSet<usize> {
     shown
 }
 
-/// Returns whether a step only prepares a statement, and its session goes on to send one.
+/// Returns whether a step only prepares a statement, and its session later sends one.
 fn is_preparation(events: &[Event], at: usize) -> bool {
     let kind = |event: &Event| event.statement.as_ref().map(|sent| sent.kind.clone());
     let later = events[at + 1..].iter();
@@ -314,7 +314,7 @@ fn is_preparation(events: &[Event], at: usize) -> bool {
 }
 
 /// Returns whether a session has got the same result for the same statement twice before, and has
-/// sent no other since. The second time can still be what a property counts.
+/// sent no other since. The second time can still be the event that a property counts.
 fn is_repetition(events: &[Event], at: usize) -> bool {
     let event = &events[at];
     let earlier = events[..at].iter().rev();
@@ -351,7 +351,7 @@ fn rank(violation: &Violation, steps: &BTreeSet<usize>) -> Vec<usize> {
 /// How much of a step is shown.
 #[derive(Clone, Copy, PartialEq)]
 enum Form {
-    /// What fits on one line.
+    /// As much of the step as fits on one line.
     Line,
     /// Also its error, or the decisive assignments of an update.
     Essentials,
@@ -477,7 +477,7 @@ impl<'a> Listing<'a> {
         extra.sum()
     }
 
-    /// Renders each step on one line, and gives what is left of `room` lines to `ranked` in turn.
+    /// Renders each step on one line, and gives the remainder of `room` lines to `ranked` in turn.
     fn lines(&self, ranked: &[usize], room: usize) -> Vec<String> {
         let steps = self
             .shown
@@ -546,7 +546,7 @@ impl<'a> Listing<'a> {
     }
 }
 
-/// Renders what a session does in a step and its result, in lines of `room` columns. An update keeps
+/// Renders the action of a session in a step and its result, in lines of `room` columns. An update keeps
 /// its assignments to `columns`.
 fn statement_and_result(
     frame: &Frame,
@@ -619,7 +619,7 @@ fn sent_sql(frame: &Frame, room: usize) -> Option<(String, String)> {
     Some((sql, arguments(statement, room / 4)))
 }
 
-/// Returns a statement on about `count` lines of `room` columns, if one line would hide what it does.
+/// Returns a statement on about `count` lines of `room` columns, if one line would hide its effect.
 fn wrapped_action(frame: &Frame, room: usize, count: usize) -> Option<Vec<String>> {
     let (sql, args) = sent_sql(frame, room)?;
     let limit = ((room - 2) * count).saturating_sub(width(&args));
@@ -667,7 +667,7 @@ fn arguments(statement: &Statement, limit: usize) -> String {
     }
 }
 
-/// Returns what a session does in a step, in at most `limit` columns.
+/// Returns the action of a session in a step, in at most `limit` columns.
 fn action(frame: &Frame, limit: usize) -> String {
     let sent = matches!(frame.kind, EventKind::Step | EventKind::Late);
     let Some(statement) = frame.statement.as_ref().filter(|_| sent) else {
@@ -689,7 +689,7 @@ fn action(frame: &Frame, limit: usize) -> String {
     shorten_statement(&statement, limit) + &args
 }
 
-/// Returns the lines that show what the programs printed.
+/// Returns the lines that show the output of the programs.
 fn output_lines(violation: &Violation, options: &RenderOptions) -> Vec<String> {
     let text = terminal::program_output(violation, options);
     text.lines().map(str::to_owned).collect()

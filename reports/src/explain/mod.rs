@@ -1,4 +1,4 @@
-//! Explains a run in words: why it violates a property, and what each step does to the locks.
+//! Explains a run in words: why it violates a property, and how each step changes the locks.
 //!
 //! The explorer derives the [`Cause`] of a violation. This module only puts its facts into words, for
 //! the terminal, JSON and HTML alike. If there are no facts, it says nothing.
@@ -30,12 +30,12 @@ pub(crate) use table_locks::has_table_wait;
 /// Why a run violates its property. Both parts are empty if nothing could be derived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Explanation {
-    /// The headline of the finding, and then the pattern of a bug and what it means in this run. It has no
+    /// The headline of the finding, and then the pattern of a bug and its meaning in this run. It has no
     /// final period.
     pub headline: Option<Phrase>,
     /// The pattern that the explanation names.
     pub pattern: Option<Pattern>,
-    /// What happened, one sentence for each fact.
+    /// The course of the run, in one sentence for each fact.
     pub sentences: Vec<Phrase>,
 }
 
@@ -138,7 +138,7 @@ pub(crate) fn is_same_version(a: &RowVersion, b: &RowVersion) -> bool {
 struct Narrator<'a> {
     frames: Vec<&'a Frame>,
     trace: &'a Trace,
-    /// What the run is said to have, such as `violation`.
+    /// The word for the problem in the run, such as `violation`.
     noun: &'static str,
 }
 
@@ -185,7 +185,7 @@ fn changed(change: &Change) -> Phrase {
     ]
 }
 
-/// Says what `writer` does to the rows of a check. `is_between` is whether it does so after the check
+/// Describes how `writer` changes the rows of a check. `is_between` is whether it does so after the check
 /// and before the act.
 pub(crate) fn interference(writer: &str, change: &Change, is_between: bool) -> Phrase {
     let what = match change.kind {

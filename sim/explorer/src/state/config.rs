@@ -58,7 +58,7 @@ pub(crate) struct Config {
     pub(crate) max_delay_steps: u32,
     /// How the program of each trie uses the time, as far as that is known. Each level of delays sets this.
     pub(crate) time_use: Vec<TimeUse>,
-    /// Whether a pause goes on beyond the known deadlines to its greatest length, if the time is measured.
+    /// Whether a pause is extended beyond the known deadlines to its greatest length, if the time is measured.
     pub(crate) has_longest_pauses: bool,
     /// Whether the bounds allow any clock advance other than the end of a sleep.
     pub(crate) has_clock_budget: bool,

@@ -6,7 +6,7 @@
 //! one delay each (Emmi, Qadeer and Rakamarić, "Delay-bounded scheduling", POPL 2011):
 //!
 //! * Any other input.
-//! * A *pause*: time passes although a process could go on. If its own timer fires meanwhile, the
+//! * A *pause*: time passes although a process could run. If its own timer fires meanwhile, the
 //!   pause is a *slow reply*.
 //!
 //! A pause exists only if something can notice it, and ends where that happens: at a deadline or a
@@ -228,7 +228,7 @@ impl GlobalState {
     /// Returns the processes that would begin a pause if time passed although `enabled` could happen,
     /// or `None` if time cannot pass.
     fn processes_to_pause(&self, enabled: &[Choice]) -> Option<Vec<usize>> {
-        // What it would have done in that time is unknown.
+        // The steps that a cut-off process would have taken in that time are unknown.
         if (0..self.state.processes.len()).any(|process| self.is_cut_off(process)) {
             return None;
         }
@@ -314,7 +314,7 @@ impl GlobalState {
         }
     }
 
-    /// Returns whether a pause goes on to its greatest length, in case it matters at an unknown time.
+    /// Returns whether a pause is extended to its greatest length, in case it matters at an unknown time.
     fn tries_longest_pause(&self) -> bool {
         self.config.has_longest_pauses && self.is_time_measured()
     }
@@ -447,7 +447,7 @@ impl GlobalState {
         }
     }
 
-    /// Returns whether a choice can be applied, whatever the bound on delays.
+    /// Returns whether a choice can be applied, regardless of the bound on delays.
     pub(crate) fn is_possible(&mut self, choice: Choice) -> bool {
         let mut enabled = Vec::new();
         self.work_choices(&mut enabled);

@@ -55,7 +55,7 @@ struct Round {
     has_failed: bool,
 }
 
-/// A run that goes on after a history, without an idle signal.
+/// A run that continues past the end of a recorded history, without an idle signal.
 struct Sequel<'a> {
     recording: &'a Recording,
     path: &'a [NodeId],
