@@ -20,7 +20,7 @@ pub struct Observed {
     /// The opening of the window of the violation, if other orders have shown it.
     pub opening: Option<Opening>,
     /// The data or events that the property has checked.
-    pub subject: Subject,
+    pub property_input: ObservedInput,
     /// The tables that the run may have written, without their rows.
     pub tables: Vec<TableState>,
     /// The accesses, each with its step, in the order in which a step makes them.
@@ -50,7 +50,7 @@ pub fn statements_of(events: &[Event], label: &str) -> Vec<Arc<str>> {
 
 /// The data or events that a violated property has checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Subject {
+pub enum ObservedInput {
     /// The committed rows of the tables with these names. There are none if only an answer is wrong.
     Tables(Vec<Arc<str>>),
     /// These steps, each of which led to an event or was the victim of a deadlock.

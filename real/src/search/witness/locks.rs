@@ -1,7 +1,7 @@
 //! Reconstructs the waits of a run, and the locks that explain them.
 
 use rowlock_model::inspection::{LockEntry, ServerState, WaitEdge};
-use rowlock_model::observed::Subject;
+use rowlock_model::observed::ObservedInput;
 use rowlock_model::schedule::{Choice, Event, SessionId};
 use rowlock_model::table_lock::TableLockMode;
 use rowlock_model::{Dialect, ErrorClass, Outcome, Row};
@@ -183,7 +183,7 @@ impl Witness {
     /// Returns the states up to the last deadlock, or all if the waits at the end matter.
     pub(super) fn lock_states(&self, events: &[Event]) -> Vec<ServerState> {
         let state = |steps| self.lock_state(events, steps, None, self.table_state(steps));
-        if self.subject == Subject::Waits {
+        if self.subject == ObservedInput::Waits {
             return (0..=events.len()).map(state).collect();
         }
         let Some(closer) = self.closer(events) else {

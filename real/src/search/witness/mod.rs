@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::inspection::{LockEntry, ServerState, TableState, Trace};
-use rowlock_model::observed::{Observed, Opening, RowChange, Subject};
+use rowlock_model::observed::{Observed, ObservedInput, Opening, RowChange};
 use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
 use rowlock_model::sql_text::fold;
 use rowlock_model::verdict::Violation;
@@ -102,7 +102,7 @@ pub(super) struct Witness {
     events: Vec<(usize, Option<Value>, usize)>,
     sessions: Vec<(SessionId, String)>,
     tables: Vec<Watched>,
-    subject: Subject,
+    subject: ObservedInput,
     /// See [`Observed::failed`].
     failed: Option<String>,
     /// See [`Observed::opening`].
@@ -216,7 +216,7 @@ impl Execution<'_> {
             events: Vec::new(),
             sessions: Vec::new(),
             tables: Vec::new(),
-            subject: Subject::Other,
+            subject: ObservedInput::Other,
             failed: None,
             opening: None,
             timed_out: None,
@@ -271,20 +271,20 @@ impl Execution<'_> {
             .position(|p| property.is_stated_as(&p.name))
         {
             Some(at) => witness.subject_of(&case.properties[at].test, at),
-            None if *property == Property::Failed => Subject::Failure,
-            None if *property == Property::Stuck => Subject::Waits,
+            None if *property == Property::Failed => ObservedInput::Failure,
+            None if *property == Property::Stuck => ObservedInput::Waits,
             None if *property == Guarantee::NoDeadlock => {
-                Subject::Steps(Vec::from_iter(locks::victim(&self.events)))
+                ObservedInput::Steps(Vec::from_iter(locks::victim(&self.events)))
             }
             None if *property == Guarantee::NoRace => match &checks.differences {
                 found if found.tables.is_empty() && !found.events.is_empty() => {
                     let lines = witness.reports.iter();
                     let repeated = lines.filter(|(text, _)| found.events.contains(text));
-                    Subject::Steps(repeated.map(|(_, step)| *step).collect())
+                    ObservedInput::Steps(repeated.map(|(_, step)| *step).collect())
                 }
-                found => Subject::Tables(found.tables.clone()),
+                found => ObservedInput::Tables(found.tables.clone()),
             },
-            None => Subject::Other,
+            None => ObservedInput::Other,
         };
         witness.repeat_queries(self.interrupt);
         for mut snapshot in std::mem::take(&mut witness.snapshots) {
@@ -430,17 +430,17 @@ impl Witness {
     }
 
     /// Returns the tables or steps that the property with the index `at` has checked.
-    fn subject_of(&self, test: &Test, at: usize) -> Subject {
+    fn subject_of(&self, test: &Test, at: usize) -> ObservedInput {
         match test {
             Test::Sql(sql) => {
                 let read = self.analysis.reach(&sql.text).read;
                 let tables = self.tables.iter().filter(|t| read.contains(&t.folded));
-                Subject::Tables(tables.map(|t| t.description.name.as_str().into()).collect())
+                ObservedInput::Tables(tables.map(|t| t.description.name.as_str().into()).collect())
             }
             Test::Event(_) => {
                 let own = self.events.iter().filter(|event| event.0 == at);
                 let per = own.clone().next_back().map(|event| &event.1);
-                Subject::Steps(Vec::from_iter(
+                ObservedInput::Steps(Vec::from_iter(
                     own.filter(|e| Some(&e.1) == per).map(|event| event.2),
                 ))
             }
@@ -557,7 +557,7 @@ impl Witness {
             opening: self.opening.take(),
             accesses: self.accesses(),
             alone: BTreeMap::from_iter(alone),
-            subject: self.subject,
+            property_input: self.subject,
             failed: self.failed,
             tables: self.tables.into_iter().map(|t| t.description).collect(),
         };

@@ -6,7 +6,7 @@ use rowlock_engine::trace::{
     ScanPredicate, ScanVisibility, TraceEvent, TracedScan, is_same_version,
 };
 use rowlock_model::cause::Fact;
-use rowlock_model::observed::{self, Access, Observed, RowChange};
+use rowlock_model::observed::{Access, Observed, ObservedInput, RowChange};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Row, Value};
 use rowlock_oracle::Differences;
@@ -38,15 +38,15 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     let times = vec![0; events.len() + 1];
     let server = Server::Observed(observed.dialect, &alone);
     let log = Accesses::new(events, history.state(), &tables, &times, server);
-    let subject = match &observed.subject {
-        observed::Subject::Tables(names) => Subject::Outcome(Differences {
+    let subject = match &observed.property_input {
+        ObservedInput::Tables(names) => Subject::Outcome(Differences {
             tables: names.iter().map(Arc::clone).collect(),
             ..Differences::default()
         }),
-        observed::Subject::Steps(steps) => Subject::Steps(steps.clone()),
-        observed::Subject::Failure => Subject::Failure,
-        observed::Subject::Waits => Subject::Waits,
-        observed::Subject::Other => Subject::Other,
+        ObservedInput::Steps(steps) => Subject::Steps(steps.clone()),
+        ObservedInput::Failure => Subject::Failure,
+        ObservedInput::Waits => Subject::Waits,
+        ObservedInput::Other => Subject::Other,
     };
     let evidence = Evidence {
         is_judged: violation.finding.is_some(),
