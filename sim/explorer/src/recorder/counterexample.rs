@@ -10,7 +10,7 @@ use rowlock_model::{Guarantee, Property};
 use rowlock_oracle::windows::telling_subjects;
 
 use super::tables::without_sessions;
-use super::{Recorder, Rerun, Subject};
+use super::{PropertyInput, Recorder, Rerun};
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::property::check::PropertyChecker;
 use crate::search::replay::ReplayResult;
@@ -143,10 +143,10 @@ impl GlobalState {
         recorder.evidence.is_judged = replayed.finding.is_some();
         let failed = self.judged_failure();
         recorder.evidence.failed = failed.map(|at| self.config.actors[at].name.to_string());
-        let subject = replayed
+        let input = replayed
             .violation
             .as_ref()
-            .map(|(property, _)| self.subject(property, checks, &replayed.relevant_events));
+            .map(|(property, _)| self.property_input(property, checks, &replayed.relevant_events));
         let label = |conn| (self.server_id(conn), self.session_name(conn).to_string());
         let sessions = Vec::from_iter((0..self.state.connections.len()).map(label));
         let last = without_sessions(&self.db, &sessions);
@@ -158,7 +158,7 @@ impl GlobalState {
             events: &replayed.schedule.events,
             marks: &marks,
         });
-        let (trace, steps, blame) = recorder.explain(last, sessions, subject.zip(rerun));
+        let (trace, steps, blame) = recorder.explain(last, sessions, input.zip(rerun));
         replayed.trace = Some(Box::new(trace));
         replayed.blame = blame;
         if !steps.is_empty() {
@@ -166,31 +166,32 @@ impl GlobalState {
         }
     }
 
-    /// Returns what a violated property looked at. `counted` holds the events of its monitor.
-    fn subject(
+    /// Returns the data or events that a violated property has checked.
+    /// `counted` holds the events of its monitor.
+    fn property_input(
         &mut self,
         property: &Property,
         checks: &PropertyChecker,
         counted: &[usize],
-    ) -> Subject {
+    ) -> PropertyInput {
         match property {
             Property::Stated(name) => match checks.properties.iter().find(|p| p.name == **name) {
-                Some(query) => Subject::Query(query.sql.clone()),
-                None => Subject::Steps(counted.to_vec()),
+                Some(query) => PropertyInput::Query(query.sql.clone()),
+                None => PropertyInput::Steps(counted.to_vec()),
             },
             Property::Guarantee(Guarantee::NoRace) => self
                 .race_differences()
-                .map_or(Subject::Other, Subject::Outcome),
+                .map_or(PropertyInput::Other, PropertyInput::Outcome),
             Property::Guarantee(Guarantee::Serializable) => {
-                Subject::Cycle(Guarantee::ANOMALIES.to_vec())
+                PropertyInput::Cycle(Guarantee::ANOMALIES.to_vec())
             }
             Property::Guarantee(kind) if Guarantee::ANOMALIES.contains(kind) => {
-                Subject::Cycle(vec![*kind])
+                PropertyInput::Cycle(vec![*kind])
             }
-            Property::Guarantee(Guarantee::NoDeadlock) => Subject::Steps(counted.to_vec()),
-            Property::Failed => Subject::Failure,
-            Property::Stuck => Subject::Waits,
-            Property::Guarantee(_) | Property::Panic => Subject::Other,
+            Property::Guarantee(Guarantee::NoDeadlock) => PropertyInput::Steps(counted.to_vec()),
+            Property::Failed => PropertyInput::Failure,
+            Property::Stuck => PropertyInput::Waits,
+            Property::Guarantee(_) | Property::Panic => PropertyInput::Other,
         }
     }
 }

@@ -21,7 +21,7 @@ use rowlock_model::blame::Blame;
 use rowlock_model::inspection::{ServerState, Trace};
 use rowlock_model::schedule::SessionId;
 
-use self::cause::{Accesses, Evidence, Server, SideEffects, Subject};
+use self::cause::{Accesses, Evidence, PropertyInput, Server, SideEffects};
 pub use self::observed::explain_observed;
 use self::reorder::Rerun;
 use self::tables::{Tables, join_updates, without_sessions};
@@ -119,7 +119,7 @@ impl Recorder {
         self,
         mut last: BoxedEngine,
         sessions: Vec<(SessionId, String)>,
-        violation: Option<(Subject, Rerun<'_>)>,
+        violation: Option<(PropertyInput, Rerun<'_>)>,
     ) -> (Trace, Vec<usize>, Vec<Blame>) {
         let tables = Tables::identify(&mut last, self.states.last());
         let mut trace = Trace {
@@ -137,12 +137,12 @@ impl Recorder {
         };
         let found = violation
             .zip(self.initial.as_ref())
-            .map(|((subject, mut rerun), initial)| {
+            .map(|((input, mut rerun), initial)| {
                 let server = Server::Simulated([initial, &last]);
                 let mut log = Accesses::new(rerun.events, history, &tables, &self.times, server);
-                let steps_of_jobs = cause::focus(&subject, &trace, &mut log);
+                let steps_of_jobs = cause::focus(&input, &trace, &mut log);
                 let simulated = Some((&mut rerun, &self.side_effects));
-                let mut found = cause::derive(&subject, self.evidence, &trace, &log, simulated);
+                let mut found = cause::derive(&input, self.evidence, &trace, &log, simulated);
                 found.steps.extend(steps_of_jobs);
                 found
             });

@@ -11,7 +11,7 @@ use rowlock_model::verdict::Violation;
 use rowlock_model::{Row, Value};
 use rowlock_oracle::Differences;
 
-use super::cause::{self, Accesses, Evidence, Server, Subject};
+use super::cause::{self, Accesses, Evidence, PropertyInput, Server};
 use super::tables::Tables;
 use crate::state::history::History;
 
@@ -38,15 +38,15 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     let times = vec![0; events.len() + 1];
     let server = Server::Observed(observed.dialect, &alone);
     let log = Accesses::new(events, history.state(), &tables, &times, server);
-    let subject = match &observed.property_input {
-        ObservedInput::Tables(names) => Subject::Outcome(Differences {
+    let input = match &observed.property_input {
+        ObservedInput::Tables(names) => PropertyInput::Outcome(Differences {
             tables: names.iter().map(Arc::clone).collect(),
             ..Differences::default()
         }),
-        ObservedInput::Steps(steps) => Subject::Steps(steps.clone()),
-        ObservedInput::Failure => Subject::Failure,
-        ObservedInput::Waits => Subject::Waits,
-        ObservedInput::Other => Subject::Other,
+        ObservedInput::Steps(steps) => PropertyInput::Steps(steps.clone()),
+        ObservedInput::Failure => PropertyInput::Failure,
+        ObservedInput::Waits => PropertyInput::Waits,
+        ObservedInput::Other => PropertyInput::Other,
     };
     let evidence = Evidence {
         is_judged: violation.finding.is_some(),
@@ -54,7 +54,7 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
         opening: observed.opening.clone(),
         stacks: violation.stacks.clone(),
     };
-    let mut found = cause::derive(&subject, evidence, trace, &log, None);
+    let mut found = cause::derive(&input, evidence, trace, &log, None);
     // Only the locks on rows and tables are observed. Any other one could be a gap or an upgrade.
     let is_unknown = |fact: &Fact| trace.wait(fact).is_some_and(|wait| wait.obstacle.is_none());
     if found.cause.facts.iter().any(is_unknown) {

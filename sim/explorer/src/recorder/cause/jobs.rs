@@ -15,7 +15,7 @@ use rowlock_model::sql_text::Verb;
 use rowlock_model::{Outcome, Row};
 
 use super::accesses::{Accesses, Target};
-use super::{Evidence, Subject, find_effects, process, start_of};
+use super::{Evidence, PropertyInput, find_effects, process, start_of};
 
 /// The number of steps that are shown from each end of a longer history.
 const STEPS_PER_END: usize = 7;
@@ -41,7 +41,7 @@ struct Jobs<'a> {
 /// Returns the history of the jobs that a violation concerns, and removes the writes to the rows of all
 /// other jobs from `log`, so that no cause is sought in them. It has no effect if no job was added.
 pub(in crate::recorder) fn focus(
-    subject: &Subject,
+    input: &PropertyInput,
     trace: &Trace,
     log: &mut Accesses<'_>,
 ) -> Vec<usize> {
@@ -50,13 +50,13 @@ pub(in crate::recorder) fn focus(
         return Vec::new();
     }
     let jobs = Jobs::follow(log, trace, owners);
-    let concerned = jobs.concerned(subject, trace);
+    let concerned = jobs.concerned(input, trace);
     let history = jobs.history(&concerned);
     let owners = jobs.owners;
     // An error or a cycle can be due to the work on any other job.
-    let is_own_cause = match subject {
-        Subject::Query(_) => true,
-        Subject::Steps(steps) => steps.iter().all(|at| log.events[*at].action().is_some()),
+    let is_own_cause = match input {
+        PropertyInput::Query(_) => true,
+        PropertyInput::Steps(steps) => steps.iter().all(|at| log.events[*at].action().is_some()),
         _ => false,
     };
     if is_own_cause && !concerned.is_empty() {
@@ -223,23 +223,23 @@ impl<'a> Jobs<'a> {
 
     /// Returns the jobs of the events or the rows that violate a property, or else that of the last step
     /// on which it depends.
-    fn concerned(&self, subject: &Subject, trace: &Trace) -> BTreeSet<Job> {
+    fn concerned(&self, input: &PropertyInput, trace: &Trace) -> BTreeSet<Job> {
         let log = self.log;
-        let found = match subject {
-            Subject::Steps(steps) => {
+        let found = match input {
+            PropertyInput::Steps(steps) => {
                 let added = steps.iter().find_map(|at| added_job(&log.events[*at]));
                 match added {
                     Some(job) => BTreeSet::from([job]),
                     None => steps.iter().filter_map(|at| self.in_hand(*at)).collect(),
                 }
             }
-            Subject::Query(sql) => self.returned_at_end(sql),
+            PropertyInput::Query(sql) => self.returned_at_end(sql),
             _ => BTreeSet::new(),
         };
         if !found.is_empty() {
             return found;
         }
-        let last = find_effects(subject, Evidence::default(), trace, log)
+        let last = find_effects(input, Evidence::default(), trace, log)
             .steps
             .last()
             .copied();

@@ -9,7 +9,7 @@ use rowlock_model::schedule::Choice;
 
 use super::accesses::Target;
 use super::results::{Found, Run};
-use super::{Subject, error_class, process, waits};
+use super::{PropertyInput, error_class, process, waits};
 
 /// Returns whether a lock is on a key or a name whose meaning is up to the program.
 fn is_advisory(lock: &LockEntry) -> bool {
@@ -247,9 +247,9 @@ impl Run<'_> {
                     .taken(last, lock)
                     .is_some_and(|taken| (start..=step).contains(&taken))
         })?;
-        let matters = match self.subject {
-            Subject::Query(sql) => self.log.is_empty_without_sessions(sql),
-            Subject::Waits => state
+        let matters = match self.input {
+            PropertyInput::Query(sql) => self.log.is_empty_without_sessions(sql),
+            PropertyInput::Waits => state
                 .locks
                 .iter()
                 .any(|l| !l.is_granted && l.object == lock.object),

@@ -40,9 +40,9 @@ pub(super) use self::accesses::{Accesses, Server};
 pub(super) use self::jobs::focus;
 use super::reorder::Rerun;
 
-/// What the violated property looked at.
+/// The data or events that the violated property has checked.
 #[derive(Debug)]
-pub(crate) enum Subject {
+pub(crate) enum PropertyInput {
     /// A cycle of dependencies of one of these kinds.
     Cycle(Vec<Guarantee>),
     /// The rows that this query reads at the end of the run.
@@ -113,14 +113,14 @@ struct Effects<'a> {
 
 /// Derives the cause of a violation. `trace`, `log` and `simulated` belong to the same run.
 pub(super) fn derive(
-    subject: &Subject,
+    input: &PropertyInput,
     evidence: Evidence,
     trace: &Trace,
     log: &Accesses<'_>,
     simulated: Option<(&mut Rerun<'_>, &SideEffects)>,
 ) -> Derivation {
     let opening = evidence.opening_step().filter(|_| evidence.is_judged);
-    let mut found = derive_from_effects(subject, evidence, trace, log, simulated);
+    let mut found = derive_from_effects(input, evidence, trace, log, simulated);
     if let Some(opening) = opening {
         interruption::add(&mut found, opening, log);
     }
@@ -128,7 +128,7 @@ pub(super) fn derive(
 }
 
 fn derive_from_effects(
-    subject: &Subject,
+    input: &PropertyInput,
     evidence: Evidence,
     trace: &Trace,
     log: &Accesses<'_>,
@@ -136,13 +136,13 @@ fn derive_from_effects(
 ) -> Derivation {
     let (rerun, side_effects) = simulated.unzip();
     let events = log.events;
-    let effects = find_effects(subject, evidence, trace, log);
+    let effects = find_effects(input, evidence, trace, log);
     let last = effects.steps.last().copied();
     let victim = last.filter(|step| is_victim(trace, events, *step));
-    let mut found = match (subject, victim) {
-        (Subject::Other, _) => return Derivation::default(),
-        (Subject::Cycle(kinds), _) => races::anomaly(kinds, log),
-        (Subject::Waits, _) => waits::remaining(trace, events),
+    let mut found = match (input, victim) {
+        (PropertyInput::Other, _) => return Derivation::default(),
+        (PropertyInput::Cycle(kinds), _) => races::anomaly(kinds, log),
+        (PropertyInput::Waits, _) => waits::remaining(trace, events),
         (_, Some(victim)) => waits::deadlock(trace, log, victim),
         _ => faults::explain(&effects, log).unwrap_or_else(|| {
             races::explain(&effects, log, || {
@@ -164,7 +164,7 @@ fn derive_from_effects(
     }
     if let Some(side_effects) = side_effects {
         let run = results::Run {
-            subject,
+            input,
             effects: &effects,
             trace,
             log,
@@ -195,7 +195,7 @@ fn derive_from_effects(
 }
 
 fn find_effects<'a>(
-    subject: &Subject,
+    input: &PropertyInput,
     evidence: Evidence,
     trace: &Trace,
     log: &'a Accesses<'a>,
@@ -205,13 +205,13 @@ fn find_effects<'a>(
         evidence,
         ..Effects::default()
     };
-    match subject {
-        Subject::Query(sql) => {
+    match input {
+        PropertyInput::Query(sql) => {
             let reads = log.query_at_end(sql);
             let is_read = |write: &&Write<'_>| reads.iter().any(|read| affects(log, write, read));
             effects.writes = committed().filter(is_read).collect();
         }
-        Subject::Outcome(differences) => {
+        PropertyInput::Outcome(differences) => {
             let differs = |write: &&Write<'_>| {
                 let name = log.tables.name(write.table);
                 name.is_some_and(|name| differences.tables.iter().any(|other| **other == *name))
@@ -224,12 +224,12 @@ fn find_effects<'a>(
             };
             effects.steps = (0..log.events.len()).filter(is_repeated).collect();
         }
-        Subject::Steps(steps) => {
+        PropertyInput::Steps(steps) => {
             effects.steps = steps.iter().copied().collect();
             let last = steps.last().copied();
             effects.failure = last.filter(|step| error_class(&log.events[*step]).is_some());
         }
-        Subject::Failure => {
+        PropertyInput::Failure => {
             let label = effects.evidence.failed.as_deref();
             let label = label.or(log.events.last().map(process));
             // An error before the opening also occurs without the race, so it is handled.
@@ -237,7 +237,7 @@ fn find_effects<'a>(
             effects.failure = failure.filter(|step| Some(*step) >= effects.evidence.opening_step());
             effects.steps.extend(effects.failure);
         }
-        Subject::Cycle(_) | Subject::Waits | Subject::Other => {}
+        PropertyInput::Cycle(_) | PropertyInput::Waits | PropertyInput::Other => {}
     }
     let written = Vec::from_iter(effects.writes.iter().map(|write| write.step));
     effects.steps.extend(written);

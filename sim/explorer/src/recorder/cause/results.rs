@@ -7,14 +7,16 @@ use rowlock_model::schedule::{Choice, Loss, SessionId};
 use rowlock_model::{ErrorClass, Outcome, QueryResult, Row};
 
 use super::accesses::{Accesses, Read, Target, Write};
-use super::{Derivation, Effects, SideEffects, Subject, error_class, fatal_error, process, waits};
+use super::{
+    Derivation, Effects, PropertyInput, SideEffects, error_class, fatal_error, process, waits,
+};
 
 /// A pattern and its facts.
 pub(super) type Found = Option<(Pattern, Vec<Fact>)>;
 
 /// A simulated run that violates a property.
 pub(super) struct Run<'a> {
-    pub(super) subject: &'a Subject,
+    pub(super) input: &'a PropertyInput,
     pub(super) effects: &'a Effects<'a>,
     pub(super) trace: &'a Trace,
     pub(super) log: &'a Accesses<'a>,
@@ -102,7 +104,10 @@ impl Run<'_> {
 
     /// Explains wrong rows by a [refusal](Self::refusal) after which a process has given up.
     fn fatal_refusal(&self) -> Found {
-        if !matches!(self.subject, Subject::Query(_) | Subject::Outcome(_)) {
+        if !matches!(
+            self.input,
+            PropertyInput::Query(_) | PropertyInput::Outcome(_)
+        ) {
             return None;
         }
         let events = self.log.events;
@@ -116,8 +121,7 @@ impl Run<'_> {
     /// Returns the step on whose result the property failed.
     pub(super) fn decisive(&self) -> Option<usize> {
         let last = self.log.events.len().checked_sub(1);
-        let is_counted =
-            |step: &usize| matches!(self.subject, Subject::Steps(steps) if steps.contains(step));
+        let is_counted = |step: &usize| matches!(self.input, PropertyInput::Steps(steps) if steps.contains(step));
         self.effects.failure.or(last.filter(is_counted))
     }
 
@@ -154,7 +158,7 @@ impl Run<'_> {
     /// Returns the writes of the steps that a monitor counted.
     fn counted_writes(&self) -> impl Iterator<Item = &Write<'_>> {
         self.log.writes.iter().filter(
-            |write| matches!(self.subject, Subject::Steps(steps) if steps.contains(&write.step)),
+            |write| matches!(self.input, PropertyInput::Steps(steps) if steps.contains(&write.step)),
         )
     }
 
@@ -238,8 +242,8 @@ impl Run<'_> {
         let log = self.log;
         let cascades = &self.side_effects.cascades;
         // After a change of the schema, the writes of a run are unknown.
-        let checked = match self.subject {
-            Subject::Query(sql) if log.writes.is_empty() && !cascades.is_empty() => {
+        let checked = match self.input {
+            PropertyInput::Query(sql) if log.writes.is_empty() && !cascades.is_empty() => {
                 log.query_at_end(sql)
             }
             _ => Vec::new(),
@@ -329,8 +333,8 @@ impl Run<'_> {
             self.result(*step)
                 .is_some_and(|result| is_write(result) && result.affected == 0)
         };
-        let (step, write) = match self.subject {
-            Subject::Query(sql) => {
+        let (step, write) = match self.input {
+            PropertyInput::Query(sql) => {
                 let mut steps = (0..log.events.len()).rev().filter(is_empty);
                 steps.find_map(|step| {
                     let write = self.excluding_write(step)?;
