@@ -14,7 +14,7 @@ use rustc_hash::FxHashMap;
 
 use super::global::GlobalState;
 use super::hash::digest_of;
-use super::lookahead::{Lookahead, Subject};
+use super::lookahead::{CodeFragment, Lookahead};
 
 const SECOND_MS: i64 = 1_000;
 const DAY_MS: i64 = 86_400 * SECOND_MS;
@@ -27,7 +27,7 @@ const HORIZON_MS: i64 = (((866 * 24 + 13) * 60 + 37) * 60 + 23) * 1_000 + 457;
 /// periodic comparison would otherwise have thousands.
 const REPEATS_AFTER: usize = 4;
 
-/// The maximum number of deadlines of one subject.
+/// The maximum number of deadlines of one fragment.
 const CHANGES_MAX: usize = 16;
 
 /// The number of cached results that are tried before a new experiment.
@@ -44,7 +44,7 @@ struct Change {
     sides: [Comparisons; 2],
 }
 
-/// The changes of one subject, in ascending order.
+/// The changes of one fragment, in ascending order.
 #[derive(Debug, Default)]
 struct Changes {
     list: Vec<Change>,
@@ -89,7 +89,7 @@ impl Changes {
 /// The results of earlier clock experiments.
 #[derive(Debug, Default)]
 pub(crate) struct ClockExperimentCache {
-    /// By the state of the server and of the subject.
+    /// By the state of the server and of the fragment.
     by_state: FxHashMap<u128, Rc<Changes>>,
     /// By the comparisons now and at the horizon, which many states share. These do not determine
     /// the changes, so an entry is verified before it is used.
@@ -236,7 +236,7 @@ impl GlobalState {
     /// Returns the first millisecond after each change in the outcome of a comparison that a process
     /// or a property is about to make, in microseconds since 1970.
     pub(super) fn deadlines_by_experiment(&mut self) -> Vec<i64> {
-        self.changes_by_experiment(|lookahead| lookahead.subjects())
+        self.changes_by_experiment(|lookahead| lookahead.fragments())
     }
 
     /// Returns the first millisecond of each next *window*, in microseconds since 1970. A window is a span
@@ -248,7 +248,7 @@ impl GlobalState {
 
     fn changes_by_experiment(
         &mut self,
-        subjects: impl FnOnce(&Lookahead<'_>) -> Vec<Subject>,
+        fragments: impl FnOnce(&Lookahead<'_>) -> Vec<CodeFragment>,
     ) -> Vec<i64> {
         let now = self.db.now_micros();
         let server = (self.db.fingerprint(), self.db.fingerprint_rules(), now);
@@ -267,10 +267,10 @@ impl GlobalState {
             tries: &mut self.tries,
         };
         let mut deadlines = Vec::new();
-        for subject in subjects(&lookahead) {
+        for fragment in fragments(&lookahead) {
             // A pending statement may be in a transaction, which fixes the time.
-            let earlier = match &subject {
-                Subject::Statement {
+            let earlier = match &fragment {
+                CodeFragment::Statement {
                     request,
                     is_pending: false,
                     ..
@@ -281,13 +281,13 @@ impl GlobalState {
             if is_timeless == Some(true) {
                 continue;
             }
-            let key = digest_of(&(server, lookahead.digest(&subject)));
+            let key = digest_of(&(server, lookahead.digest(&fragment)));
             let mut found = cache.by_state.get(&key).cloned();
             if found.is_none() {
                 let mut experiment = |db: &mut BoxedEngine| {
-                    let run = &mut |ms: i64| lookahead.run(db, &subject, now + ms * 1_000);
+                    let run = &mut |ms: i64| lookahead.run(db, &fragment, now + ms * 1_000);
                     let mut changes = cache.changes(elapsed, run);
-                    if let Subject::Repetition { process, .. } = subject {
+                    if let CodeFragment::Repetition { process, .. } = fragment {
                         let mut list = changes.list.clone();
                         list.retain(|c| {
                             lookahead.is_window_end(db, process, now + c.after_ms * 1_000)
@@ -298,7 +298,7 @@ impl GlobalState {
                         });
                     }
                     if let Some(request) = earlier.filter(|_| is_timeless.is_none()) {
-                        let is_timeless = changes.is_constant && lookahead.is_local(db, &subject);
+                        let is_timeless = changes.is_constant && lookahead.is_local(db, &fragment);
                         cache.is_timeless.insert(request.clone(), is_timeless);
                     }
                     found = Some(changes);
@@ -309,7 +309,7 @@ impl GlobalState {
                     None => experiment(&mut self.db),
                 }
             }
-            let changes = found.expect("the subject has been tried");
+            let changes = found.expect("the fragment has been tried");
             if interrupt::is_pending() {
                 interrupt::attribute(|| "the search for deadlines".to_owned());
                 cache.by_comparisons.clear();

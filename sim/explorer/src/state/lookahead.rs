@@ -35,7 +35,7 @@ const VARIANTS_MAX: usize = 4;
 
 /// The code that one clock experiment runs.
 #[derive(Debug)]
-pub(super) enum Subject {
+pub(super) enum CodeFragment {
     /// Some processes, one after another, and then the properties. A second process and the
     /// properties may compare the times that the first has stored.
     Processes(Vec<usize>),
@@ -59,35 +59,35 @@ pub(super) struct Lookahead<'a> {
 }
 
 impl Lookahead<'_> {
-    /// Returns the subjects of the current state. The set does not depend on the numbering of
+    /// Returns the fragments of the current state. The set does not depend on the numbering of
     /// identical processes.
-    pub(super) fn subjects(&self) -> Vec<Subject> {
+    pub(super) fn fragments(&self) -> Vec<CodeFragment> {
         let actors = &self.config.actors;
         let (programs, others) = self.programs_and_others();
-        let mut subjects = Vec::new();
+        let mut fragments = Vec::new();
         if !self.config.property_queries.is_empty() {
-            subjects.push(Subject::Processes(Vec::new()));
+            fragments.push(CodeFragment::Processes(Vec::new()));
         }
         for first in &others {
-            let count = subjects.len();
+            let count = fragments.len();
             let seconds = others
                 .iter()
                 .filter(|at| actors[**at].trie != actors[*first].trie);
-            subjects.extend(seconds.map(|second| Subject::Processes(vec![*first, *second])));
-            if subjects.len() == count {
-                subjects.push(Subject::Processes(vec![*first]));
+            fragments.extend(seconds.map(|second| CodeFragment::Processes(vec![*first, *second])));
+            if fragments.len() == count {
+                fragments.push(CodeFragment::Processes(vec![*first]));
             }
         }
         for process in programs {
-            self.add_statements(process, &mut subjects);
+            self.add_statements(process, &mut fragments);
         }
-        subjects
+        fragments
     }
 
-    /// Returns a [`Subject::Repetition`] from `now` on for each process that can run ahead.
-    pub(super) fn repetitions(&self, now: i64) -> Vec<Subject> {
+    /// Returns a [`CodeFragment::Repetition`] from `now` on for each process that can run ahead.
+    pub(super) fn repetitions(&self, now: i64) -> Vec<CodeFragment> {
         let (_, others) = self.programs_and_others();
-        let repetition = |process| Subject::Repetition {
+        let repetition = |process| CodeFragment::Repetition {
             process,
             first_micros: now,
         };
@@ -104,10 +104,10 @@ impl Lookahead<'_> {
     }
 
     /// Appends the pending and the latest earlier statements of an external program.
-    fn add_statements(&self, process: usize, subjects: &mut Vec<Subject>) {
+    fn add_statements(&self, process: usize, fragments: &mut Vec<CodeFragment>) {
         let trie = &self.tries[self.config.actors[process].trie];
         let mut variants: FxHashMap<u128, Vec<&Request>> = FxHashMap::default();
-        let end = subjects.len() + STATEMENTS_MAX;
+        let end = fragments.len() + STATEMENTS_MAX;
         for (age, node) in trie
             .ancestors(self.state.processes[process].node)
             .enumerate()
@@ -124,7 +124,7 @@ impl Lookahead<'_> {
                 let similar = variants.entry(shape(sent)).or_default();
                 if similar.len() < VARIANTS_MAX && !similar.contains(&request) {
                     similar.push(request);
-                    subjects.push(Subject::Statement {
+                    fragments.push(CodeFragment::Statement {
                         process,
                         local: *local,
                         request: request.clone(),
@@ -132,14 +132,14 @@ impl Lookahead<'_> {
                     });
                 }
             }
-            if subjects.len() >= end {
+            if fragments.len() >= end {
                 break;
             }
         }
     }
 
-    /// Returns a digest of everything outside the server on which a run of `subject` depends.
-    pub(super) fn digest(&self, subject: &Subject) -> u128 {
+    /// Returns a digest of everything outside the server on which a run of `fragment` depends.
+    pub(super) fn digest(&self, fragment: &CodeFragment) -> u128 {
         let mut digest = Digest::new(420);
         let mut add_process = |process: &usize| {
             let state = &self.state.processes[*process];
@@ -147,16 +147,16 @@ impl Lookahead<'_> {
             (process, trie.digests.get(state.node.0), state.rounds).hash(&mut digest);
             self.sessions(*process).hash(&mut digest);
         };
-        match subject {
-            Subject::Processes(processes) => processes.iter().for_each(add_process),
-            Subject::Repetition {
+        match fragment {
+            CodeFragment::Processes(processes) => processes.iter().for_each(add_process),
+            CodeFragment::Repetition {
                 process,
                 first_micros,
             } => {
                 add_process(process);
                 first_micros.hash(&mut digest);
             }
-            Subject::Statement {
+            CodeFragment::Statement {
                 process,
                 local,
                 request,
@@ -166,25 +166,25 @@ impl Lookahead<'_> {
         digest.finish128()
     }
 
-    /// Runs `subject` with the clock set to `at_micros`, and restores the server.
+    /// Runs `fragment` with the clock set to `at_micros`, and restores the server.
     pub(super) fn run(
         &mut self,
         db: &mut BoxedEngine,
-        subject: &Subject,
+        fragment: &CodeFragment,
         at_micros: i64,
     ) -> Comparisons {
         let mark = db.mark();
-        if let Subject::Repetition {
+        if let CodeFragment::Repetition {
             process,
             first_micros,
-        } = subject
+        } = fragment
         {
             db.set_now_micros(*first_micros);
             self.run_process(db, *process);
         }
         db.set_now_micros(at_micros);
-        let found = comparisons::track(|| match subject {
-            Subject::Processes(processes) => {
+        let found = comparisons::track(|| match fragment {
+            CodeFragment::Processes(processes) => {
                 for process in processes {
                     self.run_process(db, *process);
                 }
@@ -193,8 +193,8 @@ impl Lookahead<'_> {
                     comparisons::record(rows.map(|rows| rows.is_empty()).ok(), ());
                 }
             }
-            Subject::Repetition { process, .. } => _ = self.run_process(db, *process),
-            Subject::Statement { .. } => _ = self.run_statement(db, subject),
+            CodeFragment::Repetition { process, .. } => _ = self.run_process(db, *process),
+            CodeFragment::Statement { .. } => _ = self.run_statement(db, fragment),
         });
         db.undo_to(mark);
         found
@@ -210,27 +210,27 @@ impl Lookahead<'_> {
         at_micros: i64,
     ) -> bool {
         let [across, before] = [at_micros, at_micros - MARGIN_MICROS].map(|second| {
-            let subject = Subject::Repetition {
+            let fragment = CodeFragment::Repetition {
                 process,
                 first_micros: second - MARGIN_MICROS,
             };
             // The first execution of a statement with new values also plans it, which compares values too.
-            self.run(db, &subject, second);
-            self.run(db, &subject, second).outcomes
+            self.run(db, &fragment, second);
+            self.run(db, &fragment, second).outcomes
         });
         across != before
     }
 
-    /// Returns whether `subject` is a statement that succeeds without using a table of the user, so
+    /// Returns whether `fragment` is a statement that succeeds without using a table of the user, so
     /// that it does the same whatever the rows are.
-    pub(super) fn is_local(&self, db: &mut BoxedEngine, subject: &Subject) -> bool {
+    pub(super) fn is_local(&self, db: &mut BoxedEngine, fragment: &CodeFragment) -> bool {
         // The trace of a step that is being applied must stay intact.
         let Some(tracer) = db.tracer().filter(|t| t.level() == TraceLevel::Off) else {
             return false;
         };
         tracer.begin(TraceLevel::Transactions);
         let mark = db.mark();
-        let response = self.run_statement(db, subject);
+        let response = self.run_statement(db, fragment);
         let tracer = db.tracer().expect("it has begun a trace");
         tracer.end();
         let is_shared = tracer.has_shared_access();
@@ -238,13 +238,13 @@ impl Lookahead<'_> {
         !is_shared && response.is_some_and(|response| response.error().is_none())
     }
 
-    fn run_statement(&self, db: &mut BoxedEngine, subject: &Subject) -> Option<Response> {
-        let Subject::Statement {
+    fn run_statement(&self, db: &mut BoxedEngine, fragment: &CodeFragment) -> Option<Response> {
+        let CodeFragment::Statement {
             process,
             local,
             request,
             is_pending,
-        } = subject
+        } = fragment
         else {
             return None;
         };
