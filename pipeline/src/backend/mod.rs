@@ -82,13 +82,13 @@ pub(crate) trait Trials {
 
 /// The case that a backend searches, and the command that it does so for.
 #[derive(Clone, Copy)]
-pub(crate) struct Subject<'a> {
+pub(crate) struct SearchContext<'a> {
     pub(crate) selected: &'a SelectedCase<'a>,
     pub(crate) config: &'a CheckOptions,
     pub(crate) progress: &'a dyn Observer,
 }
 
-impl Subject<'_> {
+impl SearchContext<'_> {
     /// Returns the case with the built-in checks of the options.
     pub(crate) fn checked_case(&self) -> Case {
         let mut case = self.selected.case.clone();

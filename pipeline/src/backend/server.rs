@@ -14,7 +14,7 @@ use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::Reason;
 use rowlock_scenarios::scenario::{Process, Step, StepAction};
 
-use super::{Backend, Orders, SearchOptions, Subject, Trial, TrialLimits, Trials};
+use super::{Backend, Orders, SearchContext, SearchOptions, Trial, TrialLimits, Trials};
 use crate::report::Diagnostic;
 use crate::run::real::{self, Servers};
 use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
@@ -53,7 +53,7 @@ impl ServerCase {
 /// A real server, and the case to search on it.
 pub(crate) struct Server<'a> {
     proxy: &'a mut Proxy,
-    subject: Subject<'a>,
+    subject: SearchContext<'a>,
     searched: ServerCase,
     /// The options of the last search.
     last: SearchOptions,
@@ -89,7 +89,7 @@ fn interruption(limit: Duration, deadline: Option<Instant>) -> impl Fn() -> Cont
 impl<'a> Server<'a> {
     pub(crate) fn new(
         proxy: &'a mut Proxy,
-        subject: Subject<'a>,
+        subject: SearchContext<'a>,
         mut searched: ServerCase,
     ) -> Server<'a> {
         let sleeps =
@@ -185,7 +185,7 @@ impl<'a> Server<'a> {
 
 /// Returns the options with which the proxy runs a search.
 fn proxy_options<'a>(
-    subject: Subject<'_>,
+    subject: SearchContext<'_>,
     searched: &'a ServerCase,
     options: &SearchOptions,
     interrupt: Interrupt<'a>,
@@ -214,7 +214,7 @@ impl Backend for Server<'_> {
     fn search(&mut self, options: &SearchOptions) -> Result<Attempt, Failure> {
         self.last = *options;
         self.has_departed = false;
-        let Subject {
+        let SearchContext {
             selected,
             progress: observer,
             ..
@@ -313,7 +313,7 @@ impl Backend for Server<'_> {
 /// The searches for the fixes of one violation.
 struct ServerTrials<'a> {
     proxy: &'a mut Proxy,
-    subject: Subject<'a>,
+    subject: SearchContext<'a>,
     searched: &'a ServerCase,
     wants_preemptions: bool,
     options: SearchOptions,

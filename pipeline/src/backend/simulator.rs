@@ -22,7 +22,7 @@ use rowlock_reports::scan::Reason;
 use rowlock_scenarios::scenario::Process;
 use rowlock_wire::explore::Seeds;
 
-use super::{Backend, ErrorRules, SearchOptions, Subject, Trial, TrialLimits, Trials};
+use super::{Backend, ErrorRules, SearchContext, SearchOptions, Trial, TrialLimits, Trials};
 use crate::database::simulator;
 use crate::report::Diagnostic;
 use crate::run::servers::{Servers, TimeLimit};
@@ -41,7 +41,7 @@ const RUNS: (u64, u64) = (128, 3);
 
 /// The simulator, and the case to search on it. It covers all orders.
 pub(crate) struct Simulator<'a> {
-    subject: Subject<'a>,
+    context: SearchContext<'a>,
     /// The start of a serial order as a test has run it, if the case comes from one.
     known_turns: &'a [KnownTurn],
     /// Whether the last search was given up because a request departed from its test.
@@ -52,9 +52,9 @@ pub(crate) struct Simulator<'a> {
 }
 
 impl<'a> Simulator<'a> {
-    pub(crate) fn new(subject: Subject<'a>, known_turns: &'a [KnownTurn]) -> Simulator<'a> {
+    pub(crate) fn new(context: SearchContext<'a>, known_turns: &'a [KnownTurn]) -> Simulator<'a> {
         Simulator {
-            subject,
+            context,
             known_turns,
             has_departed: false,
             search_runs: 0,
@@ -75,7 +75,7 @@ impl<'a> Simulator<'a> {
         }
         let log = Arc::new(StatementLog::default());
         let trial = Trial {
-            case: self.subject.checked_case(),
+            case: self.context.checked_case(),
             rewriter: log.clone(),
             setup: None,
             tolerated: &[],
@@ -122,22 +122,22 @@ impl<'a> Simulator<'a> {
     /// Returns the result of a search whose runs, if there were any, say nothing about the case.
     fn give_up(&mut self, departure: String) -> Attempt {
         self.has_departed = true;
-        let file = &*self.subject.selected.named.file;
+        let file = &*self.context.selected.named.file;
         CaseOutcome::Invalid(Diagnostic::file(file, departure)).into()
     }
 }
 
 impl Backend for Simulator<'_> {
     fn name(&self) -> String {
-        format!("simulated {}", self.subject.selected.case.version)
+        format!("simulated {}", self.context.selected.case.version)
     }
 
     fn search(&mut self, options: &SearchOptions) -> Result<Attempt, Failure> {
-        let Subject {
+        let SearchContext {
             selected,
             config,
             progress: observer,
-        } = self.subject;
+        } = self.context;
         let mut explore = suite::mode(config, selected);
         explore.limits.time_ms = options.time_left_ms(Duration::ZERO);
         explore.goes_on = options.goes_on;
@@ -145,7 +145,7 @@ impl Backend for Simulator<'_> {
         let mut serial = explore.clone();
         serial.programs.deadline = (explore.limits.time_ms > 0)
             .then(|| limits::now() + Duration::from_millis(explore.limits.time_ms));
-        let mut trials = SimulatorTrials::new(self.subject, serial, u64::MAX);
+        let mut trials = SimulatorTrials::new(self.context, serial, u64::MAX);
         let departure = self.departure(&mut trials);
         self.search_runs = trials.seeds.runs();
         if let Some((Departure::Status, reason)) = departure {
@@ -212,20 +212,20 @@ impl Backend for Simulator<'_> {
         spent: Duration,
         servers: &mut Servers,
     ) -> Result<Option<ConfirmationReport>, Failure> {
-        let config = self.subject.config;
+        let config = self.context.config;
         if !config.confirm {
             return Ok(None);
         }
-        let case = self.subject.checked_case();
+        let case = self.context.checked_case();
         let mut activity = format!("confirming a violation on {}", case.database);
         let seconds = clock_advance(violation).as_secs();
         if seconds > 0 {
             activity += &format!(", which waits for up to {seconds} s of real time");
         }
-        self.subject.progress.announce(&activity);
+        self.context.progress.announce(&activity);
         let selected = SelectedCase {
             case: &case,
-            ..self.subject.selected.clone()
+            ..self.context.selected.clone()
         };
         let seed = selected.named.seed.unwrap_or(config.explore.program_seed);
         let total = Duration::from_millis(config.explore.limits.time_ms);
@@ -242,13 +242,13 @@ impl Backend for Simulator<'_> {
     }
 
     fn trials(&mut self, found: &Exploration, limits: &TrialLimits) -> Box<dyn Trials + '_> {
-        let mut options = self.subject.config.explore.clone();
+        let mut options = self.context.config.explore.clone();
         options.limits = limits.each.clone();
         options.programs.deadline = limits.deadline;
         let runs_max = RUNS.0 + RUNS.1 * found.counts.program_runs;
         Box::new(SimulatorTrials {
             total_runs: Rc::clone(&self.trial_runs),
-            ..SimulatorTrials::new(self.subject, options, runs_max)
+            ..SimulatorTrials::new(self.context, options, runs_max)
         })
     }
 }
@@ -348,10 +348,14 @@ struct SimulatorTrials<'a> {
 }
 
 impl<'a> SimulatorTrials<'a> {
-    fn new(subject: Subject<'a>, options: ExploreOptions, runs_max: u64) -> SimulatorTrials<'a> {
+    fn new(
+        context: SearchContext<'a>,
+        options: ExploreOptions,
+        runs_max: u64,
+    ) -> SimulatorTrials<'a> {
         SimulatorTrials {
-            selected: subject.selected,
-            case: subject.checked_case(),
+            selected: context.selected,
+            case: context.checked_case(),
             seeds: Seeds::new(options.program_seed),
             options,
             loaded: None,

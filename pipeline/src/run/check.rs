@@ -20,7 +20,7 @@ use super::{
     Attempt, Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
     ScheduleFile, live, locations, origin, real, schedule_file, schedule_file_name,
 };
-use crate::backend::{Backend, SearchOptions, Simulator, Subject};
+use crate::backend::{Backend, SearchContext, SearchOptions, Simulator};
 use crate::output::{file, write_schedule};
 use crate::replay::scripts::{ReplayFailure, ReplayItem, pinned_items};
 use crate::report::{CaseResult, Diagnostic};
@@ -73,12 +73,12 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Returns what a backend needs to know in order to search a case for this checker.
-    pub(crate) fn subject<'b>(&self, selected: &'b SelectedCase<'b>) -> Subject<'b>
+    /// Returns the context in which a backend searches a case for this checker.
+    pub(crate) fn context<'b>(&self, selected: &'b SelectedCase<'b>) -> SearchContext<'b>
     where
         'a: 'b,
     {
-        Subject {
+        SearchContext {
             selected,
             config: self.config,
             progress: self.progress,
@@ -120,7 +120,7 @@ impl<'a> Checker<'a> {
             ..selected.clone()
         };
         if self.add_cross_checked(selected, attempt, elapsed, report)? {
-            let mut backend = Simulator::new(self.subject(selected), &[]);
+            let mut backend = Simulator::new(self.context(selected), &[]);
             let options = SearchOptions::of_check(self.config, selected.case);
             self.follow_up(&mut backend, selected, &options, elapsed, report);
         }

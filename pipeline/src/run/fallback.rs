@@ -125,7 +125,7 @@ impl Checker<'_> {
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
         let server = self.temporary_proxy(selected.case)?.version();
-        let mut case = self.subject(selected).checked_case();
+        let mut case = self.context(selected).checked_case();
         let target = temporary_target(&case)?;
         let level = simulated.and_then(|scope| scope.delays);
         let omits_delays = case.has_programs() && needs_delays(case.bounds.delays, level);

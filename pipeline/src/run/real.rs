@@ -48,7 +48,7 @@ impl Checker<'_> {
         if let Some(refusal) = refuse_programs(selected.scenario, selected.case, allows_programs) {
             return Err(Failure::Files(vec![refusal]));
         }
-        let searched = ServerCase::new(self.subject(selected).checked_case());
+        let searched = ServerCase::new(self.context(selected).checked_case());
         let target = target_for(&searched.case, self.config.real.as_ref())?;
         let options = SearchOptions::of_check(self.config, selected.case);
         self.with_server(selected, &target, searched, |checker, backend| {
@@ -83,13 +83,13 @@ impl Checker<'_> {
                            be moved; --confirm repeats a finding on a real server";
             return Err(Failure::Usage(message.to_owned()));
         }
-        let subject = self.subject(selected);
+        let context = self.context(selected);
         // The backend borrows one of them while the checker works.
         let mut proxies = std::mem::take(&mut self.servers.proxies);
         let proxy = get_or_open(&mut proxies, target, |target| {
-            start_proxy(target, subject.config, subject.progress)
+            start_proxy(target, context.config, context.progress)
         });
-        let result = proxy.and_then(|proxy| work(self, &mut Server::new(proxy, subject, searched)));
+        let result = proxy.and_then(|proxy| work(self, &mut Server::new(proxy, context, searched)));
         self.servers.proxies = proxies;
         result
     }

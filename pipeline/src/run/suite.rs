@@ -18,7 +18,7 @@ use super::{
     Attempt, Case, CaseOutcome, CheckOptions, ExploreOptions, Failure, Observer, Scenario,
     SearchMode, origin,
 };
-use crate::backend::{Backend, SearchOptions, Simulator, Subject};
+use crate::backend::{Backend, SearchContext, SearchOptions, Simulator};
 use crate::input::LoadedScenario;
 use crate::report::{Case as ReportCase, CaseReport, Diagnostic, FileReport, RunReport};
 use crate::{Threads, supervise};
@@ -293,13 +293,13 @@ fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer
         return None;
     }
     let start = limits::now();
-    let subject = Subject {
+    let context = SearchContext {
         selected,
         config,
         progress: bar,
     };
     let searched =
-        Simulator::new(subject, &[]).search(&SearchOptions::of_check(config, selected.case));
+        Simulator::new(context, &[]).search(&SearchOptions::of_check(config, selected.case));
     let attempt = searched.unwrap_or_else(|failure| {
         let problem = Diagnostic::file(&*selected.named.file, failure.to_string());
         CaseOutcome::Internal(problem).into()

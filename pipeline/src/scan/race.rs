@@ -591,7 +591,7 @@ impl<'a> Racing<'a> {
                 is_imported: true,
                 ..SelectedCase::new(&scenario, &scenario.cases[0])
             };
-            let mut backend = Simulator::new(checker.subject(&selected), &job.known_turns);
+            let mut backend = Simulator::new(checker.context(&selected), &job.known_turns);
             self.report.server = Some(backend.name());
             let reporter = self.reporter(&checker, &selected, false);
             let result = self.check(&mut backend, &reporter);
@@ -620,7 +620,7 @@ impl<'a> Racing<'a> {
             }
         };
         let before = proxy.totals();
-        let mut backend = Server::new(proxy, checker.subject(&selected), searched);
+        let mut backend = Server::new(proxy, checker.context(&selected), searched);
         backend.on_finding = &on_finding;
         let result = self.check(&mut backend, &reporter);
         if let Some(reason) = backend.cold_reason {

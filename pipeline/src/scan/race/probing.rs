@@ -86,7 +86,7 @@ impl Racer<'_> {
         };
         let before = proxy.totals();
         let probe =
-            Server::new(proxy, checker.subject(&selected), searched).probe(processes, &options);
+            Server::new(proxy, checker.context(&selected), searched).probe(processes, &options);
         let after = proxy.totals();
         cost.all_runs += after.runs - before.runs;
         cost.server_starts += u64::from(has_command) * (after.starts - before.starts);
