@@ -8,13 +8,13 @@ use rowlock_explorer::{Explorer, InjectedBug, ProcessSpec, Worker};
 use rowlock_model::{Isolation, Session as _};
 use rowlock_postgres::Postgres;
 
-use super::{Subject, check, innodb_rng, long_test_rng, programs, quick, rng, sqlite_rng};
+use super::{Explorable, check, innodb_rng, long_test_rng, programs, quick, rng, sqlite_rng};
 
 /// The maximum number of states examined per program.
 const STATES_MAX: usize = 300;
 
-pub(crate) fn check_no_false_merge(subject: &impl Subject) -> Result<(), String> {
-    let found = subject.explorer().find_false_merge(STATES_MAX);
+pub(crate) fn check_no_false_merge(program: &impl Explorable) -> Result<(), String> {
+    let found = program.explorer().find_false_merge(STATES_MAX);
     match found.map_err(|error| error.to_string())? {
         Some(false_merge) => Err(false_merge.to_string()),
         None => Ok(()),
@@ -23,7 +23,7 @@ pub(crate) fn check_no_false_merge(subject: &impl Subject) -> Result<(), String>
 
 fn check_states<S: Strategy>(cases: u32, rng: TestRng, strategy: &S)
 where
-    S::Value: Subject,
+    S::Value: Explorable,
 {
     check(cases, rng, strategy, check_no_false_merge);
 }

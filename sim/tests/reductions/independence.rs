@@ -7,13 +7,13 @@ use proptest::strategy::Strategy;
 use proptest::test_runner::TestRng;
 use rowlock_explorer::toy::Mutant;
 
-use super::{Subject, check, dpor, innodb_rng, long_test_rng, programs, quick, rng, sqlite_rng};
+use super::{Explorable, check, dpor, innodb_rng, long_test_rng, programs, quick, rng, sqlite_rng};
 
 /// The maximum number of states examined per program.
 const STATES_MAX: usize = 300;
 
-pub(crate) fn check_independence(subject: &impl Subject) -> Result<(), String> {
-    let found = subject.explorer().undeclared_dependence(STATES_MAX);
+pub(crate) fn check_independence(program: &impl Explorable) -> Result<(), String> {
+    let found = program.explorer().undeclared_dependence(STATES_MAX);
     match found.map_err(|error| error.to_string())? {
         Some(dependence) => Err(dependence.to_string()),
         None => Ok(()),
@@ -22,7 +22,7 @@ pub(crate) fn check_independence(subject: &impl Subject) -> Result<(), String> {
 
 fn check_commuting<S: Strategy>(cases: u32, rng: TestRng, strategy: &S)
 where
-    S::Value: Subject,
+    S::Value: Explorable,
 {
     check(cases, rng, strategy, check_independence);
 }

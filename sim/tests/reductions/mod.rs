@@ -95,7 +95,7 @@ macro_rules! on_server {
 use on_server;
 
 /// A program that can be explored repeatedly.
-trait Subject: std::fmt::Debug {
+trait Explorable: std::fmt::Debug {
     /// Whether a search with sleep sets must visit exactly the same states as one without.
     const COUNTS_STATES: bool;
 
@@ -151,7 +151,7 @@ trait Subject: std::fmt::Debug {
     }
 }
 
-impl Subject for Program {
+impl Explorable for Program {
     /// The `SERIALIZABLE` bookkeeping distinguishes some states that behave the same.
     const COUNTS_STATES: bool = false;
 
@@ -160,7 +160,7 @@ impl Subject for Program {
     }
 }
 
-impl Subject for LeaseProgram {
+impl Explorable for LeaseProgram {
     const COUNTS_STATES: bool = true;
 
     fn explorer(&self) -> Explorer {
@@ -168,7 +168,7 @@ impl Subject for LeaseProgram {
     }
 }
 
-impl Subject for SqliteProgram {
+impl Explorable for SqliteProgram {
     const COUNTS_STATES: bool = false;
 
     fn explorer(&self) -> Explorer {
@@ -176,7 +176,7 @@ impl Subject for SqliteProgram {
     }
 }
 
-impl Subject for InnoDbProgram {
+impl Explorable for InnoDbProgram {
     const COUNTS_STATES: bool = true;
     /// Lower because the invariants are evaluated after every step, which is slower than on other
     /// servers.
@@ -187,7 +187,7 @@ impl Subject for InnoDbProgram {
     }
 }
 
-impl Subject for ToyProgram {
+impl Explorable for ToyProgram {
     const COUNTS_STATES: bool = true;
 
     fn explorer(&self) -> Explorer {
@@ -216,9 +216,9 @@ fn compare_exactly(all: &OutcomeSet, some: &OutcomeSet, label: &str) -> Result<(
     }
 }
 
-fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
-    let all = subject.outcomes(Reductions::NONE, InjectedBug::Nothing)?;
-    let sleep = subject.outcomes(SLEEP_SETS, InjectedBug::Nothing)?;
+fn check_reductions<S: Explorable>(program: &S) -> Result<(), String> {
+    let all = program.outcomes(Reductions::NONE, InjectedBug::Nothing)?;
+    let sleep = program.outcomes(SLEEP_SETS, InjectedBug::Nothing)?;
     compare_exactly(&all, &sleep, "sleep sets")?;
     if S::COUNTS_STATES && sleep.states != all.states {
         return Err(format!(
@@ -226,15 +226,15 @@ fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
             sleep.states, all.states
         ));
     }
-    let invisible = subject.outcomes(INVISIBLE_STEPS, InjectedBug::Nothing)?;
+    let invisible = program.outcomes(INVISIBLE_STEPS, InjectedBug::Nothing)?;
     compare_exactly(&all, &invisible, "invisible steps")?;
-    let symmetry = subject.outcomes(SYMMETRY, InjectedBug::Nothing)?;
+    let symmetry = program.outcomes(SYMMETRY, InjectedBug::Nothing)?;
     compare(&all, &symmetry, "symmetry")?;
-    let order = subject.outcomes(ROW_ORDER, InjectedBug::Nothing)?;
+    let order = program.outcomes(ROW_ORDER, InjectedBug::Nothing)?;
     compare_exactly(&all, &order, "row order")?;
-    if subject.explorer().database().is_memoizable() {
+    if program.explorer().database().is_memoizable() {
         // Memoization must not change the states or transitions.
-        let memoized = subject.outcomes(REPEATED_STATEMENTS, InjectedBug::Nothing)?;
+        let memoized = program.outcomes(REPEATED_STATEMENTS, InjectedBug::Nothing)?;
         compare_exactly(&all, &memoized, "repeated statements")?;
         let size = |outcomes: &OutcomeSet| (outcomes.states, outcomes.transitions);
         if size(&memoized) != size(&all) {
@@ -244,21 +244,21 @@ fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
                 "repeated statements: {memoized_size:?} instead of {all:?}"
             ));
         }
-        let verified = subject.explorer().verify_memoization().outcomes();
+        let verified = program.explorer().verify_memoization().outcomes();
         compare(
             &all,
             &verified.map_err(|error| error.to_string())?,
             "verified memoization",
         )?;
     }
-    let both = subject.outcomes(Reductions::ALL, InjectedBug::Nothing)?;
+    let both = program.outcomes(Reductions::ALL, InjectedBug::Nothing)?;
     compare(&all, &both, "all reductions")?;
-    if let Some(runs) = subject.enumerate()? {
+    if let Some(runs) = program.enumerate()? {
         compare_exactly(&runs, &all, "stateful search")?;
     }
     // The order differs between programs but is reproducible.
     let salt = all.transitions;
-    if let Some(traces) = subject.traces(salt)? {
+    if let Some(traces) = program.traces(salt)? {
         compare_exactly(&all, &traces, &format!("DPOR, shuffled by {salt}"))?;
     }
     Ok(())
@@ -266,7 +266,7 @@ fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
 
 /// Like [`check_reductions`], but only for relative times. Other programs cover the other
 /// reductions.
-fn check_relative_times(program: &impl Subject) -> Result<(), String> {
+fn check_relative_times(program: &impl Explorable) -> Result<(), String> {
     let all = program.outcomes(Reductions::NONE, InjectedBug::Nothing)?;
     let times = program.outcomes(RELATIVE_TIMES, InjectedBug::Nothing)?;
     compare_exactly(&all, &times, "relative times")?;
@@ -365,7 +365,7 @@ fn random_programs_with_leases_keep_all_outcomes() {
 #[derive(Debug)]
 struct Sleeping<'a>(&'a LeaseProgram);
 
-impl Subject for Sleeping<'_> {
+impl Explorable for Sleeping<'_> {
     const COUNTS_STATES: bool = true;
     const ENUMERATION_MAX: u64 = 1_000;
 

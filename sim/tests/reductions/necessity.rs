@@ -16,14 +16,14 @@ use rowlock_model::verdict::Bounds;
 use rowlock_postgres::Postgres;
 
 use super::{
-    INVISIBLE_STEPS, REPEATED_STATEMENTS, SLEEP_SETS, SYMMETRY, Subject, WITHOUT_ROW_ORDER,
+    Explorable, INVISIBLE_STEPS, REPEATED_STATEMENTS, SLEEP_SETS, SYMMETRY, WITHOUT_ROW_ORDER,
     compare, programs, registers, rng, sqlite_rng,
 };
 
 /// Returns the outcomes of a program with an injected bug, or `None` if an assertion detects that a
 /// footprint is too small.
 fn outcomes_with_bug(
-    program: &impl Subject,
+    program: &impl Explorable,
     reductions: Reductions,
     bug: InjectedBug,
 ) -> Option<OutcomeSet> {
@@ -35,7 +35,7 @@ fn outcomes_with_bug(
 /// Returns whether an injected bug loses an outcome in any of `cases` random programs.
 fn loses_outcome<S: Strategy>(cases: u32, strategy: &S, bug: InjectedBug) -> bool
 where
-    S::Value: Subject,
+    S::Value: Explorable,
 {
     let mut runner = TestRunner::new_with_rng(Config::default(), rng());
     (0..cases).any(|_| {

@@ -11,7 +11,7 @@ use rowlock_postgres::Postgres;
 
 use super::programs::{self, Program, script};
 use super::{
-    Subject, check, check_reductions, fingerprint, independence, long_test_rng, quick, rng,
+    Explorable, check, check_reductions, fingerprint, independence, long_test_rng, quick, rng,
 };
 
 /// A program whose statements can be preempted. It is skipped if it has more than `STATES` states,
@@ -22,7 +22,7 @@ struct Preempted<S, const STATES: u64>(S);
 const QUICK_STATES: u64 = 2_000;
 const LONG_STATES: u64 = 50_000;
 
-impl<S: Subject, const STATES: u64> Subject for Preempted<S, STATES> {
+impl<S: Explorable, const STATES: u64> Explorable for Preempted<S, STATES> {
     /// Sleep sets also prune preemptions.
     const COUNTS_STATES: bool = false;
     const IS_EXACTLY_INDEPENDENT: bool = S::COUNTS_STATES;
@@ -54,7 +54,7 @@ struct FaultyProgram {
     pool: u8,
 }
 
-impl Subject for FaultyProgram {
+impl Explorable for FaultyProgram {
     const COUNTS_STATES: bool = false;
 
     fn explorer(&self) -> Explorer {
@@ -86,7 +86,7 @@ fn faulty_programs() -> impl Strategy<Value = FaultyProgram> {
     })
 }
 
-fn check_all<S: Subject>(cases: u32, rng: TestRng, programs: &impl Strategy<Value = S>) {
+fn check_all<S: Explorable>(cases: u32, rng: TestRng, programs: &impl Strategy<Value = S>) {
     check(cases, rng, programs, |program| {
         if S::IS_EXACTLY_INDEPENDENT {
             independence::check_independence(program)?;
