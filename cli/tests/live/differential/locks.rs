@@ -23,7 +23,7 @@ const COMMANDS: &str = include_str!("locks-commands.sql");
 type Lock = (String, String);
 
 /// A database with a session that runs the statements, and sessions that block it.
-struct Subject {
+struct LockFixture {
     /// The database, with the session that reads `pg_locks`.
     side: Side,
     worker: SessionId,
@@ -40,8 +40,8 @@ fn text(value: &Value) -> String {
         .map_or_else(|| value.to_string(), str::to_owned)
 }
 
-impl Subject {
-    fn new(mut side: Side) -> Result<Subject, Failed> {
+impl LockFixture {
+    fn new(mut side: Side) -> Result<LockFixture, Failed> {
         let worker = side.session;
         let pid = text(&side.execute("SELECT pg_backend_pid()")??.rows[0][0]);
         side.session = side.harness.connect("observer", None)?;
@@ -50,7 +50,7 @@ impl Subject {
              WHERE relnamespace = 'public'::regnamespace",
         )??;
         let relations = relations.rows.iter();
-        Ok(Subject {
+        Ok(LockFixture {
             side,
             worker,
             query: format!(
@@ -178,14 +178,14 @@ impl Subject {
 /// Fails if the locks of any statement differ.
 pub(super) fn compare(server: Server) -> Result<(), Failed> {
     let pair = server.pair(SETUP)?;
-    let mut real = Subject::new(pair.real)?;
-    let mut simulated = Subject::new(pair.simulated)?;
+    let mut real = LockFixture::new(pair.real)?;
+    let mut simulated = LockFixture::new(pair.simulated)?;
     let queries = QUERIES.lines().map(|sql| (sql, true));
     let mut differences = Vec::new();
     for (sql, is_query) in queries.chain(COMMANDS.lines().map(|sql| (sql, false))) {
         let expected = real.describe(sql, is_query)?;
         let found = simulated.describe(sql, is_query).or_else(|error| {
-            simulated = Subject::new(Side::new(Box::new(server.simulated()), SETUP)?)?;
+            simulated = LockFixture::new(Side::new(Box::new(server.simulated()), SETUP)?)?;
             Ok::<_, Failed>(BTreeSet::from([format!("{error:?}")]))
         })?;
         if expected != found {
