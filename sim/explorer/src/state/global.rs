@@ -657,7 +657,7 @@ impl GlobalState {
     #[inline]
     fn jump_requests(&self) -> usize {
         let race = self.race.as_ref();
-        race.map_or(0, |race| race.baseline.jump_requests)
+        race.map_or(0, |race| race.serial_results.jump_requests)
     }
 
     /// Returns whether a run with this finding counts as passing.

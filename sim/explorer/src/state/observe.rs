@@ -84,12 +84,12 @@ impl GlobalState {
         };
         let process = usize::from(process);
         let group = &race.specs[self.config.actors[process].trie].name;
-        let is_blamed = || match &race.baseline.oracle {
+        let is_blamed = || match &race.serial_results.oracle {
             Some(oracle) => oracle.blames_schema_change(group, error),
             // A serial run goes on, and the oracle that it yields decides in the search.
             None => {
                 let mut others = (0..self.state.processes.len()).filter(|other| *other != process);
-                race.baseline.shortfall.is_none()
+                race.serial_results.shortfall.is_none()
                     && others.any(|other| self.has_changed_schema(other))
             }
         };

@@ -11,9 +11,9 @@ use rowlock_oracle::{Judgment, Oracle};
 use super::serial::{Jump, SerialRuns};
 use crate::error::ExploreError;
 use crate::state::global::{GlobalState, PathAbort};
-use crate::state::outcome::baseline::{Baseline, JumpRuns};
+use crate::state::outcome::serial_results::{JumpRuns, SerialResults};
 
-impl Baseline {
+impl SerialResults {
     /// Judges a run by calling `judge_with` for the oracle of each series of `jumps`. Returns the
     /// mildest judgment, or `None` if the run holds or serial runs are missing.
     pub(super) fn judge(
@@ -76,7 +76,7 @@ impl GlobalState {
         };
         let elapsed = self.tally(0).elapsed;
         let mut each = elapsed.jumps.clone();
-        let mut serial = race.baseline.complete_runs.iter();
+        let mut serial = race.serial_results.complete_runs.iter();
         if serial.all(|run| run.end_micros - run.start_micros < elapsed.waits) {
             each.push(elapsed.waits);
         }
@@ -92,7 +92,7 @@ impl GlobalState {
 
     /// Returns the series of jumps for which a run has lacked the serial runs, if there is one.
     pub(crate) fn wanted_jump(&self) -> Option<Vec<i64>> {
-        let mut jumps = self.race.as_ref()?.baseline.jumps.iter();
+        let mut jumps = self.race.as_ref()?.serial_results.jumps.iter();
         let (series, _) = jumps.find(|(_, runs)| matches!(runs, JumpRuns::Wanted))?;
         Some(series.clone())
     }
@@ -105,7 +105,7 @@ impl GlobalState {
             let runs = self.run_with_jumps(&series);
             self.config.tracks_footprints = tracks_footprints;
             self.config.is_hashed = is_hashed;
-            self.race().baseline.jumps.insert(series, runs?);
+            self.race().serial_results.jumps.insert(series, runs?);
         }
         Ok(())
     }
@@ -117,9 +117,9 @@ impl GlobalState {
             programs.map(|program| program.refusals()).sum()
         };
         let before = refusals(self);
-        let baseline = &self.race().baseline;
-        let mut oracle = baseline.after_jump.clone().expect("a run has had a jump");
-        for jumps in placements(series, baseline.turns) {
+        let results = &self.race().serial_results;
+        let mut oracle = results.after_jump.clone().expect("a run has had a jump");
+        for jumps in placements(series, results.turns) {
             match SerialRuns::collect(self, &jumps) {
                 Ok(found) => oracle = oracle.with_serial_runs(&found.into_runs()),
                 Err(PathAbort::Error(error)) => return Err(error),
@@ -137,7 +137,7 @@ impl GlobalState {
     /// Lets a later search ask again for the serial runs that a limit on program runs has prevented.
     pub(crate) fn forget_refused_jumps(&mut self) {
         if let Some(race) = &mut self.race {
-            let jumps = &mut race.baseline.jumps;
+            let jumps = &mut race.serial_results.jumps;
             jumps.retain(|_, runs| matches!(runs, JumpRuns::Known(_)));
         }
     }

@@ -20,7 +20,7 @@ use crate::explorer::{ActiveExploration, Explorer};
 use crate::program::ProcessSpec;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::outcome::OutcomeTracker;
-use crate::state::outcome::baseline::{Baseline, Step};
+use crate::state::outcome::serial_results::{SerialResults, Step};
 
 impl Explorer {
     /// Leaves a table (`audit_log`) or a column (`account.last_login`) out of the outcomes that
@@ -65,27 +65,27 @@ impl GlobalState {
         let race = self.race();
         race.initial = initial.into();
         race.start_micros = now;
-        let old = std::mem::take(&mut race.baseline);
-        race.baseline = Baseline {
+        let old = std::mem::take(&mut race.serial_results);
+        race.serial_results = SerialResults {
             ignore: old.ignore,
             plans: Some(old.plans.unwrap_or_default()),
             jump_requests: old.jump_requests,
             omits_jumps: old.omits_jumps,
-            ..Baseline::default()
+            ..SerialResults::default()
         };
         let found = SerialRuns::collect(self, &[])?;
         let race = self.race();
         if let Some(error) = found.setup_error(&race.specs) {
             return Err(error.into());
         }
-        race.baseline.looping.clone_from(&found.looping);
+        race.serial_results.looping.clone_from(&found.looping);
         // A history that was cut off may be the one with the outcome in question.
         let mut programs = race.specs.iter().filter_map(|spec| spec.external.as_ref());
         let cutoff = programs.find_map(|program| program.cutoff());
         match (found.into_complete(), cutoff) {
-            (Err(reason), _) => race.baseline.shortfall = Some(reason),
+            (Err(reason), _) => race.serial_results.shortfall = Some(reason),
             (_, Some(cutoff)) => {
-                race.baseline.shortfall =
+                race.serial_results.shortfall =
                     Some(VacuousReason::NotExercised(cutoff.reason.to_string()));
             }
             (Ok((runs, steps)), None) => self.learn_oracle(runs, &steps)?,
@@ -99,12 +99,12 @@ impl GlobalState {
         let perturbed = serial::repeat_with_key_gaps(self, steps)?;
         let redrawn = serial::repeat_with_other_draws(self, steps)?;
         let race = self.race();
-        let baseline = &mut race.baseline;
-        let oracle = Oracle::new(&runs, perturbed.as_slice(), &baseline.ignore);
-        baseline.oracle = Some(oracle.map_err(ExploreError::Setup)?.with_draws(&redrawn));
-        baseline.turns = runs.iter().map(|run| run.order.len()).max().unwrap_or(0);
+        let results = &mut race.serial_results;
+        let oracle = Oracle::new(&runs, perturbed.as_slice(), &results.ignore);
+        results.oracle = Some(oracle.map_err(ExploreError::Setup)?.with_draws(&redrawn));
+        results.turns = runs.iter().map(|run| run.order.len()).max().unwrap_or(0);
         let complete = runs.into_iter().filter(|serial| serial.is_complete);
-        baseline.complete_runs = complete.map(|serial| serial.run).collect();
+        results.complete_runs = complete.map(|serial| serial.run).collect();
         // A tally depends on the columns that the oracle watches.
         race.successors.clear();
         Ok(())
@@ -115,7 +115,7 @@ impl GlobalState {
         let used = self
             .race
             .as_mut()
-            .and_then(|race| race.baseline.plans.as_mut());
+            .and_then(|race| race.serial_results.plans.as_mut());
         let Some(used) = used.filter(|used| *used != plans) else {
             return;
         };
@@ -124,8 +124,8 @@ impl GlobalState {
             // The search meets the same error.
             let reason = "the serial runs fail with this plan".to_owned();
             let race = self.race();
-            race.baseline.oracle = None;
-            race.baseline.shortfall = Some(VacuousReason::NotExercised(reason));
+            race.serial_results.oracle = None;
+            race.serial_results.shortfall = Some(VacuousReason::NotExercised(reason));
         }
     }
 
@@ -136,7 +136,8 @@ impl GlobalState {
             return false;
         };
         // Without serial runs, nothing else would report an unhandled error.
-        race.baseline.shortfall.is_none() || answers.iter().all(|a| a.kind != AnswerKind::Unhandled)
+        race.serial_results.shortfall.is_none()
+            || answers.iter().all(|a| a.kind != AnswerKind::Unhandled)
     }
 
     /// Returns the parts of the current outcome that [`check_race`](Self::check_race) objects to.
@@ -194,13 +195,13 @@ impl GlobalState {
     /// holds, or cannot be judged yet.
     fn judge_current_run(&mut self) -> Result<Option<Judgment>, PathAbort> {
         let race = self.race.as_ref();
-        let Some(oracle) = race.and_then(|race| race.baseline.oracle.as_ref()) else {
+        let Some(oracle) = race.and_then(|race| race.serial_results.oracle.as_ref()) else {
             return Ok(None);
         };
         let jumps = self.jumps();
-        if !jumps.is_empty() && race.is_some_and(|race| race.baseline.after_jump.is_none()) {
+        if !jumps.is_empty() && race.is_some_and(|race| race.serial_results.after_jump.is_none()) {
             let after_jump = oracle.after_clock_jump();
-            self.race().baseline.after_jump = Some(after_jump);
+            self.race().serial_results.after_jump = Some(after_jump);
         }
         self.truncate_accesses();
         let run = self.current_run()?;
@@ -208,7 +209,7 @@ impl GlobalState {
         let race = self.race();
         let accesses = &race.accesses;
         let judge_with = |oracle: &Oracle| judge(oracle, &run, accesses, dialect);
-        let judgment = race.baseline.judge(&jumps, judge_with);
+        let judgment = race.serial_results.judge(&jumps, judge_with);
         let has_deadlock = run.processes.iter().any(|p| p.conduct.has_deadlocked());
         self.findings.has_harmless_deadlock |= has_deadlock && judgment.is_none();
         Ok(judgment)
@@ -219,7 +220,13 @@ impl ActiveExploration {
     /// Returns the result if the processes never exit and only the default guarantees are checked.
     /// A search could then take long, and would not find a race.
     pub(crate) fn without_search(&self) -> Option<Exploration> {
-        let reason = self.global.race.as_ref()?.baseline.shortfall.clone()?;
+        let reason = self
+            .global
+            .race
+            .as_ref()?
+            .serial_results
+            .shortfall
+            .clone()?;
         let is_default = self
             .guarantees
             .iter()
@@ -244,12 +251,12 @@ impl ActiveExploration {
 
     /// Returns why the check cannot pass although it has found no race, if there is a reason.
     pub(crate) fn race_shortfall(&self) -> Option<VacuousReason> {
-        let baseline = &self.global.race.as_ref()?.baseline;
-        baseline.shortfall.clone().or_else(|| {
+        let results = &self.global.race.as_ref()?.serial_results;
+        results.shortfall.clone().or_else(|| {
             Some(VacuousReason::NotExercised(format!(
                 "`{}` never ends when it runs after the other processes, so such a run cannot be \
                  compared; if it retries, limit that with `rounds`",
-                baseline.looping.as_ref()?
+                results.looping.as_ref()?
             )))
         })
     }
@@ -265,7 +272,7 @@ impl ActiveExploration {
                 vec![Note::hint(advice).setting(Setting::WorkerProperty, "")]
             }
             Verdict::Holds => {
-                let oracle = race.baseline.oracle.iter();
+                let oracle = race.serial_results.oracle.iter();
                 let mut texts = Vec::from_iter(oracle.flat_map(Oracle::blind_spots));
                 if self.global.findings.has_harmless_deadlock && !self.has_unhandled_deadlock() {
                     texts.push("a deadlock can occur, and is retried or handled".to_owned());

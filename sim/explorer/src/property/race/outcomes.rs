@@ -25,11 +25,14 @@ impl Explorer {
         let race = *global.race.take()?;
         Some(SerialOutcomes {
             tables: race.initial,
-            is_endless: matches!(race.baseline.shortfall, Some(VacuousReason::NoSerialEnd(_))),
+            is_endless: matches!(
+                race.serial_results.shortfall,
+                Some(VacuousReason::NoSerialEnd(_))
+            ),
             runs: race
-                .baseline
+                .serial_results
                 .oracle
-                .map(|oracle| (race.baseline.complete_runs, oracle)),
+                .map(|oracle| (race.serial_results.complete_runs, oracle)),
         })
     }
 }

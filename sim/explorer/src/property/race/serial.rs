@@ -19,7 +19,7 @@ use crate::program::ProcessSpec;
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::learned::Fact;
-use crate::state::outcome::baseline::Step;
+use crate::state::outcome::serial_results::Step;
 use crate::state::trie::Action;
 
 /// The number of steps after which a turn counts as endless, for a program and for other code. A

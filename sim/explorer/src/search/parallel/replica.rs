@@ -124,7 +124,7 @@ impl Job<'_> {
             return Err(Ending::Failed("an explorer did not start".to_owned()));
         };
         if let Some(race) = &mut run.global.race {
-            race.baseline.omits_jumps = true;
+            race.serial_results.omits_jumps = true;
         }
         if let Some(plan) = &self.plan {
             run.global.use_plans(std::slice::from_ref(plan));

@@ -19,7 +19,7 @@ impl GlobalState {
         let oracle = self
             .race
             .as_ref()
-            .and_then(|race| race.baseline.oracle.as_ref());
+            .and_then(|race| race.serial_results.oracle.as_ref());
         oracle.into_iter().flat_map(Oracle::watches)
     }
 

@@ -3,7 +3,7 @@
 //! This module only records facts. `property::race` compares them with those of the serial runs.
 
 mod accesses;
-pub(crate) mod baseline;
+pub(crate) mod serial_results;
 pub(crate) mod tally;
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use rowlock_model::Guarantee;
 use rowlock_oracle::{Access, Answer, Participant, Run, Table};
 use rustc_hash::FxHashMap;
 
-use self::baseline::Baseline;
+use self::serial_results::SerialResults;
 use self::tally::Tally;
 use super::global::{GlobalState, PathAbort, Phase};
 use crate::program::ProcessSpec;
@@ -25,7 +25,7 @@ pub(crate) struct OutcomeTracker {
     /// The rows and the time at which every run starts.
     pub(crate) initial: Arc<[Table]>,
     pub(crate) start_micros: i64,
-    pub(crate) baseline: Baseline,
+    pub(crate) serial_results: SerialResults,
     tallies: FxHashMap<u64, Tally>,
     /// The digest of the tally after a response, by that of the tally before and of the exchange.
     pub(crate) successors: FxHashMap<u128, u64>,
@@ -42,9 +42,9 @@ impl OutcomeTracker {
     pub(crate) fn new(specs: &[ProcessSpec], ignore: Vec<String>) -> Box<OutcomeTracker> {
         Box::new(OutcomeTracker {
             specs: specs.to_vec(),
-            baseline: Baseline {
+            serial_results: SerialResults {
                 ignore,
-                ..Baseline::default()
+                ..SerialResults::default()
             },
             ..OutcomeTracker::default()
         })

@@ -210,7 +210,7 @@ impl GlobalState {
         if let Some(&known) = self.race().successors.get(&key) {
             return self.set_tally(process, known);
         }
-        let oracle = self.race().baseline.oracle.as_ref();
+        let oracle = self.race().serial_results.oracle.as_ref();
         let is_watched = oracle.is_some_and(|oracle| oracle.watches_read(&sql, dialect));
         self.update_tally(process, |tally| {
             tally.conduct.record(&exchange, dialect);

@@ -1,5 +1,5 @@
-//! What the serial runs have shown. `property::race` fills it in and reads it. It is kept with the
-//! state because a step depends on it: it tells which tables to watch, and whether runs are judged.
+//! The results of the serial runs. `property::race` fills them in and reads them. They are kept with the
+//! state because a step depends on them: they tell which tables to watch, and whether runs are judged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use rowlock_oracle::{Oracle, Run};
 
 /// The serial runs, with which other runs are compared.
 #[derive(Default)]
-pub(crate) struct Baseline {
+pub(crate) struct SerialResults {
     /// The tables and columns that are not compared.
     pub(crate) ignore: Vec<String>,
     /// The plans that the serial runs have used, once there are any runs.
