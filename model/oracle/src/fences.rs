@@ -15,8 +15,8 @@ fn number(cell: &Cell) -> Option<f64> {
 }
 
 fn has_failed_guard(outcome: &Outcome, table: &str, cell: &Cell) -> bool {
-    let mut conducts = outcome.processes.iter().map(|process| &process.conduct);
-    conducts.any(|conduct| conduct.has_failed_guard(table, &cell.column))
+    let mut summaries = outcome.processes.iter().map(|process| &process.summary);
+    summaries.any(|summary| summary.has_failed_guard(table, &cell.column))
 }
 
 /// Returns the highest value to which a serial run has raised the column of `cell`, if any has.

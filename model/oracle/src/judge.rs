@@ -181,8 +181,8 @@ fn deleted_rows(outcome: &Outcome, table: &str) -> usize {
 
 /// Returns whether a run has deleted rows of a table, even if they were its own.
 fn has_deleted(outcome: &Outcome, table: &str) -> bool {
-    let mut conducts = outcome.processes.iter().map(|process| &process.conduct);
-    deleted_rows(outcome, table) > 0 || conducts.any(|own| own.writes_to(table).has_deleted)
+    let mut summaries = outcome.processes.iter().map(|process| &process.summary);
+    deleted_rows(outcome, table) > 0 || summaries.any(|own| own.writes_to(table).has_deleted)
 }
 
 fn successes(outcome: &Outcome) -> usize {
@@ -195,7 +195,7 @@ fn write_statements(outcome: &Outcome, table: &str) -> (u32, u32) {
     let mut matched = 0;
     let mut attempted = 0;
     for process in &outcome.processes {
-        let writes = process.conduct.writes_to(table);
+        let writes = process.summary.writes_to(table);
         let is_server = process.answers.iter().any(|a| a.request.is_some());
         matched += writes.matched;
         attempted += writes.matched + if is_server { writes.unmatched } else { 0 };
@@ -225,7 +225,7 @@ impl Comparison<'_> {
             outcome.actors.iter().any(|actor| {
                 let process = &outcome.processes[actor.process];
                 (actor.answer.stop.is_some() && self.oracle.migrations.includes(process))
-                    || process.conduct.has_rejected_schema_change()
+                    || process.summary.has_rejected_schema_change()
             })
         };
         is_unfinished(&self.run) && !self.oracle.complete().any(|serial| is_unfinished(serial))
@@ -357,8 +357,8 @@ impl Comparison<'_> {
     /// Returns whether the tables that serial runs write end as in a complete one.
     fn has_complete_rows(&self) -> bool {
         let is_written = |serial: &Outcome, table: &str| {
-            let mut conducts = serial.processes.iter().map(|process| &process.conduct);
-            conducts.any(|conduct| conduct.has_written(table))
+            let mut summaries = serial.processes.iter().map(|process| &process.summary);
+            summaries.any(|summary| summary.has_written(table))
                 || serial.stored().any(|line| *line.table == *table)
         };
         let serial = || self.oracle.samples.iter();
@@ -410,8 +410,8 @@ impl Comparison<'_> {
         );
         let mut detail_without_group = detail.clone();
         if let Some(actor) = failed {
-            let conduct = &self.run.processes[actor.process].conduct;
-            let refused = conduct.refused_tables().cloned().map(Subject::Table);
+            let summary = &self.run.processes[actor.process].summary;
+            let refused = summary.refused_tables().cloned().map(Subject::Table);
             finding.subjects.extend(refused);
             let status = if actor.answer.http_status.is_some() {
                 "status "

@@ -8,7 +8,6 @@
 //! `docs/reference/results.md` states for users.
 
 mod answer;
-mod conduct;
 mod contrast;
 mod describe;
 mod draws;
@@ -29,6 +28,7 @@ mod serial;
 mod setup;
 mod shift;
 mod stale;
+mod summary;
 pub mod tokens;
 mod turns;
 mod vacuity;
@@ -42,7 +42,6 @@ use rowlock_model::program::{CALL_STEP, REPORT_STEP};
 use rowlock_model::{Row, Value};
 
 pub use answer::{Answer, AnswerKind, is_call};
-pub use conduct::{Conduct, Exchange};
 pub use contrast::Contrast;
 pub use failure::{SerialFailure, output_tail};
 pub use ignore::compared_columns;
@@ -52,6 +51,7 @@ pub use oracle::Oracle;
 pub use serial::SerialOutcomes;
 pub use setup::setup_error;
 pub use stale::{Access, Client};
+pub use summary::{Exchange, StatementSummary};
 pub use turns::{Departure, KnownTurn, TurnPosition, TurnResult, describe_unwritten};
 pub use vacuity::{SearchFacts, vacuity};
 
@@ -107,8 +107,8 @@ pub struct Participant {
     /// The number of its commits that wrote a row, even with an equal value. It matters only whether
     /// this is 0.
     pub writes: u32,
-    /// What its statements have done. Those of a server belong to no particular request.
-    pub conduct: Conduct,
+    /// The effects of its statements. The statements of a server belong to no particular request.
+    pub summary: StatementSummary,
 }
 
 /// A run that has ended.

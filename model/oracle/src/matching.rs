@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::finding::Subject;
 
-use crate::conduct::{Conflict, Conflicts};
 use crate::form::{Canonicalizer, Form, count};
 use crate::lines::{Line, Source};
 use crate::outcome::{Actor, Class, Outcome, Sample};
+use crate::summary::{Conflict, Conflicts};
 use crate::{AnswerKind, Oracle};
 
 /// A concurrent run beside the serial ones.
@@ -89,8 +89,8 @@ impl Comparison<'_> {
         let mut identical = self.run.actors.iter().filter(|a| a.class == actor.class);
         !actor.is_request()
             && identical.all(|own| {
-                let conduct = &self.run.processes[own.process].conduct;
-                conduct.has_rejected_schema_change()
+                let summary = &self.run.processes[own.process].summary;
+                summary.has_rejected_schema_change()
             })
     }
 
@@ -112,11 +112,11 @@ impl Comparison<'_> {
     /// Returns the kind of each conflict that a process has met, apart from those that its actors also
     /// meet when they run alone.
     fn new_conflicts(&self, process: usize) -> Vec<Conflict> {
-        let mut remaining = self.run.processes[process].conduct.conflicts().clone();
+        let mut remaining = self.run.processes[process].summary.conflicts().clone();
         for actor in self.run.actors.iter().filter(|a| a.process == process) {
             let usual = |alone: &Sample| {
-                let conduct = &alone.processes[alone.actors[0].process].conduct;
-                conduct.usual_conflicts()
+                let summary = &alone.processes[alone.actors[0].process].summary;
+                summary.usual_conflicts()
             };
             let usual: Vec<Conflicts> = self.runs_alone(&actor.class).map(usual).collect();
             for (key, number) in &mut remaining {
@@ -196,7 +196,7 @@ impl Comparison<'_> {
             return true;
         }
         // A process that goes on to write has ignored its conflict.
-        if self.run.processes[actor.process].conduct.has_written_rows() {
+        if self.run.processes[actor.process].summary.has_written_rows() {
             return false;
         }
         // After a constraint error, a new line may as well claim that the work had been done before.

@@ -13,9 +13,9 @@ use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::{DbError, ErrorClass};
 
 use crate::answer::error_text;
-use crate::conduct::Violation;
 use crate::form::count;
 use crate::outcome::Class;
+use crate::summary::Violation;
 use crate::{
     Answer, AnswerKind, Contrast, Differences, Judgment, Oracle, Participant, Run, SerialRun,
 };
@@ -64,7 +64,7 @@ fn symptoms(process: &Participant) -> Vec<Symptom> {
     }
     let is_accepted = |answer: &Answer| answer.is_excused;
     if found.is_empty() && !process.answers.is_empty() && !process.answers.iter().any(is_accepted) {
-        let rejections = process.conduct.rejections();
+        let rejections = process.summary.rejections();
         let tables = BTreeSet::from_iter(rejections.filter_map(|own| own.table.clone()));
         for table in tables {
             let signs = [
@@ -103,7 +103,7 @@ impl Migrations {
         let runs = || serial.iter().map(|own| &own.run);
         // A failure is not blamed on a program that has only made sure of its tables.
         let mut processes = runs().flat_map(|run| &run.processes);
-        if !processes.any(|own| migrations.includes(own) && own.conduct.has_changed_schema()) {
+        if !processes.any(|own| migrations.includes(own) && own.summary.has_changed_schema()) {
             return migrations;
         }
         let counts = Vec::from_iter(runs().map(count_symptoms));
@@ -148,7 +148,7 @@ fn migrating_groups(serial: &[SerialRun]) -> BTreeSet<Arc<str>> {
             let process = &run.processes[at];
             if answer.request.is_some() {
                 servers.insert(Arc::clone(&process.group));
-            } else if process.conduct.has_changed_schema() {
+            } else if process.summary.has_changed_schema() {
                 groups.insert(Arc::clone(&process.group));
             } else if has_created_table {
                 creators.insert(Arc::clone(&process.group));
@@ -168,8 +168,8 @@ fn has_worked(process: &Participant, symptom: &Symptom) -> bool {
     process.group == *group
         && match &symptom.sign {
             Sign::Error(_) | Sign::Refusal(_) => process.answers.iter().any(is_handled),
-            Sign::DroppedWrite(table) => process.conduct.has_written(table),
-            Sign::DroppedRead(table) => process.conduct.searches().has_read(table),
+            Sign::DroppedWrite(table) => process.summary.has_written(table),
+            Sign::DroppedRead(table) => process.summary.searches().has_read(table),
         }
 }
 
@@ -207,7 +207,7 @@ impl Oracle {
         let symptom = found.keys().min_by_key(|symptom| &symptom.sign)?;
         let mut processes = run.processes.iter();
         let at = processes.position(|process| symptoms(process).contains(symptom))?;
-        let rejections = Vec::from_iter(run.processes[at].conduct.rejections());
+        let rejections = Vec::from_iter(run.processes[at].summary.rejections());
         let tables = rejections.iter().filter_map(|own| own.table.clone());
         let mut subjects = BTreeSet::from_iter(tables.map(Subject::Table));
         let (group, request) = &symptom.class;
@@ -273,17 +273,17 @@ impl Oracle {
         // Code that writes a null violates first the check that a migration adds, and then `NOT NULL`.
         let is_serial = |violation: &Violation| {
             let identical = self.serial_processes(&own.group);
-            let mut serial = identical.flat_map(|process| process.conduct.violations());
+            let mut serial = identical.flat_map(|process| process.summary.violations());
             serial.any(|other| (*other == Violation::Unique) == (*violation == Violation::Unique))
         };
         let is_caused = |violation: &Violation| match violation {
             Violation::NotNull => true,
             Violation::Check(name) => {
-                !has_rival || migrations().any(|m| m.conduct.has_named_constraint(name))
+                !has_rival || migrations().any(|m| m.summary.has_named_constraint(name))
             }
             Violation::Unique | Violation::Other => !has_rival,
         };
-        let mut violations = own.conduct.violations();
+        let mut violations = own.summary.violations();
         violations.any(|violation| is_caused(violation) && !is_serial(violation))
     }
 
@@ -303,7 +303,7 @@ impl Oracle {
             .serial_processes(&process.group)
             .flat_map(|own| &own.answers);
         let is_intolerable =
-            if self.migrations.includes(process) || process.conduct.has_rejected_schema_change() {
+            if self.migrations.includes(process) || process.summary.has_rejected_schema_change() {
                 matches!(class, Constraint | Serialization | Unique)
                     && serial.all(|other| other.stop != answer.stop)
             } else {

@@ -202,7 +202,7 @@ impl Orders {
                     && marks.iter().all(|mark| mark.place != first);
                 let named = Bound::Column(fold(&second.column));
                 sample.processes.iter().any(|process| {
-                    let searches = process.conduct.searches();
+                    let searches = process.summary.searches();
                     searches.has_compared(first, &named, second)
                         || (may_send_back && searches.has_compared(first, &Bound::Value, second))
                 })

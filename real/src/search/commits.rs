@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rowlock_model::schedule::Statement;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::{BatchResult, Dialect, ErrorClass, QueryResult, Row, TransactionStatus};
-use rowlock_oracle::{Access, Conduct, Exchange};
+use rowlock_oracle::{Access, Exchange, StatementSummary};
 
 use crate::proxy::connection::Running;
 use crate::proxy::execution::Execution;
@@ -67,7 +67,7 @@ pub(super) struct CommitLog {
     /// What the clients have done, if a table is watched.
     pub(super) accesses: Vec<Access>,
     /// By process. That of an HTTP server begins with its first request.
-    pub(super) conducts: BTreeMap<usize, Conduct>,
+    pub(super) conducts: BTreeMap<usize, StatementSummary>,
 }
 
 fn command(reply: &QueryResult) -> &str {

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::{DbError, Dialect, ErrorClass};
 use rowlock_oracle::{
-    Answer, AnswerKind, Conduct, Judgment, KnownTurn, Oracle, Participant, Run, SerialFailure,
-    SerialOutcomes, SerialRun, Table, TurnPosition, judge, setup_error,
+    Answer, AnswerKind, Judgment, KnownTurn, Oracle, Participant, Run, SerialFailure,
+    SerialOutcomes, SerialRun, StatementSummary, Table, TurnPosition, judge, setup_error,
 };
 use rowlock_scenarios::Case;
 
@@ -153,7 +153,7 @@ impl Execution<'_> {
                 group: Arc::clone(&spec.group),
                 answers: Vec::new(),
                 writes: 0,
-                conduct: Conduct::default(),
+                summary: StatementSummary::default(),
             };
             if has_run(process) {
                 events.extend(self.members[process].reports.effects.iter().cloned());
@@ -169,8 +169,8 @@ impl Execution<'_> {
                     let own = log.committed.iter().filter(|t| t.process == process);
                     let writes = own.filter(|t| t.has_written && !t.is_startup);
                     participant.writes = writes.count() as u32;
-                    participant.conduct = log.conducts.get(&process).cloned().unwrap_or_default();
-                    participant.conduct.close();
+                    participant.summary = log.conducts.get(&process).cloned().unwrap_or_default();
+                    participant.summary.close();
                 }
             }
             processes.push(participant);

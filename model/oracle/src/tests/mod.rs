@@ -50,7 +50,7 @@ impl Pair {
             group: "app".into(),
             answers: vec![Answer::of_exit(Ok(status), "", &[])],
             writes,
-            conduct: Conduct::default(),
+            summary: StatementSummary::default(),
         };
         Run {
             initial: Arc::clone(&self.initial),

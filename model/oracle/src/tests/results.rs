@@ -7,12 +7,13 @@ use rowlock_model::{DbError, Dialect, QueryResult, Value};
 
 use super::{START, tables};
 use crate::{
-    Access, Answer, Conduct, Event, Exchange, Oracle, Participant, Run, SerialRun, Table, judge,
+    Access, Answer, Event, Exchange, Oracle, Participant, Run, SerialRun, StatementSummary, Table,
+    judge,
 };
 
 /// Records one statement, which is followed by `?` and an SQLSTATE if it fails, by `?none` if it finds no
 /// row, or by `?false` if it returns that. A final `accepted` stands for `on_error = "continue"`.
-fn record(conduct: &mut Conduct, text: &str, is_in_transaction: &mut bool) {
+fn record(summary: &mut StatementSummary, text: &str, is_in_transaction: &mut bool) {
     let accepts_error = text.ends_with(" accepted");
     let text = text.trim_end_matches(" accepted");
     let (sql, result) = text.split_once(" ?").unwrap_or((text, "row"));
@@ -34,7 +35,7 @@ fn record(conduct: &mut Conduct, text: &str, is_in_transaction: &mut bool) {
         has_matched: false,
         is_in_transaction: *is_in_transaction,
     };
-    conduct.record(&exchange, Dialect::Postgres);
+    summary.record(&exchange, Dialect::Postgres);
 }
 
 /// Parses `POST /a 200 BODY`, `POST /a 303 LOCATION`, `exit 0 OUTPUT`, `trace 1`, `excused`, `script`, or `stopped SQLSTATE`
@@ -69,7 +70,7 @@ fn answer(text: &str) -> Answer {
 /// Parses the statements of a process, `=>`, and its answers, which `&` separates. `!NAME` is an effect.
 fn participant(text: &str, events: &mut Vec<Event>) -> Participant {
     let (statements, answers) = text.split_once("=>").unwrap();
-    let mut conduct = Conduct::default();
+    let mut summary = StatementSummary::default();
     let mut is_in_transaction = false;
     let mut writes = 0;
     for step in statements.split(';').map(str::trim) {
@@ -78,7 +79,7 @@ fn participant(text: &str, events: &mut Vec<Event>) -> Participant {
             None if step.is_empty() => {}
             None => {
                 writes += u32::from(!step.starts_with("SELECT"));
-                record(&mut conduct, step, &mut is_in_transaction);
+                record(&mut summary, step, &mut is_in_transaction);
             }
         }
     }
@@ -87,7 +88,7 @@ fn participant(text: &str, events: &mut Vec<Event>) -> Participant {
         group: "app".into(),
         answers: answers.filter(|a| !a.is_empty()).map(answer).collect(),
         writes,
-        conduct,
+        summary,
     }
 }
 

@@ -210,7 +210,7 @@ impl GlobalState {
         let accesses = &race.accesses;
         let judge_with = |oracle: &Oracle| judge(oracle, &run, accesses, dialect);
         let judgment = race.serial_results.judge(&jumps, judge_with);
-        let has_deadlock = run.processes.iter().any(|p| p.conduct.has_deadlocked());
+        let has_deadlock = run.processes.iter().any(|p| p.summary.has_deadlocked());
         self.findings.has_harmless_deadlock |= has_deadlock && judgment.is_none();
         Ok(judgment)
     }

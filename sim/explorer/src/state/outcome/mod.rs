@@ -141,7 +141,7 @@ impl GlobalState {
                 group: self.race().specs[trie].name.as_str().into(),
                 answers: tally.answers,
                 writes: tally.writes,
-                conduct: tally.conduct,
+                summary: tally.summary,
             });
         }
         Ok(Run {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use rowlock_engine::database::Response;
 use rowlock_engine::protocol::{ClientRequest, ExtendedAction};
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, http};
-use rowlock_oracle::{Answer, Conduct, Event, Exchange};
+use rowlock_oracle::{Answer, Event, Exchange, StatementSummary};
 
 use crate::program::DeclaredStep;
 use crate::runtime::HostRequest;
@@ -27,7 +27,7 @@ pub(crate) struct Tally {
     pub(crate) script_failure: Option<Answer>,
     /// See [`Participant::writes`](rowlock_oracle::Participant::writes).
     pub(crate) writes: u32,
-    pub(crate) conduct: Conduct,
+    pub(crate) summary: StatementSummary,
     /// The digests of what it has read from the watched columns, and of the rows that it has replaced
     /// in their tables. See [`super::accesses`].
     pub(crate) seen: BTreeSet<u64>,
@@ -85,7 +85,7 @@ impl GlobalState {
 
     pub(crate) fn has_changed_schema(&self, process: usize) -> bool {
         self.stored_tally(process)
-            .is_some_and(|tally| tally.conduct.has_changed_schema())
+            .is_some_and(|tally| tally.summary.has_changed_schema())
     }
 
     fn set_tally(&mut self, process: usize, tally: u64) {
@@ -105,7 +105,7 @@ impl GlobalState {
         // Counting would keep a loop from returning to a state. A program never does.
         if !self.config.actors[process].is_external {
             new.writes = new.writes.min(1);
-            new.conduct.saturate();
+            new.summary.saturate();
         }
         new.events.sort_unstable();
         new.answers.sort_unstable();
@@ -213,7 +213,7 @@ impl GlobalState {
         let oracle = self.race().serial_results.oracle.as_ref();
         let is_watched = oracle.is_some_and(|oracle| oracle.watches_read(&sql, dialect));
         self.update_tally(process, |tally| {
-            tally.conduct.record(&exchange, dialect);
+            tally.summary.record(&exchange, dialect);
             let is_lost = error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
             tally.is_interrupted |= is_lost && is_script;
             tally.script_failure = failure;
@@ -235,7 +235,7 @@ impl GlobalState {
     /// Records that a process has ended or crashed.
     pub(crate) fn tally_end(&mut self, process: usize) {
         if self.race.is_some() {
-            self.update_tally(process, |tally| tally.conduct.close());
+            self.update_tally(process, |tally| tally.summary.close());
         }
     }
 

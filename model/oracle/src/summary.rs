@@ -1,4 +1,4 @@
-//! What the statements of a process have done, as far as the judge needs to know.
+//! Summarizes the effects of the statements of a process, as far as the judge needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -107,7 +107,7 @@ pub(crate) type Conflicts = BTreeMap<(Conflict, Option<TableName>), u32>;
 ///
 /// It does not depend on the order of independent statements, so it can be part of a state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Conduct {
+pub struct StatementSummary {
     conflicts: Conflicts,
     /// Whether a try-lock has succeeded, or a statement with `SKIP LOCKED` has found a row.
     has_locked: bool,
@@ -170,7 +170,7 @@ fn has_rows(reply: &QueryResult) -> bool {
     reply.affected > 0 || !reply.rows.is_empty()
 }
 
-impl Conduct {
+impl StatementSummary {
     /// Records a request of the process.
     pub fn record(&mut self, exchange: &Exchange<'_>, dialect: Dialect) {
         let statements = Vec::from_iter(Statement::batch(exchange.sql, dialect));
