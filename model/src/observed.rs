@@ -17,8 +17,8 @@ pub struct Observed {
     pub dialect: Dialect,
     /// The label of a process that has ended with an unhandled error, if the judge has found one.
     pub failed: Option<String>,
-    /// The opening of the window of the violation, if other orders have shown it.
-    pub opening: Option<Opening>,
+    /// The start of the window of the violation, if other orders have shown it.
+    pub window_start: Option<WindowStart>,
     /// The data or events that the property has checked.
     pub property_input: ObservedInput,
     /// The tables that the run may have written, without their rows.
@@ -29,9 +29,10 @@ pub struct Observed {
     pub alone: BTreeMap<usize, Vec<RowChange>>,
 }
 
-/// The start of the stretch of statements in which a pause of a process leads to a violation.
+/// The start of a race window, which is the stretch of statements in which a pause of a process leads
+/// to a violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opening {
+pub struct WindowStart {
     /// The violation occurs if its process pauses just after this step, but not just before it.
     pub step: usize,
     /// The earlier steps of the process whose windows are still open, in ascending order.

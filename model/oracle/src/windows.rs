@@ -1,7 +1,7 @@
 //! Separates the races of a process by the places at which it can be paused.
 //!
-//! The process is paused after one of its statements, the others run, and then it goes on. A *fact* is
-//! one thing that is wrong with such a run, and its *window* is a stretch of pauses that all have it.
+//! The process is paused after one of its statements, the others run, and then it resumes. A *fact* is
+//! one thing that is wrong with such a run, and its *race window* is a stretch of pauses that all have it.
 //! The statement that opens a window is the one whose result the process should not have relied on. Most
 //! other stale reads, such as that of a session, open none.
 
@@ -34,8 +34,8 @@ pub struct Pause<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Window {
     /// The first pause that has its facts.
-    pub opening: usize,
-    /// The openings of the earlier windows that are still open there, in ascending order.
+    pub start: usize,
+    /// The starts of the earlier windows that are still open there, in ascending order.
     pub enclosing: Vec<usize>,
     /// The pause that has them with the fewest others, and among those with the worst kind.
     pub clearest: usize,
@@ -123,15 +123,15 @@ impl Symptoms {
 /// the first statement is a serial run, and is not among them.
 pub fn windows(pauses: &[Pause<'_>]) -> Vec<Window> {
     let mut extents: Vec<Range<usize>> = Vec::new();
-    let window = |opening: usize| {
-        let symptoms = pauses[opening].symptoms?;
-        let before = opening.checked_sub(1).and_then(|at| pauses[at].symptoms);
+    let window = |start: usize| {
+        let symptoms = pauses[start].symptoms?;
+        let before = start.checked_sub(1).and_then(|at| pauses[at].symptoms);
         if !symptoms.exceeds(before) {
             return None;
         }
         let own = symptoms.facts_beyond(before);
         let is_worse = symptoms.is_worse_than(before);
-        let open = (opening..pauses.len()).map_while(|at| {
+        let open = (start..pauses.len()).map_while(|at| {
             let later = pauses[at].symptoms?;
             let is_open = own.iter().all(|fact| later.has(fact))
                 && (!is_worse || later.finding.kind <= symptoms.finding.kind);
@@ -139,14 +139,14 @@ pub fn windows(pauses: &[Pause<'_>]) -> Vec<Window> {
             is_open.then_some((others, later.finding.kind, at))
         });
         let (.., clearest) = open.clone().min()?;
-        let enclosing = extents.iter().filter(|extent| extent.contains(&opening));
+        let enclosing = extents.iter().filter(|extent| extent.contains(&start));
         let enclosing = enclosing.map(|extent| extent.start).collect();
-        extents.push(opening..opening + open.count());
+        extents.push(start..start + open.count());
         Some(Window {
-            opening,
+            start,
             enclosing,
             clearest,
-            is_later_stage: !is_worse && !pauses[opening].follows_check,
+            is_later_stage: !is_worse && !pauses[start].follows_check,
         })
     };
     (0..pauses.len()).filter_map(window).collect()
@@ -188,7 +188,7 @@ mod tests {
 
     /// Each pause is `r:` after a read or `w:` after a write, followed by its symptoms.
     /// The result lacks the later stages.
-    fn openings(pauses: &[&str]) -> Vec<(usize, usize)> {
+    fn starts(pauses: &[&str]) -> Vec<(usize, usize)> {
         let all = Vec::from_iter(pauses.iter().map(|text| symptoms(&text[2..])));
         let pauses = pauses.iter().zip(&all).map(|(text, symptoms)| Pause {
             follows_check: text.starts_with('r'),
@@ -197,26 +197,26 @@ mod tests {
         let found = windows(&Vec::from_iter(pauses)).into_iter();
         found
             .filter(|w| !w.is_later_stage)
-            .map(|w| (w.opening, w.clearest))
+            .map(|w| (w.start, w.clearest))
             .collect()
     }
 
     #[test]
     fn reads_before_and_inside_a_window_are_bystanders() {
         let pauses = ["r:", "r:twice log", "r:twice log body", "w:answer body"];
-        assert_eq!(openings(&pauses), [(1, 1)]);
+        assert_eq!(starts(&pauses), [(1, 1)]);
     }
 
     #[test]
     fn equal_findings_in_separate_windows_are_two_races() {
         let pauses = ["r:lost a", "w:", "r:lost a", "w:"];
-        assert_eq!(openings(&pauses), [(0, 0), (2, 2)]);
+        assert_eq!(starts(&pauses), [(0, 0), (2, 2)]);
     }
 
     #[test]
     fn a_race_inside_another_is_shown_where_the_other_has_closed() {
         let pauses = ["r:twice a", "r:twice a b", "w:lost b", "w:"];
-        assert_eq!(openings(&pauses), [(0, 0), (1, 2)]);
+        assert_eq!(starts(&pauses), [(0, 0), (1, 2)]);
     }
 
     #[test]
@@ -236,20 +236,20 @@ mod tests {
     #[test]
     fn a_write_opens_a_window_only_if_none_as_bad_is_open() {
         let failure = "w:error status !";
-        assert_eq!(openings(&["r:twice log", failure]), [(0, 0)]);
-        assert_eq!(openings(&["r:", failure]), [(1, 1)]);
-        assert_eq!(openings(&["r:differs a", "w:lost b"]), [(0, 0), (1, 1)]);
+        assert_eq!(starts(&["r:twice log", failure]), [(0, 0)]);
+        assert_eq!(starts(&["r:", failure]), [(1, 1)]);
+        assert_eq!(starts(&["r:differs a", "w:lost b"]), [(0, 0), (1, 1)]);
     }
 
     #[test]
     fn a_worse_kind_opens_a_window_without_a_new_subject() {
-        assert_eq!(openings(&["r:differs a", "r:lost a"]), [(0, 1), (1, 1)]);
+        assert_eq!(starts(&["r:differs a", "r:lost a"]), [(0, 1), (1, 1)]);
     }
 
     #[test]
     fn a_second_success_is_another_fact_than_an_error_page() {
         let pauses = ["r:twice a status !", "r:twice a status"];
-        assert_eq!(openings(&pauses), [(0, 0), (1, 1)]);
+        assert_eq!(starts(&pauses), [(0, 0), (1, 1)]);
     }
 
     #[test]

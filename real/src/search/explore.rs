@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::Outcome;
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
-use rowlock_model::observed::Opening;
+use rowlock_model::observed::WindowStart;
 use rowlock_model::schedule::{Event, Loss};
 use rowlock_model::verdict::{Counts, Exploration, Verdict, Violation};
 use rowlock_oracle::{KnownTurn, SearchFacts, SerialOutcomes, vacuity};
@@ -183,7 +183,7 @@ struct Explorer<'a> {
     /// The kind of the finding whose order is being repeated.
     repeated: Option<FindingKind>,
     /// See [`Sighted::opening`](findings::Sighted::opening).
-    opening: Option<Opening>,
+    opening: Option<WindowStart>,
     /// A description of the outcome of each run, if they are wanted.
     outcomes: Option<Vec<String>>,
     /// The observations of the last run, if it had a witness and a violation.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
-use rowlock_model::observed::Opening;
+use rowlock_model::observed::WindowStart;
 use rowlock_model::schedule::{Schedule, Statement};
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::{Verdict, Violation};
@@ -107,7 +107,7 @@ pub(super) struct Sighted {
     pub(super) symptoms: Symptoms,
     pub(super) moves: Vec<(usize, Move)>,
     /// The opening of its window, if a sweep has chosen it for one. Its steps are indexes of moves.
-    pub(super) opening: Option<Opening>,
+    pub(super) opening: Option<WindowStart>,
     /// See [`Window::is_later_stage`](rowlock_oracle::windows::Window::is_later_stage).
     pub(super) is_later_stage: bool,
     /// Whether only an answer is wrong, which may have been the text of an earlier run.

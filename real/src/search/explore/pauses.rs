@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_model::observed::{Opening, statements_of};
+use rowlock_model::observed::{WindowStart, statements_of};
 use rowlock_model::sql_text::{Statement, TransactionControl};
 use rowlock_oracle::windows::{Pause, Symptoms, may_be_check, windows};
 
@@ -183,10 +183,10 @@ impl Pauses {
             });
             for window in windows(&Vec::from_iter(pauses)) {
                 let step = |at: &usize| known[*at].0.after;
-                let opening = Opening {
-                    step: step(&window.opening),
+                let opening = WindowStart {
+                    step: step(&window.start),
                     enclosing: window.enclosing.iter().map(step).collect(),
-                    if_fresh: match window.opening.checked_sub(1) {
+                    if_fresh: match window.start.checked_sub(1) {
                         Some(before) => Some(known[before].1.sent.clone()),
                         None => sweep.sent_if_last.clone(),
                     },
@@ -205,9 +205,9 @@ impl Pauses {
 
 impl Progress {
     /// Replaces the moves of the last run in an opening with their events.
-    pub(super) fn in_events(&self, opening: &Opening) -> Option<Opening> {
+    pub(super) fn in_events(&self, opening: &WindowStart) -> Option<WindowStart> {
         let event = |at: &usize| self.first_events.get(*at).copied();
-        Some(Opening {
+        Some(WindowStart {
             step: event(&opening.step)?,
             enclosing: opening.enclosing.iter().filter_map(event).collect(),
             if_fresh: opening.if_fresh.clone(),

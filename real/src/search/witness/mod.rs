@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::inspection::{LockEntry, ServerState, TableState, Trace};
-use rowlock_model::observed::{Observed, ObservedInput, Opening, RowChange};
+use rowlock_model::observed::{Observed, ObservedInput, RowChange, WindowStart};
 use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
 use rowlock_model::sql_text::fold;
 use rowlock_model::verdict::Violation;
@@ -105,8 +105,8 @@ pub(super) struct Witness {
     subject: ObservedInput,
     /// See [`Observed::failed`].
     failed: Option<String>,
-    /// See [`Observed::opening`].
-    pub(super) opening: Option<Opening>,
+    /// See [`Observed::window_start`].
+    pub(super) opening: Option<WindowStart>,
     /// The last step in which a timeout ended a cycle of waits.
     timed_out: Option<usize>,
     /// The table locks before each step that sends a request, and after the last step.
@@ -554,7 +554,7 @@ impl Witness {
             .filter_map(|s| Some((s.end?, s.alone.clone())));
         let observed = Observed {
             dialect: self.dialect,
-            opening: self.opening.take(),
+            window_start: self.opening.take(),
             accesses: self.accesses(),
             alone: BTreeMap::from_iter(alone),
             property_input: self.subject,

@@ -4,7 +4,7 @@ use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::cause::Cause;
 use rowlock_model::finding::Finding;
-use rowlock_model::observed::Opening;
+use rowlock_model::observed::WindowStart;
 use rowlock_model::verdict::{Exploration, Remainder, Violation};
 use rowlock_model::{Guarantee, Property};
 use rowlock_oracle::windows::telling_subjects;
@@ -60,31 +60,35 @@ impl ActiveExploration {
         }
     }
 
-    /// Adds the trace, the stacks and the blame to a counterexample. `opening` is that of its window, if
-    /// it is known.
-    pub(super) fn explain(&mut self, violation: &mut Violation, opening: Option<&Opening>) {
+    /// Adds the trace, the stacks and the blame to a counterexample. `window_start` is the start of its
+    /// race window, if it is known.
+    pub(super) fn explain(
+        &mut self,
+        violation: &mut Violation,
+        window_start: Option<&WindowStart>,
+    ) {
         let sought = violation.finding.as_ref().map(|finding| Finding {
             kind: finding.kind,
             subjects: telling_subjects(finding).cloned().collect(),
         });
         self.seeking(sought, |run| {
-            run.record(violation, opening);
+            run.record(violation, window_start);
             // The time that a program takes here must not cut a trace short.
             interrupt::suspended(|| run.add_stacks(violation));
             // The functions on the stacks can tell which of several lookups is the check.
             let mut frames = violation.stacks.values().flatten();
             if !violation.blame.is_empty() && frames.any(|frame| frame.function.is_some()) {
-                run.record(violation, opening);
+                run.record(violation, window_start);
             }
         });
         violation.place_blame(self.global.db.dialect());
     }
 
     /// Adds the trace to a counterexample, unless the replay does not repeat it exactly.
-    fn record(&mut self, violation: &mut Violation, opening: Option<&Opening>) {
+    fn record(&mut self, violation: &mut Violation, window_start: Option<&WindowStart>) {
         let schedule = &violation.schedule;
         let mut recorder = self.global.start_recording();
-        recorder.evidence.opening = opening.cloned();
+        recorder.evidence.window_start = window_start.cloned();
         recorder.evidence.stacks.clone_from(&violation.stacks);
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
         recorder.anomaly = anomalies.find(|anomaly| violation.property == *anomaly);

@@ -51,7 +51,7 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     let evidence = Evidence {
         is_judged: violation.finding.is_some(),
         failed: observed.failed.clone(),
-        opening: observed.opening.clone(),
+        window_start: observed.window_start.clone(),
         stacks: violation.stacks.clone(),
     };
     let mut found = cause::derive(&input, evidence, trace, &log, None);

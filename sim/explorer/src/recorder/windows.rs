@@ -5,7 +5,7 @@
 
 use rowlock_model::blame::Blame;
 use rowlock_model::finding::Finding;
-use rowlock_model::observed::{Opening, statements_of};
+use rowlock_model::observed::{WindowStart, statements_of};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Violation};
 use rowlock_oracle::windows::{Pause, Symptoms, Window, is_explained_by, may_be_check, windows};
@@ -76,8 +76,8 @@ impl ActiveExploration {
             let Some(mut violation) = replayed.and_then(ReplayResult::into_violation) else {
                 continue;
             };
-            let opening = self.opening(sweep, &window);
-            self.explain(&mut violation, Some(&opening));
+            let window_start = self.window_start(sweep, &window);
+            self.explain(&mut violation, Some(&window_start));
             known.push(symptoms);
             if !window.is_later_stage || violation.has_cause() {
                 found.push(violation);
@@ -103,13 +103,13 @@ impl ActiveExploration {
         exploration.add_violations(searched.into_iter().chain(found));
     }
 
-    fn opening(&mut self, sweep: &Sweep, window: &Window) -> Opening {
-        let before = window.opening.checked_sub(1);
+    fn window_start(&mut self, sweep: &Sweep, window: &Window) -> WindowStart {
+        let before = window.start.checked_sub(1);
         let path = before.map_or(&sweep.serial, |at| &sweep.samples[at].path);
         let replayed = self.global.replay(&mut self.checks, path).ok();
         let label = &self.global.config.actors[sweep.process].name;
-        Opening {
-            step: window.opening,
+        WindowStart {
+            step: window.start,
             enclosing: window.enclosing.clone(),
             if_fresh: replayed.map(|run| statements_of(&run.schedule.events, label)),
         }

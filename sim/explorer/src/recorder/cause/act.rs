@@ -90,10 +90,10 @@ impl StaleRead<'_> {
     /// not compared, since many are generated.
     fn surplus_writes(&self) -> Option<Vec<usize>> {
         let log = self.log;
-        let opening = self.effects.evidence.opening.as_ref()?;
+        let window_start = self.effects.evidence.window_start.as_ref()?;
         // The read of another process, or of an enclosing window, is stale in that run too.
-        let is_covered = self.is_own(opening.step) && opening.step <= self.read;
-        let if_fresh = opening.if_fresh.as_ref().filter(|_| is_covered)?;
+        let is_covered = self.is_own(window_start.step) && window_start.step <= self.read;
+        let if_fresh = window_start.if_fresh.as_ref().filter(|_| is_covered)?;
         let mut unmatched = Vec::from_iter(if_fresh.iter().map(|sql| shape(sql, log.dialect())));
         let mut starts = Vec::new();
         for (step, event) in log.events.iter().enumerate() {

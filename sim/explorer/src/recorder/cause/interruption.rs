@@ -23,8 +23,8 @@ struct Interruption<'a> {
 }
 
 /// Adds an [interrupted](BlameKind::Interrupted) pair to a derivation that has no blame, if the step
-/// `opening` commits a write and the reads of the run show one.
-pub(super) fn add(found: &mut Derivation, opening: usize, log: &Accesses<'_>) {
+/// `start` commits a write and the reads of the run show one.
+pub(super) fn add(found: &mut Derivation, start: usize, log: &Accesses<'_>) {
     let is_other_cause = |fact: &Fact| {
         matches!(
             fact,
@@ -37,9 +37,9 @@ pub(super) fn add(found: &mut Derivation, opening: usize, log: &Accesses<'_>) {
     {
         return;
     }
-    let candidates = published(opening, log).into_iter().flat_map(|first| {
-        let read_back = read_back(first, opening, log);
-        read_back.into_iter().chain(half_done(first, opening, log))
+    let candidates = published(start, log).into_iter().flat_map(|first| {
+        let read_back = read_back(first, start, log);
+        read_back.into_iter().chain(half_done(first, start, log))
     });
     let Some(best) = candidates.min_by_key(|own| (own.changes_table, own.second)) else {
         return;
@@ -63,14 +63,14 @@ fn is_same_process(log: &Accesses<'_>, step: usize, other: usize) -> bool {
     process(&log.events[step]) == process(&log.events[other])
 }
 
-/// Returns the writes that the step `opening` makes visible to other processes.
-fn published<'a>(opening: usize, log: &'a Accesses<'a>) -> Vec<&'a Write<'a>> {
-    let event = log.events.get(opening);
+/// Returns the writes that the step `start` makes visible to other processes.
+fn published<'a>(start: usize, log: &'a Accesses<'a>) -> Vec<&'a Write<'a>> {
+    let event = log.events.get(start);
     let Some(event) = event.filter(|event| !may_be_check(event.outcome.as_ref())) else {
         return Vec::new();
     };
     let own = log.writes.iter().filter(|write| {
-        write.is_committed && write.step <= opening && log.events[write.step].actor == event.actor
+        write.is_committed && write.step <= start && log.events[write.step].actor == event.actor
     });
     let last = own.clone().next_back().map(|write| write.transaction);
     own.filter(|write| Some(write.transaction) == last)
@@ -80,16 +80,16 @@ fn published<'a>(opening: usize, log: &'a Accesses<'a>) -> Vec<&'a Write<'a>> {
 /// Finds the first query that reads `first` back, and sees a later write of another process with it.
 fn read_back<'a>(
     first: &'a Write<'a>,
-    opening: usize,
+    start: usize,
     log: &'a Accesses<'a>,
 ) -> Option<Interruption<'a>> {
     let mut queries = log.reads.iter().filter(|read| {
-        read.step > opening && is_same_process(log, read.step, opening) && log.is_query(read.step)
+        read.step > start && is_same_process(log, read.step, start) && log.is_query(read.step)
     });
     queries.find_map(|read| {
         let seen = log.writes.iter().find(|other| {
-            (opening..read.step).contains(&other.step)
-                && !is_same_process(log, other.step, opening)
+            (start..read.step).contains(&other.step)
+                && !is_same_process(log, other.step, start)
                 && other.table == first.table
                 && log.sees(read, other) == Some(true)
                 && (other.chain == first.chain || log.sees(read, first) == Some(true))
@@ -107,15 +107,15 @@ fn read_back<'a>(
 /// Finds the later writes of the process that another one misses, although it sees `first`.
 fn half_done<'a>(
     first: &'a Write<'a>,
-    opening: usize,
+    start: usize,
     log: &'a Accesses<'a>,
 ) -> Vec<Interruption<'a>> {
     let later = log.writes.iter().filter(|write| {
-        write.is_committed && write.step > opening && is_same_process(log, write.step, opening)
+        write.is_committed && write.step > start && is_same_process(log, write.step, start)
     });
     let interruption = |second: &Write<'_>| {
         let mut reads = log.reads.iter().filter(|read| {
-            (opening..second.step).contains(&read.step) && !is_same_process(log, read.step, opening)
+            (start..second.step).contains(&read.step) && !is_same_process(log, read.step, start)
         });
         let sees_first = reads
             .clone()

@@ -30,7 +30,7 @@ use rowlock_model::call_stack::CallStack;
 use rowlock_model::cause::{Cause, Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::inspection::Trace;
-use rowlock_model::observed::Opening;
+use rowlock_model::observed::WindowStart;
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::{ErrorClass, Guarantee, Outcome};
 use rowlock_oracle::Differences;
@@ -67,15 +67,15 @@ pub(crate) struct Evidence {
     pub(crate) is_judged: bool,
     /// The label of a process that has ended with an unhandled error.
     pub(crate) failed: Option<String>,
-    /// The opening of its [window](rowlock_oracle::windows).
-    pub(crate) opening: Option<Opening>,
+    /// The start of its [window](rowlock_oracle::windows).
+    pub(crate) window_start: Option<WindowStart>,
     /// The call stacks that are known, by step.
     pub(crate) stacks: BTreeMap<usize, CallStack>,
 }
 
 impl Evidence {
-    fn opening_step(&self) -> Option<usize> {
-        self.opening.as_ref().map(|opening| opening.step)
+    fn window_start_step(&self) -> Option<usize> {
+        self.window_start.as_ref().map(|start| start.step)
     }
 }
 
@@ -119,10 +119,10 @@ pub(super) fn derive(
     log: &Accesses<'_>,
     simulated: Option<(&mut Rerun<'_>, &SideEffects)>,
 ) -> Derivation {
-    let opening = evidence.opening_step().filter(|_| evidence.is_judged);
+    let window_start = evidence.window_start_step().filter(|_| evidence.is_judged);
     let mut found = derive_from_effects(input, evidence, trace, log, simulated);
-    if let Some(opening) = opening {
-        interruption::add(&mut found, opening, log);
+    if let Some(window_start) = window_start {
+        interruption::add(&mut found, window_start, log);
     }
     found
 }
@@ -232,9 +232,10 @@ fn find_effects<'a>(
         PropertyInput::Failure => {
             let label = effects.evidence.failed.as_deref();
             let label = label.or(log.events.last().map(process));
-            // An error before the opening also occurs without the race, so it is handled.
+            // An error before the start of the race window also occurs without the race, so it is handled.
             let failure = label.and_then(|label| fatal_error(trace, log, label));
-            effects.failure = failure.filter(|step| Some(*step) >= effects.evidence.opening_step());
+            effects.failure =
+                failure.filter(|step| Some(*step) >= effects.evidence.window_start_step());
             effects.steps.extend(effects.failure);
         }
         PropertyInput::Cycle(_) | PropertyInput::Waits | PropertyInput::Other => {}

@@ -6,7 +6,7 @@ use rowlock_engine::trace::{TraceEvent, is_same_version};
 use rowlock_model::cause::{Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::ENQUEUE;
-use rowlock_model::observed::Opening;
+use rowlock_model::observed::WindowStart;
 use rowlock_model::schedule::Event;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
@@ -126,8 +126,8 @@ pub(super) fn explain<'a>(
     if effects.writes.is_empty() && effects.failure.is_none() && has_jobs {
         return double_claim(effects, log).unwrap_or_default();
     }
-    let opening = effects.evidence.opening.as_ref();
-    let opened = opening.and_then(|opening| in_window(opening, effects, log));
+    let window_start = effects.evidence.window_start.as_ref();
+    let opened = window_start.and_then(|start| in_window(start, effects, log));
     let mut found = opened.unwrap_or_else(|| weigh(effects, log, has_jobs, reorder));
     // A stale read that is itself the last effect was not acted on.
     if let [Fact::Missed { read, .. }] = found.cause.facts[..]
@@ -155,16 +155,16 @@ pub(super) fn explain<'a>(
     found
 }
 
-/// Explains effects by the opening of their window, or by that of an enclosing one.
+/// Explains effects by the start of their window, or by that of an enclosing one.
 ///
 /// A process that has passed a stale check can read further rows of the same table on its way to the
 /// write. If it writes the row of that check and not theirs, they only add to the symptoms of one race.
 fn in_window<'a>(
-    opening: &Opening,
+    window_start: &WindowStart,
     effects: &Effects<'a>,
     log: &'a Accesses<'a>,
 ) -> Option<Derivation> {
-    let own = opened_by(opening.step, effects, log)?;
+    let own = opened_by(window_start.step, effects, log)?;
     let writes_its_row = |found: &Derivation| {
         let mut facts = found.cause.facts.iter();
         facts.any(|fact| matches!(fact, Fact::Overwrote { .. }))
@@ -172,7 +172,7 @@ fn in_window<'a>(
     if writes_its_row(&own) || own.cause.pattern != Some(Pattern::CheckThenAct) {
         return Some(own);
     }
-    let enclosing = opening.enclosing.iter();
+    let enclosing = window_start.enclosing.iter();
     let mut outer = enclosing.filter_map(|step| opened_by(*step, effects, log));
     let guarding = outer.find(|outer| outer.tables == own.tables && writes_its_row(outer));
     Some(guarding.unwrap_or(own))
@@ -296,9 +296,9 @@ fn weigh<'a>(
     });
     let mut candidates = searches.find(|found| !found.is_empty()).unwrap_or_default();
     // The window was not yet open after these reads.
-    if let Some(opening) = effects.evidence.opening_step() {
+    if let Some(window_start) = effects.evidence.window_start_step() {
         candidates
-            .retain(|links| !matches!(links[0], Link::Missed((read, _), _) if read < opening));
+            .retain(|links| !matches!(links[0], Link::Missed((read, _), _) if read < window_start));
     }
     // The property looked at these rows, so their races need no further evidence.
     let is_direct = |links: &Vec<Link<'_>>| {
@@ -323,7 +323,7 @@ fn weigh<'a>(
         effects.evidence.is_judged
             && !effects
                 .evidence
-                .opening_step()
+                .window_start_step()
                 .is_some_and(|step| log.is_query(step))
             && stale.chain(unknown).any(|step| !named.contains(&sql(step)))
     };
