@@ -33,9 +33,9 @@ mod settings;
 mod shuttle_tasks;
 mod specs;
 
-/// Scales the number of random inputs of a test by `ROWLOCK_SWEEP_PERCENT`, if that is set.
-fn sweep_size(full: u32) -> u32 {
-    let percent = std::env::var("ROWLOCK_SWEEP_PERCENT").ok();
+/// Scales the number of random inputs of a test by `ROWLOCK_SAMPLE_PERCENT`, if that is set.
+fn sample_size(full: u32) -> u32 {
+    let percent = std::env::var("ROWLOCK_SAMPLE_PERCENT").ok();
     let percent = percent.map_or(100, |text| text.parse().expect("a whole number"));
     (full * percent).div_ceil(100)
 }

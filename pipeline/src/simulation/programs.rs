@@ -126,7 +126,7 @@ fn search_with_seeds(
                 }
             }
             exploration.counts.program_runs = seeds.runs();
-            if exploration.verdict == Verdict::Holds && seeds.is_sweep_unfinished() {
+            if exploration.verdict == Verdict::Holds && seeds.is_comparison_unfinished() {
                 exploration.verdict = Verdict::stopped(
                     "stopped before the programs had been tried with other random seeds",
                 );

@@ -8,7 +8,7 @@ use rowlock_engine::splitmix;
 
 use super::idioms::{SERVERS, Server, older};
 use super::{explorer, process, sql};
-use crate::sweep_size;
+use crate::sample_size;
 
 const OUTCOME: &str = "SELECT n FROM job";
 
@@ -130,5 +130,5 @@ fn a_few_random_scenarios_lose_no_outcome() {
 #[test]
 #[ignore = "run by .ci/deep"]
 fn many_random_scenarios_rarely_lose_an_outcome() {
-    assert_at_most_one_percent_lose_an_outcome(0..sweep_size(1_000).into());
+    assert_at_most_one_percent_lose_an_outcome(0..sample_size(1_000).into());
 }

@@ -285,7 +285,7 @@ fn check<S: Strategy>(
     S::Value: std::fmt::Debug,
 {
     let config = Config {
-        cases: crate::sweep_size(cases),
+        cases: crate::sample_size(cases),
         failure_persistence: None,
         max_global_rejects: cases,
         ..Config::default()

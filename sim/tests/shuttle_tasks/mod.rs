@@ -282,7 +282,7 @@ fn mutex_before_the_connection_does_not_deadlock() {
 #[test]
 #[ignore = "run by .ci/deep"]
 fn passing_tests_pass_in_many_executions() {
-    let executions = crate::sweep_size(DEEP_EXECUTIONS as u32) as usize;
+    let executions = crate::sample_size(DEEP_EXECUTIONS as u32) as usize;
     assert_passes(executions, || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::Never),

@@ -13,7 +13,7 @@ mod branches;
 pub(super) mod effects;
 mod late_run;
 mod pair;
-mod seed_sweep;
+mod seed_comparison;
 mod stacks;
 mod stopping;
 mod time_use;
@@ -34,7 +34,7 @@ use rowlock_model::Value;
 use rowlock_model::program::Supervision;
 use rowlock_program::{Exit, Program};
 
-pub(super) use self::seed_sweep::SeedSweep;
+pub(super) use self::seed_comparison::SeedComparison;
 pub(super) use self::stopping::are_interchangeable;
 use self::time_use::TimeFindings;
 use super::calls::{Exchange, Exchanges, RecordedCall};

@@ -17,7 +17,7 @@ use rowlock_model::Host;
 use rowlock_program::StopFinding;
 use rowlock_program::seed;
 
-use super::recording::{Recording, SeedSweep};
+use super::recording::{Recording, SeedComparison};
 use super::{Outline, ProgramLimits, SharedRecording, Transcript};
 
 /// The largest number of seeds among which an instance chooses. The states of a search grow with
@@ -57,8 +57,8 @@ impl ProgramSeeds {
 pub struct Seeds {
     check_seed: u64,
     may_repeat: bool,
-    has_swept: bool,
-    is_sweep_unfinished: bool,
+    has_compared: bool,
+    is_comparison_unfinished: bool,
     /// The programs of the latest search, by their positions.
     programs: BTreeMap<usize, Rc<SharedRecording>>,
 }
@@ -170,8 +170,8 @@ impl Seeds {
 
     /// Returns whether a time limit or an interrupt has kept [`widen`](Self::widen) from finding out
     /// whether a program makes a small choice.
-    pub fn is_sweep_unfinished(&self) -> bool {
-        self.is_sweep_unfinished
+    pub fn is_comparison_unfinished(&self) -> bool {
+        self.is_comparison_unfinished
     }
 
     /// Adds a program to the next search.
@@ -211,42 +211,42 @@ impl Seeds {
     /// Runs the programs that depend on their seeds with other ones, within `limits`. Returns
     /// whether that has revealed a small choice, in which case the search must be repeated.
     pub fn widen(&mut self, limits: &ProgramLimits) -> bool {
-        if std::mem::replace(&mut self.has_swept, true) {
+        if std::mem::replace(&mut self.has_compared, true) {
             return false;
         }
         let mut recordings = Vec::new();
-        let mut sweeps = Vec::new();
+        let mut comparisons = Vec::new();
         for program in self.programs.values() {
             let mut recording = program.recording.borrow_mut();
-            if let Some(sweep) = recording.find_choice(limits) {
+            if let Some(comparison) = recording.find_choice(limits) {
                 recordings.push(recording);
-                sweeps.push(sweep);
+                comparisons.push(comparison);
             } else if limits.must_stop() && recording.depends_on_seed() {
-                self.is_sweep_unfinished = true;
+                self.is_comparison_unfinished = true;
             }
         }
         let counts: Vec<usize> = recordings.iter().map(|r| r.seeds.count).collect();
         for _ in 0..SAMPLES.1 {
             for (at, recording) in recordings.iter_mut().enumerate() {
-                let size = sweeps[at].len();
-                let is_enough = size >= SAMPLES.0 && has_coincidence(&sweeps, &counts, at);
+                let size = comparisons[at].len();
+                let is_enough = size >= SAMPLES.0 && has_coincidence(&comparisons, &counts, at);
                 if size < SAMPLES.1 && !is_enough {
-                    recording.extend_sweep(&mut sweeps[at]);
+                    recording.extend_comparison(&mut comparisons[at]);
                 }
             }
         }
         for (at, recording) in recordings.iter_mut().enumerate() {
-            let classes = ranked(&sweeps, &counts, at).into_iter();
+            let classes = ranked(&comparisons, &counts, at).into_iter();
             recording.seeds.options = deal(classes.map(|(_, seeds)| seeds).collect(), counts[at]);
         }
-        !sweeps.is_empty()
+        !comparisons.is_empty()
     }
 }
 
 /// Returns the sets of seeds with which the program `at` chooses alike. Each comes with the number
 /// of instances of any program that can make this choice, and those with the most come first.
-fn ranked(sweeps: &[SeedSweep], counts: &[usize], at: usize) -> Vec<(usize, Vec<u64>)> {
-    let all: Vec<_> = sweeps.iter().map(SeedSweep::classes).collect();
+fn ranked(comparisons: &[SeedComparison], counts: &[usize], at: usize) -> Vec<(usize, Vec<u64>)> {
+    let all: Vec<_> = comparisons.iter().map(SeedComparison::classes).collect();
     let mut ranked = Vec::new();
     for class in &all[at] {
         let others = all.iter().enumerate().filter(|(other, classes)| {
@@ -265,8 +265,8 @@ fn ranked(sweeps: &[SeedSweep], counts: &[usize], at: usize) -> Vec<(usize, Vec<
 
 /// Returns whether two instances can make the same choice. If the program `at` has only a few, such
 /// as two branches, that must be true of each.
-fn has_coincidence(sweeps: &[SeedSweep], counts: &[usize], at: usize) -> bool {
-    let ranked = ranked(sweeps, counts, at);
+fn has_coincidence(comparisons: &[SeedComparison], counts: &[usize], at: usize) -> bool {
+    let ranked = ranked(comparisons, counts, at);
     let wanted = counts.iter().sum::<usize>().min(2);
     let mut are_shared = ranked.iter().map(|(instances, _)| *instances >= wanted);
     if ranked.len() <= OPTIONS_MAX {

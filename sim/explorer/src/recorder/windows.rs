@@ -27,7 +27,7 @@ struct Sample {
 }
 
 /// The runs in which one process was paused.
-struct Sweep {
+struct PausedRuns {
     process: usize,
     /// The run in which it comes last.
     serial: Vec<Choice>,
@@ -43,18 +43,22 @@ impl ActiveExploration {
         let actors = &self.global.config.actors;
         let has_twin = |at: usize| actors[..at].iter().any(|own| own.trie == actors[at].trie);
         let processes = Vec::from_iter((0..actors.len()).filter(|at| !has_twin(*at)));
-        let sweeps = Vec::from_iter(processes.into_iter().filter_map(|at| self.sweep(at)));
+        let runs_by_process = Vec::from_iter(
+            processes
+                .into_iter()
+                .filter_map(|at| self.pause_after_each_step(at)),
+        );
         let mut races = Vec::new();
-        for sweep in &sweeps {
-            let pauses = sweep.samples.iter().map(|sample| Pause {
+        for runs in &runs_by_process {
+            let pauses = runs.samples.iter().map(|sample| Pause {
                 follows_check: sample.follows_check,
                 symptoms: sample.symptoms.as_ref(),
             });
             for window in windows(&Vec::from_iter(pauses)) {
-                let Sample { symptoms, path, .. } = &sweep.samples[window.clearest];
+                let Sample { symptoms, path, .. } = &runs.samples[window.clearest];
                 let is_wanted = |own: &&Symptoms| !tolerated.iter().any(|t| t.covers(&own.finding));
                 let wanted = symptoms.as_ref().filter(is_wanted);
-                races.extend(wanted.map(|symptoms| (symptoms, path, sweep, window)));
+                races.extend(wanted.map(|symptoms| (symptoms, path, runs, window)));
             }
         }
         races.sort_by_key(|(symptoms, ..)| symptoms.rank());
@@ -71,12 +75,12 @@ impl ActiveExploration {
         }
         let mut found = Vec::new();
         let mut known = Vec::new();
-        for (symptoms, path, sweep, window) in races {
+        for (symptoms, path, runs, window) in races {
             let replayed = self.global.replay(&mut self.checks, path).ok();
             let Some(mut violation) = replayed.and_then(ReplayResult::into_violation) else {
                 continue;
             };
-            let window_start = self.window_start(sweep, &window);
+            let window_start = self.window_start(runs, &window);
             self.explain(&mut violation, Some(&window_start));
             known.push(symptoms);
             if !window.is_later_stage || violation.has_cause() {
@@ -88,9 +92,9 @@ impl ActiveExploration {
         }
         let is_replaced = |violation: &Violation| {
             let mut finding = violation.finding.iter();
-            let has_other_act = |swept: &Violation| {
-                let mut pairs = swept.blame.iter().zip(&violation.blame);
-                swept.supersedes(violation)
+            let has_other_act = |located: &Violation| {
+                let mut pairs = located.blame.iter().zip(&violation.blame);
+                located.supersedes(violation)
                     && pairs.any(|(a, b)| {
                         a.check.signature == b.check.signature && a.act.signature != b.act.signature
                     })
@@ -103,11 +107,11 @@ impl ActiveExploration {
         exploration.add_violations(searched.into_iter().chain(found));
     }
 
-    fn window_start(&mut self, sweep: &Sweep, window: &Window) -> WindowStart {
+    fn window_start(&mut self, runs: &PausedRuns, window: &Window) -> WindowStart {
         let before = window.start.checked_sub(1);
-        let path = before.map_or(&sweep.serial, |at| &sweep.samples[at].path);
+        let path = before.map_or(&runs.serial, |at| &runs.samples[at].path);
         let replayed = self.global.replay(&mut self.checks, path).ok();
-        let label = &self.global.config.actors[sweep.process].name;
+        let label = &self.global.config.actors[runs.process].name;
         WindowStart {
             step: window.start,
             enclosing: window.enclosing.clone(),
@@ -116,7 +120,7 @@ impl ActiveExploration {
     }
 
     /// Runs a process alone, and pauses it after each step. Returns `None` if an order cannot be judged.
-    fn sweep(&mut self, process: usize) -> Option<Sweep> {
+    fn pause_after_each_step(&mut self, process: usize) -> Option<PausedRuns> {
         let start = self.global.mark();
         let mut serial = Vec::new();
         // Only its statements matter, however it ends.
@@ -125,7 +129,7 @@ impl ActiveExploration {
         let start = self.global.mark();
         let samples = self.sample_pauses(process);
         self.global.undo_to(start);
-        Some(Sweep {
+        Some(PausedRuns {
             process,
             serial,
             samples: samples?,

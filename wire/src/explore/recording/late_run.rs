@@ -7,7 +7,7 @@ use rowlock_engine::database::{Engine, Progress, Response};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 
 use super::alignment::{Alignment, Condition};
-use super::seed_sweep::bind_symbols;
+use super::seed_comparison::bind_symbols;
 use super::upkeep::Upkeep;
 use super::{Input, NodeId, Recording, Step};
 use crate::explore::Stop;

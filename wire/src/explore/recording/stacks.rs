@@ -10,7 +10,7 @@ use rowlock_model::call_stack::CallStack;
 
 use super::effects::kind_of;
 use super::pair::Driver;
-use super::seed_sweep::bind_symbols;
+use super::seed_comparison::bind_symbols;
 use super::{NodeId, Recording, check_repetition, describe_request, have_same_form};
 use crate::explore::run::Behavior;
 use crate::explore::tokens::Tokens;

@@ -19,7 +19,7 @@ use rowlock_program::{
 use super::alignment::{Condition, is_preparation};
 use super::effects::{effect_of, effects, hash_of, kind_of, results, shows_change};
 use super::late_run::ask;
-use super::seed_sweep::bind_symbols;
+use super::seed_comparison::bind_symbols;
 use super::upkeep::{Upkeep, is_work_or_prepares_it};
 use super::{Input, NodeId, ROOT, Recording};
 use crate::explore::calls::RecordedCall;

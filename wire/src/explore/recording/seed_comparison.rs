@@ -19,7 +19,7 @@ use crate::explore::{ProgramLimits, Stop, http};
 /// The numbers of the seeds that the second runs of shared pairs have in turn.
 const COMPANIONS: Range<u64> = 64..100;
 
-/// The numbers of the seeds that only sweeps try.
+/// The numbers of the seeds that only a [`SeedComparison`] tries.
 const SPARES: Range<u64> = COMPANIONS.end..seed::PER_PROGRAM;
 
 /// The largest number of histories in which a choice is sought, and the number of runs for each.
@@ -123,7 +123,7 @@ pub(in crate::explore) struct Class {
 }
 
 /// The runs of a program with different seeds along one history.
-pub(in crate::explore) struct SeedSweep {
+pub(in crate::explore) struct SeedComparison {
     path: Vec<NodeId>,
     /// The outline of each recorded step.
     outlines: Vec<Vec<Word>>,
@@ -138,7 +138,7 @@ pub(in crate::explore) struct SeedSweep {
     samples: Vec<(u64, Departure)>,
 }
 
-impl SeedSweep {
+impl SeedComparison {
     /// Returns the number of seeds that were compared.
     pub(in crate::explore) fn len(&self) -> usize {
         self.samples.len() + 1
@@ -209,17 +209,20 @@ impl Recording {
 
     /// Looks for a history in which the seed determines a small choice. A program that has not
     /// depended on its seed is not run.
-    pub(in crate::explore) fn find_choice(&mut self, limits: &ProgramLimits) -> Option<SeedSweep> {
+    pub(in crate::explore) fn find_choice(
+        &mut self,
+        limits: &ProgramLimits,
+    ) -> Option<SeedComparison> {
         self.limits = limits.clone();
         self.suspended.clear();
         let paths = self.representative_paths();
         paths.into_iter().find_map(|path| {
-            let mut sweep = self.begin_sweep(path);
+            let mut comparison = self.begin_comparison(path);
             (0..SCOUTS).find(|_| {
-                self.extend_sweep(&mut sweep);
-                sweep.classes().len() > 1
+                self.extend_comparison(&mut comparison);
+                comparison.classes().len() > 1
             })?;
-            Some(sweep)
+            Some(comparison)
         })
     }
 
@@ -268,7 +271,7 @@ impl Recording {
         paths
     }
 
-    fn begin_sweep(&self, path: Vec<NodeId>) -> SeedSweep {
+    fn begin_comparison(&self, path: Vec<NodeId>) -> SeedComparison {
         let mut offered = HashSet::new();
         let mut sent = HashSet::new();
         let mut outlines = Vec::new();
@@ -299,7 +302,7 @@ impl Recording {
         // The two seeds that are known to differ come first.
         let mut untried: Vec<u64> = SPARES.rev().chain([witness, 1]).collect();
         untried.retain(|number| *number != owner);
-        SeedSweep {
+        SeedComparison {
             path,
             outlines,
             offered,
@@ -311,20 +314,28 @@ impl Recording {
     }
 
     /// Runs the program with one more seed, unless a limit is reached.
-    pub(in crate::explore) fn extend_sweep(&mut self, sweep: &mut SeedSweep) {
-        let Some(number) = sweep.untried.pop().filter(|_| !self.limits.must_stop()) else {
+    pub(in crate::explore) fn extend_comparison(&mut self, comparison: &mut SeedComparison) {
+        let Some(number) = comparison
+            .untried
+            .pop()
+            .filter(|_| !self.limits.must_stop())
+        else {
             return;
         };
         self.runs += 1;
-        if let Ok(departure) = self.follow_sweep(sweep, number) {
-            sweep.samples.push((number, departure));
+        if let Ok(departure) = self.follow_comparison(comparison, number) {
+            comparison.samples.push((number, departure));
         }
     }
 
-    fn follow_sweep(&self, sweep: &SeedSweep, number: u64) -> Result<Departure, Stop> {
-        let time = self.nodes[sweep.path[0]].time;
+    fn follow_comparison(
+        &self,
+        comparison: &SeedComparison,
+        number: u64,
+    ) -> Result<Departure, Stop> {
+        let time = self.nodes[comparison.path[0]].time;
         let mut run = self.start(0, time, Sharing::Seeded(number))?;
-        for (at, id) in sweep.path.iter().enumerate() {
+        for (at, id) in comparison.path.iter().enumerate() {
             let node = &self.nodes[*id];
             let (_, input) = node.parent.as_ref().expect("only the root has no parent");
             let behavior = match self.driver().deliver(&mut run, input, node.time) {
@@ -333,8 +344,8 @@ impl Recording {
                 // A search with this seed reports the cause.
                 Err(_) => return Ok(Some((at, Vec::new()))),
             };
-            let words = outline(&behavior, &sweep.offered);
-            if !agree(&words, &sweep.outlines[at]) {
+            let words = outline(&behavior, &comparison.offered);
+            if !agree(&words, &comparison.outlines[at]) {
                 return Ok(Some((at, words)));
             }
             if !bind_symbols(&mut run, &behavior, self.recorded(*id)) {
