@@ -913,7 +913,7 @@ impl ActiveExploration {
         if !found.violations.is_empty() {
             return self.conclude_search(found, false);
         }
-        let verdict = self.shrunk_verdict(first.witness)?;
+        let verdict = self.shrunk_verdict(first.violation_path)?;
         let mut counts = self.counts();
         counts.states = found.states;
         counts.transitions = found.transitions;

@@ -43,7 +43,7 @@ pub(crate) struct SearchResult {
     /// States in which a property is violated.
     pub(crate) violations: Vec<u32>,
     /// A path to the first of them.
-    pub(crate) witness: Vec<Choice>,
+    pub(crate) violation_path: Vec<Choice>,
     /// The finding of the first of them, if it has one.
     pub(crate) finding: Option<Finding>,
     pub(crate) graph: StateGraph,
@@ -439,7 +439,7 @@ impl<'a> Search<'a> {
                 StopCondition::AnyViolation => self.result.stopped = Some("a violation".to_owned()),
                 StopCondition::Exhausted => {}
             }
-            self.result.witness = path_of(&self.stack);
+            self.result.violation_path = path_of(&self.stack);
         }
         if let Some(outcomes) = &mut self.result.outcomes {
             let path = path_of(&self.stack);

@@ -39,7 +39,7 @@ impl fmt::Display for FalseMerge {
 }
 
 /// Two paths to the same fingerprint, and the step that distinguishes their states.
-type Witness = ([Vec<Choice>; 2], Choice);
+type Collision = ([Vec<Choice>; 2], Choice);
 
 /// The choices of a state, each with the fingerprint of its successor, or `None` if it violates a
 /// property.
@@ -73,7 +73,7 @@ impl FingerprintChecker<'_> {
     }
 
     /// Replays both paths and describes how the results of the distinguishing step differ.
-    fn explain(&mut self, (paths, step): Witness) -> Result<FalseMerge, PathAbort> {
+    fn explain(&mut self, (paths, step): Collision) -> Result<FalseMerge, PathAbort> {
         let mut description = String::new();
         let mut results = [Parts::new(), Parts::new()];
         for (path, results) in paths.iter().zip(&mut results) {
@@ -99,7 +99,7 @@ impl FingerprintChecker<'_> {
         })
     }
 
-    fn visit(&mut self) -> Result<Option<Witness>, PathAbort> {
+    fn visit(&mut self) -> Result<Option<Collision>, PathAbort> {
         let state = self.global.fingerprint();
         let is_known = self.visited.contains_key(&state);
         if !is_known && self.visited.len() >= self.states_max {

@@ -277,7 +277,7 @@ impl Recording {
         let mut outlines = Vec::new();
         let mut echo = usize::MAX;
         let mut owner = 1;
-        let mut witness = 2;
+        let mut differing_seed = 2;
         for (at, id) in path.iter().enumerate() {
             let node = &self.nodes[*id];
             let (parent, input) = node.parent.as_ref().expect("only the root has no parent");
@@ -291,16 +291,16 @@ impl Recording {
             let words = outline(&self.recorded(*id).behavior, &offered);
             sent.extend(words.iter().filter(|w| w.is_token).map(|w| w.text.clone()));
             outlines.push(words);
-            witness = self.nodes[*parent]
+            differing_seed = self.nodes[*parent]
                 .split
                 .get(input)
-                .map_or(witness, |number| *number);
+                .map_or(differing_seed, |number| *number);
             if let Sharing::Seeded(number) | Sharing::Concrete(number) = node.sharing {
                 owner = number;
             }
         }
         // The two seeds that are known to differ come first.
-        let mut untried: Vec<u64> = SPARES.rev().chain([witness, 1]).collect();
+        let mut untried: Vec<u64> = SPARES.rev().chain([differing_seed, 1]).collect();
         untried.retain(|number| *number != owner);
         SeedComparison {
             path,

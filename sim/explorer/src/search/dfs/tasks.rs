@@ -145,7 +145,9 @@ impl Search<'_> {
         match self.result.stopped.take() {
             None => Ok(()),
             Some(limit) if self.result.violations.is_empty() => Err(Ending::Failed(limit)),
-            Some(_) => Err(Ending::Violation(std::mem::take(&mut self.result.witness))),
+            Some(_) => Err(Ending::Violation(std::mem::take(
+                &mut self.result.violation_path,
+            ))),
         }
     }
 

@@ -180,7 +180,7 @@ impl ActiveExploration {
                     && interrupt::suspended(|| search.is_violated_by(&path))
                 {
                     found.violations = vec![0];
-                    found.witness = path;
+                    found.violation_path = path;
                 }
                 "a violation".to_owned()
             }
