@@ -26,12 +26,16 @@ fn a_program_gets_a_lock_in_a_new_transaction() {
 #[ignore = "long"]
 fn no_remedy_follows_the_fix_for_a_program() {
     // With FOR UPDATE, which is tried first, the two programs can deadlock.
-    let process = |own: u8| {
+    let process = |member: u8| {
         let read = |id| format!("SELECT n FROM member WHERE team_id = 1 AND id = {id}");
-        let write = format!("UPDATE member SET n = :last + 1 WHERE id = {own}");
-        let statements = format!("BEGIN; {}; {}; {write}; COMMIT", read(own), read(3 - own));
+        let write = format!("UPDATE member SET n = :last + 1 WHERE id = {member}");
+        let statements = format!(
+            "BEGIN; {}; {}; {write}; COMMIT",
+            read(member),
+            read(3 - member)
+        );
         let command = shell_command(&statements);
-        format!("{{ name = 'p{own}', command = ['sh', '-c', '{command}'] }}")
+        format!("{{ name = 'p{member}', command = ['sh', '-c', '{command}'] }}")
     };
     let text = format!(
         "title = 't'\ndatabases = ['postgres']\nprocess = [{}, {}]\nguarantees = ['no deadlock']
@@ -104,13 +108,13 @@ fn an_expected_violation_gets_fixes_only_on_request() {
 #[test]
 fn a_condition_in_the_write_is_advised_only_if_the_check_reads_the_written_row() {
     let advises_condition = |checked: [u8; 2]| {
-        let process = |own: u8, checked: u8| {
+        let process = |doctor: u8, checked: u8| {
             format!(
-                "[[process]]\nname = 'p{own}'\n[[process.step]]\nname = 'check'
+                "[[process]]\nname = 'p{doctor}'\n[[process.step]]\nname = 'check'
                 sql = 'SELECT id FROM doctor WHERE id = {checked} AND shift = 0'
                 [[process.step]]\nwhen = 'check.rows == 1'
-                sql = 'UPDATE doctor SET shift = shift + {own} WHERE id = {}'\n",
-                if checked == 3 { 3 } else { own }
+                sql = 'UPDATE doctor SET shift = shift + {doctor} WHERE id = {}'\n",
+                if checked == 3 { 3 } else { doctor }
             )
         };
         let text = format!(

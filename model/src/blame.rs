@@ -108,7 +108,7 @@ impl Violation {
         let (Some(own), Some(theirs)) = (&self.finding, &other.finding) else {
             return false;
         };
-        let causes = [self, other].map(|found| found.blame.iter().find(|own| own.is_cause()));
+        let causes = [self, other].map(|found| found.blame.iter().find(|blame| blame.is_cause()));
         let tells_less = self.blame.is_empty() && !other.blame.is_empty() && theirs.covers(own);
         match causes.into() {
             (_, None) => own.covers(theirs) && !tells_less,
@@ -145,17 +145,18 @@ impl Violation {
     /// Returns whether the first check of `other` is among its own. Different processes can share the
     /// code of a check, so theirs must also have the same act.
     fn has_first_check_of(&self, other: &Violation) -> bool {
-        let is_same = |own: &BlamedStatement, theirs: &BlamedStatement| {
-            own.table == theirs.table && self.origin(own) == other.origin(theirs)
+        let is_same = |ours: &BlamedStatement, theirs: &BlamedStatement| {
+            ours.table == theirs.table && self.origin(ours) == other.origin(theirs)
         };
         let actor = |violation: &Violation, blame: &Blame| {
             let event = violation.schedule.events.get(blame.check.event);
             event.map(|event| event.actor.clone())
         };
         other.blame.first().is_some_and(|theirs| {
-            self.blame.iter().any(|own| {
-                is_same(&own.check, &theirs.check)
-                    && (actor(self, own) == actor(other, theirs) || is_same(&own.act, &theirs.act))
+            self.blame.iter().any(|ours| {
+                is_same(&ours.check, &theirs.check)
+                    && (actor(self, ours) == actor(other, theirs)
+                        || is_same(&ours.act, &theirs.act))
             })
         })
     }

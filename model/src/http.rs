@@ -45,7 +45,10 @@ impl Request {
             .headers
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()));
-        headers.retain(|(name, _)| !own.clone().any(|(own, _)| own.eq_ignore_ascii_case(name)));
+        headers.retain(|(name, _)| {
+            !own.clone()
+                .any(|(given, _)| given.eq_ignore_ascii_case(name))
+        });
         let lines: String = headers
             .into_iter()
             .chain(own)

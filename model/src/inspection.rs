@@ -287,7 +287,7 @@ impl LockEntry {
     /// Returns whether both are locks on one table, in modes that conflict.
     pub fn blocks_table_lock(&self, other: &LockEntry) -> bool {
         let modes = TableLockMode::of(self).zip(TableLockMode::of(other));
-        self.is_on_object_of(other) && modes.is_some_and(|(own, theirs)| own.conflicts(theirs))
+        self.is_on_object_of(other) && modes.is_some_and(|(ours, theirs)| ours.conflicts(theirs))
     }
 }
 

@@ -124,9 +124,9 @@ impl TableLockMode {
 
     fn weakest_blocking(self, is_added: impl Fn(TableLockMode) -> bool) -> TableLockMode {
         let all = (0..POSTGRES.len()).map(|index| TableLockMode { index, ..self });
-        let suffices = |own: &TableLockMode| {
+        let suffices = |candidate: &TableLockMode| {
             let mut blocked = all.clone().filter(|m| self.conflicts(*m) || is_added(*m));
-            blocked.all(|mode| own.conflicts(mode))
+            blocked.all(|mode| candidate.conflicts(mode))
         };
         let found = all.clone().find(suffices);
         found.expect("the strongest mode blocks every mode")
@@ -138,7 +138,10 @@ mod tests {
     use super::*;
 
     fn postgres(keywords: &str) -> TableLockMode {
-        let index = KEYWORDS.iter().position(|own| *own == keywords).unwrap();
+        let index = KEYWORDS
+            .iter()
+            .position(|listed| *listed == keywords)
+            .unwrap();
         let is_metadata = false;
         TableLockMode { is_metadata, index }
     }

@@ -175,7 +175,8 @@ impl DatabaseName {
 
     /// Returns whether the name refers to `version`. A product's name refers to all its versions.
     pub fn includes(self, version: ServerVersion) -> bool {
-        self.dialect() == version.dialect() && self.version().is_none_or(|own| own == version)
+        self.dialect() == version.dialect()
+            && self.version().is_none_or(|required| required == version)
     }
 }
 

@@ -109,7 +109,11 @@ impl Baseline {
     fn add(&mut self, found: impl Iterator<Item = Entry>) -> usize {
         let known = self.entries.len();
         for entry in found {
-            if !self.entries.iter().any(|(own, _)| own.accepts(&entry)) {
+            if !self
+                .entries
+                .iter()
+                .any(|(accepted, _)| accepted.accepts(&entry))
+            {
                 let text = format!("{entry}\n");
                 self.entries.push((entry, text));
             }

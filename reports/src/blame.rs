@@ -80,7 +80,7 @@ impl StatementView {
         frame.outcome = final_outcome(events, blamed.event).map(OutcomeText::from_outcome);
         let place = place(violation, blamed);
         let is_elsewhere = |caller: &StackFrame| {
-            place.is_some_and(|own| (&own.path, own.line) != (&caller.path, caller.line))
+            place.is_some_and(|frame| (&frame.path, frame.line) != (&caller.path, caller.line))
         };
         Some(StatementView {
             role,
@@ -342,7 +342,7 @@ fn short_place(place: &StackFrame) -> String {
     let own = place.to_string();
     let is_rust = std::path::Path::new(&place.path)
         .extension()
-        .is_some_and(|own| own == "rs");
+        .is_some_and(|extension| extension == "rs");
     let in_crate = place.library.clone();
     in_crate
         .filter(|line| is_rust && own.ends_with(line))

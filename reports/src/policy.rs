@@ -82,7 +82,7 @@ pub struct Entry {
 impl Entry {
     /// Returns the entry that accepts a finding among these routes or groups of processes.
     pub fn new(finding: &Finding, blame: &[Blame], routes: &[String]) -> Entry {
-        let pair = |own: &Blame| (own.check.signature.clone(), own.act.signature.clone());
+        let pair = |blame: &Blame| (blame.check.signature.clone(), blame.act.signature.clone());
         Entry {
             kind: finding.kind,
             subjects: finding.subjects.iter().map(ToString::to_string).collect(),
@@ -103,8 +103,8 @@ impl Entry {
     /// A race between two routes is not the race of one of them with itself, so none may be left over
     /// on either side.
     fn has_routes(&self, routes: &BTreeSet<String>) -> bool {
-        let is_listed = |route: &String| self.routes.iter().any(|own| is_route(own, route));
-        let occurs = |own: &String| routes.iter().any(|route| is_route(own, route));
+        let is_listed = |route: &String| self.routes.iter().any(|pattern| is_route(pattern, route));
+        let occurs = |pattern: &String| routes.iter().any(|route| is_route(pattern, route));
         routes.iter().all(is_listed) && self.routes.iter().all(occurs)
     }
 }

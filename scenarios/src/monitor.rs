@@ -213,7 +213,7 @@ impl EventMonitor {
             return before != after;
         };
         let count = |state: &EventState| {
-            let found = state.counts.iter().find(|(own, _)| own == value);
+            let found = state.counts.iter().find(|(counted, _)| counted == value);
             found.map(|(_, count)| *count)
         };
         count(before) != count(after)

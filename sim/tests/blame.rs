@@ -92,7 +92,8 @@ fn blamed(violation: &Violation) -> Pairs {
         assert!(is_named || has_no_read, "{facts:?}");
     }
     let all = violation.blame.iter();
-    all.map(|own| (sql(&own.check), sql(&own.act))).collect()
+    all.map(|blame| (sql(&blame.check), sql(&blame.act)))
+        .collect()
 }
 
 fn findings(explorer: Explorer) -> Vec<Pairs> {

@@ -200,7 +200,7 @@ fn handle(mut stream: TcpStream, is_recorded: bool) -> Option<()> {
     let lines = BufReader::new(&stream).lines().map_while(Result::ok);
     let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
     let path = head.first()?.split(' ').nth(1)?;
-    let (_, script) = HANDLERS.iter().find(|(own, _)| *own == path)?;
+    let (_, script) = HANDLERS.iter().find(|(route, _)| *route == path)?;
     let status = match path {
         "/warm" if !is_recorded => 401,
         "/away" if !is_recorded => {

@@ -94,8 +94,8 @@ fn page_difference(ours: &Cell, theirs: &Cell) -> Option<String> {
         return None;
     }
     let (ours, theirs) = texts(ours).zip(texts(theirs))?;
-    let surplus = |own: &[String], other: &[String]| {
-        let text = own.iter().find(|text| !other.contains(text));
+    let surplus = |these: &[String], other: &[String]| {
+        let text = these.iter().find(|text| !other.contains(text));
         text.map(|text| shorten(text))
     };
     match (surplus(&ours, &theirs), surplus(&theirs, &ours)) {
@@ -159,7 +159,7 @@ impl<'a> Difference<'a> {
             let remaining = balance.entry(hash).or_default();
             if remaining.signum() == sign {
                 *remaining -= sign;
-                let derived = [Source::Shift, Source::Order].map(|own| line.source == own);
+                let derived = [Source::Shift, Source::Order].map(|source| line.source == source);
                 let key = (line.actor().is_some(), &*line.table, derived);
                 let group = excess.entry(key).or_default();
                 if sign > 0 {
@@ -244,7 +244,7 @@ impl<'a> Difference<'a> {
                     }
                     Source::Row | Source::Answer(_) if !others.is_empty() => {
                         let closest = self.closest(line, others).into_iter();
-                        subjects.extend(closest.flat_map(|(_, own)| own).cloned());
+                        subjects.extend(closest.flat_map(|(_, differing)| differing).cloned());
                     }
                     _ => subjects.extend(line.cells.first().map(|cell| cell.subject.clone())),
                 }

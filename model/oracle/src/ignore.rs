@@ -53,8 +53,9 @@ pub(crate) struct Ignored(pub(crate) Vec<String>);
 fn names(entry: &str, table: &Table, column: Option<&str>) -> bool {
     let bare = table.name.rsplit('.').next().unwrap_or_default();
     let entry = entry.strip_suffix('?').unwrap_or(entry);
-    let is_table =
-        |own: &str| own.eq_ignore_ascii_case(&table.name) || own.eq_ignore_ascii_case(bare);
+    let is_table = |candidate: &str| {
+        candidate.eq_ignore_ascii_case(&table.name) || candidate.eq_ignore_ascii_case(bare)
+    };
     let Some(column) = column else {
         return is_table(entry);
     };
@@ -80,8 +81,11 @@ impl Ignored {
         };
         let is_session = |(name, columns): &(&str, &str)| {
             names(name, table, None)
-                && table.columns.iter().all(|own| lists(columns, own))
-                && table.columns.iter().any(|own| lists(SESSION_CONTENTS, own))
+                && table.columns.iter().all(|column| lists(columns, column))
+                && table
+                    .columns
+                    .iter()
+                    .any(|column| lists(SESSION_CONTENTS, column))
         };
         SESSION_TABLES.iter().any(is_session) || self.0.iter().any(|e| names(e, table, None))
     }

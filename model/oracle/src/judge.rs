@@ -182,7 +182,8 @@ fn deleted_rows(outcome: &Outcome, table: &str) -> usize {
 /// Returns whether a run has deleted rows of a table, even if they were its own.
 fn has_deleted(outcome: &Outcome, table: &str) -> bool {
     let mut summaries = outcome.processes.iter().map(|process| &process.summary);
-    deleted_rows(outcome, table) > 0 || summaries.any(|own| own.writes_to(table).has_deleted)
+    deleted_rows(outcome, table) > 0
+        || summaries.any(|summary| summary.writes_to(table).has_deleted)
 }
 
 fn successes(outcome: &Outcome) -> usize {

@@ -88,8 +88,8 @@ impl Comparison<'_> {
     fn has_undone_schema_change(&self, actor: &Actor) -> bool {
         let mut identical = self.run.actors.iter().filter(|a| a.class == actor.class);
         !actor.is_request()
-            && identical.all(|own| {
-                let summary = &self.run.processes[own.process].summary;
+            && identical.all(|peer| {
+                let summary = &self.run.processes[peer.process].summary;
                 summary.has_rejected_schema_change()
             })
     }
@@ -301,7 +301,8 @@ impl Comparison<'_> {
         let samples = self.oracle.samples.iter().zip(&self.oracle.data_forms);
         let samples = samples.filter(|(_, other)| !has_equal_data || **other == data);
         let samples = Vec::from_iter(samples.map(|(serial, _)| serial));
-        let choices = subsets(excuses.collect()).filter(move |own| self.are_excused(own, &data));
+        let choices =
+            subsets(excuses.collect()).filter(move |absent| self.are_excused(absent, &data));
         choices.flat_map(move |absent| {
             let absent = Vec::from_iter(absent.into_iter().map(|(at, _)| at));
             samples.clone().into_iter().flat_map(move |serial| {

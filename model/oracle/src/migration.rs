@@ -65,7 +65,8 @@ fn symptoms(process: &Participant) -> Vec<Symptom> {
     let is_accepted = |answer: &Answer| answer.is_excused;
     if found.is_empty() && !process.answers.is_empty() && !process.answers.iter().any(is_accepted) {
         let rejections = process.summary.rejections();
-        let tables = BTreeSet::from_iter(rejections.filter_map(|own| own.table.clone()));
+        let tables =
+            BTreeSet::from_iter(rejections.filter_map(|rejection| rejection.table.clone()));
         for table in tables {
             let signs = [
                 Sign::DroppedWrite(Arc::clone(&table)),
@@ -100,10 +101,12 @@ impl Migrations {
             groups: migrating_groups(serial),
             breakages: BTreeMap::new(),
         };
-        let runs = || serial.iter().map(|own| &own.run);
+        let runs = || serial.iter().map(|serial_run| &serial_run.run);
         // A failure is not blamed on a program that has only made sure of its tables.
         let mut processes = runs().flat_map(|run| &run.processes);
-        if !processes.any(|own| migrations.includes(own) && own.summary.has_changed_schema()) {
+        if !processes
+            .any(|process| migrations.includes(process) && process.summary.has_changed_schema())
+        {
             return migrations;
         }
         let counts = Vec::from_iter(runs().map(count_symptoms));
@@ -189,7 +192,9 @@ impl Oracle {
             class: (group.into(), None),
             sign: Sign::Error(Arc::clone(&text)),
         };
-        let mut answers = self.serial_processes(group).flat_map(|own| &own.answers);
+        let mut answers = self
+            .serial_processes(group)
+            .flat_map(|process| &process.answers);
         self.migrations.breakages.contains_key(&symptom)
             || (!self.migrations.groups.is_empty() && answers.all(|answer| answer.text != text))
     }
@@ -208,7 +213,9 @@ impl Oracle {
         let mut processes = run.processes.iter();
         let at = processes.position(|process| symptoms(process).contains(symptom))?;
         let rejections = Vec::from_iter(run.processes[at].summary.rejections());
-        let tables = rejections.iter().filter_map(|own| own.table.clone());
+        let tables = rejections
+            .iter()
+            .filter_map(|rejection| rejection.table.clone());
         let mut subjects = BTreeSet::from_iter(tables.map(Subject::Table));
         let (group, request) = &symptom.class;
         let mut how = match (&symptom.sign, request) {
@@ -220,11 +227,15 @@ impl Oracle {
             }
             (Sign::Error(text) | Sign::Refusal(text), None) => format!("it ends with {text}"),
         };
-        let errors = BTreeSet::from_iter(rejections.iter().map(|own| error_text(&own.code)));
+        let errors = BTreeSet::from_iter(
+            rejections
+                .iter()
+                .map(|rejection| error_text(&rejection.code)),
+        );
         let has_named_error = run.processes[at]
             .answers
             .iter()
-            .any(|own| own.stop.is_some());
+            .any(|answer| answer.stop.is_some());
         if !has_named_error && !errors.is_empty() {
             how += &format!(" ({})", Vec::from_iter(errors).join(", "));
         }
@@ -301,7 +312,7 @@ impl Oracle {
         let (class, code) = answer.stop.as_ref()?;
         let mut serial = self
             .serial_processes(&process.group)
-            .flat_map(|own| &own.answers);
+            .flat_map(|peer| &peer.answers);
         let is_intolerable =
             if self.migrations.includes(process) || process.summary.has_rejected_schema_change() {
                 matches!(class, Constraint | Serialization | Unique)

@@ -111,8 +111,8 @@ impl Searches {
     /// Returns whether the column of `place` was compared with `bound`, and the table of `other` was read.
     fn has_compared(&self, place: &Place, bound: &Bound, other: &Place) -> bool {
         let mut comparisons = self.comparisons.iter();
-        comparisons.any(|(table, name, own)| {
-            own == bound && table.matches(&place.table) && *name == fold(&place.column)
+        comparisons.any(|(table, name, compared_with)| {
+            compared_with == bound && table.matches(&place.table) && *name == fold(&place.column)
         }) && (place.table == other.table || self.has_read(&other.table))
     }
 

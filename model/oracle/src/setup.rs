@@ -28,7 +28,7 @@ fn first_without_success<'a, E>(
     let has_succeeded = |group: &str| {
         answers
             .iter()
-            .any(|(own, answer)| *own == group && !answer.is_failure())
+            .any(|(answering_group, answer)| *answering_group == group && !answer.is_failure())
     };
     let (_, explanation) = failures
         .into_iter()

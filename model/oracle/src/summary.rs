@@ -134,7 +134,11 @@ pub struct StatementSummary {
 
 /// Returns whether a statement has got its lock, or `None` if it calls no try-lock.
 fn try_lock_result(statement: &Statement<'_>, reply: &QueryResult) -> Option<bool> {
-    let is_try_lock = |name: &str| TRY_LOCKS.iter().any(|own| own.eq_ignore_ascii_case(name));
+    let is_try_lock = |name: &str| {
+        TRY_LOCKS
+            .iter()
+            .any(|function| function.eq_ignore_ascii_case(name))
+    };
     let is_false = |row: &[Value]| match row {
         [Value::Bool(false) | Value::Int(0)] => true,
         // Results in PostgreSQL's text format need not have been decoded.
@@ -407,13 +411,17 @@ impl StatementSummary {
     /// Returns whether a write that required some value in this column has matched no row.
     pub(crate) fn has_failed_guard(&self, table: &str, column: &str) -> bool {
         let mut guards = self.failed_guards.iter();
-        guards.any(|(own, name)| own.matches(table) && *name == fold(column))
+        guards.any(|(guarded, name)| guarded.matches(table) && *name == fold(column))
     }
 
     /// Returns the committed writes to the table with this name.
     pub(crate) fn writes_to(&self, table: &str) -> Writes {
         let mut sum = Writes::default();
-        for (_, writes) in self.committed.iter().filter(|(own, _)| own.matches(table)) {
+        for (_, writes) in self
+            .committed
+            .iter()
+            .filter(|(written, _)| written.matches(table))
+        {
             sum.add(*writes);
         }
         sum

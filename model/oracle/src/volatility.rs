@@ -430,9 +430,11 @@ impl Volatility {
         place: &Place,
         sample: &'a Sample,
     ) -> impl Iterator<Item = (Vec<&'a Atom>, i32)> {
-        let is_signature = move |own: &(Place, Atom)| own.0 == *place && self.is_generated(own);
-        let is_stated =
-            move |own: &&(Place, Atom)| !self.is_generated(own) && !matches!(own.1, Atom::Time(_));
+        let is_signature =
+            move |placed: &(Place, Atom)| placed.0 == *place && self.is_generated(placed);
+        let is_stated = move |placed: &&(Place, Atom)| {
+            !self.is_generated(placed) && !matches!(placed.1, Atom::Time(_))
+        };
         let lines = sample
             .data()
             .filter(move |line| line.atoms().any(is_signature));

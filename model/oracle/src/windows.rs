@@ -156,9 +156,14 @@ pub fn windows(pauses: &[Pause<'_>]) -> Vec<Window> {
 /// are. Its order then only combines their races, or shows one in a less readable way.
 pub fn is_explained_by(finding: &Finding, known: &[&Symptoms]) -> bool {
     let is_failure = matches!(finding.kind, FindingKind::Failed | FindingKind::Error);
-    let is_known = |subject| known.iter().any(|own| own.finding.includes(subject));
-    let is_as_bad =
-        |own: &&Symptoms| own.finding.kind <= finding.kind && (own.has_failed || !is_failure);
+    let is_known = |subject| {
+        known
+            .iter()
+            .any(|symptoms| symptoms.finding.includes(subject))
+    };
+    let is_as_bad = |symptoms: &&Symptoms| {
+        symptoms.finding.kind <= finding.kind && (symptoms.has_failed || !is_failure)
+    };
     // These end a run before it is judged.
     !matches!(finding.kind, FindingKind::Stuck | FindingKind::Leak)
         && known.iter().any(is_as_bad)

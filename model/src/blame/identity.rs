@@ -29,7 +29,11 @@ impl Site {
         match &statement.place {
             Some(place) => {
                 let frames = [place].into_iter().chain(&statement.caller);
-                Site::Lines(frames.map(|own| (own.path.clone(), own.line)).collect())
+                Site::Lines(
+                    frames
+                        .map(|frame| (frame.path.clone(), frame.line))
+                        .collect(),
+                )
             }
             None => Site::Unplaced(statement.signature.clone()),
         }

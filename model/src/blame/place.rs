@@ -14,15 +14,15 @@ impl Violation {
     pub fn place_blame(&mut self, dialect: Dialect) {
         let stack = |event: usize| stack_of_call(&self.stacks, event);
         let events = &self.schedule.events;
-        let fill = |own: &mut BlamedStatement, partner: usize, is_incidental: bool| {
-            let ours = stack(own.event);
+        let fill = |blamed: &mut BlamedStatement, partner: usize, is_incidental: bool| {
+            let ours = stack(blamed.event);
             let theirs = stack(partner);
-            own.caller = fork(&ours, &theirs).map(|at| ours[at].clone());
-            let decision = own.caller.clone().filter(|_| is_incidental);
-            own.place = decision.or_else(|| place(&ours, &theirs).cloned());
-            let sent = events.get(own.event).and_then(|e| e.statement.as_ref());
+            blamed.caller = fork(&ours, &theirs).map(|at| ours[at].clone());
+            let decision = blamed.caller.clone().filter(|_| is_incidental);
+            blamed.place = decision.or_else(|| place(&ours, &theirs).cloned());
+            let sent = events.get(blamed.event).and_then(|e| e.statement.as_ref());
             let sql = sent.map_or("", |statement| &statement.sql);
-            own.signature = signature(own, sql, dialect);
+            blamed.signature = signature(blamed, sql, dialect);
         };
         for blame in &mut self.blame {
             fill(&mut blame.check, blame.act.event, false);
@@ -87,7 +87,11 @@ fn wrappers(stack: &[StackFrame], partner: &[StackFrame]) -> usize {
 /// and after an `await`. The anonymous functions of a file look alike, so the innermost match counts, and
 /// none with a line that both statements pass.
 pub(super) fn fork(stack: &[StackFrame], partner: &[StackFrame]) -> Option<usize> {
-    let has = |frames: &[StackFrame], frame| frames.iter().any(|own| is_same_line(own, frame));
+    let has = |frames: &[StackFrame], frame| {
+        frames
+            .iter()
+            .any(|candidate| is_same_line(candidate, frame))
+    };
     let forks = |ours: usize, theirs: usize| {
         let a = &stack[ours];
         let b = &partner[theirs];

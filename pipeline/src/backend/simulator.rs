@@ -89,10 +89,10 @@ impl<'a> Simulator<'a> {
             let process = &trial.case.processes[turn.process];
             let all = runs.iter().flat_map(|run| &run.processes);
             let results = all
-                .filter(|own| own.group == process.group)
-                .map(|own| TurnResult {
-                    status: own.answers.iter().find_map(|answer| answer.http_status),
-                    has_written: own.writes > 0,
+                .filter(|peer| peer.group == process.group)
+                .map(|peer| TurnResult {
+                    status: peer.answers.iter().find_map(|answer| answer.http_status),
+                    has_written: peer.writes > 0,
                 });
             let statements = statements.iter().map(String::as_str);
             let departure =

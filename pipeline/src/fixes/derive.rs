@@ -174,7 +174,9 @@ impl<'a> Deriver<'a> {
             .iter()
             .chain(rivals)
             .filter_map(|span| rule(self, *span));
-        let edits = all.filter(|(own, _)| *own == change).map(|(_, edit)| edit);
+        let edits = all
+            .filter(|(derived, _)| *derived == change)
+            .map(|(_, edit)| edit);
         Some(self.candidate(change.clone(), edits))
     }
 

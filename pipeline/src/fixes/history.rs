@@ -71,7 +71,8 @@ fn written(process: &Process, name: &str) -> Option<(Arc<str>, bool)> {
 /// stacks of SeaORM and Diesel do not tell, but both quote every name.
 fn may_have_built(orm: Orm, statement: &Statement<'_>) -> bool {
     let mut tokens = statement.tokens().iter();
-    !matches!(orm, Orm::SeaOrm | Orm::Diesel) || tokens.any(|own| matches!(own, Token::Quoted(_)))
+    !matches!(orm, Orm::SeaOrm | Orm::Diesel)
+        || tokens.any(|token| matches!(token, Token::Quoted(_)))
 }
 
 impl<'a> History<'a> {
@@ -151,7 +152,8 @@ impl<'a> History<'a> {
         let mut events = self.violation.schedule.events.iter();
         bodies.any(|body| matches!(body, Body::Actor { .. }))
             || all.any(|sent| sent.transaction.is_some())
-            || events.any(|own| matches!(own.outcome, Some(Outcome::Waits(_) | Outcome::Pauses(_))))
+            || events
+                .any(|event| matches!(event.outcome, Some(Outcome::Waits(_) | Outcome::Pauses(_))))
     }
 
     /// Iterates over everything that a session has sent, in no particular order.
@@ -165,7 +167,7 @@ impl<'a> History<'a> {
     pub(super) fn following(&self, sent: &Sent<'a>) -> Vec<Statement<'a>> {
         let later = self
             .of_session(sent.session)
-            .filter(|own| own.event > sent.event);
+            .filter(|other| other.event > sent.event);
         let steps = sent.process.steps().iter();
         let steps = steps.skip_while(|step| Some(&step.name) != sent.site.step.as_ref());
         let written = steps.skip(1).filter_map(Step::sql);
@@ -201,7 +203,7 @@ impl<'a> History<'a> {
     pub(super) fn place(&self, sent: &Sent<'_>) -> Option<&'a StackFrame> {
         let blames = self.violation.blame.iter();
         let mut blamed = blames.flat_map(|blame| [&blame.check, &blame.act]);
-        let is_sent = |own: &&BlamedStatement| own.event == sent.event;
+        let is_sent = |blamed: &&BlamedStatement| blamed.event == sent.event;
         match blamed.find(is_sent) {
             // The stack of a step is its line in the file.
             Some(own) if sent.site.step.is_none() => own.place.as_ref(),

@@ -61,7 +61,10 @@ fn has_words(text: &str, phrase: &str) -> bool {
         Vec::from_iter(all.filter(|word| !word.is_empty()).map(str::to_lowercase))
     };
     let phrase = words(phrase);
-    !phrase.is_empty() && words(text).windows(phrase.len()).any(|own| own == phrase)
+    !phrase.is_empty()
+        && words(text)
+            .windows(phrase.len())
+            .any(|window| window == phrase)
 }
 
 fn unquoted(literal: &str) -> String {

@@ -94,8 +94,9 @@ impl Keys {
             return Some((parent, names.find_map(|name| column_of(parent, name))?));
         }
         let mut keys = self.foreign.iter();
-        let (_, (name, key)) =
-            keys.find(|(own, _)| is_named(&child.name, &own.0) && own.1 == column)?;
+        let (_, (name, key)) = keys.find(|(referencing, _)| {
+            is_named(&child.name, &referencing.0) && referencing.1 == column
+        })?;
         let parent = tables.iter().find(|table| is_named(&table.name, name))?;
         Some((parent, column_of(parent, key)?))
     }

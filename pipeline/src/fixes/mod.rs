@@ -151,7 +151,8 @@ fn find(
         return fixes;
     };
     let requests = case.processes.iter().flat_map(Process::http_requests);
-    let input = String::from_iter(requests.map(|own| format!("{}\n{}\n", own.path, own.body)));
+    let input =
+        String::from_iter(requests.map(|request| format!("{}\n{}\n", request.path, request.body)));
     let history = History::new(case, violation);
     let deriver = Deriver {
         case,
@@ -198,7 +199,7 @@ fn find(
             (Err(_), _) => continue,
         };
         // A duplicate key is the purpose of an index, whereas a deadlock is a flaw of a lock.
-        let is_index = |own: &Fix| matches!(own.change, Change::UniqueIndex { .. });
+        let is_index = |fix: &Fix| matches!(fix.change, Change::UniqueIndex { .. });
         let is_final = fix.new_errors.is_empty() || is_index(&fix) || migration.is_some();
         // A later test may contradict an index, so a scan keeps the next change in reserve.
         let needs_reserve = is_index(&fix) && !deriver.is_whole_program;

@@ -134,7 +134,9 @@ impl<'t> Trier<'t> {
             .filter(|p| matches!(p.body, Body::External(_)));
         if let Some(code) = change.and_then(Change::lock_error)
             && programs.count() == 1
-            && candidate.is_some_and(|own| own.edits.iter().all(|edit| edit.site.step.is_none()))
+            && candidate.is_some_and(|candidate| {
+                candidate.edits.iter().all(|edit| edit.site.step.is_none())
+            })
         {
             known.remove(code);
         }
@@ -169,7 +171,8 @@ impl<'t> Trier<'t> {
     }
 
     fn is_tolerated(&self, violation: &Violation) -> bool {
-        let is_covered = |own: &Finding| self.tolerated.iter().any(|other| other.covers(own));
+        let is_covered =
+            |finding: &Finding| self.tolerated.iter().any(|other| other.covers(finding));
         violation.finding.as_ref().is_some_and(is_covered)
     }
 
@@ -178,8 +181,15 @@ impl<'t> Trier<'t> {
     fn search(&self, trials: &mut dyn Trials, candidate: &Candidate) -> Option<Searched> {
         let mut trial = self.trial(trials.case(), Some(candidate));
         let (mut found, mut errors) = trials.search(&trial)?;
-        let remaining = found.verdict.violation().map(|own| own.detail.clone());
-        if remaining.is_some() && found.violations().all(|own| self.is_tolerated(own)) {
+        let remaining = found
+            .verdict
+            .violation()
+            .map(|violation| violation.detail.clone());
+        if remaining.is_some()
+            && found
+                .violations()
+                .all(|violation| self.is_tolerated(violation))
+        {
             trial.tolerated = &self.tolerated;
             (found, errors) = trials.search(&trial)?;
         }
@@ -285,9 +295,9 @@ fn tolerated(own: &Violation, others: &[Violation]) -> Vec<Finding> {
 }
 
 fn shares_checked_table(own: &Violation, other: &Violation) -> bool {
-    own.blame.iter().any(|own| {
+    own.blame.iter().any(|ours| {
         let mut theirs = other.blame.iter();
-        theirs.any(|theirs| theirs.check.table == own.check.table)
+        theirs.any(|theirs| theirs.check.table == ours.check.table)
     })
 }
 

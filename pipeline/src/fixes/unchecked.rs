@@ -38,7 +38,11 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     // A migration that copies the checked rows has no branch for a row that it finds.
     let changes_schema = |sent: &Sent<'_>| sent.statement.has_schema_change();
     let is_copy = table.as_deref().is_some_and(|name| {
-        act.reads(name) && act.statement.table().is_some_and(|own| !own.matches(name))
+        act.reads(name)
+            && act
+                .statement
+                .table()
+                .is_some_and(|table| !table.matches(name))
     }) && history.before(act).any(changes_schema);
     let is_duplicate = !is_copy
         && matches!(act.outcome, Some(Outcome::Failed(e)) if e.class == ErrorClass::Unique);
@@ -89,7 +93,7 @@ fn writes_checked_row(check: &Sent<'_>, act: &Sent<'_>, changed: &Change) -> boo
     let is_required = |(column, value): &(String, String)| {
         let required = lookup.value_of(&fold(column));
         let required = required.map(|at| literal(&act.statement, at, act.args));
-        required.is_some_and(|own| own.trim_matches('\'') == value.trim_matches('\''))
+        required.is_some_and(|constant| constant.trim_matches('\'') == value.trim_matches('\''))
     };
     has_one_row
         && writes.any(|write| write.table.matches(&changed.table))
@@ -103,7 +107,7 @@ fn unsupported_release(history: &History<'_>) -> Option<Unchecked> {
     let statements = || history.statements.iter();
     let changes = || statements().filter(|sent| sent.statement.has_schema_change());
     let is_migrating =
-        |sent: &Sent<'_>| changes().any(|own| own.process.label == sent.process.label);
+        |sent: &Sent<'_>| changes().any(|change| change.process.label == sent.process.label);
     let has_failed = |sent: &&Sent<'_>| matches!(sent.outcome, Some(Outcome::Failed(_)));
     let requests = || statements().filter(|sent| !is_migrating(sent));
     let act = requests().find(has_failed)?;

@@ -381,7 +381,7 @@ pub(super) fn combine(
         counts.statements += found.counts.statements;
         counts.waits += found.counts.waits;
         counts.program_runs += found.counts.program_runs;
-        found.counts.live.iter().for_each(|own| live.add(own));
+        found.counts.live.iter().for_each(|counts| live.add(counts));
         notes.retain(|note| !is_last && !found.notes.contains(note));
         notes.extend(found.notes.iter().cloned());
         last = Some(found);

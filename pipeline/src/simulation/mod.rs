@@ -533,7 +533,7 @@ impl InvalidStep {
         let change = earlier.iter().find(|event| {
             let sent = event.statement.iter();
             let mut statements = sent.flat_map(|sent| Statement::batch(&sent.sql, dialect));
-            event.actor != failed.actor && statements.any(|own| own.has_schema_change())
+            event.actor != failed.actor && statements.any(|statement| statement.has_schema_change())
         })?;
         (!self.error.is_parser_failure()).then(|| {
             format!(

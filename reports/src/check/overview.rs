@@ -213,7 +213,10 @@ pub fn footnotes(run: &RunReport, options: &RenderOptions) -> String {
         }
         // The number of alternative plans has no default. SQLite's statements get their own clause.
         defaults.set_used(BoundKind::Plans, false);
-        if scopes.iter().all(|(own, _)| *own == Dialect::Sqlite) {
+        if scopes
+            .iter()
+            .all(|(dialect, _)| *dialect == Dialect::Sqlite)
+        {
             defaults.set_used(BoundKind::Preemptions, false);
         }
         let mut bounds = defaults.clauses(false);

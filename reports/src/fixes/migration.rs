@@ -46,7 +46,11 @@ pub(super) fn instruction(fix: &Fix, summary: &str) -> String {
         };
     }
     // The whole migration cannot be repeated, since its earlier transactions have been committed.
-    let is_for_one_statement = is_timeout && fix.statements.iter().all(|own| own.after.is_some());
+    let is_for_one_statement = is_timeout
+        && fix
+            .statements
+            .iter()
+            .all(|statement| statement.after.is_some());
     let what = if is_for_one_statement {
         "the statement"
     } else {

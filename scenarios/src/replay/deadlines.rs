@@ -56,13 +56,13 @@ impl Timeouts {
 /// Returns whether processes with these timeouts may get the values in `wanted` as their
 /// `deadlock_timeout`, because that leaves their deadlines in an order that the server allows.
 pub fn can_scale(processes: &[Timeouts], wanted: &[Duration]) -> bool {
-    let checks = processes.iter().map(|own| own.check());
+    let checks = processes.iter().map(|timeouts| timeouts.check());
     let latest = checks.chain(wanted.iter().copied()).max();
     // The session that closes a cycle is the victim only if the others outlast their checks and its.
-    let is_late = |own: &Timeouts| latest.is_none_or(|check| own.limit() > check * 2);
+    let is_late = |timeouts: &Timeouts| latest.is_none_or(|check| timeouts.limit() > check * 2);
     // Different values select a victim, which a process's own value would upset.
     let selects_victim = wanted.iter().any(|other| *other != wanted[0]);
-    let has_own = |own: &Timeouts| own.deadlock_timeout.is_some();
+    let has_own = |timeouts: &Timeouts| timeouts.deadlock_timeout.is_some();
     processes.iter().all(is_late) && !(selects_victim && processes.iter().any(has_own))
 }
 

@@ -119,7 +119,7 @@ impl Case {
     pub fn setup_services(&self) -> Services {
         let all = self
             .services()
-            .flat_map(|own| own.allowed.iter().chain(&own.ignored));
+            .flat_map(|services| services.allowed.iter().chain(&services.ignored));
         Services {
             allowed: Vec::new(),
             ignored: all.cloned().collect(),
@@ -128,7 +128,7 @@ impl Case {
 
     /// Returns the distinct addresses of the services that were declared irrelevant, in order.
     pub fn ignored_services(&self) -> Vec<String> {
-        let ignored = self.services().flat_map(|own| &own.ignored);
+        let ignored = self.services().flat_map(|services| &services.ignored);
         let mut addresses: Vec<String> = ignored.map(ToString::to_string).collect();
         addresses.sort();
         addresses.dedup();

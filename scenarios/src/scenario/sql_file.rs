@@ -50,7 +50,7 @@ impl Case {
     /// Returns a note if one file of an `sql_file` has several schema changes that commit separately. Many
     /// migration tools would run them in one transaction, which holds all of their locks at once.
     pub fn autocommit_note(&self) -> Option<String> {
-        let dialect = Some(self.database).filter(|own| *own == Dialect::Postgres)?;
+        let dialect = Some(self.database).filter(|dialect| *dialect == Dialect::Postgres)?;
         let path = self.processes.iter().find_map(|process| {
             let mut state = TransactionState::default();
             let mut previous = None;
@@ -59,8 +59,9 @@ impl Case {
                     continue;
                 };
                 // A concurrent change cannot run in a transaction.
-                let is_change = Statement::parse(&sql.text, dialect)
-                    .is_some_and(|own| own.changes_schema() && !own.has_phrase(&["concurrently"]));
+                let is_change = Statement::parse(&sql.text, dialect).is_some_and(|statement| {
+                    statement.changes_schema() && !statement.has_phrase(&["concurrently"])
+                });
                 if is_change && !state.is_open() && previous.replace(&file.path) == Some(&file.path)
                 {
                     return Some(&file.path);

@@ -133,7 +133,8 @@ impl MySql {
         }
         let status = self.session_status(session);
         // Other statements leave the previous message in place.
-        let has_info = own.is_some_and(|own| matches!(&*own.tag, "INSERT" | "REPLACE" | "UPDATE"));
+        let has_info =
+            own.is_some_and(|result| matches!(&*result.tag, "INSERT" | "REPLACE" | "UPDATE"));
         let info = self.info(session).filter(|_| has_info).unwrap_or_default();
         let insert_id = self.reported_id(session);
         let Some(attachment) = self.attachment_mut(session) else {

@@ -95,7 +95,10 @@ impl ResultWriter<'_> {
                 "Prepared statement contains too many placeholders",
             )
         };
-        let columns = report.results.first().map_or(&[][..], |own| &own.columns);
+        let columns = report
+            .results
+            .first()
+            .map_or(&[][..], |result| &result.columns);
         let mut body = vec![0];
         body.put_u32_le(id);
         body.put_u16_le(columns.len() as u16);

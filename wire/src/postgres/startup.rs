@@ -205,7 +205,7 @@ impl Connection {
 
     fn reported_setting(&self, name: &str) -> Option<&str> {
         let mut settings = self.greeting.settings.iter();
-        let found = settings.find(|(own, _)| own.eq_ignore_ascii_case(name));
+        let found = settings.find(|(setting, _)| setting.eq_ignore_ascii_case(name));
         found.map(|(_, value)| &**value)
     }
 

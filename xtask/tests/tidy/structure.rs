@@ -146,7 +146,7 @@ fn directories_do_not_use_higher_layers() {
         }
         added_methods.retain(|added| {
             own_types.contains(added.owner.as_str())
-                && own_methods.iter().all(|own| own.name != added.name)
+                && own_methods.iter().all(|method| method.name != added.name)
         });
         for (file, text) in &lower_files {
             let code = joined_code(text);

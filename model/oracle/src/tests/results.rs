@@ -178,7 +178,7 @@ impl Program {
         let turns = orders.iter().map(|(_, processes)| processes.len()).max();
         for (rows, processes) in [(initial, &[][..])].iter().chain(orders) {
             program.serial.push(SerialRun {
-                order: processes.iter().map(|own| own.0.into()).collect(),
+                order: processes.iter().map(|process| process.0.into()).collect(),
                 is_complete: Some(processes.len()) == turns,
                 run: program.named_run(rows, processes),
             });
@@ -187,7 +187,10 @@ impl Program {
     }
 
     fn named_run(&self, rows: &str, processes: &Named<'_>) -> Run {
-        let mut run = self.run(rows, &Vec::from_iter(processes.iter().map(|own| own.1)));
+        let mut run = self.run(
+            rows,
+            &Vec::from_iter(processes.iter().map(|process| process.1)),
+        );
         for (process, (group, _)) in run.processes.iter_mut().zip(processes) {
             process.group = (*group).into();
         }

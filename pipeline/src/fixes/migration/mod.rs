@@ -189,21 +189,21 @@ impl<'a> Migration<'a> {
             let (_, label) = trace.sessions.iter().find(|(id, _)| *id == session)?;
             Suspect::new(history, (session, label), step, is_strong, &contended)
         });
-        let migrations = suspects.filter(|own| {
-            own.changes_schema
-                || own.has_strong_lock
-                || (own.changes_contended_table && is_about_tables)
+        let migrations = suspects.filter(|suspect| {
+            suspect.changes_schema
+                || suspect.has_strong_lock
+                || (suspect.changes_contended_table && is_about_tables)
         });
         let builds_index = |session: SessionId| {
             let mut own = waits.iter().filter(|wait| wait.waiter == session);
             own.any(|wait| wait.obstacle.is_some_and(|lock| lock.kind == "virtualxid"))
         };
-        let migration = migrations.min_by_key(|own| {
+        let migration = migrations.min_by_key(|suspect| {
             Reverse((
-                builds_index(own.session),
-                own.changes_contended_table,
-                own.changes_schema,
-                own.has_strong_lock,
+                builds_index(suspect.session),
+                suspect.changes_contended_table,
+                suspect.changes_schema,
+                suspect.has_strong_lock,
             ))
         })?;
         let session = migration.session;

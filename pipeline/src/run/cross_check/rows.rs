@@ -147,7 +147,8 @@ impl<'a> Results<'a> {
         let mut is_complete = true;
         let results = twins.iter_mut().zip(self.simulated);
         for (twin, own) in results.filter(|_| !self.generated.is_empty()) {
-            let pairs = own.and_then(|own| Some((own, pair(self.real, own, &self.fixed)?)));
+            let pairs =
+                own.and_then(|result| Some((result, pair(self.real, result, &self.fixed)?)));
             let Some((own, positions)) = pairs else {
                 is_complete = false;
                 continue;

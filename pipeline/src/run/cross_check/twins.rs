@@ -102,7 +102,7 @@ impl Stop {
             (Outcome::Done(real), Outcome::Done(own)) => Some([shape(real), shape(own)]),
             _ => None,
         };
-        let has_same_counts = counts(later).is_some_and(|[real, own]| real != own)
+        let has_same_counts = counts(later).is_some_and(|[real, simulated]| real != simulated)
             && counts(later) == counts(earlier);
         if recurs || has_same_counts || (earlier.is_branch && later.is_branch) {
             self
@@ -384,7 +384,7 @@ impl<'a> Twins<'a> {
     fn compare_table(&mut self, table: &Table) -> Result<(), Stop> {
         let engine = &self.all[0].engine;
         let is_named =
-            |own: &String| own.trim_start_matches("ONLY ").replace(['"', '`'], "") == *table.name;
+            |name: &String| name.trim_start_matches("ONLY ").replace(['"', '`'], "") == *table.name;
         let Some(name) = engine.tables().into_iter().find(is_named) else {
             return Ok(());
         };
@@ -394,7 +394,7 @@ impl<'a> Twins<'a> {
             return Ok(());
         };
         let position = |name| table.columns.iter().position(|column| column == name);
-        let positions = first.columns.iter().map(|own| position(&own.name));
+        let positions = first.columns.iter().map(|column| position(&column.name));
         let Some(positions) = positions.collect::<Option<Vec<usize>>>() else {
             return Ok(());
         };
@@ -438,7 +438,7 @@ impl<'a> Twins<'a> {
             .results
             .iter()
             .enumerate()
-            .filter(|(_, own)| has_rows(own))
+            .filter(|(_, result)| has_rows(result))
         {
             let all = Vec::from_iter(simulated.iter().map(|twin| twin.results.get(at)));
             // The proxy does not decode a `COPY`, and a portal that is suspended has no tag.

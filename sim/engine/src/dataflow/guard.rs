@@ -34,11 +34,11 @@ pub fn guards(conjuncts: &[&mut impl Conjunct], tables: &[Option<u32>]) -> Vec<G
     {
         return vec![Guard::new(); conjuncts.len()];
     }
-    let guard = |own: &Vec<u32>| {
+    let guard = |used_entries: &Vec<u32>| {
         let equalities = conjuncts.iter().filter_map(|expr| {
             let (entry, column, text) = expr.as_text_equality()?;
             let table = (*tables.get(entry as usize)?)?;
-            let is_same_row = own.iter().all(|other| *other == entry);
+            let is_same_row = used_entries.iter().all(|other| *other == entry);
             is_same_row.then(|| (ColumnId { table, column }, Arc::clone(text)))
         });
         equalities.collect()

@@ -47,9 +47,9 @@ impl ActiveExploration {
         config.writers_on_connect.iter().find_map(|program| {
             let spec = &self.specs[*program];
             let script = spec.connect.as_ref()?;
-            let subject = Statement::batch(script, self.global.db.dialect()).find_map(|own| {
-                let mode = own.requested_journal_mode().map(|_| "journal mode");
-                mode.or(own.changes_schema().then_some("schema"))
+            let subject = Statement::batch(script, self.global.db.dialect()).find_map(|statement| {
+                let mode = statement.requested_journal_mode().map(|_| "journal mode");
+                mode.or(statement.changes_schema().then_some("schema"))
             })?;
             Some(format!(
                 "the connect script of `{}` changes the {subject}, but no other process runs at that \
@@ -241,7 +241,7 @@ impl Coverage<'_> {
         };
         let steps = self.spec.steps.iter();
         let unreached = steps
-            .skip_while(|own| own.name != step.name)
+            .skip_while(|declared| declared.name != step.name)
             .filter(|later| later.sql.is_some() && !self.index.contains_key(&later.name));
         rejected.dead_end(unreached.map(|later| later.condition.as_deref()), dialect)
     }
@@ -308,7 +308,10 @@ impl Coverage<'_> {
         };
         let statements = self.statements.iter();
         statements
-            .filter_map(|own| self.describe_dead_end(own, dialect).or_else(|| note(own)))
+            .filter_map(|statement| {
+                self.describe_dead_end(statement, dialect)
+                    .or_else(|| note(statement))
+            })
             .collect()
     }
 

@@ -41,7 +41,11 @@ impl ActiveExploration {
         self.switch_plans(&[]);
         self.global.config.tolerated.clear();
         let actors = &self.global.config.actors;
-        let has_twin = |at: usize| actors[..at].iter().any(|own| own.trie == actors[at].trie);
+        let has_twin = |at: usize| {
+            actors[..at]
+                .iter()
+                .any(|actor| actor.trie == actors[at].trie)
+        };
         let processes = Vec::from_iter((0..actors.len()).filter(|at| !has_twin(*at)));
         let runs_by_process = Vec::from_iter(
             processes
@@ -56,7 +60,8 @@ impl ActiveExploration {
             });
             for window in windows(&Vec::from_iter(pauses)) {
                 let Sample { symptoms, path, .. } = &runs.samples[window.clearest];
-                let is_wanted = |own: &&Symptoms| !tolerated.iter().any(|t| t.covers(&own.finding));
+                let is_wanted =
+                    |symptoms: &&Symptoms| !tolerated.iter().any(|t| t.covers(&symptoms.finding));
                 let wanted = symptoms.as_ref().filter(is_wanted);
                 races.extend(wanted.map(|symptoms| (symptoms, path, runs, window)));
             }
@@ -99,7 +104,7 @@ impl ActiveExploration {
                         a.check.signature == b.check.signature && a.act.signature != b.act.signature
                     })
             };
-            (violation.blame.is_empty() && finding.any(|own| is_explained_by(own, &known)))
+            (violation.blame.is_empty() && finding.any(|finding| is_explained_by(finding, &known)))
                 || found.iter().any(has_other_act)
         };
         let mut searched = exploration.take_violations();

@@ -88,7 +88,10 @@ impl ActiveExploration {
         note_interrupt(last);
         last.add_violations(passed.iter().map(|(violation, _)| violation.clone()));
         let worst = last.verdict.violation();
-        if let Some((_, mut notes)) = passed.into_iter().find(|(own, _)| Some(own) == worst) {
+        if let Some((_, mut notes)) = passed
+            .into_iter()
+            .find(|(violation, _)| Some(violation) == worst)
+        {
             notes.retain(|note| !last.notes.contains(note));
             last.notes.splice(0..0, notes);
         }

@@ -345,7 +345,11 @@ impl GlobalState {
             }
             // A program that rounds its clock to seconds needs one more to see a deadline pass.
             let since = now + limit - self.max_delay_micros() + 1_000_000 - MARGIN_MICROS;
-            let lengths = self.config.time_use.iter().flat_map(|own| &own.limits);
+            let lengths = self
+                .config
+                .time_use
+                .iter()
+                .flat_map(|time_use| &time_use.limits);
             stops.extend(lengths.map(|micros| since + micros));
         }
         // A time that has just been stored is no sign of a lease.

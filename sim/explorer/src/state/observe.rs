@@ -78,7 +78,10 @@ impl GlobalState {
 
     /// See [`Observation::is_schema_race`].
     fn is_schema_race(&self, effects: &StepEffects) -> bool {
-        let error = effects.response.as_ref().and_then(|own| own.error());
+        let error = effects
+            .response
+            .as_ref()
+            .and_then(|response| response.error());
         let (Some(race), Some(process), Some(error)) = (&self.race, effects.process, error) else {
             return false;
         };

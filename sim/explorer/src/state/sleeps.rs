@@ -235,7 +235,9 @@ impl GlobalState {
             (false, false) => Lapse::Wait,
         };
         let choice = Choice::Advance(by);
-        let backoff = self.backoff_choice().filter(|(own, _)| *own == choice);
+        let backoff = self
+            .backoff_choice()
+            .filter(|(candidate, _)| *candidate == choice);
         let is_free = is_for_programs || backoff.is_some() || self.ends_sleep(choice);
         if !is_free && !self.ends_cycle(choice) {
             // The timeout that each run may reach leaves the default advance for a lease.

@@ -328,10 +328,10 @@ impl Handler<'_> {
     ) -> Result<(), Stop> {
         let index = &layout.indexes[at];
         let mut records = self.store.records(index.id).iter();
-        let found = records.find(|(own, record)| {
-            !record.newest.deleted && record.row_key.as_ref().unwrap_or(own) == key
+        let found = records.find(|(index_key, record)| {
+            !record.newest.deleted && record.row_key.as_ref().unwrap_or(index_key) == key
         });
-        let Some(pos) = found.map(|(own, _)| Pos::Record(own.clone())) else {
+        let Some(pos) = found.map(|(index_key, _)| Pos::Record(index_key.clone())) else {
             return Ok(());
         };
         drop(records);

@@ -143,7 +143,8 @@ impl Store {
     pub(crate) fn apply_online_log(&self, owner: SessionId) -> Result<(), DbError> {
         let mut builds = self.metadata().builds.iter();
         let own = builds.find(|build| build.owner == owner);
-        own.and_then(|own| own.error.clone()).map_or(Ok(()), Err)
+        own.and_then(|build| build.error.clone())
+            .map_or(Ok(()), Err)
     }
 
     /// Logs a row that is being inserted or updated, as MySQL does.

@@ -63,7 +63,10 @@ impl ScanContext<'_> {
             From::Entry(at) if matches!(self.source.range[*at].kind, RangeKind::Virtual(_)) => *at,
             _ => return self,
         };
-        let key = |own: &Expr, other: &Expr| match (own, self.outer.borrow_value(other, bound)?) {
+        let key = |operand: &Expr, other: &Expr| match (
+            operand,
+            self.outer.borrow_value(other, bound)?,
+        ) {
             (
                 Expr::Column {
                     level: 0,

@@ -321,7 +321,7 @@ impl Schema {
             keys.chain(unique.map(|i| (&i.name, i.deferrable)))
                 .chain(triggers.map(|t| (&t.name, t.deferrable)))
                 .chain(immediate.map(|name| (name, false)))
-                .filter_map(|(own, deferrable)| (own == name).then_some(deferrable))
+                .filter_map(|(constraint, deferrable)| (constraint == name).then_some(deferrable))
                 .collect()
         };
         let owners = self.search_schemas(None, |schema| {
@@ -614,9 +614,9 @@ impl catalog::Catalog for Schema {
     }
 
     fn has_extension_in(&self, schema: Option<&str>, name: &str) -> bool {
-        self.extensions.get(name).is_some_and(|own| {
-            let found = self.search_schemas(schema, |schema| (*schema == **own).then_some(()));
-            found.is_some() || (schema.is_none() && &**own == "pg_catalog")
+        self.extensions.get(name).is_some_and(|home| {
+            let found = self.search_schemas(schema, |schema| (*schema == **home).then_some(()));
+            found.is_some() || (schema.is_none() && &**home == "pg_catalog")
         })
     }
 

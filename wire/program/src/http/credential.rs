@@ -26,7 +26,10 @@ impl std::fmt::Debug for Credential {
 pub(super) fn find(cookies: &[String], body: &[u8]) -> Vec<Credential> {
     let mut all = Vec::new();
     for cookie in cookies {
-        let pair = cookie.split(';').next().and_then(|own| own.split_once('='));
+        let pair = cookie
+            .split(';')
+            .next()
+            .and_then(|pair| pair.split_once('='));
         all.extend(pair.map(|(name, value)| Credential {
             name: name.trim().to_owned(),
             value: value.trim().to_owned(),
@@ -61,7 +64,11 @@ mod tests {
         let cookies = ["sid=s%3Aabcdefgh; Path=/; HttpOnly", "theme=dark"].map(str::to_owned);
         let body = br#"{"user": {"name": "Ada", "token": "0123456789"}, "tags": ["abcdefghij"]}"#;
         let found = find(&cookies, body);
-        let pairs = Vec::from_iter(found.iter().map(|own| (&*own.name, &*own.value)));
+        let pairs = Vec::from_iter(
+            found
+                .iter()
+                .map(|credential| (&*credential.name, &*credential.value)),
+        );
         let expected = [("sid", "s%3Aabcdefgh"), ("/user/token", "0123456789")];
         assert_eq!(pairs, expected);
     }

@@ -121,8 +121,8 @@ pub(super) fn message(
         });
         let location = exact_header("Location").filter(|_| (300..400).contains(&status));
         let headers = head.headers.iter();
-        let cookies = headers.filter(|own| own.name.eq_ignore_ascii_case("Set-Cookie"));
-        let cookies = cookies.map(|own| String::from_utf8_lossy(own.value).into_owned());
+        let cookies = headers.filter(|header| header.name.eq_ignore_ascii_case("Set-Cookie"));
+        let cookies = cookies.map(|header| String::from_utf8_lossy(header.value).into_owned());
         return Ok(Message {
             status,
             cookies: cookies.collect(),

@@ -69,7 +69,7 @@ impl Frame {
         let mut own = self.module.iter();
         module
             .split("::")
-            .all(|name| own.next().is_some_and(|own| own == name))
+            .all(|name| own.next().is_some_and(|segment| segment == name))
     }
 
     /// Returns whether it is in that module itself, and not in one below it.

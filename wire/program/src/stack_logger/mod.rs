@@ -111,7 +111,7 @@ fn consists_of(sql: &str, parts: &[String]) -> bool {
 
 /// Returns a variable whose value precedes the user's own.
 fn prepend(name: &'static str, mut value: OsString, separator: &str) -> (&'static str, OsString) {
-    if let Some(own) = std::env::var_os(name).filter(|own| !own.is_empty()) {
+    if let Some(own) = std::env::var_os(name).filter(|value| !value.is_empty()) {
         value.push(separator);
         value.push(own);
     }

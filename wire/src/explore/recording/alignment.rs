@@ -224,9 +224,9 @@ impl Alignment {
         let mut found = Vec::new();
         for (session, request) in &recorded.requests {
             let candidates = self.unpaired.requests.iter().enumerate();
-            let fitting = candidates.filter(|(at, (late, own))| {
+            let fitting = candidates.filter(|(at, (late, sent))| {
                 !found.contains(&Some(*at))
-                    && effect(own) == effect(request)
+                    && effect(sent) == effect(request)
                     && self.are_equivalent(*session, *late)
             });
             let partner = self.partners.get(session);
@@ -258,7 +258,7 @@ impl Alignment {
     /// Records the reply to the [extra upkeep](Self::extra_upkeep) on a session of the late run.
     pub(super) fn note_upkeep(&mut self, session: usize, reply: &ClientReply) {
         let requests = &mut self.unpaired.requests;
-        let at = requests.iter().position(|(own, _)| *own == session);
+        let at = requests.iter().position(|(sender, _)| *sender == session);
         let (_, request) = requests.remove(at.expect("upkeep is unpaired"));
         let condition = self.late.conditions.entry(session).or_default();
         let had_objects = condition.has_objects;

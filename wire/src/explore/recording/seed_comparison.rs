@@ -179,9 +179,12 @@ impl SeedComparison {
         };
         let all: Vec<_> = groups.iter().map(|(to, _)| plain_words(to)).collect();
         let count = |words: &[String], word: &String| words.iter().filter(|w| *w == word).count();
-        let class = |((_, seeds), own): ((_, Vec<u64>), &Vec<String>)| {
-            let is_pick = |w: &&String| all.iter().any(|other| count(other, w) < count(own, w));
-            let picks: BTreeSet<String> = own.iter().filter(is_pick).cloned().collect();
+        let class = |((_, seeds), class_words): ((_, Vec<u64>), &Vec<String>)| {
+            let is_pick = |w: &&String| {
+                all.iter()
+                    .any(|other| count(other, w) < count(class_words, w))
+            };
+            let picks: BTreeSet<String> = class_words.iter().filter(is_pick).cloned().collect();
             Class {
                 picks: picks.into_iter().collect(),
                 seeds,

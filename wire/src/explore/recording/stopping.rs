@@ -291,7 +291,7 @@ impl Recording {
     /// real work looks the same if its replies do not tell its jobs apart.
     pub(in crate::explore) fn note_on_backlog(&self) -> Option<Note> {
         let mut behaviors = self.steps().map(|step| &step.behavior);
-        let applies = behaviors.any(|own| own.is_catching_up && own.is_told_idle);
+        let applies = behaviors.any(|behavior| behavior.is_catching_up && behavior.is_told_idle);
         applies.then(|| {
             Note::assumption(format!(
                 "`{}` counted as idle while it kept getting the same reply to the same statement; \

@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn an_ordinary_user_gets_overlays_on_the_topmost_writable_directories() {
         let own = ["/srv/a/b/site", "/tmp", "/var/log"];
-        let is_writable = |path: &Path| own.iter().any(|own| path.starts_with(own));
+        let is_writable = |path: &Path| own.iter().any(|directory| path.starts_with(directory));
         assert_eq!(roots("/srv/a/b/site", is_writable), own);
         assert_eq!(roots("/tmp", is_writable), ["/tmp", "/var/log"]);
     }

@@ -137,7 +137,7 @@ impl Layer {
     /// Opens the directory with the changes below `root`, for a caller in a copy of its namespace.
     fn open(&self, root: &Root) -> Option<File> {
         let mut roots = self.layout.roots.iter();
-        let at = roots.position(|own| own.directory.path == root.directory.path)?;
+        let at = roots.position(|candidate| candidate.directory.path == root.directory.path)?;
         File::open(self.store.join(at.to_string()).join("upper")).ok()
     }
 }

@@ -234,7 +234,9 @@ impl View {
 
     /// Returns whether changes to a file are real and allowed, given its [resolved](Self::resolve) path.
     pub(super) fn owns(&self, path: &Path) -> bool {
-        self.own_directories.iter().any(|own| path.starts_with(own))
+        self.own_directories
+            .iter()
+            .any(|directory| path.starts_with(directory))
     }
 
     fn open_path(&self, path: &Path, follows_link: bool) -> Option<File> {

@@ -258,7 +258,10 @@ impl SerialRuns {
         let name = &global.config.actors[process].name;
         self.endless.get_or_insert_with(|| Arc::clone(name));
         let processes = global.state.processes.iter();
-        let is_last = processes.filter(|own| own.phase == Phase::Running).count() == 1;
+        let is_last = processes
+            .filter(|process| process.phase == Phase::Running)
+            .count()
+            == 1;
         if is_last && turn.steps >= steps_max {
             self.looping.get_or_insert_with(|| Arc::clone(name));
         }

@@ -126,7 +126,7 @@ impl StaleRead<'_> {
         let has_same_table = log.writes_to(step, &self.change.table);
         let writes_row = |missed: &Write<'_>| {
             let mut writes = log.writes.iter();
-            writes.any(|own| own.step == step && own.chain == missed.chain)
+            writes.any(|write| write.step == step && write.chain == missed.chain)
         };
         let mut read = log.tables.names().filter(|name| log.names(self.read, name));
         Likeness {

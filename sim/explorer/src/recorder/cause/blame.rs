@@ -52,10 +52,10 @@ pub(super) fn derive(cause: &Cause, effects: &Effects<'_>, log: &Accesses<'_>) -
 /// still true when it acted. `missed` are the changes that any check has missed.
 fn is_first_writer(blame: &Blame, missed: &[Change]) -> bool {
     let own = blame.interference.as_ref();
-    let own = own.filter(|own| own.step > blame.act.event && !own.key.is_empty());
-    own.is_some_and(|own| {
-        let mut earlier = missed.iter().filter(|other| other.step < own.step);
-        earlier.any(|other| other.table == own.table && other.key == own.key)
+    let own = own.filter(|change| change.step > blame.act.event && !change.key.is_empty());
+    own.is_some_and(|change| {
+        let mut earlier = missed.iter().filter(|other| other.step < change.step);
+        earlier.any(|other| other.table == change.table && other.key == change.key)
     })
 }
 
@@ -129,7 +129,7 @@ fn locking_write(log: &Accesses<'_>, step: usize, blocked: usize) -> Option<usiz
     let is_own = |at: &usize| log.events[*at].actor == log.events[step].actor;
     let is_boundary = |at: usize| {
         let mut controls = log.parsed(at).filter_map(|sent| sent.transaction_control());
-        controls.any(|own| matches!(own, Begin | Commit { .. } | Rollback { .. }))
+        controls.any(|control| matches!(control, Begin | Commit { .. } | Rollback { .. }))
     };
     let earlier = (0..start_of(log.events, step)).rev().filter(is_own);
     let open = earlier.take_while(|at| !is_boundary(*at));
@@ -206,7 +206,8 @@ impl StaleRead<'_> {
         sender.zip(stack(self.read)).is_none_or(|(sender, frames)| {
             let is_sender =
                 |frame: &StackFrame| frame.path == sender.path && frame.function == sender.function;
-            frames.iter().any(is_sender) || frames.iter().all(|own| own.mention <= Mention::Nothing)
+            frames.iter().any(is_sender)
+                || frames.iter().all(|frame| frame.mention <= Mention::Nothing)
         })
     }
 

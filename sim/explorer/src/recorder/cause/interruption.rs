@@ -41,7 +41,8 @@ pub(super) fn add(found: &mut Derivation, start: usize, log: &Accesses<'_>) {
         let read_back = read_back(first, start, log);
         read_back.into_iter().chain(half_done(first, start, log))
     });
-    let Some(best) = candidates.min_by_key(|own| (own.changes_table, own.second)) else {
+    let Some(best) = candidates.min_by_key(|candidate| (candidate.changes_table, candidate.second))
+    else {
         return;
     };
     let table = log.tables.name(best.first.table).map(str::to_owned);

@@ -183,7 +183,7 @@ impl<'a> Jobs<'a> {
         }
         // A poll writes nothing either, but it does not ask for the row as its worker last knew it.
         if is_attempt && chains.is_empty() && !self.has_written(parts) {
-            let known = self.known.iter().filter(|((own, _), _)| *own == party);
+            let known = self.known.iter().filter(|((owner, _), _)| *owner == party);
             for (&(_, chain), image) in known {
                 let table = log.history.chains[chain].table;
                 let scans = Vec::from_iter(parts.iter().flat_map(|at| log.scans(*at, table)));

@@ -231,10 +231,10 @@ fn opened_by<'a>(step: usize, effects: &Effects<'a>, log: &'a Accesses<'a>) -> O
             .into_iter()
             .map(move |last| describe(&[link, last], log));
         let mut alone = describe(&[link], log);
-        let inserts_too = |own: &Write<'_>| {
-            own.step > step
-                && search.party(own.step) == search.party(step)
-                && (own.table, own.old) == (write.table, None)
+        let inserts_too = |insert: &Write<'_>| {
+            insert.step > step
+                && search.party(insert.step) == search.party(step)
+                && (insert.table, insert.old) == (write.table, None)
         };
         if write.old.is_none() && log.writes.iter().any(inserts_too) {
             alone.cause.pattern = alone.cause.pattern.and(Some(Pattern::CheckThenInsert));
@@ -356,23 +356,26 @@ fn double_claim<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Deri
         let mut later = effects.steps.range(step..);
         later.any(|effect| party(*effect) == party(step))
     };
-    let links = |own: &'a Write<'a>| {
-        let mut versions = log.writes.iter().filter(|write| write.chain == own.chain);
+    let links = |overwrite: &'a Write<'a>| {
+        let mut versions = log
+            .writes
+            .iter()
+            .filter(|write| write.chain == overwrite.chain);
         let is_job = party(versions.next()?.step) == ENQUEUE;
-        let missed = versions.rfind(|write| write.step < own.step)?;
+        let missed = versions.rfind(|write| write.step < overwrite.step)?;
         let read = log.reads.iter().rfind(|read| {
-            read.step <= own.step
-                && party(read.step) == party(own.step)
+            read.step <= overwrite.step
+                && party(read.step) == party(overwrite.step)
                 && matches!(read.target, Target::Version { .. })
                 && log.sees(read, missed) == Some(false)
-                && (read.transaction == own.transaction || log.is_query(read.step))
+                && (read.transaction == overwrite.transaction || log.is_query(read.step))
         })?;
-        let is_race = party(missed.step) != party(own.step)
+        let is_race = party(missed.step) != party(overwrite.step)
             && precedes_effect(missed.step)
-            && precedes_effect(own.step);
+            && precedes_effect(overwrite.step);
         (is_job && is_race).then_some([
             Link::Missed((read.step, read.transaction), missed),
-            Link::Overwrote(missed, own),
+            Link::Overwrote(missed, overwrite),
         ])
     };
     Some(describe(&log.writes.iter().rev().find_map(links)?, log))
@@ -587,10 +590,10 @@ impl<'a> Search<'a, '_> {
         let mut seen = BTreeSet::new();
         let stale = pairs.filter(|(read, write)| {
             // A party that has since written the row no longer relies on what it read.
-            let is_superseded = |own: &Write<'_>| {
-                own.chain == write.chain
-                    && (read.step..write.step).contains(&own.step)
-                    && self.party(own.step) == self.party(read.step)
+            let is_superseded = |rewrite: &Write<'_>| {
+                rewrite.chain == write.chain
+                    && (read.step..write.step).contains(&rewrite.step)
+                    && self.party(rewrite.step) == self.party(read.step)
             };
             let is_older = matches!(read.target,
                 Target::Version { chain, version } if chain == write.chain && version < write.version);
@@ -626,8 +629,8 @@ impl<'a> Search<'a, '_> {
         let own = log
             .writes
             .iter()
-            .filter(|own| own.chain == write.chain && is_own(own.step));
-        let (before, after): (Vec<_>, Vec<_>) = own.partition(|own| own.step < write.step);
+            .filter(|version| version.chain == write.chain && is_own(version.step));
+        let (before, after): (Vec<_>, Vec<_>) = own.partition(|version| version.step < write.step);
         let Some(later) = after.first().filter(|_| log.is_query(read.step)) else {
             return false;
         };
@@ -637,7 +640,7 @@ impl<'a> Search<'a, '_> {
                 && log.is_query(again.step)
                 && log.sees(again, write).is_some()
         };
-        let changed = Vec::from_iter(before.iter().flat_map(|own| own.changed_columns()));
+        let changed = Vec::from_iter(before.iter().flat_map(|version| version.changed_columns()));
         !log.reads.iter().any(is_reread)
             && log
                 .lost_columns(write, later)
@@ -685,7 +688,10 @@ impl<'a> Search<'a, '_> {
             (read.step + 1..start_of(log.events, effect)).contains(&again.step)
                 && self.party(again.step) == self.party(read.step)
                 && log.sees(again, write) == Some(true)
-                && log.writes.iter().all(|own| own.step != again.step)
+                && log
+                    .writes
+                    .iter()
+                    .all(|other_write| other_write.step != again.step)
                 && (sql(again.step) == sql(read.step) || returns_change(again.step))
         })
     }
@@ -705,8 +711,10 @@ impl<'a> Search<'a, '_> {
                 .iter()
                 .filter(move |r| self.party(r.step) == party)
         };
-        let mut own = writes_of(reader).filter(|own| own.step >= read.step);
-        if let Some(later) = own.find(|own| own.chain == missed.chain && own.step > missed.step) {
+        let mut own = writes_of(reader).filter(|write| write.step >= read.step);
+        if let Some(later) =
+            own.find(|write| write.chain == missed.chain && write.step > missed.step)
+        {
             return vec![Link::Overwrote(missed, later)];
         }
         // The other table of a cycle is part of the cause only if the property looked at it.
@@ -716,11 +724,12 @@ impl<'a> Search<'a, '_> {
                 || (self.effects.writes.is_empty() && self.effects.steps.contains(&write.step))
         };
         let mut own = writes_of(reader)
-            .filter(|own| own.step >= read.step)
+            .filter(|write| write.step >= read.step)
             .filter(is_involved);
-        let mutual = own.find_map(|own| {
+        let mutual = own.find_map(|reader_write| {
             let reads = reads_of(writer).filter(|other| {
-                log.sees(other, own) == Some(false) && log.reflects(other.step, own) != Some(false)
+                log.sees(other, reader_write) == Some(false)
+                    && log.reflects(other.step, reader_write) != Some(false)
             });
             // The last read before the other party's write is the one that guarded it, unless that party
             // has made the same check.
@@ -729,12 +738,15 @@ impl<'a> Search<'a, '_> {
                 let is_same = self.effects.evidence.is_judged && sql(other.step) == sql(read.step);
                 (other.step <= missed.step, is_same, other.step)
             })?;
-            Some(Link::Missed((other.step, other.transaction), own))
+            Some(Link::Missed((other.step, other.transaction), reader_write))
         });
-        let is_query = |own: &&Read<'_>| log.writes.iter().all(|write| write.step != own.step);
+        let is_query =
+            |candidate: &&Read<'_>| log.writes.iter().all(|write| write.step != candidate.step);
         let skewed = writes_of(writer).find_map(|write| {
-            let mut later = reads_of(reader).filter(|own| own.step >= read.step);
-            let seen = later.find(|own| log.sees(own, write) == Some(true) && is_query(own))?;
+            let mut later = reads_of(reader).filter(|later_read| later_read.step >= read.step);
+            let seen = later.find(|later_read| {
+                log.sees(later_read, write) == Some(true) && is_query(later_read)
+            })?;
             let is_involved = is_involved(&write) || self.effects.steps.contains(&seen.step);
             is_involved.then_some(Link::Saw((seen.step, seen.transaction), write))
         });

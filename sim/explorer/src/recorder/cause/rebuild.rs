@@ -27,7 +27,9 @@ impl Run<'_> {
         let session = self.session(failed)?;
         let snapshot_in = |state: &ServerState| {
             let mut transactions = state.transactions.iter();
-            transactions.find(|own| own.session == session)?.snapshot
+            transactions
+                .find(|transaction| transaction.session == session)?
+                .snapshot
         };
         let earlier = self.trace.states.get(..=failed)?;
         let before = earlier.last()?;

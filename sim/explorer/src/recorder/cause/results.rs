@@ -185,8 +185,11 @@ impl Run<'_> {
             .filter(|w| w.old.is_none() && w.step > missed.step);
         inserts.find_map(|write| {
             let change = log.change(write).filter(|c| c.table == missed.table)?;
-            let is_seen = |own: &Read<'_>| {
-                own.step == read && self.image(own).is_some_and(|image| image.0 == write.chain)
+            let is_seen = |candidate: &Read<'_>| {
+                candidate.step == read
+                    && self
+                        .image(candidate)
+                        .is_some_and(|image| image.0 == write.chain)
             };
             // The key is generated if the same statement gets an earlier one when it runs first.
             let is_earlier = |event: &TraceEvent| {

@@ -220,7 +220,9 @@ impl<'a> Episode<'a> {
             // A worker that makes up for missed polls waits after each, as if it slept.
             enabled.retain(|choice| {
                 let process = self.global.process_of(*choice);
-                !process.is_some_and(|own| have_acted.contains(&own) && self.is_catching_up(own))
+                !process.is_some_and(|worker| {
+                    have_acted.contains(&worker) && self.is_catching_up(worker)
+                })
             });
             let patience = if self.deployment.is_busy {
                 BUSY_STEPS.1
@@ -630,8 +632,8 @@ impl<'a> Episode<'a> {
     fn has_rival(&self, process: usize) -> bool {
         let connections = self.global.state.connections.iter().enumerate();
         let owners = connections.map(|(at, conn)| (at, usize::from(conn.process)));
-        let mut rivals =
-            owners.filter(|(_, own)| *own != process && self.deployment.producer != Some(*own));
+        let mut rivals = owners
+            .filter(|(_, owner)| *owner != process && self.deployment.producer != Some(*owner));
         rivals.any(|(at, owner)| {
             self.global.is_active(owner)
                 || self.global.db.has_transaction(self.global.server_id(at))

@@ -55,7 +55,8 @@ impl GlobalState {
         // The end of the run reports a table that cannot be read.
         if !watched.is_empty()
             && let Some(conn) = self.effects.session
-            && let Ok(tables) = self.read_tables(|name| watched.iter().any(|own| **own == *name))
+            && let Ok(tables) =
+                self.read_tables(|name| watched.iter().any(|table| **table == *name))
         {
             let replaced = self.replaced_rows(&tables);
             self.update_tally(process, |tally| tally.seen.extend(replaced));

@@ -584,10 +584,12 @@ impl Locks<'_> {
         self.lock_all(default.as_slice(), AccessExclusive);
         let attached = self.schema.inheritors(partition);
         self.lock_all(&attached, AccessExclusive);
-        if indexes
-            .iter()
-            .any(|index| partition.indexes.iter().all(|own| own.id != index.id))
-        {
+        if indexes.iter().any(|index| {
+            partition
+                .indexes
+                .iter()
+                .all(|attached| attached.id != index.id)
+        }) {
             self.lock_all(&attached, Share);
         }
         self.lock_indexes(&parent.indexes, ShareUpdateExclusive);
@@ -597,7 +599,11 @@ impl Locks<'_> {
         let mut added = Vec::new();
         for key in keys {
             let referenced = key.parent.as_ref().map_or(parent.id, |table| table.id);
-            if partition.foreign_keys.iter().any(|own| key.is_like(own)) {
+            if partition
+                .foreign_keys
+                .iter()
+                .any(|inherited| key.is_like(inherited))
+            {
                 // The partition's own key becomes part of the parent's, and loses its triggers.
                 let mut tables = self.partitions(referenced);
                 if self.is_at_least(PostgresVersion::V18) {

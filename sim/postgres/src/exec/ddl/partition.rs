@@ -54,7 +54,11 @@ impl Exec<'_> {
         }
         let mut added = Vec::new();
         for key in foreign_keys {
-            if let Some(existing) = table.foreign_keys.iter_mut().find(|own| key.is_like(own)) {
+            if let Some(existing) = table
+                .foreign_keys
+                .iter_mut()
+                .find(|candidate| key.is_like(candidate))
+            {
                 existing.inherited = true;
                 continue;
             }

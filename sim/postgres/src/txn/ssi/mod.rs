@@ -254,7 +254,7 @@ impl Ssi {
         let active = ordered.partition_point(|(position, ..)| position.is_some());
         ordered[..active].sort_unstable();
         let xact_index = |id: SxactId| ordered.iter().position(|(.., other)| *other == id);
-        ordered.iter().for_each(|(_, own, _)| digest.wide(*own));
+        ordered.iter().for_each(|(_, hash, _)| digest.wide(*hash));
         let mut xid_holders = 0u128;
         for session in Store::sessions_in(world) {
             if let Some(xid) = top_xid(world, session) {

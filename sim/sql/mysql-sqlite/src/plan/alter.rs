@@ -27,7 +27,7 @@ impl Index {
         let mut pairs = self.keys.iter().zip(&other.keys);
         self.is_implicit
             && other.keys.len() >= self.keys.len() + usize::from(other.is_implicit)
-            && pairs.all(|(own, other)| own.column() == other.column() && other.prefix.is_none())
+            && pairs.all(|(part, other)| part.column() == other.column() && other.prefix.is_none())
     }
 }
 

@@ -121,7 +121,7 @@ impl Binder<'_> {
         table.partitioned.is_none()
             || self.catalog.children(table.id).iter().all(|child| {
                 let mut attached = child.indexes.iter().filter(|i| i.parent == Some(index.id));
-                attached.any(|own| self.is_complete(child, own))
+                attached.any(|child_index| self.is_complete(child, child_index))
             })
     }
 
@@ -376,7 +376,9 @@ impl Binder<'_> {
                 let is_valid = |table: &Table| {
                     let keys = table.foreign_keys.iter().map(|k| (&k.name, k.validated));
                     let checks = table.checks.iter().map(|c| (&c.name, c.validated));
-                    let named = keys.chain(checks).find(|(own, _)| **own == *name);
+                    let named = keys
+                        .chain(checks)
+                        .find(|(constraint, _)| **constraint == *name);
                     named.map(|(_, is_valid)| is_valid)
                 };
                 if is_valid(parent) == Some(true) {

@@ -34,7 +34,7 @@ impl<'a> Overload<'a> {
             let mut names = routine.args.iter().map(|arg| arg.name.as_deref());
             let position = match name {
                 None => index,
-                Some(name) => names.position(|own| own == Some(name))?,
+                Some(name) => names.position(|parameter| parameter == Some(name))?,
             };
             if slots.get_mut(position)?.replace(given[index]).is_some() {
                 return None;
@@ -78,16 +78,20 @@ fn choose<'a>(all: Vec<Overload<'a>>, given: &[Type]) -> Result<Overload<'a>, bo
     let mut distinct: Vec<(Overload<'a>, bool)> = Vec::new();
     for overload in all {
         let mut earlier = distinct.iter_mut();
-        match earlier.find(|(own, _)| own.candidate.args == overload.candidate.args) {
+        match earlier.find(|(known, _)| known.candidate.args == overload.candidate.args) {
             // Of two functions that take the same types, the one earlier in the search path wins.
             Some((own, has_twin)) => *has_twin |= own.routine.schema == overload.routine.schema,
             None => distinct.push((overload, false)),
         }
     }
-    let candidates = Vec::from_iter(distinct.iter().map(|(own, _)| own.candidate.clone()));
+    let candidates = Vec::from_iter(
+        distinct
+            .iter()
+            .map(|(overload, _)| overload.candidate.clone()),
+    );
     let best = resolve_overload(&candidates, given)?;
     let mut distinct = distinct.into_iter();
-    match distinct.find(|(own, _)| own.candidate.args == best.args) {
+    match distinct.find(|(overload, _)| overload.candidate.args == best.args) {
         Some((overload, false)) => Ok(overload),
         _ => Err(true),
     }

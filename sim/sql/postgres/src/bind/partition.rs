@@ -652,7 +652,7 @@ impl Binder<'_> {
             if table
                 .checks
                 .iter()
-                .any(|own| own.name == check.name && own.expr != expr)
+                .any(|existing| existing.name == check.name && existing.expr != expr)
             {
                 let message = format!(
                     "child table \"{}\" has different definition for check constraint \"{}\"",

@@ -60,7 +60,9 @@ fn resolve(schema: &Schema, target: &CommentTarget) -> Result<ObjectAddress, DbE
             let table = schema
                 .tables
                 .get(&RelationId(regclass_input(schema, table)?));
-            return if table.is_some_and(|t| t.triggers.iter().any(|own| *own.name == **name)) {
+            return if table
+                .is_some_and(|t| t.triggers.iter().any(|trigger| *trigger.name == **name))
+            {
                 unknown(format!("the trigger {name}"))
             } else {
                 missing(schema, table, "trigger", name)
