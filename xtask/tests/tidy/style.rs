@@ -1,4 +1,4 @@
-//! Checks the forms that compress Rust code and that Clippy has no lint for.
+//! Checks the forms that compress or obscure Rust code and that Clippy has no lint for.
 //!
 //! The checks read the text, because parsing every file takes too long in an unoptimized build.
 
@@ -33,6 +33,45 @@ fn compressed_forms_are_recognized() {
     ] {
         assert_eq!(compressed_forms(code).len(), count, "{code}");
     }
+}
+
+#[test]
+fn no_closure_parameter_is_called_own() {
+    let mut problems = Vec::new();
+    for file in with_extension("rs") {
+        let code = without_comments_and_literals(&read(&file));
+        for (number, line) in (1..).zip(code.lines()) {
+            if has_closure_parameter(line, "own") {
+                problems.push(format!(
+                    "{}:{number}: name the parameter `own` after its value",
+                    file.display()
+                ));
+            }
+        }
+    }
+    report(&problems);
+}
+
+#[test]
+fn closure_parameters_are_recognized() {
+    for (line, expected) in [
+        ("a.any(|x| x.b)", true),
+        ("let f = |(_, x): &(u8, u8), b| {", true),
+        ("x.map(|a| a + x).any(|max| max > x)", false),
+        ("a |= x || x || b | x | c", false),
+    ] {
+        assert_eq!(has_closure_parameter(line, "x"), expected, "{line}");
+    }
+}
+
+/// Returns whether a closure in a formatted line has a parameter with this name. A space or `=` follows
+/// every `|` except the one that opens a list of parameters.
+fn has_closure_parameter(line: &str, name: &str) -> bool {
+    let mut lists = line
+        .split('|')
+        .skip(1)
+        .filter(|text| !text.starts_with([' ', '=']));
+    lists.any(|list| list.split(|c| !is_word(c)).any(|word| word == name))
 }
 
 /// Returns the line of each compressed form, and what to do about it.
