@@ -94,10 +94,7 @@ impl StepResults {
 impl Execution<'_> {
     /// Returns the dialect in which the words of a statement are read.
     pub(crate) fn dialect(&self) -> Dialect {
-        match self.database.mysql() {
-            Some(_) => Dialect::MySql,
-            None => Dialect::Postgres,
-        }
+        self.database.dbms.dialect()
     }
 
     /// Records a request that has completed on a connection.

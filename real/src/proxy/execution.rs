@@ -1,13 +1,12 @@
 //! One run of all processes. The caller decides which held request is released next.
 
-use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::schedule::{Choice, Event, Loss, ProcessId, RequestId, SessionId, Statement};
-use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus, Value};
+use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus};
 use rowlock_oracle::KnownTurn;
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::replay::deadlines::{Timeouts, can_scale};
@@ -24,11 +23,10 @@ use super::runner::Histories;
 use super::swap::Swap;
 use super::{Halt, Interrupt, Totals, check_interrupt};
 use crate::client::{self, Backend};
-use crate::harness::postgres::blockers_query;
 use crate::harness::suspend::SuspendedBackends;
 
 /// The maximum time that a statement may run without completing or blocking.
-const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum time that the server may take to break a deadlock.
 const DEADLOCK_WAIT: Duration = Duration::from_secs(10);
@@ -168,10 +166,10 @@ impl Policy {
     /// Adds the timeouts that the processes have set in a run. Returns whether the run must be
     /// repeated, because it may have reordered their deadlines.
     pub(crate) fn learn_timeouts(&mut self, run: &Execution<'_>) -> bool {
-        if run.waits == 0 || run.database.mysql().is_some() {
+        let defaults = run.database.dbms.default_timeouts();
+        let Some(defaults) = defaults.filter(|_| run.waits > 0) else {
             return false;
-        }
-        let defaults = run.database.postgres().default_timeouts;
+        };
         self.timeouts.resize(run.members.len(), defaults);
         for connection in &run.connections {
             if let Some(own) = self.timeouts.get_mut(connection.process) {
@@ -427,7 +425,7 @@ impl<'a> Execution<'a> {
             && backend.query("ROLLBACK", &[]).is_ok()
         {
             connection.status = TransactionStatus::Idle;
-            if let Some(resource) = self.held_resource(at)? {
+            if let Some(resource) = self.database.dbms.held_resource(self, at)? {
                 let detail = format!("{actor} has finished but still holds {resource}");
                 self.observations.push(Observation::Leak(detail));
             }
@@ -439,31 +437,9 @@ impl<'a> Execution<'a> {
     pub(crate) fn close_backend(&mut self, at: usize) -> Result<(), Halt> {
         self.connections[at].awaits_close = false;
         self.transcribe_close(at);
-        if let Some(mut backend) = self.connections[at].backend.take() {
+        if let Some(backend) = self.connections[at].backend.take() {
             self.notify(|listener, run| listener.on_close(run, at));
-            match self.database.mysql() {
-                // MySQL closes the connection before it releases the locks.
-                Some(_) => self.terminate(backend.pid)?,
-                None if self.policy.startup != Startup::InRun
-                    && self.connections[at].is_ready() =>
-                {
-                    self.database
-                        .keep_spare_backend(&self.connections[at].login, backend);
-                }
-                None => backend.close(STATEMENT_TIMEOUT),
-            }
-        }
-        Ok(())
-    }
-
-    /// Ends the session with this process ID, and waits until its locks are released.
-    pub(crate) fn terminate(&mut self, pid: i32) -> Result<(), Halt> {
-        match self.database.mysql() {
-            Some(harness) => self
-                .database
-                .runtime
-                .block_on(harness.borrow_mut().terminate(pid.into()))?,
-            None => drop(self.query(&format!("SELECT pg_terminate_backend({pid}, 10000)"))?),
+            self.database.dbms.close(self, at, backend)?;
         }
         Ok(())
     }
@@ -471,9 +447,7 @@ impl<'a> Execution<'a> {
     /// Adds a connection of a process, and returns its index.
     pub(crate) fn add_connection(&mut self, process: usize, peer: ConnectionId) -> usize {
         let mut connection = Connection::new(process, peer);
-        if let Some(harness) = self.database.mysql() {
-            connection.greet(&harness.borrow());
-        }
+        self.database.dbms.greet(&mut connection);
         self.connections.push(connection);
         self.connections.len() - 1
     }
@@ -483,20 +457,6 @@ impl<'a> Execution<'a> {
         self.observer
             .query(sql, &[])
             .map_err(Halt::server("cannot query the server"))
-    }
-
-    /// Describes what a connection holds that other sessions can wait for, if anything.
-    pub(crate) fn held_resource(&mut self, at: usize) -> Result<Option<&'static str>, Halt> {
-        if self.database.mysql().is_some() {
-            return self.held_mysql_resource(at);
-        }
-        let connection = &self.connections[at];
-        if !connection.is_idle() {
-            return Ok(Some("an open transaction"));
-        }
-        let pid = connection.pid();
-        let sql = format!("SELECT FROM pg_locks WHERE pid = {pid} AND locktype = 'advisory'");
-        Ok((!self.query(&sql)?.rows.is_empty()).then_some("an advisory lock"))
     }
 
     /// Runs the server and the processes until each process is waiting for the scheduler, is
@@ -544,7 +504,7 @@ impl<'a> Execution<'a> {
         }
         let is_unused = connection.is_orphan && connection.frontend.buffer.is_empty();
         if is_unused && connection.backend.is_some() && !connection.awaits_close {
-            match self.held_resource(at)? {
+            match self.database.dbms.held_resource(self, at)? {
                 Some(_) => self.connections[at].awaits_close = true,
                 None => self.close_backend(at)?,
             }
@@ -571,7 +531,7 @@ impl<'a> Execution<'a> {
                 previous.clear();
                 continue;
             }
-            let waits = self.find_blockers()?;
+            let waits = self.database.dbms.find_blockers(self)?;
             let running = waits.iter().find(|(_, blockers)| blockers.is_empty());
             let is_deadlocked = self.policy.is_search() && has_cycle(&waits);
             self.has_timed_cycle |= is_deadlocked && self.policy.keeps_deadlines();
@@ -593,7 +553,7 @@ impl<'a> Execution<'a> {
         }
     }
 
-    fn is_awaited(&self, connection: &Connection) -> bool {
+    pub(super) fn is_awaited(&self, connection: &Connection) -> bool {
         let is_suspended = self.suspended.contains(connection.pid().into());
         connection.is_busy() && !connection.is_racing && !is_suspended
     }
@@ -602,41 +562,6 @@ impl<'a> Execution<'a> {
     pub(crate) fn pump(&mut self) -> bool {
         let connections = self.connections.iter_mut();
         connections.fold(false, |any, connection| connection.pump() | any)
-    }
-
-    /// Returns the process ID of each awaited backend, with those of the backends that block it.
-    fn find_blockers(&mut self) -> Result<Vec<(i32, Vec<i32>)>, Halt> {
-        if let Some(harness) = self.database.mysql() {
-            let all = 0..self.connections.len();
-            let awaited: Vec<_> = all
-                .filter(|at| self.is_awaited(&self.connections[*at]))
-                .collect();
-            return self.find_mysql_blockers(harness, &awaited);
-        }
-        let awaited = self.connections.iter().filter(|c| self.is_awaited(c));
-        let awaited: Vec<i32> = awaited.map(Connection::pid).collect();
-        let known = self.connections.iter().map(Connection::pid);
-        let known = known
-            .chain(self.gate_keepers.iter().copied())
-            .map(i64::from);
-        let sql = blockers_query(awaited.iter().copied().map(i64::from), known);
-        let result = self.query(&sql)?;
-        let pid = |value: &Value| i32::try_from(value.as_int()?).ok();
-        let mut waits = Vec::new();
-        for waiter in awaited {
-            let row = result.rows.iter().find(|row| pid(&row[0]) == Some(waiter));
-            let blockers: BTreeSet<i32> = match row.map(|row| &row[1]) {
-                Some(Value::Array(all)) => all.iter().filter_map(pid).collect(),
-                _ => BTreeSet::new(),
-            };
-            let blockers = Vec::from_iter(blockers);
-            let connection = self.connections.iter_mut().find(|c| c.pid() == waiter);
-            if let Some(running) = connection.and_then(|c| c.running.as_mut()) {
-                running.blockers.clone_from(&blockers);
-            }
-            waits.push((waiter, blockers));
-        }
-        Ok(waits)
     }
 
     /// Returns the labels of the sessions that block a connection.
@@ -794,8 +719,10 @@ impl Drop for Execution<'_> {
             self.return_servers();
         }
         let close = |run: &mut Self, at: usize| {
-            if run.connections[at].is_busy() && run.database.mysql().is_none() {
-                run.terminate(run.connections[at].pid())?;
+            if run.connections[at].is_busy() && run.database.dbms.info().close_waits {
+                run.database
+                    .dbms
+                    .terminate(run, run.connections[at].pid())?;
             }
             run.close_backend(at)
         };

@@ -67,7 +67,7 @@ impl<'a> Live<'a> {
     /// the database and its services.
     pub fn add(&mut self, label: &str, program: Program, files: Files) -> ProgramId {
         let run = &mut self.run;
-        let program = program.speaking(run.database.protocol());
+        let program = program.speaking(run.database.dbms.info().protocol);
         let mut runner = Runner::new(label.into(), program, None, run.histories);
         runner.is_setup = true;
         runner.is_free = true;

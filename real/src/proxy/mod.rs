@@ -8,6 +8,7 @@
 pub(crate) mod activity;
 pub(crate) mod connection;
 pub(crate) mod database;
+pub(crate) mod dbms;
 mod dump;
 pub(crate) mod execution;
 pub(crate) mod http;
@@ -154,7 +155,7 @@ impl Proxy {
 
     /// Returns the server's name and version, such as `PostgreSQL 18.1`.
     pub fn version(&self) -> String {
-        self.database.version()
+        self.database.dbms.version()
     }
 
     /// Runs a query on the database as the last run has left it.
@@ -236,6 +237,6 @@ impl Proxy {
     /// Declares that the next operation is for the same case as the previous one, so that a saved
     /// initial state need not be created again.
     pub fn keep_setup(&mut self) {
-        self.database.keeps_setup = true;
+        self.database.keeps_setup.set(true);
     }
 }

@@ -10,9 +10,6 @@ use super::database::Database;
 use super::live::Live;
 use super::{Halt, Interrupt, ProxyError};
 use crate::client::Backend;
-use crate::harness::mysql::MySqlHarness;
-use crate::mysql::MySqlTarget;
-use crate::postgres::PostgresTarget;
 
 /// The names that lead to the database of that name, if it exists.
 #[derive(Debug)]
@@ -36,19 +33,7 @@ impl Others {
     }
 }
 
-/// Returns the target of a session of MySQL, in a database that a program has created if one is given.
-pub(super) fn mysql_target(harness: &MySqlHarness, created: Option<&str>) -> MySqlTarget {
-    let target = harness.target();
-    created.map_or_else(|| target.clone(), |name| target.with_database(name))
-}
-
 impl Database {
-    /// Like [`mysql_target`], for PostgreSQL.
-    pub(super) fn postgres_target(&self, created: Option<&str>) -> PostgresTarget {
-        let target = self.postgres().target();
-        created.map_or_else(|| target.clone(), |name| target.with_database(name))
-    }
-
     /// Like [`set_up`](Self::set_up), on a temporary server. The setup may create databases, and programs
     /// can then connect to them.
     pub(super) fn set_up_with_others(
@@ -56,7 +41,7 @@ impl Database {
         case: &Case,
         interrupt: Interrupt<'_>,
     ) -> Result<(), Halt> {
-        if let Some(admin) = &mut self.admin {
+        if let Some(admin) = self.admin.get_mut() {
             let altered = admin.query("ALTER ROLE postgres CREATEDB", &[]);
             altered.map_err(Halt::server("cannot allow other databases"))?;
         }
@@ -84,11 +69,7 @@ impl Database {
 
     /// Returns the names of the databases, without those in which PostgreSQL's superuser works.
     fn list(&self, observer: &mut Backend) -> Result<Vec<String>, DbError> {
-        let sql = match self.mysql() {
-            Some(_) => "SELECT CAST(schema_name AS CHAR) FROM information_schema.schemata",
-            None => "SELECT datname::text FROM pg_catalog.pg_database WHERE oid >= 16384",
-        };
-        let rows = observer.query(sql, &[])?.rows;
+        let rows = observer.query(self.dbms.info().databases, &[])?.rows;
         Ok(rows.iter().map(|row| row[0].to_string()).collect())
     }
 }

@@ -19,32 +19,15 @@ use crate::harness::metadata_gate::MetadataGate;
 use crate::harness::table_gate::TableGate;
 use crate::postgres::frontend::frame;
 use crate::postgres::message;
-use crate::session::LiveSession;
 
 const CANNOT_PAUSE: &str = "cannot pause a statement";
-const CANNOT_CONNECT: &str = "cannot connect to the server";
 
 /// Returns whether a statement can be held at this point.
 pub(crate) fn can_pause(database: &Database, point: &PreemptionPoint) -> bool {
-    // A MySQL client would see the proxy's transaction in the status flags of its reply.
-    let can_defer_commit = database.mysql().is_none();
-    has_gate(database.dialect(), point)
+    let can_defer_commit = database.dbms.info().can_defer_commit;
+    has_gate(database.dbms.dialect(), point)
         || (point.kind == PointKind::TableLock && database.can_suspend_backends())
         || (can_defer_commit && point.kind == PointKind::Commit && point.occurrence == 1)
-}
-
-/// Opens a session for which the statements of the run may wait.
-async fn connect_keeper(run: &mut Execution<'_>) -> Result<LiveSession, Halt> {
-    let mysql = run.database.mysql();
-    if let Some(target) = mysql.map(|harness| harness.borrow().target().clone()) {
-        let keeper = target.connect().await;
-        let keeper = keeper.map_err(Halt::server(CANNOT_CONNECT))?;
-        return Ok(LiveSession::from_mysql(keeper));
-    }
-    let keeper = run.database.postgres().target().connect().await;
-    let keeper = keeper.map_err(Halt::server(CANNOT_CONNECT))?;
-    run.gate_keepers.push(keeper.pid());
-    Ok(LiveSession::from_postgres(keeper))
 }
 
 /// The means of pausing statements in one run.
@@ -62,14 +45,18 @@ impl<'a> Pauses<'a> {
         points: &[PreemptionPoint],
         clients_replace: bool,
     ) -> Result<Pauses<'a>, Halt> {
+        let connect_keeper = |run: &mut Execution<'_>| {
+            let keeper = run.database.dbms.connect_keeper(run);
+            keeper.map_err(Halt::server("cannot connect to the server"))
+        };
         let mut gates = None;
-        let dialect = run.database.dialect();
+        let dialect = run.database.dbms.dialect();
         if points.iter().any(|point| has_gate(dialect, point)) {
-            let keeper = runtime.block_on(connect_keeper(run))?;
+            let keeper = connect_keeper(run)?;
             let mut metadata = None;
             if points.iter().any(|point| has_metadata_gate(dialect, point)) {
-                let reader = runtime.block_on(connect_keeper(run))?;
-                let next_reader = runtime.block_on(connect_keeper(run))?;
+                let reader = connect_keeper(run)?;
+                let next_reader = connect_keeper(run)?;
                 metadata = Some(MetadataGate::new(reader, next_reader));
             }
             let installed = Gates::install(keeper, metadata, points, clients_replace);
@@ -79,8 +66,8 @@ impl<'a> Pauses<'a> {
         let mut table_gate = None;
         let is_between_tables = |point: &PreemptionPoint| point.kind == PointKind::TableLock;
         if run.database.can_suspend_backends() && points.iter().any(is_between_tables) {
-            let locker = runtime.block_on(connect_keeper(run))?;
-            let observer = runtime.block_on(connect_keeper(run))?;
+            let locker = connect_keeper(run)?;
+            let observer = connect_keeper(run)?;
             table_gate = Some(TableGate::new(locker, observer));
         }
         Ok(Pauses {
@@ -111,7 +98,7 @@ impl<'a> Pauses<'a> {
         if connection.running.is_none() {
             gates.begin_statement(session);
         }
-        let gated = point.filter(|point| has_gate(run.database.dialect(), point));
+        let gated = point.filter(|point| has_gate(run.database.dbms.dialect(), point));
         let selected = gated.map(|point| (session, i64::from(connection.pid()), point));
         Ok(self.runtime.block_on(gates.select(selected.as_slice()))?)
     }

@@ -4,23 +4,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rowlock_model::schedule::Choice;
-use rowlock_model::{DbError, Dialect, ErrorClass, Isolation};
+use rowlock_model::{DbError, ErrorClass, Isolation};
 use rowlock_mysql_packets::Login;
 use rowlock_program::{ConnectionId, Environment, Exit, Files, Instance, Program};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::{Body, Launch, Step, StepAction};
+use rowlock_scenarios::scenario::{Body, Launch, Step, StepAction, default_isolation};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
 
 use super::connection::{Connection, Running};
 use super::database::Database;
-use super::execution::{Execution, Observation, Policy, Purpose, Startup};
+use super::execution::{Execution, Observation, Policy, Startup};
 use super::http::Server;
 use super::mysql::script_request;
 use super::reports::Reports;
 use super::request::Incoming;
 use super::runner::{Histories, Input, Reaction, Reuse, Runner, WhenIdle};
 use super::{Halt, Interrupt, ProxyError, check_interrupt};
-use crate::client::Backend;
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
 use crate::postgres::message::{self, Reader};
 
@@ -104,10 +103,7 @@ impl Member {
                 runner,
                 may_fail: false,
             },
-            isolation: match database.mysql() {
-                Some(_) => Isolation::RepeatableRead,
-                None => Isolation::ReadCommitted,
-            },
+            isolation: default_isolation(database.dbms.dialect()),
             connect: None,
         }
     }
@@ -251,7 +247,7 @@ impl Execution<'_> {
                         .serving(&external.requests)
                         .using(&external.services)
                         .with_idle_signal()
-                        .speaking(self.database.protocol());
+                        .speaking(self.database.dbms.info().protocol);
                     if self.policy.logs_stacks {
                         program = program.with_stack_logger();
                     }
@@ -331,7 +327,7 @@ impl Execution<'_> {
         let label: Arc<str> = "the setup command".into();
         let program = Program::from(command)
             .using(&case.setup_services())
-            .speaking(database.protocol());
+            .speaking(database.dbms.info().protocol);
         let mut runner = Runner::new(Arc::clone(&label), program, None, run.histories);
         runner.allows_network = case.setup_allows_network();
         runner.is_setup = true;
@@ -609,7 +605,7 @@ impl Execution<'_> {
     ) -> Result<(), DbError> {
         self.connections[at].version = version;
         self.connections[at].parameters = parameters.to_vec();
-        let backend = self.connect_backend(at, &[])?;
+        let backend = self.database.dbms.connect(self, at, &[])?;
         let connection = &mut self.connections[at];
         for received in &backend.greeting {
             let key = [backend_key(connection).to_be_bytes(), [0; 4]].concat();
@@ -622,69 +618,13 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Opens a session of PostgreSQL as the client of a connection has asked for it, and runs `statements`.
-    pub(super) fn connect_backend(
-        &mut self,
-        at: usize,
-        statements: &[String],
-    ) -> Result<Backend, DbError> {
-        let connection = &mut self.connections[at];
-        let member = &self.members[connection.process];
-        let version = connection.version;
-        let parameters = &connection.parameters;
-        let mut options = String::new();
-        if member.isolation != Isolation::ReadCommitted {
-            let level = member.isolation.name().replace(' ', "\\ ");
-            options += &format!(" -c default_transaction_isolation={level}");
+    /// Connects a client of MySQL's protocol to the server with the options of its handshake.
+    fn open_mysql_backend(&mut self, at: usize, login: Login) -> Result<(), DbError> {
+        if let Some(session) = &mut self.connections[at].mysql {
+            session.login = Some(login);
         }
-        connection.settings.read_startup(parameters);
-        connection.has_scaled_check = false;
-        if let Some(timeout) = self.policy.deadlock_timeouts.get(connection.process)
-            && self.database.postgres().may_set_deadlock_timeout()
-            && !self.policy.keeps_deadlines()
-        {
-            connection.has_scaled_check = true;
-            options += &format!(" -c deadlock_timeout={}ms", timeout.as_millis());
-        }
-        if let Purpose::Transcript {
-            avoids_hashing: true,
-        } = self.policy.purpose
-        {
-            options += " -c enable_hashjoin=off -c enable_mergejoin=off -c enable_hashagg=off";
-        }
-        connection.login = format!("{version} {parameters:?} {options}");
-        let named = parameters.iter().find(|(name, _)| name == "database");
-        let named = named.map_or("", |(_, value)| value);
-        let created = self.database.created(&mut self.observer, named)?;
-        connection.database = created.map(str::to_owned);
-        let mut backend = match self.database.take_spare_backend(&connection.login) {
-            Some(backend) => backend,
-            None => Backend::open(
-                &self.database.postgres_target(created),
-                version,
-                parameters,
-                &options,
-            )?,
-        };
-        if let Some(script) = &member.connect {
-            connection.settings.read(script, &[], Dialect::Postgres);
-            backend.query(script, &[])?;
-        }
-        for sql in statements {
-            connection.settings.read(sql, &[], Dialect::Postgres);
-            backend.query(sql, &[])?;
-        }
-        // `SHOW` takes no snapshot and leaves no trace in the session.
-        for name in [
-            "default_transaction_isolation",
-            "lock_timeout",
-            "statement_timeout",
-        ] {
-            let result = backend.query(&format!("SHOW {name}"), &[])?;
-            let value = result.scalar().map(ToString::to_string);
-            connection.settings.assign(name, value.as_deref());
-        }
-        Ok(backend)
+        self.connections[at].backend = Some(self.database.dbms.connect(self, at, &[])?);
+        Ok(())
     }
 
     /// Sends a connection's pending replies to its program. Returns whether there were any.
@@ -865,9 +805,10 @@ impl Execution<'_> {
         let at = self.add_connection(process, peer);
         self.connections[at].frontend.has_started = true;
         let name = ("application_name".to_owned(), self.label(at).to_string());
-        let opened = match (self.database.mysql(), &self.members[process].client) {
-            (Some(harness), Client::Script(scripted)) => {
-                let login = Login::internal(harness.borrow().dialect(), scripted.counts_found_rows);
+        let opened = match (&self.connections[at].mysql, &self.members[process].client) {
+            (Some(_), Client::Script(scripted)) => {
+                let login =
+                    Login::internal(self.database.dbms.dialect(), scripted.counts_found_rows);
                 self.open_mysql_backend(at, login)
             }
             _ => self.open_backend(at, PROTOCOL_3_0, &[name]),
@@ -885,7 +826,7 @@ impl Execution<'_> {
             } else if self.connections[at].transaction.is_added() {
                 self.connections[at].has_finished = true;
             } else if !self.connections[at].is_orphan
-                && let Some(resource) = self.held_resource(at)?
+                && let Some(resource) = self.database.dbms.held_resource(self, at)?
             {
                 let detail = format!("{} has finished but still holds {resource}", self.label(at));
                 self.observations.push(Observation::Leak(detail));

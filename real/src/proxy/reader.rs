@@ -5,11 +5,10 @@
 
 use std::time::Duration;
 
-use rowlock_model::sql_text::{Statement, Token};
-use rowlock_model::{DbError, Dialect, QueryResult, TransactionStatus};
+use rowlock_model::{DbError, QueryResult, TransactionStatus};
 
 use super::connection::Connection;
-use super::dump::{dump_postgres, text_rows};
+use super::dump::text_rows;
 use super::live::{Live, SessionId};
 use crate::client::Backend;
 use crate::postgres::decode::Format;
@@ -18,39 +17,6 @@ use crate::postgres::types::TypeNames;
 
 /// The maximum time that a session of the proxy may take to end. A test may drop its database next.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The statements around the queries in a program's transaction. They give it the settings of a session
-/// of the proxy, and then restore its own.
-struct Borrowing {
-    begin: &'static [&'static str],
-    end: &'static [&'static str],
-}
-
-/// The rollback also releases the locks of the queries, and undoes an error and any `SET`.
-const POSTGRES: Borrowing = Borrowing {
-    begin: &[
-        "SAVEPOINT rowlock",
-        r#"SELECT pg_catalog.set_config(name, value, true) FROM (VALUES
-            ('role', 'none'), ('search_path', '"$user", public'), ('lock_timeout', '100ms'),
-            ('statement_timeout', '0'), ('client_encoding', 'UTF8'), ('DateStyle', 'ISO'),
-            ('IntervalStyle', 'postgres'), ('extra_float_digits', '1')) AS setting (name, value)"#,
-    ],
-    end: &["ROLLBACK TO SAVEPOINT rowlock", "RELEASE SAVEPOINT rowlock"],
-};
-
-const MYSQL: Borrowing = Borrowing {
-    begin: &[
-        "SET @rowlock_client = @@character_set_client, @rowlock_results = @@character_set_results,
-            @rowlock_collation = @@collation_connection, @rowlock_zone = @@time_zone,
-            @rowlock_mode = @@sql_mode, @rowlock_timeout = @@lock_wait_timeout",
-        "SET NAMES utf8mb4, time_zone = DEFAULT, sql_mode = DEFAULT, lock_wait_timeout = 1",
-    ],
-    end: &[
-        "SET character_set_client = @rowlock_client, character_set_results = @rowlock_results,
-            collation_connection = @rowlock_collation, time_zone = @rowlock_zone,
-            sql_mode = @rowlock_mode, lock_wait_timeout = @rowlock_timeout",
-    ],
-};
 
 /// What decides which rows a connection sees. The default is the place of a new one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -82,7 +48,7 @@ pub struct Reader<'a, 'b> {
 
 impl Connection {
     /// Runs a query of the proxy, of which the client notices nothing.
-    fn query_hidden(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
+    pub(super) fn query_hidden(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
         let result = match (&self.mysql, &mut self.backend) {
             (Some(_), Some(backend)) => backend.query(sql, &[]),
             _ => self.query_hidden_postgres(sql),
@@ -119,23 +85,7 @@ impl<'b> Live<'b> {
     /// asked, as in the middle of a pipeline or after an error in its transaction.
     pub fn place(&mut self, session: SessionId) -> Option<Place> {
         let at = self.usable(session)?;
-        let connection = &mut self.run.connections[at];
-        let mut place = Place::default();
-        if let Some(harness) = self.run.database.mysql() {
-            let sql = "SELECT CAST(DATABASE() AS CHAR) FROM DUAL WHERE DATABASE() IS NOT NULL";
-            let name = connection.query_hidden(sql).ok()?.concat().pop();
-            place.database = name.filter(|name| harness.borrow().target().database() != Some(name));
-        } else {
-            // Unlike a query, this takes no snapshot, after which the isolation level could not be set.
-            let path = connection.query_hidden("SHOW search_path").ok()?;
-            let path = path.concat().concat();
-            for list in Statement::batch(&path, Dialect::Postgres) {
-                let names = list.tokens().iter().filter_map(Token::name);
-                place.schemas.extend(names.map(str::to_owned));
-            }
-            place.database.clone_from(&connection.database);
-        }
-        Some(place)
+        self.run.database.dbms.place(&mut self.run.connections[at])
     }
 
     /// Returns a session for the rows of a place. If its transaction has ended, those are the committed
@@ -153,7 +103,7 @@ impl<'b> Live<'b> {
             }
             (None, None) => Session::Observer,
             (None, created) => {
-                let session = self.run.database.connect_observer_to(created);
+                let session = self.run.database.dbms.connect_observer(created);
                 Session::Own(Box::new(session.map_err(|error| error.to_string())?))
             }
         };
@@ -162,27 +112,18 @@ impl<'b> Live<'b> {
             database: place.database.clone(),
             session,
         };
-        for sql in reader.borrowing().map_or(&[][..], |b| b.begin) {
-            reader.query(sql)?;
-        }
-        let database = reader.live.run.database;
-        if reader.borrowing().is_some() && database.mysql().is_none() {
-            reader.query(&database.postgres().target().bypass_row_security())?;
+        if let Session::Borrowed(_) = reader.session {
+            let dbms = &reader.live.run.database.dbms;
+            let settings = dbms.info().begin_borrowing.iter().copied();
+            for sql in settings.chain(dbms.bypass_policies().as_deref()) {
+                reader.query(sql)?;
+            }
         }
         Ok(reader)
     }
 }
 
 impl Reader<'_, '_> {
-    fn borrowing(&self) -> Option<Borrowing> {
-        let is_mysql = self.live.run.database.mysql().is_some();
-        matches!(self.session, Session::Borrowed(_)).then_some(if is_mysql {
-            MYSQL
-        } else {
-            POSTGRES
-        })
-    }
-
     /// Runs a query, and returns its rows as text.
     ///
     /// # Errors
@@ -201,25 +142,18 @@ impl Reader<'_, '_> {
     /// # Errors
     /// Fails if the server cannot be queried.
     pub fn locked_table(&mut self) -> Result<Option<String>, String> {
-        if self.live.run.database.mysql().is_some() {
+        let Some(query) = self.live.run.database.dbms.info().locked_table else {
             return Ok(None);
-        }
+        };
         let open = self.live.run.connections.iter().filter(|c| !c.is_idle());
         let open = open.filter(|c| c.status != TransactionStatus::Idle || !c.is_busy());
         let pids = Vec::from_iter(open.map(|c| c.pid().to_string())).join(",");
         // Only another session still sees a table that the transaction has dropped.
-        let sql = format!(
-            "SELECT relation::regclass::text FROM pg_catalog.pg_locks
-            WHERE mode = 'AccessExclusiveLock' AND pid = ANY ('{{{pids}}}') AND relation IN (
-                SELECT oid FROM pg_catalog.pg_class WHERE relkind IN ('r', 'p'))
-                AND database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database())
-            ORDER BY 1 LIMIT 1"
-        );
         let committed = Place {
             database: self.database.clone(),
             ..Place::default()
         };
-        let tables = self.live.reader(&committed)?.query(&sql)?;
+        let tables = self.live.reader(&committed)?.query(&query(&pids))?;
         Ok(tables.concat().pop())
     }
 
@@ -229,24 +163,22 @@ impl Reader<'_, '_> {
     /// Fails unless the server is a temporary PostgreSQL, or if a dump would omit something.
     pub fn postgres_schema(&mut self) -> Result<String, String> {
         let run = &mut self.live.run;
-        if run.database.mysql().is_some() {
-            return Err("the server is not PostgreSQL".to_owned());
-        }
-        let harness = run.database.postgres();
-        let name = self.database.as_deref();
-        let name = name.unwrap_or(harness.target().database());
-        dump_postgres(&mut run.observer, harness, name, false)
+        let created = self.database.as_deref();
+        run.database.dbms.dump_schema(&mut run.observer, created)
     }
 }
 
 impl Drop for Reader<'_, '_> {
     fn drop(&mut self) {
-        for sql in self.borrowing().map_or(&[][..], |b| b.end) {
-            // This fails only if the connection is lost, which its program finds out by itself.
-            let _ = self.query(sql);
-        }
-        if let Session::Own(session) = &mut self.session {
-            session.close(CLOSE_TIMEOUT);
+        match &mut self.session {
+            Session::Observer => {}
+            Session::Own(session) => session.close(CLOSE_TIMEOUT),
+            Session::Borrowed(_) => {
+                for sql in self.live.run.database.dbms.info().end_borrowing {
+                    // This fails only if the connection is lost, which its program finds out by itself.
+                    let _ = self.query(sql);
+                }
+            }
         }
     }
 }

@@ -10,21 +10,6 @@ use super::Halt;
 use super::execution::Execution;
 use super::restore::SavedRows;
 
-/// Lists each table's name for users, and its `FROM` item. A table behind a
-/// [gate](crate::harness::gate) has been renamed.
-const POSTGRES_TABLES: &str = "
-SELECT CASE WHEN pg_table_is_visible(oid) THEN '' ELSE relnamespace::regnamespace || '.' END
-        || regexp_replace(relname, '^rowlock_gated_', ''),
-    CASE relkind WHEN 'r' THEN 'ONLY ' ELSE '' END || oid::regclass
-FROM pg_class
-WHERE relkind IN ('r', 'p') AND oid >= 16384 AND relpersistence <> 't' AND NOT relispartition
-ORDER BY 1";
-
-const MYSQL_TABLES: &str = "
-SELECT CAST(table_name AS CHAR), CAST(CONCAT('`', REPLACE(table_name, '`', '``'), '`') AS CHAR)
-FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE'
-ORDER BY 1";
-
 /// Returns a query whose one value depends on all rows of a PostgreSQL table, but not on their order.
 pub(crate) fn postgres_checksum(item: &str) -> String {
     format!("SELECT coalesce(sum(hashtextextended(ROW(t.*)::text, 0)), 0)::text FROM ONLY {item} t")
@@ -50,10 +35,7 @@ impl Execution<'_> {
         if let Some(items) = self.saved.as_ref().and_then(|saved| saved.items.as_ref()) {
             return Ok(items.to_vec());
         }
-        let sql = match self.database.mysql() {
-            Some(_) => MYSQL_TABLES,
-            None => POSTGRES_TABLES,
-        };
+        let sql = self.database.dbms.info().tables;
         let result = self.observer.query(sql, &[])?;
         let rows = result.rows.iter();
         let items = Vec::from_iter(rows.map(|row| (row[0].to_string(), row[1].to_string())));
@@ -123,17 +105,10 @@ impl Execution<'_> {
 
     fn version_of(&mut self, tables: Vec<(String, String)>) -> Option<Vec<Row>> {
         let items = Vec::from_iter(tables.into_iter().map(|(_, item)| item));
-        let versions =
-            |item: &String| format!("SELECT count(*), sum(xmin::text::int8) FROM {item}");
-        let sql = match self.database.mysql() {
-            _ if items.is_empty() => return Some(Vec::new()),
-            Some(_) => format!("CHECKSUM TABLE {}", items.join(", ")),
-            None => {
-                let numbered = items.iter().map(versions).enumerate();
-                let parts = numbered.map(|(at, sql)| format!("SELECT {at}, * FROM ({sql}) AS t"));
-                Vec::from_iter(parts).join(" UNION ALL ") + " ORDER BY 1"
-            }
-        };
+        if items.is_empty() {
+            return Some(Vec::new());
+        }
+        let sql = (self.database.dbms.info().data_version)(&items);
         let rows = self.observer.query(&sql, &[]).ok()?.rows.to_vec();
         // MySQL reports a table that it cannot read with a warning and no checksum.
         rows.iter().all(|row| !row[1].is_null()).then_some(rows)

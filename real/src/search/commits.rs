@@ -107,7 +107,7 @@ impl CommitLog {
         running: &Running,
         dialect: Dialect,
     ) -> bool {
-        let is_mysql = dialect == Dialect::MySql;
+        let is_mysql = matches!(dialect, Dialect::MySql | Dialect::MariaDb);
         let request = &running.request;
         let result = &running.result;
         self.is_partial |= request.continues;

@@ -27,8 +27,7 @@ use super::differences::{Differences, OtherValues, shape};
 use super::outcome::{Baseline, Perturbation, SerialRuns};
 use super::serializable;
 use crate::harness::cached::cacheable_parts;
-use crate::harness::delete_triggers::{DeleteTriggers, STORED_PROGRAMS, may_replace};
-use crate::harness::free::{MYSQL_TABLES, POSTGRES_DELAYS, mysql_delays};
+use crate::harness::delete_triggers::may_replace;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::pause::{Pauses, can_pause};
@@ -196,12 +195,9 @@ fn try_confirm(
     let mut ignored = Vec::new();
     let mut reason = None;
     let mut earlier = OtherValues::new();
-    let mut timeouts = match database.mysql() {
-        Some(_) => Vec::new(),
-        None => {
-            let defaults = database.postgres().default_timeouts;
-            Settings::planned_timeouts(&PlannedSql::of_case(case, events), defaults)
-        }
+    let mut timeouts = match database.dbms.default_timeouts() {
+        Some(defaults) => Settings::planned_timeouts(&PlannedSql::of_case(case, events), defaults),
+        None => Vec::new(),
     };
     let mut run = |database: &mut Database, mode| {
         if evidence == Evidence::Outcomes && !earlier.is_empty() {
@@ -486,14 +482,7 @@ fn attempt<'a>(
     if let Mode::Racing(_) = mode {
         points.clear();
         // The delays only make races more likely, so a server that rejects them runs without.
-        let delays = match database.mysql() {
-            Some(_) => {
-                let deletes = DeleteTriggers::new(&run.query(STORED_PROGRAMS)?, replaces);
-                mysql_delays(&run.query(MYSQL_TABLES)?, &deletes)
-            }
-            None => vec![POSTGRES_DELAYS.to_owned()],
-        };
-        for sql in delays {
+        for sql in database.dbms.delays(&mut run, replaces)? {
             let _ = run.observer.query(&sql, &[]);
         }
     }
@@ -816,7 +805,7 @@ impl Follower<'_, '_> {
                 let pid = connection.pid();
                 self.run.members[connection.process].allow_failure();
                 self.run.has_killed = true;
-                self.run.terminate(pid)?;
+                self.run.database.dbms.terminate(&mut self.run, pid)?;
                 return self.run.settle();
             }
             Choice::RunLate(_) => return self.send(number, at),

@@ -310,7 +310,7 @@ impl Proxy {
     /// # Errors
     /// Fails if the server cannot be used.
     pub fn layouts(&self) -> Result<Layouts, ProxyError> {
-        let columns = self.query(probe::columns_query(&self.database));
+        let columns = self.query(self.database.dbms.info().columns);
         let columns = columns.map_err(|error| ProxyError::Server(error.to_string()))?;
         Ok(probe::layouts(&columns))
     }

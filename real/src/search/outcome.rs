@@ -52,20 +52,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum duration of one turn, as a multiple of the time that a process may be idle.
 const TURN_TIMEOUT_FACTOR: u32 = 3;
 
-/// Makes each sequence that has room skip another number of values.
-const POSTGRES_KEY_GAPS: &str = "
-SELECT setval(seqrelid, nextval(seqrelid) + sign(seqincrement)::int * (1000 + n % 400 * 37))
-FROM (SELECT *, row_number() OVER (ORDER BY seqrelid) AS n FROM pg_sequence
-    WHERE seqmax::numeric - seqmin > 30000) AS s";
-
-/// Generates the statements that do the same for `AUTO_INCREMENT` columns.
-const MYSQL_KEY_GAPS: &str = "
-SELECT CAST(CONCAT('ALTER TABLE `', REPLACE(t.table_name, '`', '``'), '` AUTO_INCREMENT = ',
-    COALESCE(t.auto_increment, 1) + 1000 + ROW_NUMBER() OVER (ORDER BY t.table_name) % 400 * 37) AS CHAR)
-FROM information_schema.tables t JOIN information_schema.columns c ON c.table_name = t.table_name
-WHERE t.table_schema = DATABASE() AND c.table_schema = DATABASE()
-    AND c.extra LIKE '%auto_increment%' AND c.data_type <> 'tinyint'";
-
 /// The tables and the time at which a run started.
 #[derive(Clone, Debug)]
 pub(super) struct Start {
@@ -264,18 +250,6 @@ impl Execution<'_> {
             responses(run) > before && !(run.policy.controls_timers && run.has_responded(process))
         })
     }
-
-    fn skip_keys(&mut self) -> Result<(), Halt> {
-        // A generator that cannot skip keeps its keys, which are then compared exactly.
-        if self.database.mysql().is_none() {
-            let _ = self.observer.query(POSTGRES_KEY_GAPS, &[]);
-            return Ok(());
-        }
-        for row in self.query(MYSQL_KEY_GAPS)?.rows.iter() {
-            let _ = self.observer.query(&row[0].to_string(), &[]);
-        }
-        Ok(())
-    }
 }
 
 /// Returns the name of each turn, as in [`SerialRun::order`].
@@ -453,7 +427,7 @@ impl SerialRuns<'_> {
         });
         let mut run = Execution::of_case(self.database, case, policy, histories, self.interrupt)?;
         if is_perturbed {
-            run.skip_keys()?;
+            run.database.dbms.skip_keys(&mut run)?;
         }
         let start = run.record_outcome()?;
         run.start_serial_run(case)?;

@@ -17,34 +17,6 @@ use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Startup};
 use crate::proxy::runner::Histories;
 
-/// Lists each column with the name that its table has in an outcome, the qualified name, whether the
-/// column is in the primary key, whether the server computes it, and the tables that it refers to.
-const POSTGRES_COLUMNS: &str = "
-SELECT CASE WHEN pg_table_is_visible(c.oid) THEN '' ELSE relnamespace::regnamespace || '.' END || relname,
-    relnamespace::regnamespace || '.' || quote_ident(relname), attname::text,
-    EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND attnum = ANY (indkey))::int,
-    (attgenerated <> '')::int,
-    (SELECT min(parent.relname::text) FROM pg_constraint JOIN pg_class parent ON parent.oid = confrelid
-        WHERE conrelid = c.oid AND attnum = ANY (conkey))
-FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
-WHERE c.oid >= 16384 AND relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped";
-
-/// Like [`POSTGRES_COLUMNS`].
-const MYSQL_COLUMNS: &str = "
-SELECT CAST(c.table_name AS CHAR), CAST(CONCAT('`', REPLACE(c.table_name, '`', '``'), '`') AS CHAR),
-    CAST(c.column_name AS CHAR), c.column_key = 'PRI', COALESCE(c.generation_expression, '') <> '',
-    CAST(k.parent AS CHAR)
-FROM information_schema.columns c LEFT JOIN (
-    SELECT table_name AS child, column_name AS name, MIN(referenced_table_name) AS parent
-    FROM information_schema.key_column_usage WHERE table_schema = DATABASE() GROUP BY 1, 2
-) k ON k.child = c.table_name AND k.name = c.column_name
-WHERE c.table_schema = DATABASE()";
-
-/// Lists the sequences that have given out a value, each with the last one.
-const POSTGRES_SEQUENCES: &str = "
-SELECT format('%I.%I', schemaname, sequencename), last_value FROM pg_sequences
-WHERE last_value IS NOT NULL";
-
 /// One serial run.
 #[derive(Clone, Debug, Default)]
 pub struct Probe {
@@ -93,14 +65,6 @@ pub struct Layout {
 
 /// The layout of each table, by the name that it has in a [`Probe`].
 pub type Layouts = BTreeMap<String, Layout>;
-
-/// Returns the query for [`layouts`].
-pub(super) fn columns_query(database: &Database) -> &'static str {
-    match database.mysql() {
-        Some(_) => MYSQL_COLUMNS,
-        None => POSTGRES_COLUMNS,
-    }
-}
 
 pub(super) fn layouts(columns: &[Row]) -> Layouts {
     let mut layouts = Layouts::new();
@@ -162,11 +126,10 @@ impl Execution<'_> {
     }
 
     fn sequences(&mut self) -> Result<BTreeMap<String, i64>, Halt> {
-        // `AUTO_INCREMENT` stays ahead of the rows by itself.
-        if self.database.mysql().is_some() {
+        let Some(sql) = self.database.dbms.info().sequences else {
             return Ok(BTreeMap::new());
-        }
-        let rows = self.query(POSTGRES_SEQUENCES)?.rows;
+        };
+        let rows = self.query(sql)?.rows;
         let entry = |row: &Row| Some((row[0].to_string(), row[1].as_int()?));
         Ok(rows.iter().filter_map(entry).collect())
     }

@@ -11,17 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_model::{BatchResult, Dialect, ErrorClass, Isolation, Row, Value, sql_text};
-use rowlock_mysql_packets::Login;
+use rowlock_model::{BatchResult, ErrorClass, Row, Value, sql_text};
 use rowlock_oracle::Table;
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::Case;
 
 use super::commits::{CommitLog, Logged, Transaction};
-use crate::client::{self, Backend};
-use crate::postgres::frontend::PROTOCOL_3_0;
+use crate::client;
 use crate::proxy::connection::Connection;
 use crate::proxy::database::Database;
+use crate::proxy::dbms::Handshake;
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::request::Incoming;
 use crate::proxy::runner::{AGREEMENT_INTERVAL, Histories};
@@ -30,25 +29,11 @@ use crate::proxy::{Halt, Interrupt, check_interrupt};
 /// The maximum duration of the check.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Lists what a transaction can change besides rows.
-const POSTGRES_STATE: &str = "SELECT concat(pid, ' ', classid, ' ', objid, ' ', mode) \
-    FROM pg_locks WHERE locktype = 'advisory' \
-    UNION ALL SELECT concat(sequencename, ' ', last_value) FROM pg_sequences ORDER BY 1";
-const MYSQL_STATE: &str = "SELECT object_name FROM performance_schema.metadata_locks \
-    WHERE object_type = 'USER LEVEL LOCK' ORDER BY 1";
-
-/// What a session needs to be opened again.
-#[derive(Clone, Debug)]
-struct Startup {
-    parameters: Vec<(String, String)>,
-    login: Option<Login>,
-}
-
 /// What a concurrent run has committed.
 pub(super) struct History {
     transactions: Vec<Transaction>,
     /// By the index of the connection.
-    startups: Vec<Startup>,
+    handshakes: Vec<Handshake>,
     tables: Vec<Table>,
 }
 
@@ -60,13 +45,13 @@ impl Execution<'_> {
             let reason = "a COPY, or rows that are fetched in parts, cannot be sent again";
             return Err(Halt::Limit(reason.to_owned()));
         }
-        let startup = |connection: &Connection| Startup {
+        let handshake = |connection: &Connection| Handshake {
             parameters: connection.parameters.clone(),
             login: connection.mysql.as_ref().and_then(|s| s.login.clone()),
         };
         Ok(History {
             transactions: log.committed,
-            startups: self.connections.iter().map(startup).collect(),
+            handshakes: self.connections.iter().map(handshake).collect(),
             tables: self.tables()?,
         })
     }
@@ -294,7 +279,7 @@ impl Search<'_> {
             return run.close_backend(at).map(|()| true);
         }
         // The statements of a pipeline share a transaction even without a block.
-        if run.database.mysql().is_none() && transaction.statements.len() > 1 {
+        if run.database.dbms.info().has_pipelines && transaction.statements.len() > 1 {
             control(&mut run.connections[at], "BEGIN");
         }
         for (position, logged) in transaction.statements.iter().enumerate() {
@@ -341,33 +326,13 @@ impl Search<'_> {
         if let Some(at) = run.connections.iter().position(|c| c.peer == peer) {
             return Ok(at);
         }
-        let Startup { parameters, login } = &self.history.startups[transaction.connection];
-        let failed = Halt::server("cannot connect to the server");
-        let (backend, dialect) = match run.database.mysql().zip(login.as_ref()) {
-            Some((harness, login)) => (
-                Backend::open_mysql(harness.borrow().target(), login),
-                Dialect::MySql,
-            ),
-            None => {
-                let target = run.database.postgres().target();
-                let options = "-c lock_timeout=200";
-                let backend = Backend::open(target, PROTOCOL_3_0, parameters, options);
-                (backend, Dialect::Postgres)
-            }
-        };
-        let mut backend = backend.map_err(&failed)?;
+        let handshake = &self.history.handshakes[transaction.connection];
         let process = &self.case.processes[transaction.process];
-        let level = process.isolation.name();
-        let isolation = match dialect {
-            Dialect::Postgres => format!("SET default_transaction_isolation = '{level}'"),
-            _ => format!("SET SESSION TRANSACTION ISOLATION LEVEL {level}"),
-        };
-        // PostgreSQL's default must not override the startup parameters.
-        if dialect != Dialect::Postgres || process.isolation != Isolation::ReadCommitted {
-            backend.query(&isolation, &[]).map_err(&failed)?;
-        }
+        let failed = Halt::server("cannot connect to the server");
+        let backend = run.database.dbms.reconnect(handshake, process.isolation);
+        let mut backend = backend.map_err(&failed)?;
         if let Some(script) = &process.connect {
-            for range in sql_text::statements(&script.text, dialect) {
+            for range in sql_text::statements(&script.text, run.database.dbms.dialect()) {
                 backend.query(&script.text[range], &[]).map_err(&failed)?;
             }
         }
@@ -441,9 +406,6 @@ fn control(connection: &mut Connection, sql: &str) -> bool {
 
 /// Returns a value that changes with the rows, the sequences and the locks of sessions.
 fn state(run: &mut Execution<'_>) -> Result<(Option<Vec<Row>>, Vec<Row>), Halt> {
-    let sql = match run.database.mysql() {
-        Some(_) => MYSQL_STATE,
-        None => POSTGRES_STATE,
-    };
+    let sql = run.database.dbms.info().state_besides_rows;
     Ok((run.data_version(), run.query(sql)?.rows.to_vec()))
 }

@@ -17,11 +17,6 @@ use crate::proxy::recording::{Entry, TimedEntry, now_micros, take_entries};
 use crate::proxy::runner::Histories;
 use crate::proxy::{Halt, Interrupt};
 
-/// The queries for the names that a server gives to itself, its user and its database.
-const POSTGRES_IDENTITY: &str = "SELECT version(), current_setting('server_version'), \
-    current_setting('server_version_num'), current_user::text, current_database()::text";
-const MYSQL_IDENTITY: &str = "SELECT VERSION(), CURRENT_USER(), USER(), DATABASE(), @@hostname";
-
 /// The options of [`Proxy::record_serial_runs`](super::Proxy::record_serial_runs).
 #[derive(Clone, Copy, Debug)]
 pub struct RecordingOptions {
@@ -67,10 +62,9 @@ fn record_setup(
     is_first: bool,
     interrupt: Interrupt<'_>,
 ) -> Result<Vec<TimedEntry>, Halt> {
-    // PostgreSQL copies the initial state of a later run from a template.
-    let must_run = is_first || database.mysql().is_some();
+    let must_run = is_first || !database.dbms.info().has_templates;
     if must_run {
-        database.keeps_setup = false;
+        database.keeps_setup.set(false);
         database.forget_setup().map_err(Halt::Error)?;
     }
     take_entries(database);
@@ -92,10 +86,6 @@ pub(super) fn record(
     options: RecordingOptions,
     interrupt: Interrupt<'_>,
 ) -> Result<Vec<Transcript>, Halt> {
-    let identity = match database.mysql() {
-        Some(_) => MYSQL_IDENTITY,
-        None => POSTGRES_IDENTITY,
-    };
     let policy = Policy {
         purpose: Purpose::Transcript {
             avoids_hashing: options.avoids_hashing,
@@ -111,7 +101,7 @@ pub(super) fn record(
         let mut setup = record_setup(database, case, transcripts.is_empty(), interrupt)?;
         let mut histories = Histories::default();
         let mut run = Execution::new(database, policy.clone(), &mut histories, interrupt)?;
-        let names = run.query(identity)?.rows.concat();
+        let names = run.query(database.dbms.info().identity)?.rows.concat();
         if !setup.is_empty() {
             let start = now_micros();
             setup.push((Entry::Tables(run.tables()?), start..=now_micros()));

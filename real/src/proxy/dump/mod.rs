@@ -1,14 +1,12 @@
 //! Describes the initial state of a case as a script, so that a simulator can load the result of a
 //! setup that it cannot run.
 
-mod mysql;
-mod postgres;
+pub(super) mod mysql;
+pub(super) mod postgres;
 mod snapshot;
 
 use std::collections::BTreeMap;
 
-pub(crate) use mysql::global_variables;
-pub(crate) use postgres::dump as dump_postgres;
 use rowlock_model::DbError;
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Source};
@@ -26,7 +24,7 @@ pub type Query<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Vec<String>>, String>
 const BATCH_ROWS: usize = 1_000;
 
 /// A checksum of the rows of each table and materialized view, by its name.
-type Checksums = BTreeMap<String, String>;
+pub(super) type Checksums = BTreeMap<String, String>;
 
 /// Returns `case` with a setup that creates the current contents of the database. These are lost.
 ///
@@ -63,21 +61,12 @@ pub(crate) fn import(
 
 fn checksums(database: &Database) -> Result<Checksums, String> {
     let mut session = database.connect_observer().map_err(unreadable)?;
-    match database.mysql() {
-        Some(_) => mysql::checksums(&mut session),
-        None => postgres::checksums(&mut session),
-    }
+    (database.dbms.info().checksums)(&mut session)
 }
 
 fn dump(database: &Database) -> Result<String, String> {
     let mut session = database.connect_observer().map_err(unreadable)?;
-    match database.mysql() {
-        Some(_) => mysql::dump(&mut session, database),
-        None => {
-            let harness = database.postgres();
-            postgres::dump(&mut session, harness, harness.target().database(), true)
-        }
-    }
+    database.dbms.dump(&mut session)
 }
 
 fn unreadable(error: DbError) -> String {

@@ -4,7 +4,7 @@
 use super::{BATCH_ROWS, Checksums, Query, reject_omissions, text_rows, unreadable};
 use crate::client::Backend;
 use crate::harness::restore::mysql_checksum;
-use crate::proxy::database::Database;
+use crate::proxy::dbms::Dbms;
 
 /// Lists what can affect a session although this module does not dump it.
 const OMISSIONS: &str = "
@@ -45,14 +45,14 @@ const BINARY_TYPES: &str = "binary varbinary tinyblob blob mediumblob longblob v
 const SQL_MODE: &str = "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
 
 /// Returns the name and the value of each global variable that only `SET GLOBAL` changes.
-pub(crate) fn global_variables(database: &Database) -> Result<Vec<Vec<String>>, String> {
-    let mut session = database.connect_observer().map_err(unreadable)?;
+pub(crate) fn global_variables(dbms: &dyn Dbms) -> Result<Vec<Vec<String>>, String> {
+    let mut session = dbms.connect_observer(None).map_err(unreadable)?;
     let mut variables = text_rows(&mut session, "SHOW GLOBAL VARIABLES")?;
     variables.retain(|row| !row[0].starts_with("gtid_"));
     Ok(variables)
 }
 
-pub(super) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
+pub(crate) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
     let mut checksums = Checksums::new();
     for table in text_rows(session, OBJECTS[0])? {
         let name = quote(&table[1]);
@@ -64,14 +64,15 @@ pub(super) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
     Ok(checksums)
 }
 
-pub(super) fn dump(session: &mut Backend, database: &Database) -> Result<String, String> {
+/// Dumps the database, unless a global variable no longer has its `initial` value.
+pub(crate) fn dump(
+    session: &mut Backend,
+    dbms: &dyn Dbms,
+    initial: &[Vec<String>],
+) -> Result<String, String> {
     let query = &mut |sql: &str| text_rows(session, sql);
     reject_omissions(query, OMISSIONS)?;
-    let variables = global_variables(database)?;
-    let initial = database
-        .initial_variables
-        .get()
-        .map_or(&[][..], Vec::as_slice);
+    let variables = global_variables(dbms)?;
     if let Some(changed) = variables.iter().find(|v| !initial.contains(v)) {
         return Err(format!("a dump omits the global variable {}", changed[0]));
     }

@@ -32,7 +32,7 @@ const RELATIONS: &str = "
 SELECT oid::regclass::text FROM pg_catalog.pg_class
 WHERE oid >= 16384 AND relkind IN ('r', 'm') AND relispopulated AND relpersistence <> 't'";
 
-pub(super) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
+pub(crate) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
     let mut checksums = Checksums::new();
     for name in text_rows(session, RELATIONS)?.concat() {
         let checksum = text_rows(session, &postgres_checksum(&name))?.concat();

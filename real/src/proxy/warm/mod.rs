@@ -22,13 +22,6 @@ use super::connection::Connection;
 use super::execution::{Execution, Observation, Startup};
 use super::process::Phase;
 
-/// Moves each sequence whose increment exceeds 1 to at least its value in the JSON object `$1`, and
-/// returns the new object.
-const ADVANCE_SEQUENCES: &str = "
-SELECT json_object_agg(seqrelid, setval(seqrelid, greatest(seqstart,
-    pg_sequence_last_value(seqrelid), ($1::text::json ->> seqrelid::text)::int8)))::text
-FROM pg_sequence WHERE seqincrement > 1";
-
 /// The servers that are kept for one database.
 #[derive(Debug, Default)]
 pub(crate) struct WarmServers {
@@ -212,9 +205,10 @@ impl Execution<'_> {
 
     /// Takes the sequences that [`PooledSequences`] describes to the highest values that they have had.
     pub(crate) fn advance_pooled_sequences(&mut self) {
-        if !self.keeps_servers() || self.database.mysql().is_some() {
+        let sql = self.database.dbms.info().advance_sequences;
+        let Some(sql) = sql.filter(|_| self.keeps_servers()) else {
             return;
-        }
+        };
         let sequences = &mut self.database.servers.borrow_mut().sequences;
         let highest = match sequences {
             PooledSequences::Unknown => "{}",
@@ -222,7 +216,7 @@ impl Execution<'_> {
             PooledSequences::At(highest) => highest,
         };
         let args = [rowlock_model::Value::text(highest)];
-        if let Ok(result) = self.observer.query(ADVANCE_SEQUENCES, &args) {
+        if let Ok(result) = self.observer.query(sql, &args) {
             *sequences = match result.scalar().and_then(|value| value.as_str()) {
                 Some(highest) => PooledSequences::At(highest.to_owned()),
                 None => PooledSequences::Absent,
@@ -235,7 +229,9 @@ impl Execution<'_> {
     pub(super) fn dismiss_server(&mut self, process: usize) -> Result<bool, Halt> {
         for at in self.connections_of(process) {
             let connection = &self.connections[at];
-            if !connection.is_orphan && connection.was_released && self.held_resource(at)?.is_some()
+            if !connection.is_orphan
+                && connection.was_released
+                && self.database.dbms.held_resource(self, at)?.is_some()
             {
                 return Ok(false);
             }

@@ -110,7 +110,7 @@ impl Execution<'_> {
             return Ok(());
         };
         connection.settings = Settings::default();
-        let mut backend = self.connect_backend(at, &state.statements)?;
+        let mut backend = self.database.dbms.connect(self, at, &state.statements)?;
         let connection = &mut self.connections[at];
         for name in &state.prepared {
             if let Some(parse) = connection.frontend.parse_message(name, text_of) {

@@ -241,7 +241,7 @@ impl Explorer<'_> {
 
     /// Returns the result of a search that has these counts and this verdict so far.
     pub(super) fn exploration(&self, database: &Database, verdict: Verdict) -> Exploration {
-        let mut scope = Proxy::scope(self.case, &database.version());
+        let mut scope = Proxy::scope(self.case, &database.dbms.version());
         if let Orders::Preemptions(count) = self.options.orders {
             scope.switches = Some(count);
         }
@@ -295,7 +295,7 @@ impl Explorer<'_> {
 
 /// Returns the note of a search that passes although the processes were exempt from some policies.
 fn skipped_policies_note(database: &Database) -> Option<String> {
-    let tables = database.tables_with_skipped_policies();
+    let tables = database.dbms.tables_with_skipped_policies();
     (!tables.is_empty()).then(|| {
         format!(
             "the row-level security of {} does not apply to the role as which the processes connect, \

@@ -513,7 +513,7 @@ impl Execution<'_> {
     }
 
     fn race_between_table_locks(&self) -> Option<String> {
-        let dialect = self.database.dialect();
+        let dialect = self.database.dbms.dialect();
         let senders = || self.events.iter().filter(|e| e.statement.is_some());
         let event = senders().find(|event| {
             let sent = event.statement.iter();

@@ -118,15 +118,8 @@ pub(super) struct Witness {
 }
 
 fn open_snapshot(database: &Database) -> Option<Backend> {
-    let statements: &[&str] = match database.mysql() {
-        Some(_) => &[
-            "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
-            "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY",
-        ],
-        None => &["BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT; SAVEPOINT intact"],
-    };
     let mut session = database.connect_observer().ok()?;
-    for sql in statements {
+    for sql in database.dbms.info().begin_snapshot {
         session.query(sql, &[]).ok()?;
     }
     Some(session)

@@ -1,4 +1,8 @@
 //! Divides a MySQL client's bytes into requests, and follows the server's replies to them.
+//!
+//! The proxy performs the handshake with a program itself, and logs in to the server with the
+//! program's capabilities. Each command is then one request, which is forwarded as it is,
+//! unless a fix or a swap changes it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

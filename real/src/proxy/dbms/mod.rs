@@ -1,0 +1,217 @@
+//! The interface between the proxy and a database management system (DBMS).
+//!
+//! To add a kind of database, implement [`Dbms`] in a file of this directory, and create it in [`open`].
+
+mod mysql;
+mod postgres;
+
+use std::sync::Arc;
+
+use rowlock_model::{DbError, Dialect, Isolation};
+use rowlock_mysql_packets::Login;
+use rowlock_program::WireProtocol;
+use rowlock_scenarios::replay::deadlines::Timeouts;
+use tokio::runtime::Runtime;
+
+use super::connection::Connection;
+use super::database::Database;
+use super::dump::Checksums;
+use super::execution::Execution;
+use super::{Halt, Place, ProxyError};
+use crate::client::Backend;
+use crate::harness::mysql::MySqlHarness;
+use crate::harness::postgres::PostgresHarness;
+use crate::harness::{DeadlockTimeouts, start_postgres};
+use crate::sandbox::Sandbox;
+use crate::server::MySqlServer;
+use crate::session::LiveSession;
+use crate::target::Target;
+
+/// Starts the DBMS of a target or connects to it. Also returns the session for [`Database::admin`].
+pub(super) fn open(
+    target: &Target,
+    sandbox: Sandbox,
+    runtime: &Runtime,
+) -> Result<(Box<dyn Dbms>, Option<Backend>), ProxyError> {
+    let timeouts = DeadlockTimeouts::default();
+    let failed = |error: &dyn std::fmt::Display| ProxyError::Server(error.to_string());
+    let mut admin = None;
+    let dbms = match target {
+        Target::Postgres | Target::PostgresVersion(_) => {
+            let server = start_postgres(target, sandbox)?;
+            let connected = Backend::connect(&server.admin_target("postgres"), "admin");
+            admin = Some(connected.map_err(|error| failed(&error))?);
+            postgres::new(runtime.block_on(PostgresHarness::on_server(server, timeouts))?)
+        }
+        Target::PostgresUrl(url) => {
+            postgres::new(runtime.block_on(PostgresHarness::on_url(url, timeouts))?)
+        }
+        Target::MySql(flavor, version) => {
+            let server = MySqlServer::start_with(*flavor, version.as_deref(), &[], sandbox);
+            let server = Arc::new(server.map_err(|error| failed(&error))?);
+            mysql::new(runtime.block_on(MySqlHarness::on_server(server))?)
+        }
+        Target::MySqlUrl(url, dialect) => {
+            mysql::new(runtime.block_on(MySqlHarness::on_url(url, *dialect))?)
+        }
+        Target::Sqlite(_) => {
+            let message = "external programs cannot connect to SQLite";
+            return Err(ProxyError::Unsupported(message.to_owned()));
+        }
+    };
+    Ok((dbms, admin))
+}
+
+/// Runs the programs and the scripts of a case's setup.
+type Setup<'a> = &'a dyn Fn() -> Result<(), Halt>;
+
+/// The options with which a client has logged in.
+pub(crate) struct Handshake {
+    pub(crate) parameters: Vec<(String, String)>,
+    pub(crate) login: Option<Login>,
+}
+
+/// The operations that differ between kinds of database. A default suits a DBMS without the feature.
+///
+/// `at` is the index of a connection of the run. `created` names a database that a program has
+/// [created](super::others), which then takes the place of the database of the setup.
+pub(crate) trait Dbms: std::fmt::Debug + Send {
+    fn info(&self) -> &'static DbmsInfo;
+
+    fn dialect(&self) -> Dialect;
+
+    /// Returns the server's name and version, such as `PostgreSQL 18.1`.
+    fn version(&self) -> String;
+
+    /// Returns the timeouts of a new session, if the server looks for deadlocks only after a delay.
+    fn default_timeouts(&self) -> Option<Timeouts> {
+        None
+    }
+
+    // The sessions of processes.
+
+    /// Prepares a new connection for a protocol in which the server speaks first.
+    fn greet(&self, _connection: &mut Connection) {}
+
+    /// Opens the session that the client of a connection has asked for, and runs `statements` in it.
+    fn connect(
+        &self,
+        run: &mut Execution<'_>,
+        at: usize,
+        statements: &[String],
+    ) -> Result<Backend, DbError>;
+
+    /// Opens a session like one of an earlier run, so that its statements can be sent again.
+    fn reconnect(&self, handshake: &Handshake, isolation: Isolation) -> Result<Backend, DbError>;
+
+    /// Returns the ID of each awaited session with the IDs of the sessions that block it, and notes
+    /// the blockers in its running request.
+    fn find_blockers(&self, run: &mut Execution<'_>) -> Result<Vec<(i32, Vec<i32>)>, Halt>;
+
+    /// Describes a resource of a connection that others can wait for, such as "an open transaction".
+    fn held_resource(&self, run: &mut Execution<'_>, at: usize) -> Result<Option<&str>, Halt>;
+
+    /// Asks a connection in which database and schemas it looks for tables.
+    fn place(&self, connection: &mut Connection) -> Option<Place>;
+
+    /// Ends the session that has been taken from a connection, and waits until its locks are released.
+    fn close(&self, run: &mut Execution<'_>, at: usize, backend: Backend) -> Result<(), Halt>;
+
+    /// Kills the session with this ID, and waits until its locks are released.
+    fn terminate(&self, run: &mut Execution<'_>, pid: i32) -> Result<(), Halt>;
+
+    // The sessions and the queries of the proxy.
+
+    /// Opens a session for the proxy's queries. A query that stayed in a lock queue would block the
+    /// processes, so it times out. A serializable one could cause their serialization failures.
+    fn connect_observer(&self, created: Option<&str>) -> Result<Backend, DbError>;
+
+    /// Opens a session whose locks [pause](super::pause) the statements of the run.
+    fn connect_keeper(&self, run: &mut Execution<'_>) -> Result<LiveSession, DbError>;
+
+    /// Makes each generator of keys skip another number of values. A generator that cannot skip keeps
+    /// its keys, which are then compared exactly.
+    fn skip_keys(&self, run: &mut Execution<'_>) -> Result<(), Halt>;
+
+    /// Returns the statements that add [delays](crate::harness::free) to writes. `replaces` says whether
+    /// a process may send `REPLACE`.
+    fn delays(&self, run: &mut Execution<'_>, replaces: bool) -> Result<Vec<String>, Halt>;
+
+    /// Returns the statement that exempts a session from row security policies.
+    fn bypass_policies(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns the tables whose policies do not apply to a new session, because its role owns them or
+    /// is exempt.
+    fn tables_with_skipped_policies(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns a script that creates the schema and the rows of the database.
+    fn dump(&self, observer: &mut Backend) -> Result<String, String>;
+
+    /// Returns a script that creates the schema, if queries alone cannot describe it.
+    fn dump_schema(&self, _: &mut Backend, _created: Option<&str>) -> Result<String, String> {
+        Err("the server is not PostgreSQL".to_owned())
+    }
+
+    // The initial state.
+
+    /// Runs a script of the setup in a new session.
+    fn run_script(&self, runtime: &Runtime, text: &str) -> Result<(), Halt>;
+
+    /// Empties the database, and calls `setup`.
+    fn set_up(&self, database: &Database, setup: Setup<'_>) -> Result<(), Halt>;
+
+    /// Like [`set_up`](Self::set_up), but copies the template if there is one. A template is a copy of
+    /// the result, which a call makes if `saves` is true.
+    fn reset(&self, database: &Database, setup: Setup<'_>, _saves: bool) -> Result<(), Halt> {
+        self.set_up(database, setup)
+    }
+
+    /// Drops the template, if there is one.
+    fn drop_template(&self, _database: &Database) -> Result<(), ProxyError> {
+        Ok(())
+    }
+}
+
+/// The features and the SQL of a kind of database. A query is `None` if the DBMS has no need for it.
+pub(crate) struct DbmsInfo {
+    pub(crate) protocol: WireProtocol,
+    /// Whether [`Dbms::reset`] may copy a template instead of running the setup.
+    pub(crate) has_templates: bool,
+    /// Whether several requests can share a transaction without `BEGIN`.
+    pub(crate) has_pipelines: bool,
+    /// Whether the proxy can put a statement into a transaction block without the client noticing.
+    pub(crate) can_defer_commit: bool,
+    /// Whether [`Dbms::close`] waits for a running statement instead of killing it.
+    pub(crate) close_waits: bool,
+    /// Returns the names that the server gives to itself, its user and its database.
+    pub(crate) identity: &'static str,
+    /// Lists the names of the databases.
+    pub(crate) databases: &'static str,
+    /// Lists each table's name for users, and its `FROM` item.
+    pub(crate) tables: &'static str,
+    /// Lists each column: its table's name for users and in SQL, its name, whether it is in the
+    /// primary key, whether the server computes it, and the table that it refers to.
+    pub(crate) columns: &'static str,
+    /// Lists the sequences that have given out a value, each with the last one.
+    pub(crate) sequences: Option<&'static str>,
+    /// Moves each sequence whose increment exceeds 1 to at least its value in the JSON object `$1`, and
+    /// returns the new object.
+    pub(crate) advance_sequences: Option<&'static str>,
+    /// Lists the other state that a transaction can change, such as the locks of its session.
+    pub(crate) state_besides_rows: &'static str,
+    /// Starts a read-only transaction, and takes its snapshot.
+    pub(crate) begin_snapshot: &'static [&'static str],
+    /// Gives a program's transaction the settings of an observer, so that the proxy can query in it.
+    pub(crate) begin_borrowing: &'static [&'static str],
+    /// Restores the program's settings afterward.
+    pub(crate) end_borrowing: &'static [&'static str],
+    /// Builds the query for [`Execution::data_version`] from the `FROM` items of tables.
+    pub(crate) data_version: fn(&[String]) -> String,
+    /// Builds a query for a table whose lock would block a dump, from comma-separated session IDs.
+    pub(crate) locked_table: Option<fn(&str) -> String>,
+    pub(crate) checksums: fn(&mut Backend) -> Result<Checksums, String>,
+}

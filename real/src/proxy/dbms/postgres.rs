@@ -1,0 +1,429 @@
+//! The implementation of [`Dbms`] for PostgreSQL.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rowlock_model::sql_text::{Statement, Token};
+use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, Value, psql_script};
+use rowlock_program::WireProtocol;
+use rowlock_scenarios::replay::deadlines::Timeouts;
+use tokio::runtime::Runtime;
+
+use super::{Dbms, DbmsInfo, Handshake, Setup};
+use crate::client::Backend;
+use crate::harness::free::POSTGRES_DELAYS;
+use crate::harness::postgres::{PostgresHarness, blockers_query};
+use crate::postgres::PostgresTarget;
+use crate::postgres::frontend::PROTOCOL_3_0;
+use crate::proxy::connection::Connection;
+use crate::proxy::execution::{Execution, Purpose, STATEMENT_TIMEOUT, Startup};
+use crate::proxy::restore::rewrite_tables;
+use crate::proxy::{Database, Halt, Place, ProxyError, dump};
+use crate::session::LiveSession;
+
+/// The database that holds a copy of the initial state on a throwaway server.
+const TEMPLATE: &str = "rowlock_template";
+
+/// The maximum number of idle sessions that are kept for programs.
+const SPARE_BACKENDS_MAX: usize = 8;
+
+const SKIPPED_POLICIES: &str = "SELECT relname::text FROM pg_catalog.pg_class \
+    WHERE relrowsecurity AND NOT pg_catalog.row_security_active(oid) ORDER BY 1";
+
+/// Makes each sequence that has room skip another number of values.
+const KEY_GAPS: &str = "
+SELECT setval(seqrelid, nextval(seqrelid) + sign(seqincrement)::int * (1000 + n % 400 * 37))
+FROM (SELECT *, row_number() OVER (ORDER BY seqrelid) AS n FROM pg_sequence
+    WHERE seqmax::numeric - seqmin > 30000) AS s";
+
+const INFO: DbmsInfo = DbmsInfo {
+    protocol: WireProtocol::Postgres,
+    has_templates: true,
+    has_pipelines: true,
+    can_defer_commit: true,
+    close_waits: true,
+    identity: "SELECT version(), current_setting('server_version'), \
+        current_setting('server_version_num'), current_user::text, current_database()::text",
+    databases: "SELECT datname::text FROM pg_catalog.pg_database WHERE oid >= 16384",
+    // A table behind a gate has been renamed.
+    tables: "
+        SELECT CASE WHEN pg_table_is_visible(oid) THEN '' ELSE relnamespace::regnamespace || '.' END
+                || regexp_replace(relname, '^rowlock_gated_', ''),
+            CASE relkind WHEN 'r' THEN 'ONLY ' ELSE '' END || oid::regclass
+        FROM pg_class
+        WHERE relkind IN ('r', 'p') AND oid >= 16384 AND relpersistence <> 't' AND NOT relispartition
+        ORDER BY 1",
+    columns: "
+        SELECT CASE WHEN pg_table_is_visible(c.oid) THEN '' ELSE relnamespace::regnamespace || '.' END || relname,
+            relnamespace::regnamespace || '.' || quote_ident(relname), attname::text,
+            EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND attnum = ANY (indkey))::int,
+            (attgenerated <> '')::int,
+            (SELECT min(parent.relname::text) FROM pg_constraint JOIN pg_class parent ON parent.oid = confrelid
+                WHERE conrelid = c.oid AND attnum = ANY (conkey))
+        FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
+        WHERE c.oid >= 16384 AND relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped",
+    sequences: Some("
+        SELECT format('%I.%I', schemaname, sequencename), last_value FROM pg_sequences
+        WHERE last_value IS NOT NULL"),
+    advance_sequences: Some("
+        SELECT json_object_agg(seqrelid, setval(seqrelid, greatest(seqstart,
+            pg_sequence_last_value(seqrelid), ($1::text::json ->> seqrelid::text)::int8)))::text
+        FROM pg_sequence WHERE seqincrement > 1"),
+    state_besides_rows: "SELECT concat(pid, ' ', classid, ' ', objid, ' ', mode) \
+        FROM pg_locks WHERE locktype = 'advisory' \
+        UNION ALL SELECT concat(sequencename, ' ', last_value) FROM pg_sequences ORDER BY 1",
+    begin_snapshot: &["BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT; SAVEPOINT intact"],
+    // The rollback to the savepoint also releases the locks of the queries, and undoes an error.
+    begin_borrowing: &[
+        "SAVEPOINT rowlock",
+        r#"SELECT pg_catalog.set_config(name, value, true) FROM (VALUES
+            ('role', 'none'), ('search_path', '"$user", public'), ('lock_timeout', '100ms'),
+            ('statement_timeout', '0'), ('client_encoding', 'UTF8'), ('DateStyle', 'ISO'),
+            ('IntervalStyle', 'postgres'), ('extra_float_digits', '1')) AS setting (name, value)"#,
+    ],
+    end_borrowing: &["ROLLBACK TO SAVEPOINT rowlock", "RELEASE SAVEPOINT rowlock"],
+    data_version: |items| {
+        let version = |item| format!("SELECT count(*), sum(xmin::text::int8) FROM {item}");
+        let numbered = items.iter().map(version).enumerate();
+        let parts = numbered.map(|(at, sql)| format!("SELECT {at}, * FROM ({sql}) AS t"));
+        Vec::from_iter(parts).join(" UNION ALL ") + " ORDER BY 1"
+    },
+    locked_table: Some(|pids| {
+        format!(
+            "SELECT relation::regclass::text FROM pg_catalog.pg_locks
+            WHERE mode = 'AccessExclusiveLock' AND pid = ANY ('{{{pids}}}') AND relation IN (
+                SELECT oid FROM pg_catalog.pg_class WHERE relkind IN ('r', 'p'))
+                AND database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database())
+            ORDER BY 1 LIMIT 1"
+        )
+    }),
+    checksums: dump::postgres::checksums,
+};
+
+#[derive(Debug)]
+struct Postgres {
+    harness: RefCell<PostgresHarness>,
+    has_template: Cell<bool>,
+    /// Whether the tables of the template have been [rewritten](rewrite_tables).
+    is_rewritten: Cell<bool>,
+}
+
+pub(super) fn new(harness: PostgresHarness) -> Box<dyn Dbms> {
+    Box::new(Postgres {
+        harness: RefCell::new(harness),
+        has_template: Cell::new(false),
+        is_rewritten: Cell::new(false),
+    })
+}
+
+impl Postgres {
+    fn target(&self, created: Option<&str>) -> PostgresTarget {
+        let harness = self.harness.borrow();
+        let target = harness.target();
+        created.map_or_else(|| target.clone(), |name| target.with_database(name))
+    }
+}
+
+impl Dbms for Postgres {
+    fn info(&self) -> &'static DbmsInfo {
+        &INFO
+    }
+
+    fn dialect(&self) -> Dialect {
+        Dialect::Postgres
+    }
+
+    fn version(&self) -> String {
+        self.harness.borrow().version()
+    }
+
+    fn default_timeouts(&self) -> Option<Timeouts> {
+        Some(self.harness.borrow().default_timeouts)
+    }
+
+    fn connect(
+        &self,
+        run: &mut Execution<'_>,
+        at: usize,
+        statements: &[String],
+    ) -> Result<Backend, DbError> {
+        let connection = &mut run.connections[at];
+        let member = &run.members[connection.process];
+        let version = connection.version;
+        let parameters = &connection.parameters;
+        let mut options = String::new();
+        if member.isolation != Isolation::ReadCommitted {
+            let level = member.isolation.name().replace(' ', "\\ ");
+            options += &format!(" -c default_transaction_isolation={level}");
+        }
+        connection.settings.read_startup(parameters);
+        connection.has_scaled_check = false;
+        if let Some(timeout) = run.policy.deadlock_timeouts.get(connection.process)
+            && self.harness.borrow().may_set_deadlock_timeout()
+            && !run.policy.keeps_deadlines()
+        {
+            connection.has_scaled_check = true;
+            options += &format!(" -c deadlock_timeout={}ms", timeout.as_millis());
+        }
+        if let Purpose::Transcript {
+            avoids_hashing: true,
+        } = run.policy.purpose
+        {
+            options += " -c enable_hashjoin=off -c enable_mergejoin=off -c enable_hashagg=off";
+        }
+        connection.login = format!("{version} {parameters:?} {options}");
+        let named = parameters.iter().find(|(name, _)| name == "database");
+        let named = named.map_or("", |(_, value)| value);
+        let created = run.database.created(&mut run.observer, named)?;
+        connection.database = created.map(str::to_owned);
+        let mut spare = run.database.spare_backends.borrow_mut();
+        let is_alike = |(login, _): &(String, Backend)| *login == connection.login;
+        let mut backend = match spare.iter().rposition(is_alike) {
+            Some(at) => spare.remove(at).1,
+            None => Backend::open(&self.target(created), version, parameters, &options)?,
+        };
+        if let Some(script) = &member.connect {
+            connection.settings.read(script, &[], Dialect::Postgres);
+            backend.query(script, &[])?;
+        }
+        for sql in statements {
+            connection.settings.read(sql, &[], Dialect::Postgres);
+            backend.query(sql, &[])?;
+        }
+        // `SHOW` takes no snapshot and leaves no trace in the session.
+        for name in [
+            "default_transaction_isolation",
+            "lock_timeout",
+            "statement_timeout",
+        ] {
+            let result = backend.query(&format!("SHOW {name}"), &[])?;
+            let value = result.scalar().map(ToString::to_string);
+            connection.settings.assign(name, value.as_deref());
+        }
+        Ok(backend)
+    }
+
+    fn reconnect(&self, handshake: &Handshake, isolation: Isolation) -> Result<Backend, DbError> {
+        let target = self.target(None);
+        let options = "-c lock_timeout=200";
+        let mut backend = Backend::open(&target, PROTOCOL_3_0, &handshake.parameters, options)?;
+        // The default level must not override the startup parameters.
+        if isolation != Isolation::ReadCommitted {
+            let sql = format!("SET default_transaction_isolation = '{}'", isolation.name());
+            backend.query(&sql, &[])?;
+        }
+        Ok(backend)
+    }
+
+    fn find_blockers(&self, run: &mut Execution<'_>) -> Result<Vec<(i32, Vec<i32>)>, Halt> {
+        let awaited = run.connections.iter().filter(|c| run.is_awaited(c));
+        let awaited: Vec<i32> = awaited.map(Connection::pid).collect();
+        let known = run.connections.iter().map(Connection::pid);
+        let known = known.chain(run.gate_keepers.iter().copied()).map(i64::from);
+        let sql = blockers_query(awaited.iter().copied().map(i64::from), known);
+        let result = run.query(&sql)?;
+        let pid = |value: &Value| i32::try_from(value.as_int()?).ok();
+        let mut waits = Vec::new();
+        for waiter in awaited {
+            let row = result.rows.iter().find(|row| pid(&row[0]) == Some(waiter));
+            let blockers: BTreeSet<i32> = match row.map(|row| &row[1]) {
+                Some(Value::Array(all)) => all.iter().filter_map(pid).collect(),
+                _ => BTreeSet::new(),
+            };
+            let blockers = Vec::from_iter(blockers);
+            let connection = run.connections.iter_mut().find(|c| c.pid() == waiter);
+            if let Some(running) = connection.and_then(|c| c.running.as_mut()) {
+                running.blockers.clone_from(&blockers);
+            }
+            waits.push((waiter, blockers));
+        }
+        Ok(waits)
+    }
+
+    fn held_resource(&self, run: &mut Execution<'_>, at: usize) -> Result<Option<&str>, Halt> {
+        let connection = &run.connections[at];
+        if !connection.is_idle() {
+            return Ok(Some("an open transaction"));
+        }
+        let pid = connection.pid();
+        let sql = format!("SELECT FROM pg_locks WHERE pid = {pid} AND locktype = 'advisory'");
+        Ok((!run.query(&sql)?.rows.is_empty()).then_some("an advisory lock"))
+    }
+
+    fn place(&self, connection: &mut Connection) -> Option<Place> {
+        let mut place = Place::default();
+        // Unlike a query, this takes no snapshot, after which the isolation level could not be set.
+        let path = connection.query_hidden("SHOW search_path").ok()?;
+        for list in Statement::batch(&path.concat().concat(), Dialect::Postgres) {
+            let names = list.tokens().iter().filter_map(Token::name);
+            place.schemas.extend(names.map(str::to_owned));
+        }
+        place.database.clone_from(&connection.database);
+        Some(place)
+    }
+
+    /// Keeps the session of an HTTP server as a pooler does. A new backend would spend most of its time
+    /// on filling its caches.
+    fn close(&self, run: &mut Execution<'_>, at: usize, mut backend: Backend) -> Result<(), Halt> {
+        let mut spare = run.database.spare_backends.borrow_mut();
+        let mut reset = ["ROLLBACK", "DISCARD ALL"].into_iter();
+        if run.policy.startup != Startup::InRun
+            && run.connections[at].is_ready()
+            && spare.len() < SPARE_BACKENDS_MAX
+            && reset.all(|sql| backend.query(sql, &[]).is_ok())
+        {
+            spare.push((run.connections[at].login.clone(), backend));
+        } else {
+            backend.close(STATEMENT_TIMEOUT);
+        }
+        Ok(())
+    }
+
+    fn terminate(&self, run: &mut Execution<'_>, pid: i32) -> Result<(), Halt> {
+        run.query(&format!("SELECT pg_terminate_backend({pid}, 10000)"))?;
+        Ok(())
+    }
+
+    fn connect_observer(&self, created: Option<&str>) -> Result<Backend, DbError> {
+        let target = self.target(created);
+        let mut observer = Backend::connect(&target, "observer")?;
+        observer.query(&target.bypass_row_security(), &[])?;
+        let sql =
+            "SET lock_timeout = '100ms'; SET default_transaction_isolation = 'read committed'";
+        observer.query(sql, &[])?;
+        Ok(observer)
+    }
+
+    fn connect_keeper(&self, run: &mut Execution<'_>) -> Result<LiveSession, DbError> {
+        run.database.runtime.block_on(async {
+            let keeper = self.target(None).connect().await?;
+            run.gate_keepers.push(keeper.pid());
+            Ok(LiveSession::from_postgres(keeper))
+        })
+    }
+
+    fn skip_keys(&self, run: &mut Execution<'_>) -> Result<(), Halt> {
+        let _ = run.query(KEY_GAPS);
+        Ok(())
+    }
+
+    fn delays(&self, _: &mut Execution<'_>, _replaces: bool) -> Result<Vec<String>, Halt> {
+        Ok(vec![POSTGRES_DELAYS.to_owned()])
+    }
+
+    fn bypass_policies(&self) -> Option<String> {
+        Some(self.target(None).bypass_row_security())
+    }
+
+    fn tables_with_skipped_policies(&self) -> Vec<String> {
+        let Ok(mut session) = Backend::connect(&self.target(None), "observer") else {
+            return Vec::new();
+        };
+        let tables = dump::text_rows(&mut session, SKIPPED_POLICIES);
+        session.close(Duration::from_secs(1));
+        tables.unwrap_or_default().concat()
+    }
+
+    fn dump(&self, observer: &mut Backend) -> Result<String, String> {
+        let harness = self.harness.borrow();
+        dump::postgres::dump(observer, &harness, harness.target().database(), true)
+    }
+
+    fn dump_schema(&self, observer: &mut Backend, created: Option<&str>) -> Result<String, String> {
+        let harness = self.harness.borrow();
+        dump::postgres::dump(observer, &harness, self.target(created).database(), false)
+    }
+
+    fn run_script(&self, _: &Runtime, text: &str) -> Result<(), Halt> {
+        let target = &self.target(None);
+        let session = Backend::connect(target, "setup");
+        let mut session = session.map_err(Halt::server("cannot connect for the setup"))?;
+        let script = psql_script::translate(text, &[text.to_owned()]);
+        let result = match script.problems.first() {
+            Some(problem) => Err(problem.clone()),
+            None => script
+                .messages()
+                .into_iter()
+                .map(|message| target.adapt(&script.sql[message]))
+                .try_for_each(|sql| session.query(&sql, &[]).map(drop)),
+        };
+        result.map_err(|error| match error.class {
+            ErrorClass::ConnectionLost => Halt::server("the setup failed")(error),
+            _ => Halt::invalid(format!("the setup failed: {error}")),
+        })?;
+        session.close(Duration::from_secs(1));
+        Ok(())
+    }
+
+    fn set_up(&self, database: &Database, setup: Setup<'_>) -> Result<(), Halt> {
+        let runtime = &database.runtime;
+        runtime.block_on(self.harness.borrow_mut().reset(&[]))?;
+        runtime.block_on(self.harness.borrow_mut().exempt_from_policies(true))?;
+        let result = setup();
+        runtime.block_on(self.harness.borrow_mut().exempt_from_policies(false))?;
+        result
+    }
+
+    /// Only a throwaway server gets a template, because no other database of an existing server may be
+    /// touched.
+    fn reset(&self, database: &Database, setup: Setup<'_>, saves: bool) -> Result<(), Halt> {
+        let name = self.target(None).database().to_owned();
+        let restores_tables = &database.restores_tables;
+        // Dropping the database fails if a run left a prepared transaction, which the harness ends.
+        let load = |admin: &mut Backend| copy_database(admin, TEMPLATE, &name).is_ok();
+        let is_loaded =
+            self.has_template.get() && database.admin.borrow_mut().as_mut().is_some_and(load);
+        if !is_loaded {
+            database.forget_setup().map_err(Halt::Error)?;
+            self.set_up(database, setup)?;
+        } else if self.is_rewritten.get() || !restores_tables.get() {
+            return Ok(());
+        }
+        if restores_tables.get() {
+            let session = database.connect_observer();
+            let session = session.map_err(Halt::server("cannot connect to the server"))?;
+            restores_tables.set(rewrite_tables(session));
+        }
+        self.is_rewritten.set(restores_tables.get());
+        if let Some(admin) = database.admin.borrow_mut().as_mut()
+            && (saves || self.has_template.get())
+        {
+            let saved = copy_database(admin, &name, TEMPLATE);
+            saved.map_err(Halt::server("cannot save the initial state"))?;
+            self.has_template.set(true);
+        }
+        Ok(())
+    }
+
+    fn drop_template(&self, database: &Database) -> Result<(), ProxyError> {
+        if let Some(admin) = database.admin.borrow_mut().as_mut()
+            && self.has_template.take()
+        {
+            let dropped = admin.query(&format!("DROP DATABASE {TEMPLATE}"), &[]);
+            dropped.map_err(|error| ProxyError::Server(error.to_string()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Replaces the database `to` with a copy of `from`, ending the sessions of both. The names need no
+/// quoting.
+fn copy_database(admin: &mut Backend, from: &str, to: &str) -> Result<(), DbError> {
+    let oid = |name: &str| format!("(SELECT oid FROM pg_database WHERE datname = '{name}')");
+    let statements = [
+        format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{from}'"),
+        format!("DROP DATABASE IF EXISTS {to} WITH (FORCE)"),
+        format!("CREATE DATABASE {to} TEMPLATE {from} OWNER postgres"),
+        // A template does not pass on the settings of `ALTER DATABASE ... SET`.
+        format!(
+            "INSERT INTO pg_db_role_setting SELECT {}, setrole, setconfig \
+             FROM pg_db_role_setting WHERE setdatabase = {}",
+            oid(to),
+            oid(from)
+        ),
+    ];
+    statements
+        .iter()
+        .try_for_each(|sql| admin.query(sql, &[]).map(drop))
+}
