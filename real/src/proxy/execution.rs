@@ -15,11 +15,11 @@ use rowlock_scenarios::script::PropertyEvent;
 use super::activity::Activity;
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
+use super::driver::Histories;
 use super::listener::Listeners;
 use super::process::{Member, Phase};
 use super::request::RequestEnd;
 use super::restore::SavedRows;
-use super::runner::Histories;
 use super::swap::Swap;
 use super::{Halt, Interrupt, Totals, check_interrupt};
 use crate::client::{self, Backend};
@@ -709,8 +709,8 @@ fn has_cycle(waits: &[(i32, Vec<i32>)]) -> bool {
 impl Drop for Execution<'_> {
     fn drop(&mut self) {
         self.suspended.resume(|_| true);
-        let runners = self.members.iter().filter_map(Member::runner);
-        let starts = runners.filter(|runner| runner.has_started).count() as u64;
+        let drivers = self.members.iter().filter_map(Member::driver);
+        let starts = drivers.filter(|driver| driver.has_started).count() as u64;
         self.database.totals.update(|totals| Totals {
             runs: totals.runs + 1,
             starts: totals.starts + starts,

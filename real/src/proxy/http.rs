@@ -12,9 +12,9 @@ use rowlock_scenarios::scenario::{Event, Process};
 use rowlock_scenarios::script::PropertyEvent;
 
 use super::Halt;
+use super::driver::Input;
 use super::execution::Execution;
 use super::process::Phase;
-use super::runner::Input;
 
 /// The state of a process as an HTTP server. It stays empty for any other process.
 #[derive(Debug, Default)]

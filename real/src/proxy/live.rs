@@ -7,9 +7,9 @@ use rowlock_model::TransactionStatus;
 use rowlock_program::{ConnectionId, DatabaseUse, Denial, Exit, Files, Instance, Program};
 
 use super::connection::Connection;
+use super::driver::{Input, ProgramDriver};
 use super::execution::Execution;
 use super::process::Member;
-use super::runner::{Input, Runner};
 use super::{Halt, ProxyError, check_interrupt};
 use crate::client;
 
@@ -68,12 +68,12 @@ impl<'a> Live<'a> {
     pub fn add(&mut self, label: &str, program: Program, files: Files) -> ProgramId {
         let run = &mut self.run;
         let program = program.speaking(run.database.dbms.info().protocol);
-        let mut runner = Runner::new(label.into(), program, None, run.histories);
-        runner.is_setup = true;
-        runner.is_free = true;
-        runner.files = files;
+        let mut driver = ProgramDriver::new(label.into(), program, None, run.histories);
+        driver.is_setup = true;
+        driver.is_free = true;
+        driver.files = files;
         run.members
-            .push(Member::unchecked(label.into(), runner, run.database));
+            .push(Member::unchecked(label.into(), driver, run.database));
         ProgramId(run.members.len() - 1)
     }
 
@@ -179,8 +179,8 @@ impl<'a> Live<'a> {
 
     /// Returns whether a program can continue only on input or on a timer.
     pub fn is_idle(&mut self, program: ProgramId) -> bool {
-        let runner = self.run.members[program.0].runner_mut();
-        runner.is_none_or(Runner::is_idle)
+        let driver = self.run.members[program.0].driver_mut();
+        driver.is_none_or(ProgramDriver::is_idle)
     }
 
     /// Returns the database that a program has used so far.
@@ -216,7 +216,10 @@ impl<'a> Live<'a> {
     /// Returns whether a program has ended, or has succeeded and left only background processes.
     pub fn has_returned(&mut self, program: ProgramId) -> bool {
         let member = &mut self.run.members[program.0];
-        member.exit.is_some() || member.runner_mut().is_some_and(Runner::has_succeeded)
+        member.exit.is_some()
+            || member
+                .driver_mut()
+                .is_some_and(ProgramDriver::has_succeeded)
     }
 
     /// Returns the end of what a program has printed.

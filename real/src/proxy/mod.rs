@@ -9,6 +9,7 @@ pub(crate) mod activity;
 pub(crate) mod connection;
 pub(crate) mod database;
 pub(crate) mod dbms;
+pub(crate) mod driver;
 mod dump;
 pub(crate) mod execution;
 pub(crate) mod http;
@@ -24,7 +25,6 @@ mod reports;
 pub(crate) mod request;
 pub(crate) mod restore;
 pub(crate) mod rewriting;
-pub(crate) mod runner;
 pub(crate) mod settings;
 mod stacks;
 pub(crate) mod swap;
@@ -213,7 +213,7 @@ impl Proxy {
             .set_up_with_others(case, interrupt)
             .map_err(Halt::into_error)?;
         let policy = execution::Policy::default();
-        let mut histories = runner::Histories::default();
+        let mut histories = driver::Histories::default();
         let run = execution::Execution::new(&self.database, policy, &mut histories, interrupt);
         let run = run.map_err(Halt::into_error)?;
         Ok(work(&mut Live { run }))

@@ -13,12 +13,12 @@ use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, Script
 
 use super::connection::{Connection, Running};
 use super::database::Database;
+use super::driver::{Histories, Input, ProgramDriver, Reaction, Reuse, WhenIdle};
 use super::execution::{Execution, Observation, Policy, Startup};
 use super::http::Server;
 use super::mysql::script_request;
 use super::reports::Reports;
 use super::request::Incoming;
-use super::runner::{Histories, Input, Reaction, Reuse, Runner, WhenIdle};
 use super::{Halt, Interrupt, ProxyError, check_interrupt};
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
 use crate::postgres::message::{self, Reader};
@@ -51,7 +51,10 @@ struct Scripted {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one per process")]
 enum Client {
-    Program { runner: Runner, may_fail: bool },
+    Program {
+        driver: ProgramDriver,
+        may_fail: bool,
+    },
     Script(Scripted),
 }
 
@@ -85,7 +88,7 @@ pub(crate) struct Member {
 
 impl Member {
     /// Creates the process of a program that is not under test.
-    pub(crate) fn unchecked(label: Arc<str>, runner: Runner, database: &Database) -> Member {
+    pub(crate) fn unchecked(label: Arc<str>, driver: ProgramDriver, database: &Database) -> Member {
         Member {
             group: Arc::clone(&label),
             label,
@@ -100,7 +103,7 @@ impl Member {
             server: Server::default(),
             reports: Reports::default(),
             client: Client::Program {
-                runner,
+                driver,
                 may_fail: false,
             },
             isolation: default_isolation(database.dbms.dialect()),
@@ -108,9 +111,9 @@ impl Member {
         }
     }
 
-    pub(crate) fn runner_mut(&mut self) -> Option<&mut Runner> {
+    pub(crate) fn driver_mut(&mut self) -> Option<&mut ProgramDriver> {
         match &mut self.client {
-            Client::Program { runner, .. } => Some(runner),
+            Client::Program { driver, .. } => Some(driver),
             Client::Script(_) => None,
         }
     }
@@ -119,26 +122,26 @@ impl Member {
         matches!(self.client, Client::Program { .. })
     }
 
-    pub(crate) fn runner(&self) -> Option<&Runner> {
+    pub(crate) fn driver(&self) -> Option<&ProgramDriver> {
         match &self.client {
-            Client::Program { runner, .. } => Some(runner),
+            Client::Program { driver, .. } => Some(driver),
             Client::Script(_) => None,
         }
     }
 
     /// Returns its program, if that has been started.
     pub(crate) fn instance(&self) -> Option<&Instance> {
-        self.runner()?.instance.as_ref()
+        self.driver()?.instance.as_ref()
     }
 
     pub(crate) fn instance_mut(&mut self) -> Option<&mut Instance> {
-        self.runner_mut()?.instance.as_mut()
+        self.driver_mut()?.instance.as_mut()
     }
 
     /// Returns whether it is a live program whose timers cannot be made to expire.
     pub(crate) fn has_real_timers(&self) -> bool {
         self.phase != Phase::Ended
-            && matches!(&self.client, Client::Program { runner, .. } if !runner.has_virtual_time())
+            && matches!(&self.client, Client::Program { driver, .. } if !driver.has_virtual_time())
     }
 
     fn current(&self) -> Option<&NextAction> {
@@ -205,8 +208,8 @@ impl Member {
         self.phase = Phase::Ended;
         self.has_crashed = true;
         self.reports.held.clear();
-        if let Client::Program { runner, .. } = &mut self.client {
-            runner.kill();
+        if let Client::Program { driver, .. } = &mut self.client {
+            driver.kill();
         }
     }
 }
@@ -258,20 +261,20 @@ impl Execution<'_> {
                         Reuse::Never | Reuse::Always => Some(&label),
                     };
                     let is_virtual = rowlock_program::is_supervision_available();
-                    let mut runner =
-                        Runner::new(Arc::clone(&label), program, group, self.histories);
-                    runner.allows_network = external.supervision.allow_network;
-                    runner.files = files.clone();
-                    runner.is_late = self.policy.late_starts.contains(&self.members.len());
+                    let mut driver =
+                        ProgramDriver::new(Arc::clone(&label), program, group, self.histories);
+                    driver.allows_network = external.supervision.allow_network;
+                    driver.files = files.clone();
+                    driver.is_late = self.policy.late_starts.contains(&self.members.len());
                     // The wall clock stays real, like the server's.
                     let seed = self.policy.seeds.get(self.members.len());
-                    runner.environment = seed.filter(|_| is_virtual).map(|&seed| Environment {
+                    driver.environment = seed.filter(|_| is_virtual).map(|&seed| Environment {
                         seed,
                         has_virtual_time: self.policy.controls_timers,
                         wall_micros: None,
                     });
                     Client::Program {
-                        runner,
+                        driver,
                         may_fail: external.may_fail,
                     }
                 }
@@ -328,11 +331,11 @@ impl Execution<'_> {
         let program = Program::from(command)
             .using(&case.setup_services())
             .speaking(database.dbms.info().protocol);
-        let mut runner = Runner::new(Arc::clone(&label), program, None, run.histories);
-        runner.allows_network = case.setup_allows_network();
-        runner.is_setup = true;
-        runner.files = Files::real();
-        run.members.push(Member::unchecked(label, runner, database));
+        let mut driver = ProgramDriver::new(Arc::clone(&label), program, None, run.histories);
+        driver.allows_network = case.setup_allows_network();
+        driver.is_setup = true;
+        driver.files = Files::real();
+        run.members.push(Member::unchecked(label, driver, database));
         run.settle()?;
         loop {
             if let Some(at) = run.connections.iter().position(|c| c.held.is_some()) {
@@ -371,7 +374,7 @@ impl Execution<'_> {
     /// Returns what a process has printed.
     pub(crate) fn log(&mut self, process: usize) -> Result<String, Halt> {
         match &mut self.members[process].client {
-            Client::Program { runner, .. } => runner.output(self.histories, self.interrupt),
+            Client::Program { driver, .. } => driver.output(self.histories, self.interrupt),
             Client::Script(_) => Ok(String::new()),
         }
     }
@@ -406,17 +409,17 @@ impl Execution<'_> {
             patience => patience,
         };
         let member = &mut self.members[process];
-        let Client::Program { runner, may_fail } = &mut member.client else {
+        let Client::Program { driver, may_fail } = &mut member.client else {
             return Ok(false);
         };
         if member.phase == Phase::Ended {
             return Ok(false);
         }
-        if runner.is_late {
+        if driver.is_late {
             member.phase = Phase::Asleep;
             return Ok(false);
         }
-        let is_self_contained = runner.has_virtual_time() && !runner.may_use_network();
+        let is_self_contained = driver.has_virtual_time() && !driver.may_use_network();
         let patience = if is_self_contained {
             Duration::ZERO
         } else {
@@ -424,14 +427,14 @@ impl Execution<'_> {
         };
         if !is_patient {
             // A program's reaction to a timer does not follow from its history.
-            runner.leave_trie(self.histories, self.interrupt)?;
+            driver.leave_trie(self.histories, self.interrupt)?;
         }
         let when_idle = WhenIdle {
             is_told: !has_outstanding && !self.policy.withholds_idle_signal,
             patience,
         };
-        let mut reaction = runner.feed(input, when_idle, self.histories, self.interrupt)?;
-        let may_call = runner.allows_network || !reaction.events.is_empty();
+        let mut reaction = driver.feed(input, when_idle, self.histories, self.interrupt)?;
+        let may_call = driver.allows_network || !reaction.events.is_empty();
         for listener in self.listeners.iter_mut() {
             listener.on_reaction(process, may_call);
         }
@@ -504,8 +507,8 @@ impl Execution<'_> {
     /// Starts a program that the policy starts late, unless it has started.
     pub(crate) fn start_late(&mut self, process: usize) -> Result<(), Halt> {
         let member = &mut self.members[process];
-        if let Client::Program { runner, .. } = &mut member.client
-            && std::mem::take(&mut runner.is_late)
+        if let Client::Program { driver, .. } = &mut member.client
+            && std::mem::take(&mut driver.is_late)
             && member.phase != Phase::Ended
         {
             member.phase = Phase::Running;
@@ -518,10 +521,10 @@ impl Execution<'_> {
     pub(crate) fn advance(&mut self, duration: Duration) -> Result<(), Halt> {
         self.sleep(duration)?;
         for member in &mut self.members {
-            if let Client::Program { runner, .. } = &mut member.client
-                && !runner.is_late
+            if let Client::Program { driver, .. } = &mut member.client
+                && !driver.is_late
             {
-                runner.elapsed += duration;
+                driver.elapsed += duration;
             }
         }
         self.settle()

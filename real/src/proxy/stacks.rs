@@ -13,8 +13,8 @@ use rowlock_model::schedule::Event;
 use rowlock_program::ConnectionId;
 
 use super::Interrupt;
+use super::driver::Reaction;
 use super::execution::Execution;
-use super::runner::Reaction;
 
 /// The state of a program when one of its statements became an event.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ impl Execution<'_> {
         let peer = self.connections[at].peer;
         let is_last = self.connections[at].frontend.buffer.is_empty();
         let dialect = self.dialect();
-        if let Some(runner) = self.members[process].runner_mut() {
+        if let Some(driver) = self.members[process].driver_mut() {
             let statement = self.events[event].statement.as_ref();
             let statement = statement.filter(|_| self.policy.logs_stacks);
             let sql =
@@ -57,9 +57,9 @@ impl Execution<'_> {
                 event,
                 process,
                 peer,
-                inputs: runner.history.len(),
+                inputs: driver.history.len(),
                 is_last,
-                stack: sql.map_or(CallStack::new(), |sql| runner.stack(peer, &sql, is_last)),
+                stack: sql.map_or(CallStack::new(), |sql| driver.stack(peer, &sql, is_last)),
             });
         }
     }
@@ -75,7 +75,7 @@ impl Execution<'_> {
         };
         let mut all = BTreeMap::new();
         for (process, member) in self.members.iter().enumerate() {
-            let Some(runner) = member.runner() else {
+            let Some(driver) = member.driver() else {
                 continue;
             };
             let own = Vec::from_iter(self.origins.iter().filter(|o| o.process == process));
@@ -87,7 +87,7 @@ impl Execution<'_> {
                 let stack = logged
                     .next()
                     .filter(|stack| !stack.is_empty())
-                    .unwrap_or_else(|| runner.program.stack_in_comment(self.sql_of(origin)));
+                    .unwrap_or_else(|| driver.program.stack_in_comment(self.sql_of(origin)));
                 all.extend((!stack.is_empty()).then_some((origin.event, stack)));
             }
         }
@@ -109,8 +109,8 @@ impl Execution<'_> {
         if self.policy.logs_stacks {
             return Some(origins.iter().map(|origin| origin.stack.clone()).collect());
         }
-        let original = self.members[process].runner()?;
-        let mut runner = original
+        let original = self.members[process].driver()?;
+        let mut driver = original
             .with_stack_logger()
             .filter(|_| !origins.is_empty())?;
         let mut sent = BTreeMap::<ConnectionId, String>::new();
@@ -118,7 +118,7 @@ impl Execution<'_> {
         let mut inputs = 0;
         for origin in origins {
             for exchange in original.history.get(inputs..origin.inputs)? {
-                let reaction = runner.repeat(exchange, interrupt).ok()?;
+                let reaction = driver.repeat(exchange, interrupt).ok()?;
                 if !have_same_shape(&reaction, &exchange.reaction) {
                     return None;
                 }
@@ -138,7 +138,7 @@ impl Execution<'_> {
                 .is_some_and(|sent| parts.all(|part| sent.contains(&part)));
             stacks.push(if is_sent {
                 let sql = self.policy.swap(process).original_sql(sql, self.dialect());
-                runner.stack(origin.peer, &sql, origin.is_last)
+                driver.stack(origin.peer, &sql, origin.is_last)
             } else {
                 CallStack::new()
             });

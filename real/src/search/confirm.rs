@@ -29,11 +29,11 @@ use super::serializable;
 use crate::harness::cached::cacheable_parts;
 use crate::harness::delete_triggers::may_replace;
 use crate::proxy::database::Database;
+use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories};
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::pause::{Pauses, can_pause};
 use crate::proxy::process::{Member, Phase};
 use crate::proxy::request::Request;
-use crate::proxy::runner::{AGREEMENT_INTERVAL, Histories};
 use crate::proxy::settings::Settings;
 use crate::proxy::{Halt, Interrupt, ProxyError, check_interrupt};
 

@@ -38,9 +38,9 @@ use super::{Learned, Orders, SearchLimits, SearchOptions};
 use crate::proxy::activity::StepResults;
 use crate::proxy::connection::Unscheduled;
 use crate::proxy::database::Database;
+use crate::proxy::driver::{Histories, Reuse};
 use crate::proxy::execution::{Execution, Policy, Purpose, Startup};
 use crate::proxy::process::Phase;
-use crate::proxy::runner::{Histories, Reuse};
 use crate::proxy::{Errors, Halt, ProxyError};
 
 /// How long to wait before blocked statements that have no timeout count as stuck.

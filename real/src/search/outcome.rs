@@ -17,10 +17,10 @@ use super::commits::CommitLog;
 use super::explore::Move;
 use super::warm::Monitor;
 use crate::proxy::database::Database;
+use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories, Reuse};
 use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::process::Phase;
 use crate::proxy::recording::now_micros;
-use crate::proxy::runner::{AGREEMENT_INTERVAL, Histories, Reuse};
 use crate::proxy::warm::Pair;
 use crate::proxy::{Errors, Halt, Interrupt, ProxyError};
 

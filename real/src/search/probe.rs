@@ -14,8 +14,8 @@ use super::warm::{self, Monitor};
 use super::{SearchOptions, explore, lazy};
 use crate::proxy::Halt;
 use crate::proxy::database::Database;
+use crate::proxy::driver::Histories;
 use crate::proxy::execution::{Execution, Policy, Startup};
-use crate::proxy::runner::Histories;
 
 /// One serial run.
 #[derive(Clone, Debug, Default)]

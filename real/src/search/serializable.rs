@@ -21,9 +21,9 @@ use crate::client;
 use crate::proxy::connection::Connection;
 use crate::proxy::database::Database;
 use crate::proxy::dbms::Handshake;
+use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories};
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::request::Incoming;
-use crate::proxy::runner::{AGREEMENT_INTERVAL, Histories};
 use crate::proxy::{Halt, Interrupt, check_interrupt};
 
 /// The maximum duration of the check.

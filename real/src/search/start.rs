@@ -9,9 +9,9 @@ use super::reduction::Analysis;
 use super::warm::Monitor;
 use crate::proxy::activity::Activity;
 use crate::proxy::database::Database;
+use crate::proxy::driver::Histories;
 use crate::proxy::execution::{Execution, Observation, Policy, Startup};
 use crate::proxy::restore::SavedRows;
-use crate::proxy::runner::Histories;
 use crate::proxy::{Halt, Interrupt};
 
 impl Database {

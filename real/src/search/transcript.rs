@@ -12,9 +12,9 @@ use super::confirm::initial_seeds;
 use super::outcome::distinct_orders;
 use crate::proxy::connection::Connection;
 use crate::proxy::database::Database;
+use crate::proxy::driver::Histories;
 use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::recording::{Entry, TimedEntry, now_micros, take_entries};
-use crate::proxy::runner::Histories;
 use crate::proxy::{Halt, Interrupt};
 
 /// The options of [`Proxy::record_serial_runs`](super::Proxy::record_serial_runs).

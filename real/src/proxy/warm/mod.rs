@@ -171,9 +171,9 @@ impl Execution<'_> {
                 let requests = spec.http_requests().iter();
                 instance.serve_next(&Vec::from_iter(requests.map(|own| seat.logins.apply(own))));
             }
-            if let Some(runner) = member.runner_mut() {
-                runner.instance = seat.instance.take();
-                runner.files = pair.files.clone();
+            if let Some(driver) = member.driver_mut() {
+                driver.instance = seat.instance.take();
+                driver.files = pair.files.clone();
             }
             let isolation = seat.isolation.replace(spec.isolation);
             let rewriter = std::mem::replace(&mut seat.rewriter, self.policy.rewriter.clone());
@@ -264,8 +264,8 @@ impl Execution<'_> {
                     && !instance.denials().iter().any(|denial| denial.ends_run())
                     && instance.unscheduled_services().len() == seat.services
             };
-            let runner = self.members[process].runner_mut();
-            seat.instance = runner.and_then(|runner| runner.instance.take_if(is_reusable));
+            let driver = self.members[process].driver_mut();
+            seat.instance = driver.and_then(|driver| driver.instance.take_if(is_reusable));
             for at in open.into_iter().filter(|_| seat.instance.is_some()) {
                 let connection = &mut self.connections[at];
                 let closed = Connection::new(process, connection.peer);

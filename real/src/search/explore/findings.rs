@@ -214,8 +214,8 @@ impl Explorer<'_> {
             let closest = all.min_by_key(|violation| kind(violation) != Some(repeated));
             return closest.map(reported);
         }
-        let mut runners = run.members.iter().filter_map(Member::runner);
-        let has_reused = runners.any(|runner| runner.has_reused);
+        let mut drivers = run.members.iter().filter_map(Member::driver);
+        let has_reused = drivers.any(|driver| driver.has_reused);
         let sight = |violation: &Violation| {
             let finding = violation.finding.clone()?;
             Some(Sighted {

@@ -10,9 +10,9 @@ use rowlock_program::{LATER_WAKEUPS, LaterStatement, SearchedStatements, StopFin
 use super::Explorer;
 use crate::proxy::Halt;
 use crate::proxy::database::Database;
+use crate::proxy::driver::Histories;
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::process::Phase;
-use crate::proxy::runner::Histories;
 use crate::search::confirm::initial_seeds;
 use crate::search::differences::shape;
 

@@ -11,8 +11,8 @@ use rowlock_scenarios::scenario::Body;
 
 use super::{RecordedRequest, Recording};
 use crate::proxy::database::Database;
+use crate::proxy::driver::Histories;
 use crate::proxy::execution::{Execution, Policy, Startup};
-use crate::proxy::runner::Histories;
 use crate::proxy::{Halt, Interrupt};
 use crate::search::lazy;
 use crate::search::outcome::Turn;

@@ -273,7 +273,7 @@ impl Histories {
 
 /// One process that runs a program.
 #[derive(Debug)]
-pub(crate) struct Runner {
+pub(crate) struct ProgramDriver {
     label: Arc<str>,
     pub(crate) program: Program,
     /// The virtual environment to give the program, if any.
@@ -339,20 +339,20 @@ fn collect_events(
     Ok(!calls.is_empty())
 }
 
-impl Runner {
+impl ProgramDriver {
     /// Returns whether the program may wait for something other than the proxy.
     pub(crate) fn may_use_network(&self) -> bool {
         self.allows_network || self.program.has_services()
     }
 
-    /// Creates a runner that shares its trie with the other processes of `group`, if there is one.
+    /// Creates a driver that shares its trie with the other processes of `group`, if there is one.
     pub(crate) fn new(
         label: Arc<str>,
         program: Program,
         group: Option<&Arc<str>>,
         histories: &mut Histories,
-    ) -> Runner {
-        Runner {
+    ) -> ProgramDriver {
+        ProgramDriver {
             label,
             program,
             environment: None,
@@ -401,18 +401,18 @@ impl Runner {
     }
 
     /// Starts the program once more with a stack logger, if that is possible.
-    pub(crate) fn with_stack_logger(&self) -> Option<Runner> {
+    pub(crate) fn with_stack_logger(&self) -> Option<ProgramDriver> {
         let program = self.program.clone().with_stack_logger();
         let files = Files::default();
         let instance = program.start_supervised(self.environment, self.allows_network, &files);
         let label = Arc::clone(&self.label);
-        Some(Runner {
+        Some(ProgramDriver {
             instance: Some(instance.ok()?),
-            ..Runner::new(label, program, None, &mut Histories::default())
+            ..ProgramDriver::new(label, program, None, &mut Histories::default())
         })
     }
 
-    /// Passes the input of another runner's exchange to the program, and returns its reaction.
+    /// Passes the input of another driver's exchange to the program, and returns its reaction.
     pub(crate) fn repeat(
         &mut self,
         exchange: &Exchange,
