@@ -92,14 +92,9 @@ impl StepResults {
 }
 
 impl Execution<'_> {
-    /// Returns the dialect in which the words of a statement are read.
-    pub(crate) fn dialect(&self) -> Dialect {
-        self.database.dbms.dialect()
-    }
-
     /// Records a request that has completed on a connection.
     pub(crate) fn note_activity(&mut self, at: usize, running: &Running) {
-        let dialect = self.dialect();
+        let dialect = self.database.dbms.dialect();
         let activity = &mut self.activity;
         let request = &running.request;
         activity.has_matched |= running.has_matched;

@@ -300,10 +300,7 @@ impl Connection {
 
     /// Records the settings that a statement may change.
     pub(crate) fn note_settings(&mut self, statement: &Statement) {
-        let dialect = match self.mysql {
-            Some(_) => Dialect::MySql,
-            None => Dialect::Postgres,
-        };
+        let dialect = self.dialect();
         self.settings.read(&statement.sql, &statement.args, dialect);
     }
 

@@ -37,7 +37,7 @@ pub(crate) fn replace_sql(messages: &[u8], replace: impl Fn(&str) -> Option<Stri
 }
 
 impl Connection {
-    fn dialect(&self) -> Dialect {
+    pub(super) fn dialect(&self) -> Dialect {
         match self.mysql {
             Some(_) => Dialect::MySql,
             None => Dialect::Postgres,

@@ -47,7 +47,7 @@ impl Execution<'_> {
         let process = self.connections[at].process;
         let peer = self.connections[at].peer;
         let is_last = self.connections[at].frontend.buffer.is_empty();
-        let dialect = self.dialect();
+        let dialect = self.database.dbms.dialect();
         if let Some(driver) = self.members[process].driver_mut() {
             let statement = self.events[event].statement.as_ref();
             let statement = statement.filter(|_| self.policy.logs_stacks);
@@ -137,7 +137,10 @@ impl Execution<'_> {
                 .get(&origin.peer)
                 .is_some_and(|sent| parts.all(|part| sent.contains(&part)));
             stacks.push(if is_sent {
-                let sql = self.policy.swap(process).original_sql(sql, self.dialect());
+                let sql = self
+                    .policy
+                    .swap(process)
+                    .original_sql(sql, self.database.dbms.dialect());
                 driver.stack(origin.peer, &sql, origin.is_last)
             } else {
                 CallStack::new()

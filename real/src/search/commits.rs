@@ -215,7 +215,7 @@ impl Listener for CommitLog {
     }
 
     fn on_completions(&mut self, run: &mut Execution<'_>, completed: &[(usize, Running)]) {
-        let dialect = run.dialect();
+        let dialect = run.database.dbms.dialect();
         for (at, running) in completed {
             let process = run.connections[*at].process;
             let is_in_transaction = self.record(process, *at, running, dialect);

@@ -117,7 +117,8 @@ impl Execution<'_> {
         for logged in transactions.flat_map(|transaction| &transaction.statements) {
             let mut replies = logged.result.replies.iter();
             if replies.any(|reply| reply.affected > 0) {
-                let batch = sql_text::Statement::batch(&logged.statement.sql, self.dialect());
+                let batch =
+                    sql_text::Statement::batch(&logged.statement.sql, self.database.dbms.dialect());
                 let own = batch.flat_map(|statement| statement.writes());
                 writes.extend(own.map(|write| (write.verb, write.table.name)));
             }

@@ -25,8 +25,9 @@ impl Execution<'_> {
         let has_written = committed.filter(|t| t.process == process).any(|t| {
             let mut statements = t.statements.iter().map(|logged| &logged.statement);
             t.has_written
-                || statements
-                    .any(|statement| Verb::of(&statement.sql, self.dialect()).is_write_or_copy())
+                || statements.any(|statement| {
+                    Verb::of(&statement.sql, self.database.dbms.dialect()).is_write_or_copy()
+                })
         });
         let response = self.members[process].server.responses.first().cloned();
         let status = response.as_ref().map(|response| &response.status);
@@ -36,7 +37,7 @@ impl Execution<'_> {
         };
         let statements = self.events.iter().filter_map(|e| e.statement.as_ref());
         let statements = statements.map(|statement| &*statement.sql);
-        match turn.departure(&[result], statements, self.dialect()) {
+        match turn.departure(&[result], statements, self.database.dbms.dialect()) {
             None => return Ok(true),
             Some(Departure::Unwritten(table)) => {
                 self.histories.doubt_with(describe_unwritten(title, &table));

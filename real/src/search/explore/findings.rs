@@ -179,7 +179,8 @@ pub(super) fn promising_orders(
                 .get(*own[*at].1)
                 .and_then(|e| e.statement.as_ref());
             statement.is_some_and(|Statement { sql, .. }| {
-                Verb::of(sql, run.dialect()).is_write_or_copy() && !uses_only_cache(run, sql, cache)
+                Verb::of(sql, run.database.dbms.dialect()).is_write_or_copy()
+                    && !uses_only_cache(run, sql, cache)
             })
         };
         let mut points = (1..own.len()).filter(writes);

@@ -250,7 +250,8 @@ impl Progress {
             let event =
                 event.filter(|_| self.first_events.get(at + 1) != Some(&self.first_events[at]));
             let sql = event.and_then(|event| Some(&*event.statement.as_ref()?.sql));
-            let mut statements = Statement::batch(sql.unwrap_or_default(), run.dialect());
+            let mut statements =
+                Statement::batch(sql.unwrap_or_default(), run.database.dbms.dialect());
             SoloMove {
                 choice: self.moves[at].1,
                 reach: sql.and_then(reach),

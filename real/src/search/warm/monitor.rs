@@ -132,7 +132,7 @@ impl Monitor<'_> {
         let mut known = self.accesses.borrow_mut();
         if !known.contains_key(sql) {
             let analysis = run.database.analysis()?;
-            let access = access(&analysis, sql, run.dialect());
+            let access = access(&analysis, sql, run.database.dbms.dialect());
             known.insert(sql.to_owned(), access.map(Arc::new));
         }
         known[sql].clone()
