@@ -4,7 +4,7 @@ use super::{check_other, not_empty, parameters, permit_plain_text};
 use crate::client::Endpoint;
 use crate::error::UrlError;
 
-/// What a URL says about a connection to MySQL or MariaDB.
+/// The parameters that a URL gives for a connection to MySQL or MariaDB.
 ///
 /// The character set, the collation and the time zone can be put into SQL without escaping.
 #[cfg_attr(test, derive(Debug, PartialEq))]

@@ -12,7 +12,7 @@ use crate::postgres::{DEFAULT_PORT, append_setting, socket_in};
 /// The directories in which the usual packages of PostgreSQL put the server's socket.
 const SOCKET_DIRECTORIES: [&str; 3] = ["/var/run/postgresql", "/private/tmp", "/tmp"];
 
-/// What a URL and its environment say about a connection to PostgreSQL.
+/// The parameters that a URL and its environment give for a connection to PostgreSQL.
 #[cfg_attr(test, derive(Debug, PartialEq))]
 pub(crate) struct PostgresUrl {
     pub(crate) endpoint: Endpoint,

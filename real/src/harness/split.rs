@@ -26,7 +26,7 @@ enum Part {
     Pause,
 }
 
-/// What the harness does next for a split statement.
+/// The next action of the harness for a split statement.
 #[derive(Debug)]
 pub(super) enum Next {
     Send(Statement),

@@ -13,7 +13,7 @@ use super::Errors;
 use super::connection::Running;
 use super::execution::Execution;
 
-/// What the completed requests of a run have done.
+/// A summary of the writes and the errors of the completed requests of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     pub(crate) has_sent_write: bool,
@@ -59,16 +59,18 @@ impl StepResults {
     pub(crate) fn dead_end(&self, processes: &[Process], dialect: Dialect) -> Option<String> {
         processes.iter().find_map(|process| {
             let results = |step: &Step| {
-                let own = self.0.iter().filter(|((at, name), _)| {
+                let entries = self.0.iter().filter(|((at, name), _)| {
                     *name == step.name && processes[*at].group == process.group
                 });
-                Vec::from_iter(own.map(|(_, result)| result))
+                Vec::from_iter(entries.map(|(_, result)| result))
             };
             let steps = process.steps();
             steps.iter().enumerate().find_map(|(at, step)| {
-                let own = results(step);
-                let error = own.iter().find_map(|result| result.rejection.as_ref())?;
-                if step.continue_on_error || own.iter().any(|result| result.has_succeeded) {
+                let of_step = results(step);
+                let error = of_step
+                    .iter()
+                    .find_map(|result| result.rejection.as_ref())?;
+                if step.continue_on_error || of_step.iter().any(|result| result.has_succeeded) {
                     return None;
                 }
                 let rejected = RejectedStep {

@@ -23,7 +23,7 @@ use crate::harness::runtime;
 use crate::sandbox::Sandbox;
 use crate::target::Target;
 
-/// What a search has derived from the catalog. The database keeps it for as long as it is valid, but
+/// A search's analysis of the catalog. The database keeps it for as long as it is valid, but
 /// does not look into it.
 pub(crate) type CatalogFacts = Arc<dyn Any + Send + Sync>;
 

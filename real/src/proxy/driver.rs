@@ -119,7 +119,7 @@ impl Reaction {
     fn is_proper_prefix_of(&self, whole: &Reaction) -> bool {
         let continues =
             |(id, data): (_, &Vec<u8>)| whole.data.get(id).is_some_and(|all| all.starts_with(data));
-        let is_in_whole = |own| whole.responses.iter().any(|other| head(other) == own);
+        let is_in_whole = |response| whole.responses.iter().any(|other| head(other) == response);
         !self.is_like(whole)
             && self.exit.is_none()
             && whole.events.starts_with(&self.events)
@@ -146,7 +146,7 @@ enum Agreement {
     Varies,
 }
 
-/// What happens to a program that becomes idle without sending a request.
+/// The treatment of a program that becomes idle without sending a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WhenIdle {
     /// Whether it is told so, if it has asked for that.

@@ -79,7 +79,7 @@ pub(crate) enum Observation {
     InvalidSql(usize, DbError, String),
 }
 
-/// What a run is for.
+/// The purpose of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// It takes a course that the caller knows, such as that of a counterexample or a setup command.
@@ -172,8 +172,8 @@ impl Policy {
         };
         self.timeouts.resize(run.members.len(), defaults);
         for connection in &run.connections {
-            if let Some(own) = self.timeouts.get_mut(connection.process) {
-                own.merge(connection.settings.timeouts);
+            if let Some(timeouts) = self.timeouts.get_mut(connection.process) {
+                timeouts.merge(connection.settings.timeouts);
             }
         }
         self.keeps_deadlines() && !run.policy.keeps_deadlines()
@@ -311,8 +311,9 @@ impl<'a> Execution<'a> {
     /// Returns the indexes of a process's connections.
     pub(crate) fn connections_of(&self, process: usize) -> impl Iterator<Item = usize> + use<> {
         let all = self.connections.iter().enumerate();
-        let own = all.filter_map(|(at, connection)| (connection.process == process).then_some(at));
-        own.collect::<Vec<usize>>().into_iter()
+        let indexes =
+            all.filter_map(|(at, connection)| (connection.process == process).then_some(at));
+        indexes.collect::<Vec<usize>>().into_iter()
     }
 
     /// Appends an event without an outcome, and returns its index.

@@ -25,7 +25,7 @@ pub(crate) struct Server {
     has_sole_request: bool,
     events: Arc<[Event]>,
     pub(crate) responses: Vec<Response>,
-    /// What each response meant when it arrived.
+    /// Each response as the judge sees it, interpreted at the time of its arrival.
     pub(crate) answers: Vec<Answer>,
 }
 

@@ -162,12 +162,12 @@ impl<'a> Live<'a> {
 
     /// Returns the [port](Sent::port) of each connection on which that is so.
     pub fn awaiting_ports(&mut self, program: ProgramId) -> Vec<Option<u16>> {
-        let own = self
+        let connections = self
             .run
             .connections
             .iter()
             .filter(|c| c.process == program.0);
-        let awaiting = own.filter(|c| c.running.is_some() || !c.frontend.buffer.is_empty());
+        let awaiting = connections.filter(|c| c.running.is_some() || !c.frontend.buffer.is_empty());
         let peers = Vec::from_iter(awaiting.map(|c| c.peer));
         let instance = self.instance(program);
         Vec::from_iter(

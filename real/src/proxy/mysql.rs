@@ -238,7 +238,8 @@ impl Session {
     ) -> Result<(), DbError> {
         let rows = backend.query(ISOLATION_QUERY, &[])?.rows;
         let current = rows.first().map(|row| row[1].to_string().replace('-', " "));
-        self.has_own_isolation |= current.is_some_and(|own| !own.eq_ignore_ascii_case(last.name()));
+        self.has_own_isolation |=
+            current.is_some_and(|name| !name.eq_ignore_ascii_case(last.name()));
         self.isolation_sql = format!("SET SESSION TRANSACTION ISOLATION LEVEL {}", new.name());
         if !self.has_own_isolation {
             backend.query(&self.isolation_sql, &[])?;

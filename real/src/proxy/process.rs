@@ -255,7 +255,7 @@ impl Execution<'_> {
                         program = program.with_stack_logger();
                     }
                     let group = match self.histories.reuse {
-                        // What such a server sends depends on its earlier runs.
+                        // The requests of such a server depend on its earlier runs.
                         _ if self.keeps_servers() => None,
                         Reuse::Agreed => self.policy.tries_order().then_some(&process.group),
                         Reuse::Never | Reuse::Always => Some(&label),
@@ -381,8 +381,8 @@ impl Execution<'_> {
 
     /// Returns whether a process is waiting for a reply.
     pub(crate) fn has_outstanding(&self, process: usize) -> bool {
-        let mut own = self.connections_of(process).map(|at| &self.connections[at]);
-        own.any(|c| {
+        let mut connections = self.connections_of(process).map(|at| &self.connections[at]);
+        connections.any(|c| {
             let has_request = c.held.is_some()
                 || !c.queued.is_empty()
                 || c.running.is_some()
@@ -468,8 +468,8 @@ impl Execution<'_> {
         };
         let has_reacted = has_new_state || reaction != Reaction::default();
         for (peer, data) in reaction.data {
-            let own = |c: &Connection| c.process == process && c.peer == peer;
-            let known = self.connections.iter().position(own);
+            let is_peer = |c: &Connection| c.process == process && c.peer == peer;
+            let known = self.connections.iter().position(is_peer);
             let at = known.unwrap_or_else(|| self.add_connection(process, peer));
             if !self.connections[at].is_orphan {
                 self.connections[at].frontend.buffer.extend(data);
@@ -581,8 +581,8 @@ impl Execution<'_> {
             }
             Incoming::Cancel(key) => {
                 connection.abandon();
-                let own = self.connections_of(process).map(|at| &self.connections[at]);
-                let mut busy = own.filter(|c| c.is_busy());
+                let connections = self.connections_of(process).map(|at| &self.connections[at]);
+                let mut busy = connections.filter(|c| c.is_busy());
                 if let Some(pid) = busy.find(|c| backend_key(c) == key).map(Connection::pid) {
                     self.query(&format!("SELECT pg_cancel_backend({pid})"))?;
                 }
@@ -666,8 +666,10 @@ impl Execution<'_> {
             let length = Reader(&messages[1..]).u32() as usize + 1;
             if messages[0] == message::NOTIFICATION {
                 let pid = Reader(&messages[5..]).u32() as i32;
-                let mut own = self.connections_of(process).map(|at| &self.connections[at]);
-                let key = own.find(|c| c.pid() == pid).map_or(i32::MAX, backend_key);
+                let mut connections = self.connections_of(process).map(|at| &self.connections[at]);
+                let key = connections
+                    .find(|c| c.pid() == pid)
+                    .map_or(i32::MAX, backend_key);
                 messages[5..9].copy_from_slice(&key.to_be_bytes());
             }
             messages = messages.get_mut(length..).unwrap_or_default();

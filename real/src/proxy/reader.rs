@@ -18,7 +18,7 @@ use crate::postgres::types::TypeNames;
 /// The maximum time that a session of the proxy may take to end. A test may drop its database next.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What decides which rows a connection sees. The default is the place of a new one.
+/// The database, schemas and transaction whose rows a connection sees. A new one has the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
     /// The name of its database on the server, unless that is the one of the setup.

@@ -18,7 +18,7 @@ pub(crate) struct Reports {
     /// event, or crash it there, which is the same to them. `None` stands for a `GET` call, which
     /// is a step without an event.
     pub(crate) held: VecDeque<Option<Report>>,
-    /// What it has contributed to the events of the run's outcome.
+    /// The events that the process has contributed to the run's outcome.
     pub(crate) effects: Vec<rowlock_oracle::Event>,
     /// The idempotency keys that the process was the first to use, each with a property that saw it.
     keys: BTreeSet<(usize, Arc<str>)>,

@@ -42,7 +42,7 @@ const LOCK_WAITS: [&str; 2] = ["innodb_lock_wait_timeout", "lock_wait_timeout"];
 /// The keywords that a statement can follow in a stored program.
 const BEFORE_STATEMENT: [&str; 7] = ["begin", "atomic", "then", "else", "loop", "repeat", "do"];
 
-/// What a session may have set at any time so far. A value that is computed may be any value.
+/// The settings that a session may have had at any time so far. A computed value may be any value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
     /// Whether it may use an isolation level at which the first statement takes the only snapshot.
@@ -383,7 +383,7 @@ mod tests {
     fn reads_the_deadlines_of_a_wait() {
         let in_ms = |settings: Settings| {
             let timeouts = settings.timeouts;
-            [timeouts.shortest, timeouts.deadlock_timeout].map(|own| Some(own?.as_millis()))
+            [timeouts.shortest, timeouts.deadlock_timeout].map(|time| Some(time?.as_millis()))
         };
         let cases = [
             ("SET LOCAL lock_timeout = '0.8 s'", [Some(800), None]),

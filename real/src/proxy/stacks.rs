@@ -52,7 +52,7 @@ impl Execution<'_> {
             let statement = self.events[event].statement.as_ref();
             let statement = statement.filter(|_| self.policy.logs_stacks);
             let sql =
-                statement.map(|own| self.policy.swap(process).original_sql(&own.sql, dialect));
+                statement.map(|sent| self.policy.swap(process).original_sql(&sent.sql, dialect));
             self.origins.push(Origin {
                 event,
                 process,
@@ -78,12 +78,12 @@ impl Execution<'_> {
             let Some(driver) = member.driver() else {
                 continue;
             };
-            let own = Vec::from_iter(self.origins.iter().filter(|o| o.process == process));
+            let origins = Vec::from_iter(self.origins.iter().filter(|o| o.process == process));
             let mut logged = self
-                .log_stacks(process, &own, &interrupt)
+                .log_stacks(process, &origins, &interrupt)
                 .unwrap_or_default()
                 .into_iter();
-            for origin in own {
+            for origin in origins {
                 let stack = logged
                     .next()
                     .filter(|stack| !stack.is_empty())

@@ -94,7 +94,7 @@ impl Substitution {
             return Vec::new();
         };
         let following = |alphabet: &&'static [u8]| {
-            let at = alphabet.iter().position(|&own| own == phrase.0[index])?;
+            let at = alphabet.iter().position(|&byte| byte == phrase.0[index])?;
             Some(alphabet[at + 1..].iter().chain(&alphabet[..at]))
         };
         let substitution = |&character: &u8| {
@@ -120,7 +120,7 @@ impl Substitution {
         let mut changes = Vec::new();
         for (old, new) in [(value, substitute), (substitute, value)] {
             let found = old.occurrences(text, &positions);
-            changes.extend(found.map(|own| (own[self.index], new.0[self.index])));
+            changes.extend(found.map(|word| (word[self.index], new.0[self.index])));
         }
         for (at, character) in changes {
             text[at] = if text[at].is_ascii_uppercase() {
@@ -157,7 +157,7 @@ impl Swap {
 
     /// Returns whether a text contains one of its substitutes.
     pub fn has_substitute_in(&self, text: &str) -> bool {
-        self.0.iter().any(|own| own.substitute().is_in(text))
+        self.0.iter().any(|pair| pair.substitute().is_in(text))
     }
 
     /// Returns a string of the program as the database sees it.
@@ -191,8 +191,8 @@ impl Swap {
     fn in_string(&self, text: &mut [u8], direction: Direction) {
         // One value can be a part of another, so the way back has the opposite order.
         match direction {
-            Direction::ToServer => self.0.iter().for_each(|own| own.exchange(text)),
-            Direction::ToClient => self.0.iter().rev().for_each(|own| own.exchange(text)),
+            Direction::ToServer => self.0.iter().for_each(|pair| pair.exchange(text)),
+            Direction::ToClient => self.0.iter().rev().for_each(|pair| pair.exchange(text)),
         }
     }
 
@@ -277,7 +277,7 @@ impl Swap {
                 _ => continue,
             };
             let field = [&length(string.len())[..], string].concat();
-            if let Some(start) = bytes.windows(field.len()).position(|own| own == field) {
+            if let Some(start) = bytes.windows(field.len()).position(|part| part == field) {
                 let end = start + field.len();
                 self.in_string(&mut bytes[end - string.len()..end], direction);
                 bytes = &mut bytes[end..];

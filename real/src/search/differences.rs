@@ -246,8 +246,8 @@ impl<'a> Differences<'a> {
     fn ignore(&mut self, number: usize) {
         let actor = &self.event(number).actor;
         let events = self.violation.schedule.events[..=number].iter().rev();
-        let mut own = events.filter(|event| event.actor == *actor);
-        let statement = own.find_map(|event| event.statement.as_ref());
+        let mut of_actor = events.filter(|event| event.actor == *actor);
+        let statement = of_actor.find_map(|event| event.statement.as_ref());
         let sql = statement.map(|statement| Arc::clone(&statement.sql));
         let is_new = |sql: &Arc<str>| !self.ignored.contains(sql);
         self.ignored.extend(sql.filter(is_new));

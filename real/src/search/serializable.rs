@@ -29,7 +29,7 @@ use crate::proxy::{Halt, Interrupt, check_interrupt};
 /// The maximum duration of the check.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a concurrent run has committed.
+/// The transactions that a concurrent run has committed, and the tables after them.
 pub(super) struct History {
     transactions: Vec<Transaction>,
     /// By the index of the connection.

@@ -92,10 +92,10 @@ pub(super) fn objects(query: Query<'_>, columns: &[Vec<String>]) -> Result<Strin
             let shown = query(&format!("SHOW CREATE {kind} {name}"))?.concat();
             match (kind, &shown[..]) {
                 ("TABLE", [_, definition]) => {
-                    let own = Vec::from_iter(columns.iter().filter(|c| c[0] == object[1]));
+                    let stored = Vec::from_iter(columns.iter().filter(|c| c[0] == object[1]));
                     script += &format!("{definition};\n");
-                    if !own.is_empty() {
-                        script += &inserts(query, &name, &own)?;
+                    if !stored.is_empty() {
+                        script += &inserts(query, &name, &stored)?;
                     }
                 }
                 ("VIEW", [_, definition, ..]) => views.push((name, definition.clone())),

@@ -222,11 +222,11 @@ impl Catalog {
                 continue;
             };
             let suffix = format!(".{name}");
-            let originals = self.relations().filter(|own| own.ends_with(&suffix));
+            let originals = self.relations().filter(|name| name.ends_with(&suffix));
             origins.extend(
                 originals
                     .take(1)
-                    .map(|own| (own.to_owned(), copy.to_owned())),
+                    .map(|name| (name.to_owned(), copy.to_owned())),
             );
         }
         (!origins.is_empty()).then(|| Catalog {
@@ -380,10 +380,11 @@ impl Catalog {
     ) -> Result<String, String> {
         let value = |column: &str| {
             let mut conversions = self.conversions.iter();
-            let name = match conversions.find(|own| (&*own.0, &*own.1) == (table.name(), column)) {
-                Some((.., expression)) => format!("({expression})"),
-                None => quote(column, self.dialect),
-            };
+            let name =
+                match conversions.find(|entry| (&*entry.0, &*entry.1) == (table.name(), column)) {
+                    Some((.., expression)) => format!("({expression})"),
+                    None => quote(column, self.dialect),
+                };
             let (bytes, text) = match (self.dialect, target) {
                 (Dialect::Postgres, _) => return format!("quote_nullable({name}::text)"),
                 (_, Dialect::Postgres) => (r"'''\x'", format!("CAST({name} AS text)")),

@@ -85,8 +85,8 @@ impl Logins {
         let mut request = request.clone();
         let headers = request.headers.iter_mut().map(|(_, value)| value);
         for text in headers.chain([&mut request.body]) {
-            for (recorded, own) in &self.replacements {
-                *text = text.replace(recorded, own);
+            for (recorded, current) in &self.replacements {
+                *text = text.replace(recorded, current);
             }
         }
         request
@@ -169,7 +169,9 @@ impl Execution<'_> {
             member.server.is_warm = seat.instance.is_some();
             if let Some(instance) = &mut seat.instance {
                 let requests = spec.http_requests().iter();
-                instance.serve_next(&Vec::from_iter(requests.map(|own| seat.logins.apply(own))));
+                instance.serve_next(&Vec::from_iter(
+                    requests.map(|request| seat.logins.apply(request)),
+                ));
             }
             if let Some(driver) = member.driver_mut() {
                 driver.instance = seat.instance.take();
@@ -251,8 +253,8 @@ impl Execution<'_> {
         let pair = servers.pair(self.policy.logs_stacks);
         for process in 0..self.members.len() {
             let seat = &mut pair.seats[self.seat_of(process)];
-            let own = self.connections_of(process);
-            let open = Vec::from_iter(own.filter(|at| !self.connections[*at].is_orphan));
+            let indexes = self.connections_of(process);
+            let open = Vec::from_iter(indexes.filter(|at| !self.connections[*at].is_orphan));
             let state = self.members[process].server.state.as_ref();
             let is_idle = state.is_some_and(|state| state.is_unoccupied())
                 && !self.has_outstanding(process)
@@ -302,8 +304,10 @@ impl Execution<'_> {
     /// Returns the position of a connection among those of its process, which is the same in every run.
     pub(crate) fn position_of(&self, at: usize) -> Option<usize> {
         let connection = &self.connections[at];
-        let mut own = self.connections_of(connection.process);
-        connection.number.or_else(|| own.position(|own| own == at))
+        let mut indexes = self.connections_of(connection.process);
+        connection
+            .number
+            .or_else(|| indexes.position(|other| other == at))
     }
 
     /// Returns the connection that has a move, and this [position](Self::position_of).

@@ -73,7 +73,7 @@ fn has_value(tokens: &[Token], list: &str) -> bool {
     })
 }
 
-/// What a statement may do to the tables that it names. Each level includes the previous ones.
+/// The access of a statement to the tables that it names. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
     Read,
@@ -112,7 +112,7 @@ pub(super) struct Entry {
     is_sequence: bool,
     is_opaque: bool,
     is_opaque_call: bool,
-    /// What its code, or that of its triggers, may set.
+    /// The settings that its code, or that of its triggers, may change.
     settings: Settings,
     /// The definitions to which a write passes through, as it does for a view.
     pub(super) views: Vec<Definition>,
@@ -123,7 +123,7 @@ pub(super) struct Entry {
     pub(super) children: Vec<(Arc<str>, bool)>,
 }
 
-/// What a request can do.
+/// The possible effects of a request, such as the tables that it writes.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     /// Its accesses, apart from those of ending a transaction. If it is global, the request may also
@@ -144,7 +144,7 @@ pub(super) struct Effects {
     pub(super) roles: Roles,
     /// The tables of which it uses only the row with a given key, whose order is then of no concern.
     pub(super) pinned: BTreeSet<Arc<str>>,
-    /// What the stored code that it runs may set.
+    /// The settings that its functions and triggers may change.
     pub(super) settings: Settings,
     visited: BTreeSet<(Arc<str>, Level)>,
 }
@@ -475,13 +475,13 @@ impl Catalog {
         if entry.is_sequence {
             effects.footprint.write(Object::Sequence(Arc::clone(name)));
         }
-        for (tokens, own) in &entry.views {
-            self.add_names(tokens, level.max(*own), effects);
+        for (tokens, inner) in &entry.views {
+            self.add_names(tokens, level.max(*inner), effects);
         }
-        for (tokens, own) in &entry.on_use {
+        for (tokens, inner) in &entry.on_use {
             // The reads in MySQL's stored programs can take locks.
             effects.takes_locks |= !self.is_postgres();
-            self.add_names(tokens, *own, effects);
+            self.add_names(tokens, *inner, effects);
         }
         if entry.tables > 0 {
             effects.read.insert(Arc::clone(name));
@@ -489,8 +489,8 @@ impl Catalog {
         if level == Level::Read {
             return;
         }
-        for (tokens, own) in &entry.on_write {
-            self.add_names(tokens, *own, effects);
+        for (tokens, inner) in &entry.on_write {
+            self.add_names(tokens, *inner, effects);
         }
         if entry.tables > 0 {
             effects.written.insert(Arc::clone(name));

@@ -137,9 +137,9 @@ impl Witness {
             for (blocker, label) in &self.sessions {
                 let other = usize::from(blocker.0);
                 let lock = contested(sent, other, &held).filter(|_| table.is_none());
-                let holds_table = state.locks.iter().any(|own| {
-                    let conflicts = table.iter().any(|wanted| own.blocks_table_lock(wanted));
-                    own.session == Some(*blocker) && own.is_granted && conflicts
+                let holds_table = state.locks.iter().any(|lock| {
+                    let conflicts = table.iter().any(|wanted| lock.blocks_table_lock(wanted));
+                    lock.session == Some(*blocker) && lock.is_granted && conflicts
                 });
                 let blocks = match named {
                     // A cycle leads to a session that was already waiting.
@@ -149,9 +149,10 @@ impl Witness {
                     [] => lock.is_some() || holds_table,
                     // The transaction that the server named may have ended since.
                     _ => {
-                        let mut own = self.sent.iter().filter(is_open);
+                        let mut open = self.sent.iter().filter(is_open);
                         named.contains(label)
-                            && own.any(|own| own.connection == other && own.start < sent.start)
+                            && open
+                                .any(|prior| prior.connection == other && prior.start < sent.start)
                     }
                 };
                 if blocks && other != sent.connection {

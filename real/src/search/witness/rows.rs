@@ -89,7 +89,7 @@ impl Watched {
                 if let Some(new) = &mut change.new {
                     let cells = initial.iter().zip(old.iter().zip(new.iter()));
                     *new = cells
-                        .map(|(own, (a, b))| if a == b { own } else { b })
+                        .map(|(cell, (a, b))| if a == b { cell } else { b })
                         .cloned()
                         .collect();
                 }
@@ -130,11 +130,14 @@ fn author<'a>(table: &Watched, change: &RowChange, writers: &[&'a Sent]) -> Opti
     };
     // How well a statement's change of the initial rows matches. New rows differ in generated values.
     let likeness = |sent: &Sent| {
-        let own = sent.alone.iter().filter(|own| own.table == change.table);
-        let scores = own.filter_map(|own| match (&own.old, &change.old) {
+        let changes = sent
+            .alone
+            .iter()
+            .filter(|alone| alone.table == change.table);
+        let scores = changes.filter_map(|alone| match (&alone.old, &change.old) {
             (Some(a), Some(b)) => table.is_same_row(a, b).then_some(sent.start),
             (None, None) => {
-                let (a, b) = own.new.as_ref().zip(change.new.as_ref())?;
+                let (a, b) = alone.new.as_ref().zip(change.new.as_ref())?;
                 Some(a.len() - differing(a, b).count())
             }
             _ => None,
@@ -152,8 +155,8 @@ fn author<'a>(table: &Watched, change: &RowChange, writers: &[&'a Sent]) -> Opti
 
 /// Returns the updates in which a statement has stored the values that a row already had.
 fn equal_writes(table: &Watched, id: u32, sent: &Sent, rows: &[Row]) -> Vec<RowChange> {
-    let own = sent.alone.iter().filter(|change| change.table == id);
-    let equal = own.filter_map(|change| {
+    let changes = sent.alone.iter().filter(|change| change.table == id);
+    let equal = changes.filter_map(|change| {
         let (initial, assigned) = change.old.as_ref().zip(change.new.as_ref())?;
         let is_same = |row: &&Row| table.is_same_row(row, initial) || *row == assigned;
         let row = rows.iter().find(is_same)?;
@@ -262,11 +265,11 @@ impl Witness {
 
     /// Returns the index of the snapshot in which a query has the result that it had in the run.
     fn seen_snapshot(&self, sent: &Sent) -> Option<usize> {
-        let sees_own_write = self.sent.iter().any(|own| {
+        let sees_own_write = self.sent.iter().any(|prior| {
             let mut tables = self.tables.iter();
-            (own.connection, own.ending) == (sent.connection, sent.ending)
-                && own.start < sent.start
-                && tables.any(|t| sent.reach.read.contains(&t.folded) && self.may_write(own, t))
+            (prior.connection, prior.ending) == (sent.connection, sent.ending)
+                && prior.start < sent.start
+                && tables.any(|t| sent.reach.read.contains(&t.folded) && self.may_write(prior, t))
         });
         let actual = &sent.result.replies.last().filter(|_| !sees_own_write)?.rows;
         let is_actual =
@@ -283,14 +286,15 @@ impl Witness {
     fn may_have_learned(&self, sent: &Sent, write: &Write<'_>) -> bool {
         let table = &self.tables[write.change.table as usize];
         let later = self.sent.iter();
-        let later = later.filter(|own| own.connection == sent.connection && own.start > sent.start);
+        let later =
+            later.filter(|next| next.connection == sent.connection && next.start > sent.start);
         later
-            .take_while(|own| !self.may_write(own, table))
-            .any(|own| {
-                own.reach.read.contains(&table.folded)
-                    && own.snapshot >= write.snapshot
-                    && own.has_command(|verb| verb == Verb::Select)
-                    && self.seen_snapshot(own).is_none()
+            .take_while(|next| !self.may_write(next, table))
+            .any(|next| {
+                next.reach.read.contains(&table.folded)
+                    && next.snapshot >= write.snapshot
+                    && next.has_command(|verb| verb == Verb::Select)
+                    && self.seen_snapshot(next).is_none()
             })
     }
 
@@ -310,10 +314,10 @@ impl Witness {
         let mut rows = BTreeSet::new();
         for (snapshot, pair) in (1..).zip(results.windows(2)) {
             if pair[0].len() != pair[1].len() || without(&pair[0], &pair[1]).next().is_some() {
-                let own = writes
+                let committed = writes
                     .iter()
                     .filter(|w| w.snapshot == snapshot && is_read(w.change.table));
-                let found = decisive(own.collect(), &pair[0], &pair[1]).into_iter();
+                let found = decisive(committed.collect(), &pair[0], &pair[1]).into_iter();
                 rows.extend(
                     found
                         .filter(|w| !self.may_have_learned(sent, w))

@@ -67,7 +67,7 @@ fn is_repeatable(statement: &Statement<'_>) -> bool {
 fn awaited(needs: &[LockEntry], session: SessionId, locks: &[LockEntry]) -> Option<LockEntry> {
     let others = locks.iter();
     let others = others.filter(|lock| lock.is_granted && lock.session != Some(session));
-    let is_blocked = |own: &&LockEntry| others.clone().any(|lock| lock.blocks_table_lock(own));
+    let is_blocked = |need: &&LockEntry| others.clone().any(|lock| lock.blocks_table_lock(need));
     let mut blocked = needs.iter().filter(is_blocked);
     let strongest = blocked.next_back()?;
     let request = LockEntry {
@@ -96,7 +96,8 @@ impl Witness {
         let is_earlier = |sent: &&Sent| sent.connection == last.connection && sent.is_open(closer);
         let earlier = self.sent.iter().filter(is_earlier);
         let can_repeat = |sent: &Sent| {
-            Statement::batch(&sent.statement.sql, Dialect::Postgres).all(|own| is_repeatable(&own))
+            Statement::batch(&sent.statement.sql, Dialect::Postgres)
+                .all(|part| is_repeatable(&part))
         };
         if !earlier.clone().chain([last]).all(can_repeat) {
             return None;

@@ -171,7 +171,7 @@ pub(crate) fn two_processes_on_one_file() -> TestResult {
     Ok(())
 }
 
-/// What must have happened before a soak test stops adding rows.
+/// The events that must have happened before a soak test stops adding rows.
 #[derive(Clone, Copy)]
 struct Plan {
     /// The number of kills in each phase.
