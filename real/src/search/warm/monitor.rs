@@ -18,15 +18,8 @@ use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Startup};
 use crate::proxy::warm::Pair;
 use crate::proxy::{Halt, Interrupt, check_interrupt};
+use crate::search::probe::layouts;
 use crate::search::reduction::Analysis;
-
-/// Lists the columns of primary and foreign keys, with the names that tables have in an outcome.
-const POSTGRES_KEYS: &str = "
-SELECT CASE WHEN pg_table_is_visible(t.oid) THEN '' ELSE relnamespace::regnamespace || '.' END
-    || relname, attname::text
-FROM pg_constraint JOIN pg_class t ON t.oid = conrelid
-    JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
-WHERE contype IN ('p', 'f')";
 
 /// The statements of the requests of a race so far, each by the name of its group.
 #[derive(Clone, Debug, Default)]
@@ -307,9 +300,12 @@ fn pooled_keys(database: &Database) -> Vec<Column> {
     if !database.servers.borrow().has_pooled_sequences() {
         return Vec::new();
     }
-    let session = database.connect_observer();
-    let result = session.and_then(|mut session| session.query(POSTGRES_KEYS, &[]));
-    let rows = result.unwrap_or_default().rows;
-    let column = |row: &rowlock_model::Row| (row[0].to_string().into(), row[1].to_string().into());
-    rows.iter().map(column).collect()
+    let session = database.dbms.connect_observer(None);
+    let result = session.and_then(|mut session| session.query(database.dbms.info().columns, &[]));
+    let mut keys = Vec::new();
+    for (table, layout) in layouts(&result.unwrap_or_default().rows) {
+        let columns = layout.key.into_iter().chain(layout.references.into_keys());
+        keys.extend(columns.map(|column| (table.as_str().into(), column.into())));
+    }
+    keys
 }
