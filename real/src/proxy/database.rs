@@ -100,8 +100,9 @@ impl Database {
     }
 
     /// Opens an [observer](Dbms::connect_observer) in the database of the setup.
-    pub(crate) fn connect_observer(&self) -> Result<Backend, DbError> {
-        self.dbms.connect_observer(None)
+    pub(crate) fn connect_observer(&self) -> Result<Backend, Halt> {
+        let observer = self.dbms.connect_observer(None);
+        observer.map_err(Halt::server("cannot connect to the server"))
     }
 
     /// Discards the saved initial state, so that the next [`reset`](Self::reset) runs the setup.
@@ -168,13 +169,8 @@ impl Database {
             return result;
         }
         self.reset(case, interrupt)?;
-        let connect = |database: &Database| {
-            database
-                .connect_observer()
-                .map_err(Halt::server("cannot connect to the server"))
-        };
         if let Some(analyze) = self.analyze.take() {
-            let mut session = connect(self)?;
+            let mut session = self.connect_observer()?;
             self.catalog_facts = analyze(&mut session, case);
             if self.catalog_facts.is_some() && self.restores_tables.get() {
                 *self.saved.get_mut() = SavedRows::save(session, case.database);
@@ -187,7 +183,7 @@ impl Database {
         let Some(rows) = &self.rows else {
             return Ok(());
         };
-        insert_rows(&mut connect(self)?, case.database, rows).map_err(unloadable)
+        insert_rows(&mut self.connect_observer()?, case.database, rows).map_err(unloadable)
     }
 
     fn restore_saved(&mut self, case: &Case) -> Option<Result<(), Halt>> {
@@ -210,8 +206,7 @@ impl Database {
         self.dbms.reset(self, &setup, saves_template)?;
         self.setup = script;
         if let Some(sql) = &self.added_setup {
-            let session = self.connect_observer();
-            let mut session = session.map_err(Halt::server("cannot connect to the server"))?;
+            let mut session = self.connect_observer()?;
             session.query(sql, &[]).map_err(Halt::invalid)?;
         }
         Ok(())
@@ -236,8 +231,7 @@ impl Database {
         self.forget_setup().map_err(Halt::Error)?;
         self.setup = None;
         self.set_up(case, &|| ControlFlow::Continue(()))?;
-        let session = self.connect_observer();
-        let mut session = session.map_err(Halt::server("cannot connect to the server"))?;
+        let mut session = self.connect_observer()?;
         let definitions = schema.iter().map(|sql| session.query(sql, &[]).err());
         let mut errors = Vec::from_iter(definitions);
         let insert = |sql: &&str| insert_rows(&mut session, case.database, sql).err();

@@ -253,11 +253,8 @@ impl<'a> Execution<'a> {
         histories: &'a mut Histories,
         interrupt: Interrupt<'a>,
     ) -> Result<Execution<'a>, Halt> {
-        let observer = database
-            .observer
-            .take()
-            .map_or_else(|| database.connect_observer(), Ok);
-        let observer = observer.map_err(Halt::server("cannot connect to the server"))?;
+        let kept = database.observer.take();
+        let observer = kept.map_or_else(|| database.connect_observer(), Ok)?;
         Ok(Execution {
             suspended: SuspendedBackends::default(),
             members: Vec::new(),

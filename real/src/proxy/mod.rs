@@ -163,7 +163,7 @@ impl Proxy {
     /// # Errors
     /// Returns the error of the connection or of the query.
     pub fn query(&self, sql: &str) -> Result<Vec<rowlock_model::Row>, DbError> {
-        let mut session = self.database.connect_observer()?;
+        let mut session = self.database.dbms.connect_observer(None)?;
         let result = session.query(sql, &[]);
         session.close(std::time::Duration::from_secs(1));
         Ok(result?.rows.to_vec())

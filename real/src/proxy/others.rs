@@ -47,8 +47,7 @@ impl Database {
         }
         self.others.replace(Others::AllExcept(Vec::new()));
         self.set_up(case, interrupt)?;
-        let observer = self.connect_observer();
-        let mut observer = observer.map_err(Halt::server("cannot connect to the server"))?;
+        let mut observer = self.connect_observer()?;
         let names = self.list(&mut observer);
         let names = names.map_err(Halt::server("cannot list the databases"))?;
         self.others.replace(Others::Only(names));

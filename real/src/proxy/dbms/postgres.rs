@@ -381,8 +381,7 @@ impl Dbms for Postgres {
             return Ok(());
         }
         if restores_tables.get() {
-            let session = database.connect_observer();
-            let session = session.map_err(Halt::server("cannot connect to the server"))?;
+            let session = database.connect_observer()?;
             restores_tables.set(rewrite_tables(session));
         }
         self.is_rewritten.set(restores_tables.get());

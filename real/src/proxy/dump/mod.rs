@@ -60,12 +60,12 @@ pub(crate) fn import(
 }
 
 fn checksums(database: &Database) -> Result<Checksums, String> {
-    let mut session = database.connect_observer().map_err(unreadable)?;
+    let mut session = database.dbms.connect_observer(None).map_err(unreadable)?;
     (database.dbms.info().checksums)(&mut session)
 }
 
 fn dump(database: &Database) -> Result<String, String> {
-    let mut session = database.connect_observer().map_err(unreadable)?;
+    let mut session = database.dbms.connect_observer(None).map_err(unreadable)?;
     database.dbms.dump(&mut session)
 }
 
