@@ -27,7 +27,7 @@ use crate::postgres::message::{self, Message, Reader};
 use crate::postgres::types::TypeNames;
 
 /// A request that the server is executing.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Running {
     pub(crate) request: Request,
     /// When it was sent, in microseconds since 1970-01-01 UTC.
@@ -57,7 +57,7 @@ impl Running {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Connection {
     pub(crate) process: usize,
     /// The process's name for the connection. For a script, it is the number of the session.
@@ -178,38 +178,7 @@ impl Connection {
         Connection {
             process,
             peer,
-            label: None,
-            frontend: Frontend::default(),
-            version: 0,
-            parameters: Vec::new(),
-            login: String::new(),
-            has_scaled_check: false,
-            database: None,
-            mysql: None,
-            backend: None,
-            held: None,
-            queued: VecDeque::new(),
-            transaction: TransactionState::default(),
-            has_finished: false,
-            is_late: false,
-            running: None,
-            outcome: None,
-            earlier_results: Vec::new(),
-            output: Vec::new(),
-            withholds_output: false,
-            is_orphan: false,
-            awaits_close: false,
-            is_left_open: false,
-            status: TransactionStatus::Idle,
-            is_in_pipeline: false,
-            skips: false,
-            listens: false,
-            settings: Settings::default(),
-            is_racing: false,
-            defers_commit: false,
-            was_released: false,
-            number: None,
-            detached: None,
+            ..Connection::default()
         }
     }
 
@@ -329,12 +298,8 @@ impl Connection {
             is_complete: !awaits_ready && request.replies.is_empty(),
             request,
             start_micros,
-            result: BatchResult::default(),
-            rows: Vec::new(),
-            has_matched: false,
             event,
-            has_waited: false,
-            blockers: Vec::new(),
+            ..Running::default()
         });
     }
 

@@ -87,8 +87,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Creates the process of a program that is not under test.
-    pub(crate) fn unchecked(label: Arc<str>, driver: ProgramDriver, database: &Database) -> Member {
+    fn new(label: Arc<str>, client: Client, isolation: Isolation) -> Member {
         Member {
             group: Arc::clone(&label),
             label,
@@ -102,13 +101,17 @@ impl Member {
             unhandled_error: None,
             server: Server::default(),
             reports: Reports::default(),
-            client: Client::Program {
-                driver,
-                may_fail: false,
-            },
-            isolation: default_isolation(database.dbms.dialect()),
+            client,
+            isolation,
             connect: None,
         }
+    }
+
+    /// Creates the process of a program that is not under test.
+    pub(crate) fn unchecked(label: Arc<str>, driver: ProgramDriver, database: &Database) -> Member {
+        let may_fail = false;
+        let isolation = default_isolation(database.dbms.dialect());
+        Member::new(label, Client::Program { driver, may_fail }, isolation)
     }
 
     pub(crate) fn driver_mut(&mut self) -> Option<&mut ProgramDriver> {
@@ -293,20 +296,10 @@ impl Execution<'_> {
             };
             self.members.push(Member {
                 group: Arc::clone(&process.group),
-                label,
-                phase: Phase::Running,
-                requests: 0,
-                exit: None,
-                stdout: Arc::default(),
-                errors: Vec::new(),
-                has_crashed: false,
-                is_excused: false,
-                unhandled_error: None,
                 server: Server::new(process),
                 reports: Reports::new(process),
-                client,
-                isolation: process.isolation,
                 connect: process.connect.as_ref().map(|script| script.text.clone()),
+                ..Member::new(label, client, process.isolation)
             });
         }
         if self.keeps_servers() {

@@ -313,7 +313,7 @@ impl Program {
 }
 
 /// Identifies a connection of an [`Instance`]. Numbered from 0 in order of acceptance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u32);
 
 impl ConnectionId {
