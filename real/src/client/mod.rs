@@ -24,10 +24,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::error::from_io;
 use crate::postgres::PostgresTarget;
-use crate::postgres::decode::Format;
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
 use crate::postgres::message::{self, Message, Reader, Splitter};
-use crate::postgres::types::TypeNames;
 use crate::sandbox::{self, Sandbox};
 pub(crate) use asynchronous::AsyncBackend;
 
@@ -294,11 +292,7 @@ impl Backend {
             ..Statement::new(sql, args.to_vec())
         };
         let messages = self.request(&encode(&statement)?)?;
-        let mut batch = message::batch(&messages, sql, Format::Text, &TypeNames::default());
-        match batch.error {
-            Some(error) => Err(error),
-            None => Ok(batch.replies.pop().unwrap_or_default()),
-        }
+        message::last_result(&messages, sql)
     }
 
     /// Asks the backend to exit.

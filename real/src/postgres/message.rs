@@ -298,6 +298,13 @@ impl Message {
     }
 }
 
+/// Returns the error in the reply to `sql`, or else its last result. The rows are in text format.
+pub(crate) fn last_result(messages: &[Message], sql: &str) -> Result<QueryResult, DbError> {
+    let mut batch = batch(messages, sql, Format::Text, &TypeNames::default());
+    let last = batch.replies.pop().unwrap_or_default();
+    batch.error.map_or(Ok(last), Err)
+}
+
 /// Decodes the messages of a response into the results of its statements.
 pub(crate) fn batch(
     messages: &[Message],

@@ -21,7 +21,6 @@ use super::warm::SessionState;
 use super::{Halt, mysql};
 use crate::client::Backend;
 use crate::harness::cached;
-use crate::postgres::decode::Format;
 use crate::postgres::frontend::{close_statement, encode_extended, frame};
 use crate::postgres::message::{self, Message, Reader};
 use crate::postgres::types::TypeNames;
@@ -231,10 +230,7 @@ impl Connection {
         }
         let execute = async |sql: &str, args: &[Value]| {
             let messages = self.run_hidden(sql, args)?;
-            let mut batch = message::batch(&messages, sql, Format::Text, &TypeNames::default());
-            batch
-                .error
-                .map_or_else(|| Ok(batch.replies.pop().unwrap_or_default()), Err)
+            message::last_result(&messages, sql)
         };
         match runtime.block_on(cached::cache(execute, statements)) {
             Err(error) if error.class != ErrorClass::ConnectionLost => {

@@ -1,7 +1,7 @@
 //! The processes of a run, and the traffic between them and their connections.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Isolation};
@@ -17,6 +17,7 @@ use super::driver::{Histories, Input, ProgramDriver, Reaction, Reuse, WhenIdle};
 use super::execution::{Execution, Observation, Policy, Startup};
 use super::http::Server;
 use super::mysql::script_request;
+use super::recording::now_micros;
 use super::reports::Reports;
 use super::request::Incoming;
 use super::{Halt, Interrupt, ProxyError, check_interrupt};
@@ -214,13 +215,6 @@ impl Member {
         if let Client::Program { driver, .. } = &mut self.client {
             driver.kill();
         }
-    }
-}
-
-fn clock(skew_micros: i64) -> impl Fn() -> i64 {
-    move || {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        now.unwrap_or_default().as_micros() as i64 + skew_micros
     }
 }
 
@@ -740,7 +734,7 @@ impl Execution<'_> {
 
     fn complete_step(&mut self, process: usize, result: &ActionResult) -> Result<(), Halt> {
         if let Client::Script(scripted) = &mut self.members[process].client {
-            let now = clock(scripted.skew_micros);
+            let now = || now_micros() + scripted.skew_micros;
             let events = scripted.script.complete(&mut scripted.state, result, &now);
             let events = events.map_err(Halt::invalid)?.into_iter();
             self.observations
@@ -753,7 +747,7 @@ impl Execution<'_> {
     fn advance_script(&mut self, process: usize) -> Result<(), Halt> {
         while let Client::Script(scripted) = &mut self.members[process].client {
             check_interrupt(self.interrupt)?;
-            let now = clock(scripted.skew_micros);
+            let now = || now_micros() + scripted.skew_micros;
             let next = scripted.script.next(&mut scripted.state, &now);
             let next = next.map_err(Halt::invalid)?;
             scripted.current = Some(next.clone());

@@ -8,12 +8,10 @@ use std::time::Duration;
 use rowlock_model::{DbError, QueryResult, TransactionStatus};
 
 use super::connection::Connection;
-use super::dump::text_rows;
+use super::dump::{as_text, text_rows};
 use super::live::{Live, SessionId};
 use crate::client::Backend;
-use crate::postgres::decode::Format;
 use crate::postgres::message;
-use crate::postgres::types::TypeNames;
 
 /// The maximum time that a session of the proxy may take to end. A test may drop its database next.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,20 +51,14 @@ impl Connection {
             (Some(_), Some(backend)) => backend.query(sql, &[]),
             _ => self.query_hidden_postgres(sql),
         };
-        let result = result.map_err(|error| error.to_string())?;
-        let rows = result.rows.iter();
-        Ok(Vec::from_iter(
-            rows.map(|row| row.iter().map(ToString::to_string).collect()),
-        ))
+        result.map(as_text).map_err(|error| error.to_string())
     }
 
     fn query_hidden_postgres(&mut self, sql: &str) -> Result<QueryResult, DbError> {
         let messages = self.run_hidden(sql, &[])?;
         let notifications = messages.iter().filter(|m| m.kind == message::NOTIFICATION);
         notifications.for_each(|notification| self.accept(notification));
-        let mut batch = message::batch(&messages, sql, Format::Text, &TypeNames::default());
-        let result = batch.replies.pop().unwrap_or_default();
-        batch.error.map_or(Ok(result), Err)
+        message::last_result(&messages, sql)
     }
 }
 

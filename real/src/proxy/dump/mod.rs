@@ -7,7 +7,7 @@ mod snapshot;
 
 use std::collections::BTreeMap;
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, QueryResult, Row};
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Source};
 
@@ -75,11 +75,12 @@ fn unreadable(error: DbError) -> String {
 
 /// Runs a query whose columns are text.
 pub(crate) fn text_rows(session: &mut Backend, sql: &str) -> Result<Vec<Vec<String>>, String> {
-    let result = session.query(sql, &[]).map_err(unreadable)?;
-    let rows = result.rows.iter();
-    Ok(Vec::from_iter(
-        rows.map(|row| row.iter().map(ToString::to_string).collect()),
-    ))
+    session.query(sql, &[]).map(as_text).map_err(unreadable)
+}
+
+pub(super) fn as_text(result: QueryResult) -> Vec<Vec<String>> {
+    let texts = |row: &Row| row.iter().map(ToString::to_string).collect();
+    result.rows.iter().map(texts).collect()
 }
 
 /// Fails if the query `sql` lists something that a dump would omit.

@@ -26,6 +26,11 @@ fn differing<'a>(old: &'a Row, new: &'a Row) -> impl Iterator<Item = usize> + 'a
     (0..old.len()).filter(|at| old.get(*at) != new.get(*at))
 }
 
+/// Returns whether two results have the same rows, in any order.
+fn are_same(a: &[Row], b: &[Row]) -> bool {
+    a.len() == b.len() && without(a, b).next().is_none()
+}
+
 impl Watched {
     /// Returns the names and the values of a row's primary key.
     pub(super) fn key<'a>(&'a self, row: &'a Row) -> Vec<(&'a String, &'a Value)> {
@@ -272,13 +277,8 @@ impl Witness {
                 && tables.any(|t| sent.reach.read.contains(&t.folded) && self.may_write(prior, t))
         });
         let actual = &sent.result.replies.last().filter(|_| !sees_own_write)?.rows;
-        let is_actual =
-            |rows: &Vec<Row>| rows.len() == actual.len() && without(rows, actual).next().is_none();
-        sent.results
-            .as_ref()?
-            .get(..=sent.snapshot)?
-            .iter()
-            .rposition(is_actual)
+        let results = sent.results.as_ref()?.get(..=sent.snapshot)?;
+        results.iter().rposition(|rows| are_same(rows, actual))
     }
 
     /// Returns whether a query whose view is unknown may have told the session of `sent` about a write
@@ -313,7 +313,7 @@ impl Witness {
         }
         let mut rows = BTreeSet::new();
         for (snapshot, pair) in (1..).zip(results.windows(2)) {
-            if pair[0].len() != pair[1].len() || without(&pair[0], &pair[1]).next().is_some() {
+            if !are_same(&pair[0], &pair[1]) {
                 let committed = writes
                     .iter()
                     .filter(|w| w.snapshot == snapshot && is_read(w.change.table));
