@@ -15,7 +15,7 @@ use rowlock_model::program::{START_STEP, WAKE_STEP};
 use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement, StatementKind};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Violation;
-use rowlock_model::{Guarantee, Outcome, Property};
+use rowlock_model::{Dialect, Guarantee, Outcome, Property, sql_text};
 use rowlock_program::seed;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::replay::deadlines::{Pacer, PlannedSql, Timeouts};
@@ -515,7 +515,12 @@ fn attempt<'a>(
         }
         is_violated = checks.after_step(&mut follower.run)?.is_some();
     }
-    let programs_wait = |e: &Event| is_wake(e) || e.statement.iter().any(|s| is_listen(&s.sql));
+    let programs_wait = |e: &Event| {
+        is_wake(e)
+            || e.statement
+                .iter()
+                .any(|s| has_command(s, "listen", case.database))
+    };
     follower.ends_idle = !follower.differences.has_diverged && events.iter().any(programs_wait);
     follower.ends_idle &= !is_judged(violation) && violation.property != Property::Stuck;
     // A busy machine can upset the order of the deadlines.
@@ -919,6 +924,7 @@ impl Follower<'_, '_> {
         let actor = &self.events[number].actor;
         let is_parse = wanted.is(ProtocolStep::Parse);
         let is_auxiliary = is_parse || wanted.is(ProtocolStep::Sync);
+        let dialect = self.run.database.dbms.dialect();
         let wanted_shape = shape(&wanted.sql);
         let start = Instant::now();
         loop {
@@ -939,19 +945,19 @@ impl Follower<'_, '_> {
             let auxiliary = held.iter().find(|(_, request)| request.statement.is_none());
             // The simulator applies the startup parameters with a statement of its own.
             let is_startup =
-                bound.is_none() && is_setting(&wanted.sql) && self.differences.is_local(number);
+                bound.is_none() && is_setting(wanted, dialect) && self.differences.is_local(number);
             // A driver adapts to the server's settings, with statements that use no table.
             let is_awaited =
                 |(_, request): &(usize, &Request)| self.is_sent_later(number, process, request);
             let is_omitted = self.differences.is_local(number) && held.iter().any(is_awaited);
             let is_extra = |held: &&(usize, &Request)| {
                 let statement = held.1.statement.as_ref();
-                statement.is_some_and(|s| is_setting(&s.sql)) && !is_awaited(held)
+                statement.is_some_and(|s| is_setting(s, dialect)) && !is_awaited(held)
             };
             let extra = held
                 .iter()
                 .find(is_extra)
-                .filter(|_| !is_setting(&wanted.sql));
+                .filter(|_| !is_setting(wanted, dialect));
             let found = match (same, auxiliary.or(extra), held.first()) {
                 (Some((at, _)), ..) => Some(*at),
                 (None, _, Some(_)) if is_auxiliary || is_startup || is_omitted => {
@@ -1096,11 +1102,27 @@ impl Follower<'_, '_> {
     }
 }
 
-fn is_listen(sql: &str) -> bool {
-    sql.trim_start().to_ascii_lowercase().starts_with("listen ")
+/// Returns whether a request executes SQL that begins with a keyword. Only parsing it does not count.
+fn has_command(request: &Statement, keyword: &str, dialect: Dialect) -> bool {
+    let first = sql_text::words(&request.sql, dialect).next();
+    request.kind == StatementKind::Sql
+        && first.is_some_and(|word| word.eq_ignore_ascii_case(keyword))
 }
 
-fn is_setting(sql: &str) -> bool {
-    let sql = sql.trim_start().to_ascii_lowercase();
-    sql.starts_with("set ") || sql.contains("set_config(")
+fn is_setting(request: &Statement, dialect: Dialect) -> bool {
+    let mut batch = sql_text::Statement::batch(&request.sql, dialect);
+    has_command(request, "set", dialect) || batch.any(|statement| statement.calls("set_config"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_is_recognized_by_its_tokens() {
+        let sets = |sql: &str| is_setting(&Statement::batch(sql), Dialect::Postgres);
+        assert!(sets("/* app */ SET\ntimezone = 'UTC'"));
+        assert!(sets("SELECT pg_catalog.set_config('a.b', '1', false)"));
+        assert!(!sets("UPDATE notes SET body = 'set_config('"));
+    }
 }
