@@ -12,11 +12,13 @@
 //! The harnesses only use databases that this crate created or that are marked as disposable (see
 //! [`Target`]). On the former, SQL runs in a [`Sandbox`]. No error message contains a password.
 
+mod activity;
 mod busy;
 mod client;
 mod connection_url;
 mod directory;
 mod error;
+mod halt;
 mod harness;
 mod host;
 mod mysql;

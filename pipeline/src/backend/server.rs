@@ -9,7 +9,7 @@ use rowlock_model::Row;
 use rowlock_model::finding::Finding;
 use rowlock_oracle::SerialOutcomes;
 use rowlock_real::proxy::{Errors, Interrupt, Proxy, ProxyError};
-use rowlock_real::search::{self, Precedent, SearchLimits, Survey};
+use rowlock_real::search::{self, RecordedTest, SearchLimits, SearchResult};
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::Reason;
 use rowlock_scenarios::scenario::{Process, Step, StepAction};
@@ -30,12 +30,12 @@ const SEARCHES: u64 = 2;
 pub(crate) struct ServerCase {
     /// The case, with the built-in checks of the options.
     pub(crate) case: Case,
-    /// What has been removed from the case, without which the search cannot pass.
+    /// The parts that have been removed from the case, without which the search cannot pass.
     pub(crate) left_out: Vec<String>,
     /// Why a server is used, unless the user has asked for it.
     pub(crate) note: Option<String>,
-    /// What a test has recorded, if the case comes from one.
-    pub(crate) survey: Option<Survey>,
+    /// The rows and the results of a test, if the case comes from one.
+    pub(crate) test: Option<RecordedTest>,
 }
 
 impl ServerCase {
@@ -45,7 +45,7 @@ impl ServerCase {
             case,
             left_out: Vec::new(),
             note: None,
-            survey: None,
+            test: None,
         }
     }
 }
@@ -53,20 +53,14 @@ impl ServerCase {
 /// A real server, and the case to search on it.
 pub(crate) struct Server<'a> {
     proxy: &'a mut Proxy,
-    subject: SearchContext<'a>,
+    context: SearchContext<'a>,
     searched: ServerCase,
     /// The options of the last search.
     last: SearchOptions,
-    /// Its serial outcomes if it has needed them, and the errors that occur without any change.
-    serial: Option<(SerialOutcomes, Errors)>,
+    /// Its result, on which the trials of fixes build.
+    result: Option<SearchResult>,
     /// Whether the last search was given up because a request departed from its test.
     has_departed: bool,
-    /// What it has left to the trials of fixes.
-    precedent: Option<Precedent>,
-    /// See [`Learned::cold_reason`](search::Learned::cold_reason).
-    pub(crate) cold_reason: Option<String>,
-    /// See [`SearchOptions::on_finding`](search::SearchOptions::on_finding).
-    pub(crate) on_finding: &'a dyn Fn(&Exploration),
 }
 
 /// Says what a search on a real server has left out, if anything.
@@ -89,7 +83,7 @@ fn interruption(limit: Duration, deadline: Option<Instant>) -> impl Fn() -> Cont
 impl<'a> Server<'a> {
     pub(crate) fn new(
         proxy: &'a mut Proxy,
-        subject: SearchContext<'a>,
+        context: SearchContext<'a>,
         mut searched: ServerCase,
     ) -> Server<'a> {
         let sleeps =
@@ -105,32 +99,34 @@ impl<'a> Server<'a> {
         }
         Server {
             proxy,
-            subject,
+            context,
             searched,
-            last: SearchOptions::of_check(subject.config, subject.selected.case),
-            serial: None,
+            last: SearchOptions::of_check(context.config, context.selected.case),
+            result: None,
             has_departed: false,
-            precedent: None,
-            cold_reason: None,
-            on_finding: &|_| {},
         }
+    }
+
+    /// Returns the [`cold_reason`](SearchResult::cold_reason) of the last search.
+    pub(crate) fn cold_reason(&self) -> Option<String> {
+        self.result.as_ref()?.cold_reason.clone()
     }
 
     /// Returns whether the simulator would look for races inside statements.
     fn wants_preemptions(&self) -> bool {
-        self.subject.config.explore.granularity != Some(Granularity::Statement)
+        self.context.config.explore.granularity != Some(Granularity::Statement)
             && self.searched.case.bounds.preemptions > 0
     }
 
-    /// Does [`Proxy::probe`] with the survey of its case.
+    /// Does [`Proxy::probe`] with the test of its case.
     pub(crate) fn probe(
         &mut self,
         order: &[usize],
         options: &SearchOptions,
     ) -> Result<search::Probe, ProxyError> {
         let stop = interruption(options.time_limit, options.deadline);
-        let options = proxy_options(self.subject, &self.searched, options, &stop);
-        self.proxy.probe(&self.searched.case, &options, order)
+        let options = proxy_options(self.context, &self.searched, options, &stop);
+        self.proxy.probe(&options, order)
     }
 
     /// Adds to a result what the search has left out, which keeps it from passing.
@@ -185,12 +181,12 @@ impl<'a> Server<'a> {
 
 /// Returns the options with which the proxy runs a search.
 fn proxy_options<'a>(
-    subject: SearchContext<'_>,
+    context: SearchContext<'_>,
     searched: &'a ServerCase,
     options: &SearchOptions,
     interrupt: Interrupt<'a>,
 ) -> search::SearchOptions<'a> {
-    let explore = &subject.config.explore;
+    let explore = &context.config.explore;
     let limits = SearchLimits {
         states: explore.limits.states,
         depth: explore.limits.depth,
@@ -199,10 +195,10 @@ fn proxy_options<'a>(
     };
     search::SearchOptions {
         orders: options.orders,
-        goes_on: options.goes_on,
-        survey: searched.survey.as_ref(),
+        keeps_going: options.goes_on,
+        test: searched.test.as_ref(),
         explain: rowlock_explorer::explain_observed,
-        ..search::SearchOptions::new(limits, interrupt)
+        ..search::SearchOptions::new(&searched.case, limits, interrupt)
     }
 }
 
@@ -218,9 +214,9 @@ impl Backend for Server<'_> {
             selected,
             progress: observer,
             ..
-        } = self.subject;
+        } = self.context;
         let start = Instant::now();
-        let mut on_run = |counts: &Counts| {
+        let on_run = |counts: &Counts| {
             let progress = Progress {
                 states: counts.states,
                 transitions: counts.transitions,
@@ -231,23 +227,15 @@ impl Backend for Server<'_> {
         };
         let stop = interruption(options.time_limit, options.deadline);
         let proxy_options = search::SearchOptions {
-            on_finding: self.on_finding,
-            ..proxy_options(self.subject, &self.searched, options, &stop)
+            on_run: &on_run,
+            ..proxy_options(self.context, &self.searched, options, &stop)
         };
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
-        let outcome = match self
-            .proxy
-            .explore(&self.searched.case, &proxy_options, &mut on_run)
-        {
-            Ok((mut found, learned)) => {
-                self.serial = learned.serial;
-                self.precedent = learned.precedent;
-                self.cold_reason = learned.cold_reason;
-                // A fix need not remove the errors that belong to other violations.
-                if let Some((_, errors)) = self.serial.as_mut().filter(|_| options.goes_on) {
-                    errors.extend(learned.errors);
-                }
-                self.qualify(&mut found, learned.inner_race);
+        let outcome = match self.proxy.explore(&proxy_options) {
+            Ok(result) => {
+                let mut found = result.exploration.clone();
+                self.qualify(&mut found, result.inner_race.clone());
+                self.result = Some(result);
                 let mut notes = found.notes.clone();
                 notes.extend(self.origin(&found.verdict).map(Note::hint));
                 CaseOutcome::Done(found, notes)
@@ -288,10 +276,16 @@ impl Backend for Server<'_> {
             Orders::Promising => Orders::Preemptions(1),
             orders => orders,
         };
+        let original = self.result.as_ref().expect("a search has returned `found`");
+        let mut serial = original.serial_outcomes();
+        // A fix need not remove the errors that belong to other violations.
+        if let Some((_, errors)) = serial.as_mut().filter(|_| self.last.goes_on) {
+            errors.extend(original.errors.clone());
+        }
         Box::new(ServerTrials {
             wants_preemptions: self.wants_preemptions(),
             proxy: &mut *self.proxy,
-            subject: self.subject,
+            context: self.context,
             searched: &self.searched,
             options: SearchOptions {
                 orders,
@@ -300,12 +294,12 @@ impl Backend for Server<'_> {
             },
             runs_max,
             runs_left: runs_max * SEARCHES,
-            serial: self.serial.clone(),
-            precedent: self.precedent.as_ref(),
+            serial,
+            original,
             finding: found
                 .verdict
                 .violation()
-                .and_then(|own| own.finding.clone()),
+                .and_then(|violation| violation.finding.clone()),
         })
     }
 }
@@ -313,7 +307,7 @@ impl Backend for Server<'_> {
 /// The searches for the fixes of one violation.
 struct ServerTrials<'a> {
     proxy: &'a mut Proxy,
-    subject: SearchContext<'a>,
+    context: SearchContext<'a>,
     searched: &'a ServerCase,
     wants_preemptions: bool,
     options: SearchOptions,
@@ -321,30 +315,31 @@ struct ServerTrials<'a> {
     runs_left: u64,
     /// The serial outcomes and errors of the last search, if it has needed them.
     serial: Option<(SerialOutcomes, Errors)>,
-    precedent: Option<&'a Precedent>,
+    original: &'a SearchResult,
     /// The finding to remove.
     finding: Option<Finding>,
 }
 
 impl<'a> ServerTrials<'a> {
-    fn proxy_options<'b>(
+    /// Returns the arguments with which the proxy runs a trial.
+    fn arguments<'b>(
         &self,
-        trial: &Trial<'b>,
+        trial: &'b Trial<'b>,
         interrupt: Interrupt<'b>,
-    ) -> search::SearchOptions<'b>
+    ) -> (search::SearchOptions<'b>, search::Trial<'b>)
     where
         'a: 'b,
     {
-        search::SearchOptions {
-            trial: Some(search::Trial {
-                rewriter: Arc::clone(&trial.rewriter),
-                setup: trial.setup,
-                tolerated: trial.tolerated,
-                precedent: self.precedent,
-                finding: self.finding.clone(),
-            }),
-            ..proxy_options(self.subject, self.searched, &self.options, interrupt)
-        }
+        let mut options = proxy_options(self.context, self.searched, &self.options, interrupt);
+        options.case = &trial.case;
+        let change = search::Trial {
+            rewriter: Arc::clone(&trial.rewriter),
+            setup: trial.setup,
+            original: self.original,
+            finding: self.finding.clone(),
+            tolerated: trial.tolerated,
+        };
+        (options, change)
     }
 }
 
@@ -369,9 +364,9 @@ impl Trials for ServerTrials<'_> {
 
     fn serial_runs(&mut self, trial: &Trial<'_>) -> Option<(SerialOutcomes, Errors)> {
         let stop = interruption(Duration::ZERO, self.options.deadline);
-        let options = self.proxy_options(trial, &stop);
+        let (options, change) = self.arguments(trial, &stop);
         let known = self.serial.take();
-        let serial = known.or_else(|| self.proxy.serial_outcomes(&trial.case, &options).ok());
+        let serial = known.or_else(|| self.proxy.serial_outcomes(&options, &change));
         if serial.is_none() && !trial.errors.has_change {
             // A limit has stopped them, and no change can be judged without them.
             self.runs_left = 0;
@@ -391,15 +386,17 @@ impl Trials for ServerTrials<'_> {
                 stop()
             }
         };
-        let mut on_run = |_: &Counts| runs.set(runs.get() + 1);
-        let options = self.proxy_options(trial, &interrupt);
-        let result = self.proxy.explore(&trial.case, &options, &mut on_run);
+        let on_run = |_: &Counts| runs.set(runs.get() + 1);
+        let (mut options, change) = self.arguments(trial, &interrupt);
+        options.on_run = &on_run;
+        let result = self.proxy.try_fix(&options, &change);
         self.runs_left = self.runs_left.saturating_sub(runs.get());
-        let (mut found, learned) = result.ok()?;
-        self.serial = learned.serial;
+        let result = result.ok()?;
+        self.serial = result.serial_outcomes();
+        let mut found = result.exploration;
         let mut left_out = self.searched.left_out.clone();
-        left_out.extend(learned.inner_race.filter(|_| self.wants_preemptions));
+        left_out.extend(result.inner_race.filter(|_| self.wants_preemptions));
         found.notes = Vec::from_iter(cannot_explore(&left_out).map(Note::assumption));
-        Some((found, trial.errors.new_errors(learned.errors)?))
+        Some((found, trial.errors.new_errors(result.errors)?))
     }
 }

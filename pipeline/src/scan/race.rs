@@ -14,7 +14,7 @@ use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::{DatabaseName, Dialect, Guarantee, sql_text};
 use rowlock_oracle::KnownTurn;
 use rowlock_real::proxy::{Proxy, Swap};
-use rowlock_real::search::{Layouts, ServerCommand, ServerProfile, Survey, TimeSlice};
+use rowlock_real::search::{Layouts, RecordedTest, ServerCommand, ServerProfile, TimeSlice};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::policy::Policy;
 use rowlock_reports::real::ConfirmationReport;
@@ -524,8 +524,8 @@ impl Job {
         &self,
         profile: &Rc<RefCell<ServerProfile>>,
         time_slice: Option<Rc<TimeSlice>>,
-    ) -> Survey {
-        Survey {
+    ) -> RecordedTest {
+        RecordedTest {
             rows: self.state.rows.as_str().into(),
             lazy_tables: self.state.lazy_tables(),
             known_turns: self.known_turns.clone(),
@@ -607,23 +607,16 @@ impl<'a> Racing<'a> {
         let scenario = job.scenario(case, &job.state.schema);
         let selected = SelectedCase::new(&scenario, &scenario.cases[0]);
         let searched = ServerCase {
-            survey: Some(job.survey(&self.profile, self.time_slice.clone())),
+            test: Some(job.survey(&self.profile, self.time_slice.clone())),
             ..ServerCase::new(selected.case.clone())
         };
-        let has_command = searched.survey.iter().any(|own| own.command.is_some());
+        let has_command = searched.test.iter().any(|own| own.command.is_some());
         self.report.server = Some(proxy.version());
         let reporter = self.reporter(&checker, &selected, true);
-        let on_finding = |found: &Exploration| {
-            let is_finding = |own: &&Violation| job.counts(own) && !is_session_text(own);
-            for violation in found.violations().filter(is_finding) {
-                reporter.report(violation, found, &[]);
-            }
-        };
         let before = proxy.totals();
         let mut backend = Server::new(proxy, checker.context(&selected), searched);
-        backend.on_finding = &on_finding;
         let result = self.check(&mut backend, &reporter);
-        if let Some(reason) = backend.cold_reason {
+        if let Some(reason) = backend.cold_reason() {
             let routes = job.race.routes.join("` with `");
             self.notes.push(format!(
                 "Slow: the server was started again for every run of `{routes}`, because it seems \

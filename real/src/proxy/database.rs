@@ -60,8 +60,6 @@ pub(crate) struct Database {
     pub(crate) setup: Option<Arc<str>>,
     /// A script that inserts the initial rows of a search into the empty tables of the setup.
     pub(crate) rows: Option<Arc<str>>,
-    /// What the search knows about the tables that this script leaves empty.
-    pub(crate) omitted: Option<Box<dyn Any + Send + Sync>>,
     /// The databases besides this one that programs can connect to.
     pub(super) others: RefCell<Others>,
     /// A statement that follows every [`reset`](Self::reset), and is not part of the template.
@@ -88,7 +86,6 @@ impl Database {
             analyze: None,
             setup: None,
             rows: None,
-            omitted: None,
             others: RefCell::default(),
             added_setup: None,
         })

@@ -7,7 +7,7 @@
 //! or in a body beyond the excerpt: the text of the first run is reused, and the search repeats a run
 //! without reuse before it believes that an answer differs.
 //!
-//! A survey also reuses those reactions ([`Reuse::Always`]). It confirms its findings without them.
+//! A scan also reuses those reactions ([`Reuse::Always`]). It confirms its findings without them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use rowlock_program::{
 };
 use rowlock_scenarios::report::Report;
 
-use super::{Halt, Interrupt, check_interrupt};
+use crate::halt::{Halt, Interrupt, Retry, check_interrupt};
 
 /// The maximum time that a program may compute without becoming idle.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -265,7 +265,7 @@ impl Histories {
             unchanged => unchanged,
         };
         match (before, node.agreement) {
-            (Agreement::Confirmed, Agreement::Varies) => Err(Halt::Restart),
+            (Agreement::Confirmed, Agreement::Varies) => Err(Halt::Retry(Retry::VaryingReaction)),
             (_, after) => Ok(after != Agreement::Varies),
         }
     }
@@ -528,8 +528,7 @@ impl ProgramDriver {
     ) -> Result<(), Halt> {
         let varies = |(_, at): &(Edge, usize)| histories.nodes[*at].agreement == Agreement::Varies;
         if histories.reuse == Reuse::Always && self.skipped.iter().any(varies) {
-            histories.exhausted.insert(Arc::clone(&self.label));
-            return Err(Halt::Restart);
+            return Err(Halt::Retry(Retry::ExhaustedRecording(self.label.clone())));
         }
         if self.instance.is_none() {
             let instance =
@@ -541,8 +540,7 @@ impl ProgramDriver {
         for (edge, at) in std::mem::take(&mut self.skipped) {
             let reaction = self.react(&edge, Some(&histories.nodes[at].reaction), interrupt)?;
             if !histories.compare(at, &reaction)? && histories.reuse == Reuse::Always {
-                histories.exhausted.insert(Arc::clone(&self.label));
-                return Err(Halt::Restart);
+                return Err(Halt::Retry(Retry::ExhaustedRecording(self.label.clone())));
             }
         }
         Ok(())

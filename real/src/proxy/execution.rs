@@ -7,12 +7,10 @@ use std::time::{Duration, Instant};
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::schedule::{Choice, Event, Loss, ProcessId, RequestId, SessionId, Statement};
 use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus};
-use rowlock_oracle::KnownTurn;
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::replay::deadlines::{Timeouts, can_scale};
 use rowlock_scenarios::script::PropertyEvent;
 
-use super::activity::Activity;
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
 use super::driver::Histories;
@@ -22,6 +20,7 @@ use super::request::RequestEnd;
 use super::restore::SavedRows;
 use super::swap::Swap;
 use super::{Halt, Interrupt, Totals, check_interrupt};
+use crate::activity::Activity;
 use crate::client::{self, Backend};
 use crate::harness::suspend::SuspendedBackends;
 
@@ -141,8 +140,6 @@ pub(crate) struct Policy {
     pub(crate) seeds: Vec<u64>,
     /// Whether the programs have a stack logger, which reports their call stacks.
     pub(crate) logs_stacks: bool,
-    /// How the first serial run must begin.
-    pub(crate) known_turns: Vec<KnownTurn>,
     /// The fix that is being tried.
     pub(crate) rewriter: Option<Arc<dyn Rewriter>>,
     /// The swap of each process, as far as they have one.

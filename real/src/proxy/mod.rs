@@ -5,7 +5,7 @@
 //! asks the server whether the request is blocked. The order in which requests are released is
 //! decided by [`search`](crate::search).
 
-pub(crate) mod activity;
+mod activity;
 pub(crate) mod connection;
 pub(crate) mod database;
 pub(crate) mod dbms;
@@ -31,14 +31,12 @@ pub(crate) mod swap;
 pub(crate) mod tables;
 pub(crate) mod warm;
 
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
-use std::sync::Arc;
-
-use rowlock_model::{DbError, ErrorClass};
+use rowlock_model::DbError;
 use rowlock_scenarios::Case;
-use rowlock_scenarios::harness::HarnessError;
 
+pub use crate::activity::Errors;
+use crate::halt::{Halt, check_interrupt};
+pub use crate::halt::{Interrupt, ProxyError};
 use crate::sandbox::Sandbox;
 use crate::target::Target;
 use database::Database;
@@ -48,82 +46,6 @@ pub use reader::{Place, Reader};
 pub use recording::{Entry, Exchange, TimedEntry};
 pub use rowlock_oracle::Table;
 pub use swap::{Phrase, Substitution, Swap};
-
-/// An error that prevented a run. It says nothing about the programs' correctness.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProxyError {
-    /// The server cannot be started, reached or used.
-    #[error("{0}")]
-    Server(String),
-    /// The scenario is wrong: its setup or a property's query fails, or a program cannot start.
-    #[error("{0}")]
-    Invalid(String),
-    /// The scenario needs a feature that only the simulator has.
-    #[error("{0}")]
-    Unsupported(String),
-    /// A request of a scan has not done what it did in its test.
-    #[error("{0}")]
-    Departed(String),
-}
-
-impl From<HarnessError> for ProxyError {
-    fn from(error: HarnessError) -> ProxyError {
-        ProxyError::Server(error.message)
-    }
-}
-
-/// The reason that a run stopped before its end.
-#[derive(Debug)]
-pub(crate) enum Halt {
-    Error(ProxyError),
-    /// A limit was reached, or the caller asked to stop. Holds the reason.
-    Limit(String),
-    /// An assumption that earlier runs relied on is false, so the search must start again.
-    Restart,
-}
-
-impl Halt {
-    pub(crate) fn invalid(message: impl ToString) -> Halt {
-        Halt::Error(ProxyError::Invalid(message.to_string()))
-    }
-
-    pub(crate) fn departed(message: String) -> Halt {
-        Halt::Error(ProxyError::Departed(message))
-    }
-
-    /// Converts the reason that a serial run has stopped. A limit counts as unsupported.
-    pub(crate) fn into_error(self) -> ProxyError {
-        match self {
-            Halt::Error(error) => error,
-            Halt::Limit(reason) => ProxyError::Unsupported(reason),
-            Halt::Restart => unreachable!("a serial run reuses no reactions"),
-        }
-    }
-
-    /// Returns a function that converts an error of the proxy's own statements, adding `context`.
-    pub(crate) fn server(context: &str) -> impl Fn(DbError) -> Halt {
-        move |error| Halt::Error(ProxyError::Server(format!("{context}: {error}")))
-    }
-}
-
-impl From<HarnessError> for Halt {
-    fn from(error: HarnessError) -> Halt {
-        Halt::Error(error.into())
-    }
-}
-
-/// A function that is called whenever a run waits. `Break` stops the run, for the given reason.
-pub type Interrupt<'a> = &'a dyn Fn() -> ControlFlow<String>;
-
-pub(crate) fn check_interrupt(interrupt: Interrupt<'_>) -> Result<(), Halt> {
-    match interrupt() {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(reason) => Err(Halt::Limit(reason)),
-    }
-}
-
-/// The class of each error that the server has sent to a process, by its code.
-pub type Errors = BTreeMap<Arc<str>, ErrorClass>;
 
 /// The work that a [`Proxy`] has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -192,8 +114,7 @@ impl Proxy {
                 Halt::Error(ProxyError::Unsupported(reason)) | Halt::Limit(reason) => {
                     ProxyError::Invalid(format!("the setup did not finish: {reason}"))
                 }
-                Halt::Error(error) => error,
-                Halt::Restart => unreachable!("a setup reuses no reactions"),
+                other => other.into_error(),
             })?;
         dump::import(&mut self.database, case, interrupt).map_err(ProxyError::Unsupported)
     }

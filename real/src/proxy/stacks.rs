@@ -1,9 +1,8 @@
 //! Finds the places from which programs sent the statements of a run.
 //!
 //! Each program is started once more with a stack logger, and is given the bytes that it got in the
-//! run. The server takes no part in that, so it cannot change a result. A survey only repeats what
-//! it has found without a stack logger, so it can use one in the run itself, whatever values the
-//! programs generate.
+//! run. The server takes no part in that, so it cannot change a result. A run that only reproduces
+//! an earlier violation can have a stack logger itself, which works whatever values the programs generate.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -74,6 +73,10 @@ impl Execution<'_> {
             }
         };
         let mut all = BTreeMap::new();
+        // No line of a program has sent the statements that a rewriter has made.
+        if self.policy.rewriter.is_some() {
+            return all;
+        }
         for (process, member) in self.members.iter().enumerate() {
             let Some(driver) = member.driver() else {
                 continue;

@@ -1,223 +1,225 @@
 //! Chooses the orders in which a [`Proxy`] releases requests, and checks the runs.
 //!
-//! [`Proxy::confirm`] releases the requests in the order of a counterexample, and
-//! [`Proxy::explore`] tries every order that matters. `docs/how-to/real-server.md` describes both.
+//! [`Proxy::explore`] tries every order that matters, and [`Proxy::try_fix`] does so with a change.
+//! [`Proxy::confirm`] follows a counterexample of the simulator. `docs/how-to/real-server.md` describes them
+//! for users, and `ARCHITECTURE.md` describes the parts of this module. This file only connects those.
 
-mod checks;
-mod commits;
 mod confirm;
-mod differences;
-mod explore;
-mod lazy;
-mod outcome;
-mod probe;
-mod reduction;
-mod requests;
-mod serializable;
-mod start;
-mod transcript;
-mod warm;
-mod witness;
+mod memory;
+mod options;
+mod reference;
+pub(crate) mod run;
+mod server;
+mod stages;
+mod stopping;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::Guarantee;
 use rowlock_model::finding::Finding;
-use rowlock_model::observed::Observed;
+use rowlock_model::note::Note;
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::scope::{BackendKind, Scope};
 use rowlock_model::server_id::ServerIdKind;
-use rowlock_model::verdict::{Bounds, Counts, Exploration, Violation};
-use rowlock_oracle::{KnownTurn, SerialOutcomes};
+use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
+use rowlock_oracle::SerialOutcomes;
 use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::{Process, StepAction};
 
+pub use self::confirm::transcript::{RecordingOptions, Transcript};
+pub use self::confirm::{ConfirmationRun, MAX_ADVANCE};
+use self::confirm::{Counterexample, transcript};
+use self::memory::Samples;
+pub use self::options::{
+    LazyTable, Orders, RecordedRequest, RecordedTest, Recording, SearchLimits, SearchOptions,
+    ServerCommand, ServerProfile, TimeSlice,
+};
+use self::run::retry;
+use self::server::checks::OBSERVABLE;
+pub use self::server::probe::{Layout, Layouts, Probe, ProbedTurn};
+use self::server::{ServerRunner, probe};
+use self::stages::{Findings, Progress, SerialRuns};
+use crate::halt::{Discarded, Halt, Interrupt, ProxyError};
+use crate::proxy::connection::Unscheduled;
 use crate::proxy::database::Database;
+use crate::proxy::execution::{Policy, Purpose, Startup};
 use crate::proxy::warm::WarmServers;
-use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError, Swap};
-use confirm::Counterexample;
-pub use confirm::{ConfirmationRun, MAX_ADVANCE};
-pub use explore::Precedent;
-pub use lazy::LazyTable;
-pub use probe::{Layout, Layouts, Probe, ProbedTurn};
-pub use transcript::{RecordingOptions, Transcript};
-pub use warm::{RecordedRequest, Recording, ServerCommand, ServerProfile, TimeSlice};
+use crate::proxy::{Errors, Proxy};
 
-/// The limits of [`Proxy::explore`]. Reaching one makes the verdict `incomplete`.
-#[derive(Clone, Copy, Debug)]
-pub struct SearchLimits {
-    /// The maximum number of states in the model of the runs.
-    pub states: u64,
-    /// The maximum number of choices in one run. More than 1,000 are never made.
-    pub depth: u32,
-    /// How long a program may sleep. A run may outlast the earlier ones by three times as much.
-    pub program_timeout: Duration,
-    /// Returns whether the user has asked to stop. Only that ends the run that finds source lines.
-    pub is_interrupted: fn() -> bool,
-}
+/// The longest sleep of a step, which takes that long in every run.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// The orders of statements that a search covers. A *preemption* is a switch away from a connection that
-/// could have continued.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Orders {
-    /// All of them.
-    #[default]
-    All,
-    /// Those with at most this many preemptions.
-    Preemptions(u32),
-    /// The few that expose most races: the lockstep, and those that interrupt a process just before its
-    /// first or its last write. The verdict is never `holds`.
-    Promising,
-}
-
-/// What a test has recorded about a case whose setup creates empty tables, and whose processes are HTTP
-/// servers with one request each.
-#[derive(Clone, Debug)]
-pub struct Survey {
-    /// A script that inserts the initial rows. Foreign keys are not checked.
-    pub rows: Arc<str>,
-    /// The tables whose rows are not in that script.
-    pub lazy_tables: Vec<Arc<LazyTable>>,
-    /// The start of a serial order, as the test has run it.
-    pub known_turns: Vec<KnownTurn>,
-    /// Whether the test has used another database, which may accept SQL that this one does not. A run then
-    /// proves nothing if it has invalid SQL that the serial runs do not.
-    pub is_translated: bool,
-    /// The table that stands in for a cache. No process is interrupted just before it uses that.
-    pub cache: &'static str,
-    /// Set if the processes are two instances of one command, which then keep running after the search.
-    pub command: Option<ServerCommand>,
-    /// The values that the database sees in place of those of each process, as far as they have any.
-    pub swaps: Vec<Swap>,
-    /// The text of an event that is no part of an outcome.
-    pub ignored_event: Option<&'static str>,
-}
-
-/// A change to the case of the last [search](Proxy::explore), in order to try a fix.
+/// A change to the case of the last [search](Proxy::explore), which may be a fix.
 #[derive(Clone, Debug)]
 pub struct Trial<'a> {
     /// Changes the statements of the processes.
     pub rewriter: Arc<dyn Rewriter>,
     /// A statement to run after the setup.
     pub setup: Option<&'a str>,
+    /// The result of that search.
+    pub original: &'a SearchResult,
+    /// The finding of that search which the change is to remove, unless it is a stated property.
+    pub finding: Option<Finding>,
     /// The findings that may remain, with those that they cover. Any other ends the search, even if it is
     /// for review, and is not explained.
     pub tolerated: &'a [Finding],
-    /// The last search, if it has left one. The order of `finding` is then judged by its serial runs, and
-    /// only a change that passes gets its own, and a search.
-    pub precedent: Option<&'a Precedent>,
-    /// The finding of the precedent that the change is to remove. Its order is tried first.
-    pub finding: Option<Finding>,
 }
 
-/// The options of [`Proxy::explore`].
-pub struct SearchOptions<'a> {
-    /// The limits.
-    pub limits: SearchLimits,
-    /// The orders to cover.
-    pub orders: Orders,
-    /// Whether to go on after a violation that has a finding, as every search does after a run that is for
-    /// review. The order of each is repeated at once, and it is reported only if it occurs again.
-    pub goes_on: bool,
-    /// The rows and the requests of a test. The setup then runs only if it differs from the last one.
-    pub survey: Option<&'a Survey>,
-    /// The fix to try. The search then starts from the setup of the last one.
-    pub trial: Option<Trial<'a>>,
-    /// Stops the search.
-    pub interrupt: Interrupt<'a>,
-    /// Gets each violation after which the search [goes on](Self::goes_on), as soon as it has occurred
-    /// again. It is the verdict of the argument. A later one may take its place in the result.
-    pub on_finding: &'a dyn Fn(&Exploration),
-    /// Derives the cause of a violation from what its repetition has shown.
-    pub explain: fn(&mut Violation, &Observed),
-}
-
-impl<'a> SearchOptions<'a> {
-    /// Returns the options of a search of all orders that stops at a violation and does not explain it.
-    pub fn new(limits: SearchLimits, interrupt: Interrupt<'a>) -> SearchOptions<'a> {
-        SearchOptions {
-            limits,
-            orders: Orders::All,
-            goes_on: false,
-            survey: None,
-            trial: None,
-            interrupt,
-            on_finding: &|_| {},
-            explain: |_, _| {},
-        }
-    }
-}
-
-impl std::fmt::Debug for SearchOptions<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SearchOptions").finish_non_exhaustive()
-    }
-}
-
-/// What a search has learned about a case besides its verdict.
+/// The result of [`Proxy::explore`] or [`Proxy::try_fix`].
 #[derive(Debug)]
-pub struct Learned {
-    /// The errors in the concurrent runs, apart from one that has ended the search.
+pub struct SearchResult {
+    /// The verdict, with all violations.
+    pub exploration: Exploration,
+    /// The errors in the concurrent runs.
     pub errors: Errors,
-    /// The serial outcomes and their errors, if the search has needed them.
-    pub serial: Option<(SerialOutcomes, Errors)>,
     /// Describes a statement whose result may depend on the concurrent steps of another process.
     pub inner_race: Option<String>,
-    /// What the trials of fixes can build on, if it was a survey that has found something.
-    pub precedent: Option<Precedent>,
-    /// Why every run has had new processes, if they are those of a [command](Survey::command). It
+    /// Why every run has had new processes, if they are those of a [command](RecordedTest::command). It
     /// completes a sentence that begins with "the server".
     pub cold_reason: Option<String>,
+    serial: SerialRuns,
+    findings: Findings,
+    samples: Samples,
 }
 
-/// Discards the setup of the last search, unless one with these options starts from it too.
-fn forget_other_setup(
-    database: &mut Database,
-    case: &Case,
-    options: &SearchOptions<'_>,
-) -> Result<(), ProxyError> {
-    let keeps_setup = match (options.survey, &case.setup) {
-        (Some(_), Some(setup)) => database.setup.as_ref() == Some(&setup.text),
-        (Some(_), None) => false,
-        (None, _) => options.trial.is_some(),
-    };
-    if !keeps_setup {
-        database.forget_setup()?;
-        // They may have read the old schema.
-        *database.servers.get_mut() = WarmServers::default();
+impl SearchResult {
+    fn new(
+        runner: &mut ServerRunner<'_>,
+        progress: Progress<'_>,
+        result: Result<Verdict, Halt>,
+    ) -> Result<SearchResult, Halt> {
+        let scope = scope(runner, progress.options.orders);
+        let exploration = progress.conclude(runner, result, scope)?;
+        let watch = runner.watch.as_ref();
+        Ok(SearchResult {
+            exploration,
+            errors: progress.search.activity.errors,
+            inner_race: progress.search.activity.inner_race,
+            cold_reason: watch.and_then(|watch| Some(watch.cold_reason()?.to_string())),
+            serial: progress.serial,
+            findings: progress.findings,
+            samples: watch.map(|watch| watch.samples.clone()).unwrap_or_default(),
+        })
     }
-    Ok(())
+
+    /// Returns the outcomes of the serial runs and their errors, if the search has needed them.
+    pub fn serial_outcomes(&self) -> Option<(SerialOutcomes, Errors)> {
+        self.serial.outcomes()
+    }
 }
 
 impl Proxy {
     /// Returns whether [`explore`](Self::explore) supports a built-in check.
     pub fn can_check(guarantee: Guarantee) -> bool {
-        checks::OBSERVABLE.contains(&guarantee)
+        OBSERVABLE.contains(&guarantee)
     }
 
-    /// Returns the scope of a search of `case` on the server with the given version.
-    fn scope(case: &Case, server: &str) -> Scope {
-        let groups = case.processes.chunk_by(|a, b| a.group == b.group);
-        Scope {
-            server: server.to_owned(),
-            backend: BackendKind::Server,
-            processes: groups.map(|g| (g[0].group.to_string(), g.len())).collect(),
-            bounds: Bounds {
-                preemptions: 0,
-                sleeps: if case.has_programs() {
-                    case.bounds.sleeps
-                } else {
-                    0
-                },
-                ..case.bounds.clone()
-            },
-            crash_only: case.crash_only.iter().map(ToString::to_string).collect(),
-            deployment: case.deployment(),
-            has_programs: case.has_programs(),
-            ignored_services: case.ignored_services(),
-            compares_outcomes: case.guarantees.contains(&Guarantee::NoRace),
-            ..Scope::default()
-        }
+    /// Runs the processes of a case in the orders of their statements, and explains the violations.
+    /// If a limit stops the search after it has covered a number of preemptions, the outermost stage of
+    /// the reason is [`AfterPreemptions`](rowlock_model::inconclusive::SearchStage::AfterPreemptions).
+    ///
+    /// # Errors
+    /// See [`ProxyError`]. It also fails if a request departs from its [test](RecordedTest::known_turns).
+    /// Once there is a finding, the loss of the server only makes the rest of the search incomplete.
+    pub fn explore(&mut self, options: &SearchOptions<'_>) -> Result<SearchResult, ProxyError> {
+        self.forget_other_setup(options)?;
+        with_runner(&mut self.database, options, |runner| {
+            let mut progress = Progress::new(options);
+            let mut notes = Vec::new();
+            let verdict = stages::check(runner, &mut progress).and_then(|mut verdict| {
+                if matches!(verdict, Verdict::Holds | Verdict::Vacuous(_)) {
+                    for finding in retry(runner, Discarded::Everything, stopping::examine_stops)? {
+                        finding.apply(&mut verdict, &mut notes);
+                    }
+                }
+                Ok(verdict)
+            });
+            let command = options.test.and_then(|test| test.command.as_ref());
+            if let Some((command, watch)) = command.zip(runner.watch.as_ref()) {
+                command.profile.replace(watch.profile.clone());
+            }
+            let mut result = SearchResult::new(runner, progress, verdict)?;
+            let found = &mut result.exploration;
+            if found.counts.orders.is_some() {
+                found.notes.extend(skipped_policies_note(runner.database));
+            }
+            found.notes.extend(notes);
+            if let (true, Some(worst)) = (found.scope.stops_when_idle, found.verdict.violation()) {
+                let note = options.case.note_on_stopped_workers(&worst.property);
+                found.notes.extend(note.map(Note::hint));
+            }
+            Ok(result)
+        })
+    }
+
+    /// Searches a case with a change, starting from the setup of the last search.
+    ///
+    /// # Errors
+    /// As for [`explore`](Self::explore). It also fails if a statement fails that the trial has added.
+    pub fn try_fix(
+        &mut self,
+        options: &SearchOptions<'_>,
+        trial: &Trial<'_>,
+    ) -> Result<SearchResult, ProxyError> {
+        let original = trial.original;
+        let finding = trial.finding.as_ref();
+        let order = finding.and_then(|finding| original.findings.order_of(finding));
+        let original = order.map(|order| (&original.serial, order));
+        self.with_change(options, trial, |runner| {
+            let mut progress = Progress::new(options);
+            let verdict = stages::try_fix(runner, &mut progress, original, trial.tolerated);
+            SearchResult::new(runner, progress, verdict)
+        })
+    }
+
+    /// Returns the outcomes of the processes of a trial when they run one after another, and their errors.
+    /// Returns `None` if an error or a limit stops them.
+    pub fn serial_outcomes(
+        &mut self,
+        options: &SearchOptions<'_>,
+        trial: &Trial<'_>,
+    ) -> Option<(SerialOutcomes, Errors)> {
+        let outcomes = self.with_change(options, trial, |runner| {
+            retry(runner, Discarded::Everything, |runner| {
+                let mut serial = stages::run_serial_orders(runner, options.case, options.test)?;
+                serial.perturb(runner, options.case)?;
+                Ok(serial.outcomes())
+            })
+        });
+        outcomes.ok()?
+    }
+
+    /// Sends the requests of a [test](SearchOptions::test) one after another. `order` has the indexes
+    /// of their processes, each at most once. If it is empty, this only loads the rows.
+    ///
+    /// # Errors
+    /// [`ProxyError::Invalid`] includes rows that cannot be loaded. A limit, an interrupt or a request that
+    /// does not end is reported as unsupported.
+    pub fn probe(
+        &mut self,
+        options: &SearchOptions<'_>,
+        order: &[usize],
+    ) -> Result<Probe, ProxyError> {
+        self.forget_other_setup(options)?;
+        let case = &mut options.case.clone();
+        // Starting a process takes most of the time of a run.
+        let needed = order.iter().max().map_or(0, |last| last + 1);
+        case.processes.truncate(needed);
+        let options = SearchOptions { case, ..*options };
+        with_runner(&mut self.database, &options, |runner| {
+            retry(runner, Discarded::Everything, |r| r.probe(order))
+        })
+    }
+
+    /// Returns the layouts of the tables that the last run has used.
+    ///
+    /// # Errors
+    /// Fails if the server cannot be used.
+    pub fn layouts(&self) -> Result<Layouts, ProxyError> {
+        let columns = self.query(self.database.dbms.info().columns);
+        let columns = columns.map_err(|error| ProxyError::Server(error.to_string()))?;
+        Ok(probe::layouts(&columns))
     }
 
     /// Runs the processes of `case` together in the order of a counterexample, and checks whether
@@ -262,84 +264,6 @@ impl Proxy {
         runs.map_err(Halt::into_error)
     }
 
-    /// Runs the processes of `case` in the orders of their statements. `on_run` is called after each run.
-    /// If a limit stops the search after it has covered a number of preemptions, the outermost stage of
-    /// the reason is [`AfterPreemptions`](rowlock_model::inconclusive::SearchStage::AfterPreemptions).
-    ///
-    /// # Errors
-    /// See [`ProxyError`]. It also fails if a request departs from its [`KnownTurn`], or if a statement
-    /// fails that a [`Trial`] has added.
-    pub fn explore(
-        &mut self,
-        case: &Case,
-        options: &SearchOptions<'_>,
-        on_run: &mut dyn FnMut(&Counts),
-    ) -> Result<(Exploration, Learned), ProxyError> {
-        let added = options.trial.as_ref().and_then(|trial| trial.setup);
-        self.database.with_added_setup(added, |database| {
-            forget_other_setup(database, case, options)?;
-            let Some(survey) = options.survey else {
-                return explore::explore(database, case, options, None, on_run);
-            };
-            let search = |database: &mut Database| match &survey.command {
-                Some(command) => warm::explore(database, case, options, command, on_run),
-                None => explore::explore(database, case, options, None, on_run),
-            };
-            lazy::with_rows(database, &survey.rows, &survey.lazy_tables, search)
-        })
-    }
-
-    /// Sends the requests of a [survey](SearchOptions::survey) one after another. `order` has the indexes
-    /// of their processes, each at most once. If it is empty, this only loads the rows.
-    ///
-    /// # Errors
-    /// [`ProxyError::Invalid`] includes rows that cannot be loaded. A limit, an interrupt or a request that
-    /// does not end is reported as unsupported.
-    pub fn probe(
-        &mut self,
-        case: &Case,
-        options: &SearchOptions<'_>,
-        order: &[usize],
-    ) -> Result<Probe, ProxyError> {
-        forget_other_setup(&mut self.database, case, options)?;
-        probe::probe(&mut self.database, case, options, order).map_err(Halt::into_error)
-    }
-
-    /// Returns the layouts of the tables that the last run has used.
-    ///
-    /// # Errors
-    /// Fails if the server cannot be used.
-    pub fn layouts(&self) -> Result<Layouts, ProxyError> {
-        let columns = self.query(self.database.dbms.info().columns);
-        let columns = columns.map_err(|error| ProxyError::Server(error.to_string()))?;
-        Ok(probe::layouts(&columns))
-    }
-
-    /// Returns the outcomes of the processes when they run one after another, and their errors. `case`
-    /// starts from the setup of the last search.
-    ///
-    /// # Errors
-    /// As for [`explore`](Self::explore). A limit or an interrupt is reported as unsupported.
-    pub fn serial_outcomes(
-        &mut self,
-        case: &Case,
-        options: &SearchOptions<'_>,
-    ) -> Result<(SerialOutcomes, Errors), ProxyError> {
-        let added = options.trial.as_ref().and_then(|trial| trial.setup);
-        let baseline = self.database.with_added_setup(added, |database| {
-            let mut serial = outcome::SerialRuns {
-                database,
-                case,
-                policy: explore::policy(case, options),
-                histories: None,
-                monitor: None,
-                interrupt: options.interrupt,
-            };
-            serial.baseline(Some(outcome::Perturbation::Now))
-        });
-        Ok(baseline.map_err(Halt::into_error)?.outcomes())
-    }
-
     /// Searches as [`explore`](Self::explore) does, and describes the outcome of each run: the results
     /// of each session and the final rows. Without `reduces`, no two steps count as independent,
     /// which is the reference for the tests of the reduction.
@@ -348,11 +272,148 @@ impl Proxy {
     /// See [`ProxyError`]. It also fails if the verdict is `violated` or `incomplete`.
     pub fn outcomes(
         &mut self,
-        case: &Case,
-        limits: &SearchLimits,
+        options: &SearchOptions<'_>,
         reduces: bool,
     ) -> Result<Vec<String>, ProxyError> {
-        self.database.forget_setup()?;
-        explore::outcomes(&mut self.database, case, limits, reduces)
+        self.forget_other_setup(options)?;
+        with_runner(&mut self.database, options, |runner| {
+            reference::outcomes(runner, options, reduces)
+        })
     }
+
+    /// Discards the setup of the last search, unless the rows of a test are to be loaded into the same tables.
+    fn forget_other_setup(&mut self, options: &SearchOptions<'_>) -> Result<(), ProxyError> {
+        let schema = options.test.and(options.case.setup.as_ref());
+        if schema.is_none_or(|schema| self.database.setup.as_ref() != Some(&schema.text)) {
+            self.database.forget_setup()?;
+            // They may have read the old schema.
+            *self.database.servers.get_mut() = WarmServers::default();
+        }
+        Ok(())
+    }
+
+    /// Does `work` with a runner that applies the change of a trial.
+    fn with_change<T>(
+        &mut self,
+        options: &SearchOptions<'_>,
+        trial: &Trial<'_>,
+        work: impl FnOnce(&mut ServerRunner<'_>) -> Result<T, Halt>,
+    ) -> Result<T, ProxyError> {
+        self.database.with_added_setup(trial.setup, |database| {
+            with_runner(database, options, |runner| {
+                runner.policy.rewriter = Some(Arc::clone(&trial.rewriter));
+                if let Some(watch) = &mut runner.watch {
+                    watch.compare_with(&trial.original.samples);
+                }
+                work(runner)
+            })
+        })
+    }
+}
+
+/// Does `work` with a runner for a search. A limit is reported as unsupported.
+fn with_runner<T>(
+    database: &mut Database,
+    options: &SearchOptions<'_>,
+    work: impl FnOnce(&mut ServerRunner<'_>) -> Result<T, Halt>,
+) -> Result<T, ProxyError> {
+    let SearchOptions { case, test, .. } = *options;
+    check_supported(case).map_err(ProxyError::Unsupported)?;
+    let mut policy = Policy {
+        purpose: Purpose::Search,
+        unscheduled: Unscheduled {
+            // A connection can be lost during any statement.
+            local_statements: case.bounds.drops == 0,
+            parses: true,
+        },
+        patience: options.limits.program_timeout,
+        idle_timeout: Some(options.limits.program_timeout),
+        // Every waiter checks at once, so the victim is the statement that closes the cycle.
+        deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
+        ..Policy::default()
+    };
+    if let Some(test) = test {
+        policy.startup = Startup::Beforehand;
+        policy.has_pools = test.command.is_some();
+        policy.swaps.clone_from(&test.swaps);
+        policy.ignored_event = test.ignored_event;
+    }
+    database.searching(|database| {
+        let mut runner = ServerRunner::new(database, case, test, policy, options.interrupt);
+        work(&mut runner).map_err(Halt::into_error)
+    })
+}
+
+/// Rejects the faults, steps and checks that need the simulator.
+fn check_supported(case: &Case) -> Result<(), String> {
+    let keys = [
+        ("bounds.kills", case.bounds.kills),
+        ("bounds.clock", case.bounds.clock),
+        ("bounds.cancels", case.bounds.cancels),
+        ("pooler", case.pooler.into()),
+    ];
+    if let Some((key, _)) = keys.iter().find(|(_, value)| *value > 0) {
+        return Err(format!("`{key}` cannot be explored on a real server"));
+    }
+    for step in case.processes.iter().flat_map(Process::steps) {
+        let feature = match step.action {
+            StepAction::Sleep(duration) if duration > SLEEP_MAX => "a sleep of more than a second",
+            _ if step.may_wait_forever => "`may_wait_forever`",
+            _ => continue,
+        };
+        let name = &step.name;
+        return Err(format!(
+            "the step `{name}` uses {feature}, which cannot be explored on a real server"
+        ));
+    }
+    match case.guarantees.iter().find(|g| !OBSERVABLE.contains(g)) {
+        None => Ok(()),
+        Some(guarantee) => Err(format!(
+            "the built-in check `{guarantee}` needs the simulator; a real server supports \
+             `no race`, `no deadlock` and `no leak`"
+        )),
+    }
+}
+
+/// Returns the scope of a search that has ended.
+fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
+    let case = runner.case;
+    let groups = case.processes.chunk_by(|a, b| a.group == b.group);
+    Scope {
+        server: runner.database.dbms.version(),
+        switches: match orders {
+            Orders::Preemptions(count) => Some(count),
+            Orders::All | Orders::Promising => None,
+        },
+        stops_when_idle: !runner.histories.told_idle.is_empty(),
+        backend: BackendKind::Server,
+        processes: groups.map(|g| (g[0].group.to_string(), g.len())).collect(),
+        bounds: Bounds {
+            preemptions: 0,
+            sleeps: if case.has_programs() {
+                case.bounds.sleeps
+            } else {
+                0
+            },
+            ..case.bounds.clone()
+        },
+        crash_only: case.crash_only.iter().map(ToString::to_string).collect(),
+        deployment: case.deployment(),
+        has_programs: case.has_programs(),
+        ignored_services: case.ignored_services(),
+        compares_outcomes: case.guarantees.contains(&Guarantee::NoRace),
+        ..Scope::default()
+    }
+}
+
+/// Returns the note of a search that passes although the processes were exempt from some policies.
+fn skipped_policies_note(database: &Database) -> Option<Note> {
+    let tables = database.dbms.tables_with_skipped_policies();
+    (!tables.is_empty()).then(|| {
+Note::coverage(format!(
+            "the row-level security of {} does not apply to the role as which the processes connect, \
+             because it is the owner or a superuser; unless they use SET ROLE, they have seen every row",
+            tables.join(", ")
+))
+})
 }

@@ -75,7 +75,7 @@ impl Racer<'_> {
         let survey = prepared.survey(&self.profile, None);
         let has_command = survey.command.is_some();
         let searched = ServerCase {
-            survey: Some(survey),
+            test: Some(survey),
             ..ServerCase::new(selected.case.clone())
         };
         let options = SearchOptions {

@@ -47,9 +47,8 @@ pub(crate) fn import(
     database
         .set_up(&imported, interrupt)
         .map_err(|halt| match halt {
-            Halt::Error(error) => format!("the server cannot load its dump: {error}"),
             Halt::Limit(reason) => reason,
-            Halt::Restart => unreachable!("a setup reuses no reactions"),
+            other => format!("the server cannot load its dump: {}", other.into_error()),
         })?;
     let loaded = checksums(database)?;
     let mut names = original.keys().chain(loaded.keys());

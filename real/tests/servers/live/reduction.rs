@@ -176,8 +176,10 @@ fn parse(text: &str) -> Result<Case, String> {
 }
 
 fn outcomes(proxy: &mut Proxy, text: &str, reduces: bool) -> Result<Vec<String>, String> {
+    let case = parse(text)?;
+    let options = SearchOptions::new(&case, LIMITS, &|| ControlFlow::Continue(()));
     proxy
-        .outcomes(&parse(text)?, &LIMITS, reduces)
+        .outcomes(&options, reduces)
         .map_err(|error| format!("{error}\n{text}"))
 }
 
@@ -207,10 +209,13 @@ fn verdict(text: &str, max_runs: u64) -> Result<Option<Verdict>, String> {
             ControlFlow::Break("stopped".to_owned())
         }
     };
-    let mut on_run = |counts: &Counts| runs.set(counts.executions);
-    let options = SearchOptions::new(LIMITS, &interrupt);
-    let search = open(Dialect::Postgres).explore(&parse(text)?, &options, &mut on_run);
-    let (found, _) = search.map_err(|error| error.to_string())?;
+    let case = parse(text)?;
+    let options = SearchOptions {
+        on_run: &|counts: &Counts| runs.set(counts.executions),
+        ..SearchOptions::new(&case, LIMITS, &interrupt)
+    };
+    let search = open(Dialect::Postgres).explore(&options);
+    let found = search.map_err(|error| error.to_string())?.exploration;
     Ok(Some(found.verdict).filter(|verdict| *verdict != Verdict::Holds))
 }
 
@@ -411,9 +416,9 @@ fn ignores_the_names_of_columns() -> TestResult {
     let mut case = parse(&waits_for_itself)?;
     case.guarantees.push(Guarantee::NoDeadlock);
     let interrupt = || ControlFlow::Continue(());
-    let options = SearchOptions::new(LIMITS, &interrupt);
-    let search = proxy.explore(&case, &options, &mut |_| {});
-    let (found, _) = search.map_err(|error| error.to_string())?;
+    let options = SearchOptions::new(&case, LIMITS, &interrupt);
+    let search = proxy.explore(&options);
+    let found = search.map_err(|error| error.to_string())?.exploration;
     match found.verdict {
         Verdict::Violated(_) => Ok(()),
         _ => Err("the process was not found to be stuck".into()),

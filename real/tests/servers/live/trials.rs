@@ -1,4 +1,4 @@
-//! Tries a change on a case that a survey has found a violation in.
+//! Tries a change on a case that a scan has found a violation in.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use libtest_mimic::Trial;
 use rowlock_model::rewrite::{Rewrite, Rewriter};
 use rowlock_model::{DbError, Dialect, Value};
 use rowlock_real::proxy::Proxy;
-use rowlock_real::search::{self, Orders, SearchLimits, SearchOptions, Survey};
+use rowlock_real::search::{self, Orders, RecordedTest, SearchLimits, SearchOptions};
 use rowlock_real::server::Installed;
 use rowlock_real::{Sandbox, Target};
 use rowlock_scenarios::{Scenario, Source};
@@ -56,11 +56,11 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
     vec![long(needs(trial, Dialect::Postgres, found))]
 }
 
-/// The oracle of the survey lets times differ by as much as has passed since its serial runs.
+/// The oracle of the first search lets times differ by as much as has passed since its serial runs.
 fn a_late_trial_sees_a_lost_interval() -> TestResult {
     let scenario = Scenario::parse(Source::new("lease.toml", SCENARIO))?;
     let case = &scenario.cases[0];
-    let survey = Survey {
+    let test = RecordedTest {
         is_translated: false,
         rows: "INSERT INTO lease VALUES (1, '2030-01-01')".into(),
         lazy_tables: Vec::new(),
@@ -77,26 +77,25 @@ fn a_late_trial_sees_a_lost_interval() -> TestResult {
         is_interrupted: || false,
     };
     let interrupt = || ControlFlow::Continue(());
-    let options = |trial| SearchOptions {
+    let options = SearchOptions {
         orders: Orders::Preemptions(1),
-        goes_on: true,
-        survey: Some(&survey),
-        trial,
-        ..SearchOptions::new(limits, &interrupt)
+        keeps_going: true,
+        test: Some(&test),
+        ..SearchOptions::new(case, limits, &interrupt)
     };
     let mut proxy = Proxy::open(&Target::Postgres, Sandbox::On)?;
-    let (found, learned) = proxy.explore(case, &options(None), &mut |_| {})?;
+    let original = proxy.explore(&options)?;
+    let found = &original.exploration;
     let violation = found.verdict.violation().ok_or("no interval is lost")?;
-    assert!(learned.precedent.is_some());
     std::thread::sleep(EXTENSION);
     let trial = search::Trial {
         rewriter: Arc::new(NoChange),
         setup: None,
         tolerated: &[],
-        precedent: learned.precedent.as_ref(),
+        original: &original,
         finding: violation.finding.clone(),
     };
-    let (tried, _) = proxy.explore(case, &options(Some(trial)), &mut |_| {})?;
+    let tried = proxy.try_fix(&options, &trial)?.exploration;
     assert!(tried.verdict.violation().is_some(), "{}", tried.verdict);
     Ok(())
 }

@@ -1,0 +1,125 @@
+//! Records whether the statements of a run have done anything, so that a search of processes that
+//! exercise nothing does not pass.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_model::inconclusive::{RejectedStep, is_rejection};
+use rowlock_model::{DbError, Dialect, ErrorClass};
+use rowlock_scenarios::scenario::{Process, Step};
+
+/// The class of each error that the server has sent to a process, by its code.
+pub type Errors = BTreeMap<Arc<str>, ErrorClass>;
+
+/// The work that the processes have done, in one run or in all runs of a search.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    pub(crate) has_sent_write: bool,
+    /// Whether a write has matched a row, or the data may have changed in another way.
+    pub(crate) may_have_written: bool,
+    /// Whether two processes may have competed for a row or a lock.
+    pub(crate) may_have_contention: bool,
+    /// The processes that have sent a statement.
+    pub(crate) active: BTreeSet<usize>,
+    /// The HTTP requests that have been accepted, by process and title.
+    pub(crate) accepted: BTreeSet<(usize, Arc<str>)>,
+    /// The names of the `sometimes` properties that have been satisfied.
+    pub(crate) occurred: BTreeSet<String>,
+    /// Describes the first statement that could race with another process while it runs.
+    pub(crate) inner_race: Option<String>,
+    /// The first reason why the search cannot cover every order, such as a timer that has fired.
+    pub(crate) gap: Option<String>,
+    /// The last error of each process, apart from those that only follow from an earlier one.
+    pub(crate) last_errors: BTreeMap<usize, DbError>,
+    pub(crate) errors: Errors,
+    /// Describes the first invalid SQL that a program has sent.
+    pub(crate) invalid_sql: Option<String>,
+    pub(crate) steps: StepResults,
+}
+
+impl Activity {
+    /// Records a reason why the search cannot cover every order, unless there is one already.
+    pub(crate) fn add_gap(&mut self, reason: impl Into<String>) {
+        self.gap.get_or_insert(reason.into());
+    }
+
+    /// Adds the activity of a later run.
+    pub(crate) fn merge(&mut self, later: Activity) {
+        self.has_sent_write |= later.has_sent_write;
+        self.may_have_written |= later.may_have_written;
+        self.may_have_contention |= later.may_have_contention;
+        self.active.extend(later.active);
+        self.accepted.extend(later.accepted);
+        self.occurred.extend(later.occurred);
+        self.inner_race = self.inner_race.take().or(later.inner_race);
+        self.gap = self.gap.take().or(later.gap);
+        self.last_errors.extend(later.last_errors);
+        self.errors.extend(later.errors);
+        self.invalid_sql = self.invalid_sql.take().or(later.invalid_sql);
+        self.steps.merge(later.steps);
+    }
+}
+
+/// The results of the steps of scripts, by the index of the process and the name of the step.
+#[derive(Debug, Default)]
+pub(crate) struct StepResults(BTreeMap<(usize, Arc<str>), StepResult>);
+
+#[derive(Debug, Default)]
+struct StepResult {
+    has_succeeded: bool,
+    /// The first error that [is a rejection](is_rejection).
+    rejection: Option<DbError>,
+}
+
+impl StepResults {
+    pub(crate) fn record(&mut self, process: usize, step: Arc<str>, error: Option<&DbError>) {
+        let result = self.0.entry((process, step)).or_default();
+        result.has_succeeded |= error.is_none();
+        let rejection = error.filter(|error| is_rejection(error));
+        result.rejection = result.rejection.take().or_else(|| rejection.cloned());
+    }
+
+    /// Adds the results of another run.
+    fn merge(&mut self, other: StepResults) {
+        for (key, other) in other.0 {
+            let result = self.0.entry(key).or_default();
+            result.has_succeeded |= other.has_succeeded;
+            result.rejection = result.rejection.take().or(other.rejection);
+        }
+    }
+
+    /// Describes the first step that is a [dead end](RejectedStep::dead_end).
+    pub(crate) fn dead_end(&self, processes: &[Process], dialect: Dialect) -> Option<String> {
+        processes.iter().find_map(|process| {
+            let results = |step: &Step| {
+                let own = self.0.iter().filter(|((at, name), _)| {
+                    *name == step.name && processes[*at].group == process.group
+                });
+                Vec::from_iter(own.map(|(_, result)| result))
+            };
+            let steps = process.steps();
+            steps.iter().enumerate().find_map(|(at, step)| {
+                let own = results(step);
+                let error = own.iter().find_map(|result| result.rejection.as_ref())?;
+                if step.continue_on_error || own.iter().any(|result| result.has_succeeded) {
+                    return None;
+                }
+                let rejected = RejectedStep {
+                    title: match &step.origin {
+                        Some((file, line)) => format!("the statement at {}:{line}", file.path),
+                        None => format!("`{}`", step.name),
+                    },
+                    process: &process.group,
+                    condition: step.when_text.as_deref(),
+                    is_from_file: step.origin.is_some(),
+                    sql: step.sql().map_or("", |sql| sql),
+                    error,
+                };
+                let unreached = steps[at..]
+                    .iter()
+                    .filter(|later| later.sql().is_some() && results(later).is_empty());
+                rejected.dead_end(unreached.map(|later| later.when_text.as_deref()), dialect)
+            })
+        })
+    }
+}

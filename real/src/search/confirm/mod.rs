@@ -1,0 +1,1129 @@
+//! Runs the real programs on a real server in the order of a counterexample.
+//!
+//! The schedule only guides the run. Whatever order results, a violation of the property on the
+//! server confirms the finding. The results of the statements are compared to explain a run that
+//! has no violation, and for the anomalies, which consist of the rows that were read and written.
+
+mod differences;
+mod serializable;
+pub(super) mod transcript;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::finding::Finding;
+use rowlock_model::plan::PlanChoice;
+use rowlock_model::preemption::{PointKind, PreemptionPoint};
+use rowlock_model::program::{START_STEP, WAKE_STEP};
+use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement, StatementKind};
+use rowlock_model::server_id::ServerIdKind;
+use rowlock_model::verdict::Violation;
+use rowlock_model::{Dialect, Guarantee, Outcome, Property, sql_text};
+use rowlock_oracle::{Oracle, Run};
+use rowlock_program::seed;
+use rowlock_scenarios::Case;
+use rowlock_scenarios::replay::deadlines::{Pacer, PlannedSql, Timeouts};
+use rowlock_scenarios::replay::free::Evidence;
+use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
+
+pub(super) use self::differences::shape;
+use self::differences::{Differences, OtherValues};
+use super::run::{Breach, retry};
+use super::server::ServerRunner;
+use super::server::checks::{Checks, OBSERVABLE};
+use super::stages::{SerialRuns, breach_of, find_serial_failures, is_judged, run_serial_orders};
+use crate::halt::{Discarded, Halt, Interrupt, ProxyError, Retry, check_interrupt};
+use crate::harness::cached::cacheable_parts;
+use crate::harness::delete_triggers::may_replace;
+use crate::proxy::database::Database;
+use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories};
+use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::pause::{Pauses, can_pause};
+use crate::proxy::process::{Member, Phase};
+use crate::proxy::request::Request;
+use crate::proxy::settings::Settings;
+
+/// The `deadlock_timeout` of the planned victims in successive attempts. The server checks once per
+/// wait, so the cycle must have formed by then.
+const VICTIM_TIMEOUTS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
+
+/// The `deadlock_timeout` of all other sessions.
+const NO_DEADLOCK_CHECK: Duration = Duration::from_secs(3_600);
+
+/// The maximum time to wait for a request or a result that the schedule expects.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long to wait for the next request or the exit of an idle program before the next event.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long the processes may be idle after the end of the schedule.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a stuck run is watched if it has a timer that cannot be made to expire.
+const TIMER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a notification may take to arrive.
+const NOTIFICATION_DELAY: Duration = Duration::from_millis(100);
+
+/// The longest clock advance that is waited for in real time.
+pub const MAX_ADVANCE: Duration = Duration::from_secs(120);
+
+/// The limits on the rounds for a schedule whose order cannot be forced.
+const MAX_ROUNDS: u32 = 40;
+const ROUNDS_TIMEOUT: Duration = Duration::from_secs(60);
+const ENOUGH_REPRODUCTIONS: u32 = 3;
+
+/// The reason why equal results do not confirm a violation of progress.
+const ENDLESS: &str = "every statement had the same result, but one run cannot show that a process \
+                       never makes progress";
+
+/// How a run treats the preemptions of the schedule.
+#[derive(Clone, Copy, Debug)]
+enum Mode {
+    /// Statements are paused. Holds the `deadlock_timeout` of the planned victims.
+    Forced(Duration),
+    /// A preempted statement is not waited for. The next event follows it after this delay.
+    Racing(Duration),
+}
+
+/// The result of running a counterexample's programs on a real server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfirmationRun {
+    /// Whether the server showed the violation.
+    pub confirmation: Confirmation,
+    /// The outcome of each event, as far as it was compared in the order of the schedule.
+    pub outcomes: Vec<Option<ObservedOutcome>>,
+    /// If equal results are the evidence, the statements whose results were not required to be
+    /// equal, because they use no table, sequence or lock.
+    pub ignored: Vec<Arc<str>>,
+}
+
+impl From<Confirmation> for ConfirmationRun {
+    fn from(confirmation: Confirmation) -> ConfirmationRun {
+        ConfirmationRun {
+            confirmation,
+            outcomes: Vec::new(),
+            ignored: Vec::new(),
+        }
+    }
+}
+
+/// The counterexample to confirm.
+#[derive(Clone, Copy)]
+pub(super) struct Counterexample<'a> {
+    pub(super) case: &'a Case,
+    pub(super) violation: &'a Violation,
+    pub(super) server_ids: &'a [(ServerIdKind, i64)],
+    /// The seed of the check that found it.
+    pub(super) seed: u64,
+}
+
+/// Returns the seed that each process starts with in a check with the seed `seed`.
+pub(super) fn initial_seeds(case: &Case, seed: u64) -> Vec<u64> {
+    let groups = case.processes.chunk_by(|a, b| a.group == b.group);
+    let mut seeds = Vec::new();
+    for (position, group) in groups.enumerate() {
+        seeds.extend((1..=group.len() as u64).map(|n| seed::nth(seed, position, n)));
+    }
+    seeds
+}
+
+impl Counterexample<'_> {
+    /// Returns the seed that each process had on the simulator.
+    pub(super) fn seeds(&self) -> Vec<u64> {
+        let mut seeds = initial_seeds(self.case, self.seed);
+        for event in &self.violation.schedule.events {
+            if let (Choice::Step(id, _), Some(chosen)) = (event.choice, chosen_seed(event)) {
+                seeds[usize::from(id.0)] = chosen;
+            }
+        }
+        seeds
+    }
+}
+
+/// The result of one run.
+struct Attempt<'a> {
+    is_violated: bool,
+    /// Why the server's run is no violation, if that needs saying.
+    reason: Option<String>,
+    /// Whether it does not refute the counterexample either.
+    is_undecided: bool,
+    /// See [`Pacer::expired_hold`].
+    expired_hold: Option<String>,
+    /// The outcome with its finding, if the judge has objected to it.
+    rejected: Option<(Run, Finding)>,
+    differences: Differences<'a>,
+}
+
+pub(super) fn confirm(
+    database: &mut Database,
+    counterexample: Counterexample<'_>,
+    interrupt: Interrupt<'_>,
+) -> Result<ConfirmationRun, ProxyError> {
+    match try_confirm(database, counterexample, interrupt) {
+        Ok(run) => Ok(run),
+        Err(Halt::Limit(reason) | Halt::Error(ProxyError::Unsupported(reason))) => {
+            Ok(Confirmation::Inconclusive(reason).into())
+        }
+        Err(halt) => Err(halt.into_error()),
+    }
+}
+
+fn try_confirm(
+    database: &mut Database,
+    counterexample: Counterexample<'_>,
+    interrupt: Interrupt<'_>,
+) -> Result<ConfirmationRun, Halt> {
+    let case = counterexample.case;
+    let violation = counterexample.violation;
+    let events = &violation.schedule.events;
+    if case.pooler > 0
+        || events
+            .iter()
+            .any(|e| matches!(e.choice, Choice::Cancel(..)))
+    {
+        let reason = "poolers and canceled statements cannot be combined with real programs";
+        return Err(Halt::Limit(reason.to_owned()));
+    }
+    let points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
+    let evidence = evidence(violation);
+    let needs_endless_run = evidence == Evidence::Outcomes
+        && matches!(
+            violation.property.guarantee(),
+            Some(Guarantee::CanFinish | Guarantee::NoStarvation)
+        );
+    let mut is_undecided = false;
+    let mut difference = None;
+    let mut outcomes = Vec::new();
+    let mut ignored = Vec::new();
+    let mut reason = None;
+    let mut earlier = OtherValues::new();
+    let mut timeouts = match database.dbms.default_timeouts() {
+        Some(defaults) => Settings::planned_timeouts(&PlannedSql::of_case(case, events), defaults),
+        None => Vec::new(),
+    };
+    let has_means = points.iter().all(|point| can_pause(database, point));
+    let holds_waiters = database.can_suspend_backends();
+    let serial_policy = policy(counterexample, Mode::Forced(NO_DEADLOCK_CHECK));
+    let runner = &mut ServerRunner::new(database, case, None, serial_policy, interrupt);
+    let mut serial = serial_runs(runner, violation)?;
+    let mut run = |mode| {
+        if evidence == Evidence::Outcomes && !earlier.is_empty() {
+            // This makes the setup and the clock generate other values.
+            runner.database.forget_setup().map_err(Halt::Error)?;
+            std::thread::sleep(AGREEMENT_INTERVAL);
+        }
+        let mut run = retry(runner, Discarded::Everything, |runner| {
+            let run = attempt(runner, counterexample, &serial, mode, &mut timeouts)?;
+            // Values that vary can pass for a finding that is for review, or change the kind of another.
+            let is_doubtful = violation.is_for_review() || !run.is_violated;
+            if let Some((outcome, finding)) = run.rejected.as_ref().filter(|_| is_doubtful) {
+                serial.reconsider(runner, case, outcome, finding)?;
+            }
+            Ok(run)
+        })?;
+        let differences = &mut run.differences;
+        differences.first = differences.unexplained(&earlier);
+        if evidence == Evidence::Outcomes && differences.first.is_none() {
+            if let Some(reason) = differences.uncompared.take() {
+                return Err(Halt::Limit(reason));
+            }
+            run.is_violated = true;
+            differences.ignored.retain(|sql| !ignored.contains(sql));
+            ignored.append(&mut differences.ignored);
+        }
+        if differences.first_in_form.is_none() || evidence == Evidence::Property {
+            earlier = std::mem::take(&mut differences.values);
+        }
+        Ok::<_, Halt>(run)
+    };
+    if has_means {
+        for timeout in VICTIM_TIMEOUTS {
+            let run = run(Mode::Forced(timeout))?;
+            difference = run.differences.first;
+            outcomes = run.differences.outcomes;
+            reason = run.reason;
+            is_undecided = run.is_undecided;
+            if run.is_violated && needs_endless_run {
+                return Ok(Confirmation::Unobservable(ENDLESS.to_owned()).into());
+            }
+            if run.is_violated {
+                return Ok(ConfirmationRun {
+                    confirmation: Confirmation::Confirmed(evidence),
+                    outcomes,
+                    ignored,
+                });
+            }
+            if let Some(reason) = run.expired_hold {
+                return Ok(Confirmation::Unobservable(reason).into());
+            }
+        }
+    }
+    if !violation.schedule.plans.is_empty() {
+        let reason = "the violation needs another query plan, which was not forced";
+        return Err(Halt::Limit(reason.to_owned()));
+    }
+    let has_waiters = events.iter().any(|e| matches!(e.choice, Choice::Resume(_)));
+    let is_forced = points.is_empty() && !events.iter().any(is_clock_choice);
+    if is_forced && (holds_waiters || !has_waiters) {
+        let same = "the run followed the counterexample, but the property was not violated";
+        let text = match (reason, difference) {
+            (Some(reason), Some(difference)) => format!("{reason}; {difference}"),
+            (reason, difference) => reason.or(difference).unwrap_or(same.into()),
+        };
+        if is_undecided {
+            return Err(Halt::Limit(text));
+        }
+        return Ok(ConfirmationRun {
+            confirmation: Confirmation::Refuted(text),
+            outcomes,
+            ignored,
+        });
+    }
+    let mut reproduced = 0;
+    let mut rounds = 0;
+    let start = Instant::now();
+    while rounds < MAX_ROUNDS
+        && reproduced < ENOUGH_REPRODUCTIONS
+        && start.elapsed() < ROUNDS_TIMEOUT
+    {
+        let mode = Mode::Racing(Duration::from_micros(u64::from(rounds) * 370 % 2_000));
+        reproduced += u32::from(run(mode)?.is_violated);
+        rounds += 1;
+        if reproduced > 0 && needs_endless_run {
+            return Ok(Confirmation::Unobservable(ENDLESS.to_owned()).into());
+        }
+    }
+    Ok(ConfirmationRun {
+        confirmation: Confirmation::Unforced {
+            reproduced,
+            rounds,
+            difference,
+            lacks_means: !has_means,
+        },
+        // The rounds do not keep to the order of the events.
+        outcomes: Vec::new(),
+        ignored,
+    })
+}
+
+fn has_clock_jump(violation: &Violation) -> bool {
+    let mut events = violation.schedule.events.iter();
+    events.any(|event| matches!(event.choice, Choice::Advance(_)))
+}
+
+/// Runs the processes one after another, if the violated property needs that.
+fn serial_runs(runner: &mut ServerRunner<'_>, violation: &Violation) -> Result<SerialRuns, Halt> {
+    let case = runner.case;
+    if is_judged(violation) {
+        let mut serial = run_serial_orders(runner, case, None)?;
+        if let Some(label) = serial.endless() {
+            let reason = format!("{label} does not end in any serial order");
+            return Err(Halt::Limit(reason));
+        }
+        serial.perturb(runner, case)?;
+        if has_clock_jump(violation) {
+            serial.oracle = serial.oracle.as_ref().map(Oracle::after_clock_jump);
+        }
+        return Ok(serial);
+    }
+    if violation.property != Property::Failed {
+        return Ok(SerialRuns::default());
+    }
+    match find_serial_failures(runner, case) {
+        // Workers that never exit have no serial run in which they could fail.
+        Err(Halt::Limit(_)) => check_interrupt(runner.interrupt).map(|()| SerialRuns::default()),
+        result => result,
+    }
+}
+
+/// Explains that a run shows no race. The runs on a server take time, which can hide a difference that
+/// the simulator sees.
+fn describe_acceptance(oracle: Option<&Oracle>) -> String {
+    let reason = "the outcome is also that of a serial order";
+    match oracle.and_then(Oracle::time_tolerance_seconds) {
+        Some(seconds) => format!(
+            "{reason}, but the server cannot show a difference in times of less than about \
+             {seconds:.0} s"
+        ),
+        None => reason.to_owned(),
+    }
+}
+
+fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
+    let case = counterexample.case;
+    let violation = counterexample.violation;
+    let events = &violation.schedule.events[..];
+    let victims = events
+        .iter()
+        .filter(|e| matches!(e.choice, Choice::Deadlock(_)));
+    let deadlock_timeout = |label: &str| match mode {
+        _ if !victims.clone().any(|e| belongs_to(&e.actor, label)) => NO_DEADLOCK_CHECK,
+        Mode::Forced(timeout) => timeout,
+        Mode::Racing(_) => VICTIM_TIMEOUTS[0],
+    };
+    let stops_when_idle = violation.trace.as_ref().is_some_and(|t| t.stops_when_idle);
+    Policy {
+        deadlock_timeouts: case
+            .processes
+            .iter()
+            .map(|p| deadlock_timeout(&p.label))
+            .collect(),
+        patience: PATIENCE,
+        // A timer must not fire on its own while its program is paused.
+        controls_timers: events
+            .iter()
+            .any(|e| is_wake(e) || matches!(e.choice, Choice::Advance(_)))
+            || violation.property == Property::Stuck
+            || stops_when_idle,
+        withholds_idle_signal: !stops_when_idle,
+        seeds: counterexample.seeds(),
+        ..Policy::default()
+    }
+}
+
+/// Plans the delays that select the deadlock victims if the policy cannot.
+fn pacer(counterexample: Counterexample<'_>, policy: &Policy) -> Result<Pacer, Halt> {
+    if !policy.keeps_deadlines() {
+        return Ok(Pacer::default());
+    }
+    let timeouts = |label: &str| {
+        let mut processes = counterexample.case.processes.iter().zip(&policy.timeouts);
+        let own = processes.find(|(process, _)| *process.label == *label);
+        own.map_or_else(Timeouts::default, |(_, timeouts)| *timeouts)
+    };
+    Pacer::new(&counterexample.violation.schedule.events, timeouts).map_err(Halt::Limit)
+}
+
+/// Returns whether the event chooses the second in which a program reads its clock. A real program
+/// cannot be made to follow that choice. Scripts with choices are rejected beside programs.
+fn is_clock_choice(event: &Event) -> bool {
+    matches!(event.action(), Some(ClientAction::Choose(_))) && chosen_seed(event).is_none()
+}
+
+fn chosen_seed(event: &Event) -> Option<u64> {
+    event.action().and_then(seed::chosen)
+}
+
+/// Returns whether the event ends the sleep of a program.
+fn is_wake(event: &Event) -> bool {
+    event.statement.is_none() && event.step.as_deref() == Some(WAKE_STEP)
+}
+
+/// Returns the program that starts in this event, later than the others.
+fn late_start(event: &Event) -> Option<usize> {
+    let is_start = event.statement.is_none() && event.step.as_deref() == Some(START_STEP);
+    match event.choice {
+        Choice::Step(id, _) if is_start => Some(id.0.into()),
+        _ => None,
+    }
+}
+
+/// Returns whether the event applies the options of a MySQL handshake, which a real server has done
+/// when the client connected.
+fn is_handshake(event: &Event) -> bool {
+    event
+        .statement
+        .iter()
+        .any(|statement| statement.is(ProtocolStep::Connect))
+}
+
+fn evidence(violation: &Violation) -> Evidence {
+    match violation.property.guarantee() {
+        Some(Guarantee::Serializable) => Evidence::Property,
+        Some(guarantee) if !OBSERVABLE.contains(&guarantee) => Evidence::Outcomes,
+        _ => Evidence::Property,
+    }
+}
+
+fn pause_point(event: &Event) -> Option<PreemptionPoint> {
+    event.preemption_point().cloned()
+}
+
+/// Returns whether a session label, such as `worker/2`, belongs to a process.
+fn belongs_to(actor: &str, process: &str) -> bool {
+    let rest = actor.strip_prefix(process);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Runs the programs once. `timeouts` holds those of each process, and gains any that the run reveals.
+fn attempt<'a>(
+    runner: &mut ServerRunner<'_>,
+    counterexample: Counterexample<'a>,
+    serial: &SerialRuns,
+    mode: Mode,
+    timeouts: &mut Vec<Timeouts>,
+) -> Result<Attempt<'a>, Halt> {
+    let database = &mut *runner.database;
+    let interrupt = runner.interrupt;
+    let oracle = serial.oracle.as_ref();
+    let case = counterexample.case;
+    let violation = counterexample.violation;
+    database.reset(case, interrupt)?;
+    let events = &violation.schedule.events[..];
+    let mut policy = Policy {
+        late_starts: events.iter().filter_map(late_start).collect(),
+        timeouts: timeouts.clone(),
+        ..policy(counterexample, mode)
+    };
+    let mut pacer = pacer(counterexample, &policy)?;
+    let mut histories = Histories::default();
+    let mut run = Execution::new(database, policy.clone(), &mut histories, interrupt)?;
+    let mut points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
+    let statements = || events.iter().flat_map(|event| &event.statement);
+    let replaces = statements().any(|statement| may_replace(&statement.sql));
+    if let Mode::Racing(_) = mode {
+        points.clear();
+        // The delays only make races more likely, so a server that rejects them runs without.
+        for sql in database.dbms.delays(&mut run, replaces)? {
+            let _ = run.observer.query(&sql, &[]);
+        }
+    }
+    let pauses = Pauses::install(&mut run, &database.runtime, &points, replaces)?;
+    let mut checks = Checks::new(case, Some(&violation.property), oracle, &mut run)?;
+    let guarantee = violation.property.guarantee();
+    let is_serializable = guarantee == Some(Guarantee::Serializable);
+    if is_serializable {
+        run.log_commits();
+    }
+    run.holds_reports = true;
+    run.start_processes(case)?;
+    let mut differences = Differences::new(case, violation, counterexample.server_ids);
+    let mut follower = Follower {
+        run,
+        pauses,
+        events,
+        plans: &violation.schedule.plans,
+        mode,
+        holds_waiters: database.can_suspend_backends(),
+        sessions: BTreeMap::new(),
+        differences: &mut differences,
+        ends_idle: false,
+        restarted: Vec::new(),
+    };
+    let mut is_violated = checks.after_step(&mut follower.run)?.is_some();
+    for number in 0..events.len() {
+        if is_violated || !follower.follow_paced(number, &mut pacer)? {
+            break;
+        }
+        is_violated = checks.after_step(&mut follower.run)?.is_some();
+    }
+    let programs_wait = |e: &Event| {
+        is_wake(e)
+            || e.statement
+                .iter()
+                .any(|s| has_command(s, "listen", case.database))
+    };
+    follower.ends_idle = !follower.differences.has_diverged && events.iter().any(programs_wait);
+    follower.ends_idle &= !is_judged(violation) && violation.property != Property::Stuck;
+    // A busy machine can upset the order of the deadlines.
+    let mut is_undecided = pacer.first_timed_event().is_some();
+    let mut reason = None;
+    let mut history = None;
+    let mut rejected = None;
+    if !is_violated && evidence(violation) == Evidence::Property {
+        let needs_end = is_judged(violation) || is_serializable;
+        let mut end = follower.drain(&mut checks)?;
+        if let End::Finished = end
+            && let Some((outcome, accesses)) = checks.outcome(&mut follower.run)?
+            && let Some(judgment) = serial.judge(case, &outcome, &accesses)
+        {
+            if let Some(reason) = serial.instability(&judgment.finding) {
+                return Err(Halt::Limit(reason));
+            }
+            end = End::Violated(breach_of(&judgment, case));
+            rejected = Some((outcome, judgment.finding));
+        }
+        match end {
+            End::Violated(breach) => match (breach.finding, &violation.finding) {
+                (Some(found), Some(expected)) if found.kind != expected.kind => {
+                    is_undecided = true;
+                    reason = Some(format!(
+                        "the server gives `{}` instead of `{}`: {}",
+                        found.kind, expected.kind, breach.detail
+                    ));
+                }
+                _ => is_violated = true,
+            },
+            End::Finished if is_serializable => history = Some(follower.run.history()?),
+            End::Finished if needs_end && has_clock_jump(violation) => {
+                is_undecided = true;
+                let text = "the outcome is that of a serial order apart from its times, which the \
+                            server cannot compare after a pause";
+                reason = Some(text.to_owned());
+            }
+            End::Finished if needs_end => reason = Some(describe_acceptance(oracle)),
+            End::Unfinished if needs_end || violation.property == Property::Stuck => {
+                let difference = follower.differences.first.iter().map(|d| format!("; {d}"));
+                let reason = "the run did not end".to_owned() + &String::from_iter(difference);
+                return Err(Halt::Limit(reason));
+            }
+            End::Finished | End::Unfinished => {}
+        }
+    }
+    let has_reordered = policy.learn_timeouts(&follower.run);
+    drop(follower);
+    if has_reordered {
+        *timeouts = policy.timeouts;
+        return Err(Halt::Retry(Retry::ReorderedDeadlines));
+    }
+    if let Some(history) = history {
+        let order = serializable::find_order(database, case, &history, interrupt)?;
+        is_violated = order.is_none();
+        reason = order.map(|order| {
+            if order.is_empty() {
+                "a serial order gives the same results".to_owned()
+            } else {
+                format!("the serial order {order} gives the same results")
+            }
+        });
+    }
+    if let Some(process) = checks.failed.map(|at| &case.processes[at])
+        && violation.property == Property::Failed
+        && !is_judged(violation)
+        && serial.always_fails(&process.group)
+    {
+        let label = &process.label;
+        is_violated = false;
+        reason = Some(format!(
+            "{label} also fails when the processes run one after another"
+        ));
+    }
+    // A program that took another path may fail for an unrelated reason.
+    let is_unrelated = violation.property == Property::Failed && differences.has_diverged;
+    let mut outcomes = differences.outcomes.iter().enumerate();
+    let expired_hold =
+        outcomes.find_map(|(number, seen)| pacer.expired_hold(number, &seen.as_ref()?.outcome));
+    Ok(Attempt {
+        is_violated: is_violated && !is_unrelated,
+        reason,
+        is_undecided,
+        expired_hold,
+        rejected,
+        differences,
+    })
+}
+
+/// The way in which a run ends after its schedule.
+enum End {
+    Violated(Breach),
+    /// The processes have ended or are idle, without a violation.
+    Finished,
+    Unfinished,
+}
+
+/// Performs the events of a schedule in a run.
+struct Follower<'a, 'b> {
+    /// Declared first, so that paused backends resume before the run ends them.
+    pauses: Pauses<'a>,
+    run: Execution<'a>,
+    events: &'a [Event],
+    plans: &'a [PlanChoice],
+    mode: Mode,
+    /// Whether backends can be suspended.
+    holds_waiters: bool,
+    /// The connection that each session label of the schedule has been matched with.
+    sessions: BTreeMap<Arc<str>, usize>,
+    differences: &'a mut Differences<'b>,
+    /// Whether programs that are asleep at the end of the schedule count as finished.
+    ends_idle: bool,
+    /// The programs that the schedule has started again, whose further events are skipped.
+    restarted: Vec<usize>,
+}
+
+/// The search for the request that an event stands for.
+enum Match {
+    /// This connection holds it.
+    Found(usize),
+    /// The event has no counterpart on a real server.
+    Skip,
+    /// The process does not send it.
+    Missing,
+}
+
+impl Follower<'_, '_> {
+    /// Like [`follow`](Self::follow), after the delay that `pacer` asks for.
+    fn follow_paced(&mut self, number: usize, pacer: &mut Pacer) -> Result<bool, Halt> {
+        self.run.sleep(pacer.delay())?;
+        let start = Instant::now();
+        let can_follow = self.follow(number)?;
+        pacer.record(start);
+        Ok(can_follow)
+    }
+
+    /// Performs one event. Returns whether the run can follow the schedule any further.
+    fn follow(&mut self, number: usize) -> Result<bool, Halt> {
+        let event = &self.events[number];
+        self.cache_statements(number)?;
+        self.hold_late_waiters(number)?;
+        let action = event.action().cloned();
+        if let (Choice::Step(id, _), Some(ClientAction::Receive(title))) = (event.choice, action) {
+            return self.follow_arrival(number, usize::from(id.0), title);
+        }
+        if self.follow_live(event)? {
+            return Ok(true);
+        }
+        let session = self.sessions.get(&event.actor).copied();
+        match (event.choice.uninterrupted(), &event.statement, session) {
+            _ if is_clock_choice(event) || chosen_seed(event).is_some() => {}
+            (Choice::Step(id, _), ..) if self.follow_program(event, usize::from(id.0))? => {}
+            (Choice::Step(..), ..) if is_handshake(event) => {}
+            (Choice::Step(id, _) | Choice::LoseConnection(id, ..), Some(statement), _) => {
+                match self.find_request(number, usize::from(id.0), statement)? {
+                    Match::Found(at) => self.send(number, at)?,
+                    Match::Skip => {}
+                    Match::Missing => {
+                        let actor = &event.actor;
+                        let sql = statement.sql.trim();
+                        self.differences
+                            .diverge(number, format!("{actor} did not send: {sql}"));
+                        return Ok(false);
+                    }
+                }
+            }
+            (Choice::Step(id, _), None, _) => {
+                let process = usize::from(id.0);
+                // The schedule has a separate event for the time that a sleep takes.
+                if self.run.members[process].step_name() == event.step
+                    && self.run.members[process].has_local_step()
+                {
+                    self.run.run_local_step(process, false)?;
+                }
+            }
+            (Choice::Crash(id), ..) => self.run.crash(usize::from(id.0))?,
+            (Choice::Advance(micros), ..) => {
+                let duration = Duration::from_micros(micros.max(0).unsigned_abs());
+                if duration > MAX_ADVANCE {
+                    let seconds = duration.as_secs();
+                    let reason = format!("the schedule advances the clock by {seconds} s");
+                    return Err(Halt::Limit(reason));
+                }
+                self.run.advance(duration)?;
+            }
+            (choice, _, Some(at)) => self.follow_session(number, choice, at)?,
+            // The session has sent nothing, so it holds nothing.
+            (_, _, None) => {}
+        }
+        Ok(true)
+    }
+
+    /// Performs an event that only the live mode has. Returns whether it is one.
+    fn follow_live(&mut self, event: &Event) -> Result<bool, Halt> {
+        let Choice::Step(id, _) = event.choice.uninterrupted() else {
+            return Ok(false);
+        };
+        let process = usize::from(id.0);
+        if process < self.run.members.len() {
+            // The proxy passes on every reply at once, and starts no program twice.
+            let is_network = matches!(
+                event.action(),
+                Some(ClientAction::HoldReply | ClientAction::DeliverReply)
+            );
+            let has_ended = self.run.members[process].phase == Phase::Ended;
+            if has_ended && late_start(event).is_some() {
+                self.restarted.push(process);
+            }
+            return Ok(is_network || self.restarted.contains(&process));
+        }
+        // This process adds the jobs, and no case declares it.
+        let statements = event.statement.iter();
+        for statement in statements.filter(|statement| statement.kind == StatementKind::Sql) {
+            let result = self.run.observer.query(&statement.sql, &statement.args);
+            result.map_err(|error| Halt::Limit(format!("a job could not be added: {error}")))?;
+        }
+        self.run.settle().map(|()| true)
+    }
+
+    /// Makes the idle connections cache the statements from this event on that need a cached plan,
+    /// unless a request is in flight.
+    fn cache_statements(&mut self, number: usize) -> Result<(), Halt> {
+        let later = self.events[number..].iter().flat_map(|e| &e.statement);
+        let cached: Vec<Statement> = later.flat_map(|s| cacheable_parts(s, self.plans)).collect();
+        if cached.is_empty() || self.run.connections.iter().any(|c| c.is_busy()) {
+            return Ok(());
+        }
+        for connection in &mut self.run.connections {
+            connection.cache(&self.run.database.runtime, &cached)?;
+        }
+        Ok(())
+    }
+
+    /// Sends an HTTP request once its server listens. Returns whether the server did.
+    fn follow_arrival(
+        &mut self,
+        number: usize,
+        process: usize,
+        title: Arc<str>,
+    ) -> Result<bool, Halt> {
+        let is_running = |run: &Execution<'_>| run.members[process].phase != Phase::Ended;
+        let listens = |run: &Execution<'_>| run.members[process].server.is_listening();
+        self.await_condition(EVENT_TIMEOUT, |run| listens(run) || !is_running(run))?;
+        if !listens(&self.run) || !is_running(&self.run) {
+            let actor = &self.events[number].actor;
+            self.differences
+                .diverge(number, format!("{actor} was not listening for {title}"));
+            return Ok(false);
+        }
+        self.run.send_request(process, title)?;
+        self.run.settle().map(|()| true)
+    }
+
+    /// Performs a step of a program that sends nothing. Returns whether the event is one.
+    fn follow_program(&mut self, event: &Event, process: usize) -> Result<bool, Halt> {
+        match event.action() {
+            _ if !self.run.members[process].is_program() => return Ok(false),
+            Some(ClientAction::Report(_) | ClientAction::Call(_)) => {
+                self.run.release_reports(process, 1)?
+            }
+            // The server sends notifications as soon as it can.
+            Some(ClientAction::WaitForNotification) => {
+                self.run.await_activity(NOTIFICATION_DELAY)?;
+                self.run.settle()?;
+            }
+            None if late_start(event).is_some() => self.run.start_late(process)?,
+            None if is_wake(event) => drop(self.run.wake(process)?),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Performs an event that the server initiates.
+    fn follow_session(&mut self, number: usize, choice: Choice, at: usize) -> Result<(), Halt> {
+        match choice {
+            Choice::DetectDisconnect(_) => {
+                self.await_condition(DRAIN_TIMEOUT, |run| run.connections[at].is_orphan)?;
+                // The client may have sent more before it closed the connection.
+                while self.run.connections[at].is_orphan && self.run.connections[at].held.is_some()
+                {
+                    self.run.release(at)?;
+                }
+                if self.run.connections[at].awaits_close {
+                    self.run.disconnect(at)?;
+                }
+                return Ok(());
+            }
+            Choice::Kill(_) => {
+                // A suspended backend would not handle the signal.
+                self.pauses.resume_backend(&mut self.run, at);
+                let connection = &self.run.connections[at];
+                let pid = connection.pid();
+                self.run.members[connection.process].allow_failure();
+                self.run.has_killed = true;
+                self.run.database.dbms.terminate(&mut self.run, pid)?;
+                return self.run.settle();
+            }
+            Choice::RunLate(_) => return self.send(number, at),
+            Choice::Continue(_) => {
+                self.run.connections[at].is_racing = false;
+                self.prepare_pause(number, at)?;
+                self.pauses.proceed(&mut self.run, at)?;
+            }
+            Choice::Deadlock(_) | Choice::Expire(_) => {
+                self.await_condition(EVENT_TIMEOUT, |run| !run.connections[at].is_busy())?;
+            }
+            _ => {}
+        }
+        self.run.settle()?;
+        self.pauses.end_step(&mut self.run, at)?;
+        self.compare(number, at);
+        Ok(())
+    }
+
+    fn await_condition(
+        &mut self,
+        timeout: Duration,
+        is_met: impl Fn(&Execution<'_>) -> bool,
+    ) -> Result<(), Halt> {
+        let start = Instant::now();
+        while !is_met(&self.run) && start.elapsed() < timeout {
+            self.run.await_activity(Duration::from_millis(50))?;
+        }
+        Ok(())
+    }
+
+    /// Suspends the blocked backends that the schedule resumes only after this event.
+    fn hold_late_waiters(&mut self, number: usize) -> Result<(), Halt> {
+        let event = &self.events[number];
+        if matches!(event.choice.uninterrupted(), Choice::Resume(_))
+            && let Some(&at) = self.sessions.get(&event.actor)
+        {
+            // The gate must be closed before the backend wakes up.
+            self.prepare_pause(number, at)?;
+        }
+        if !self.holds_waiters {
+            return Ok(());
+        }
+        let mut late = Vec::new();
+        for (actor, at) in &self.sessions {
+            let connection = &self.run.connections[*at];
+            let mut later = self.events[number..].iter().enumerate();
+            let resumes_later = match later.find(|(_, event)| event.actor == *actor) {
+                Some((0, _)) => false,
+                Some((_, next)) => matches!(next.choice.uninterrupted(), Choice::Resume(_)),
+                None => false,
+            };
+            let is_blocked = connection.running.iter().any(|r| !r.blockers.is_empty());
+            if resumes_later && is_blocked && connection.is_busy() && !connection.is_racing {
+                late.push(i64::from(connection.pid()));
+            }
+        }
+        Ok(self.run.suspended.set(&late)?)
+    }
+
+    /// Arranges for a connection's statement to pause where this event says.
+    fn prepare_pause(&mut self, number: usize, at: usize) -> Result<(), Halt> {
+        let point = pause_point(&self.events[number]);
+        match self.mode {
+            Mode::Forced(_) => self.pauses.select(&self.run, at, point.as_ref())?,
+            Mode::Racing(_) => self.run.connections[at].is_racing = point.is_some(),
+        }
+        Ok(())
+    }
+
+    /// Returns whether the statement that this event sends pauses before its commit, now or later.
+    fn pauses_before_commit(&self, number: usize) -> bool {
+        let actor = &self.events[number].actor;
+        let own = self.events[number..].iter().filter(|e| e.actor == *actor);
+        let unfinished =
+            |e: &&Event| matches!(e.outcome, Some(Outcome::Waits(_) | Outcome::Pauses(_)));
+        let mut points = own.take_while(unfinished).filter_map(pause_point);
+        points.any(|point| point.kind == PointKind::Commit)
+    }
+
+    /// Releases or loses the request that a connection holds.
+    fn send(&mut self, number: usize, at: usize) -> Result<(), Halt> {
+        if let Choice::LoseConnection(_, _, loss) = self.events[number].choice {
+            // In place of the handshake, the first request is lost.
+            let is_sent = !is_handshake(&self.events[number]);
+            return self
+                .run
+                .lose(at, if is_sent { loss } else { Loss::NotArrived });
+        }
+        self.prepare_pause(number, at)?;
+        if matches!(self.mode, Mode::Forced(_)) && self.pauses_before_commit(number) {
+            self.run.connections[at].defer_commit()?;
+        }
+        self.run.release(at)?;
+        self.pauses.end_step(&mut self.run, at)?;
+        if let (Mode::Racing(delay), true) = (self.mode, self.run.connections[at].is_racing) {
+            std::thread::sleep(delay);
+        }
+        self.compare(number, at);
+        Ok(())
+    }
+
+    /// Finds the request of a process that corresponds to a statement of the schedule. Requests that
+    /// precede it and execute nothing are released on the way.
+    fn find_request(
+        &mut self,
+        number: usize,
+        process: usize,
+        wanted: &Statement,
+    ) -> Result<Match, Halt> {
+        let actor = &self.events[number].actor;
+        let is_parse = wanted.is(ProtocolStep::Parse);
+        let is_auxiliary = is_parse || wanted.is(ProtocolStep::Sync);
+        let dialect = self.run.database.dbms.dialect();
+        let wanted_shape = shape(&wanted.sql);
+        let start = Instant::now();
+        loop {
+            let bound = self.sessions.get(actor).copied();
+            let mut held: Vec<(usize, &Request)> = self
+                .run
+                .connections_of(process)
+                .filter_map(|at| Some((at, self.run.connections[at].held.as_ref()?)))
+                .collect();
+            // A pool may hand out its connections in another order than on the simulator.
+            let is_taken = |at: usize| self.sessions.values().any(|other| *other == at);
+            held.sort_by_key(|(at, _)| (Some(*at) != bound, is_taken(*at)));
+            let is_same = |request: &Request| match &request.statement {
+                Some(statement) => shape(&statement.sql) == wanted_shape,
+                None => is_auxiliary && is_parse == request.analyzes.is_some(),
+            };
+            let same = held.iter().find(|(_, request)| is_same(request));
+            let auxiliary = held.iter().find(|(_, request)| request.statement.is_none());
+            // The simulator applies the startup parameters with a statement of its own.
+            let is_startup =
+                bound.is_none() && is_setting(wanted, dialect) && self.differences.is_local(number);
+            // A driver adapts to the server's settings, with statements that use no table.
+            let is_awaited =
+                |(_, request): &(usize, &Request)| self.is_sent_later(number, process, request);
+            let is_omitted = self.differences.is_local(number) && held.iter().any(is_awaited);
+            let is_extra = |held: &&(usize, &Request)| {
+                let statement = held.1.statement.as_ref();
+                statement.is_some_and(|s| is_setting(s, dialect)) && !is_awaited(held)
+            };
+            let extra = held
+                .iter()
+                .find(is_extra)
+                .filter(|_| !is_setting(wanted, dialect));
+            let found = match (same, auxiliary.or(extra), held.first()) {
+                (Some((at, _)), ..) => Some(*at),
+                (None, _, Some(_)) if is_auxiliary || is_startup || is_omitted => {
+                    return Ok(Match::Skip);
+                }
+                (None, Some((at, _)), _) => {
+                    let at = *at;
+                    self.run.release(at)?;
+                    continue;
+                }
+                // The text can contain values that the program or the server generated.
+                (None, None, Some((at, _))) if start.elapsed() > Duration::from_millis(200) => {
+                    Some(*at)
+                }
+                _ => None,
+            };
+            if let Some(at) = found {
+                self.sessions.insert(Arc::clone(actor), at);
+                let request = self.run.connections[at].held.as_ref();
+                if let Some(sent) = request.and_then(|request| request.statement.as_ref())
+                    && !is_handshake(&self.events[number])
+                {
+                    self.differences.compare_statement(number, sent);
+                }
+                return Ok(Match::Found(at));
+            }
+            let member = &self.run.members[process];
+            if member.has_local_step() {
+                self.run.run_local_step(process, false)?;
+            } else if member.phase == Phase::Ended && held.is_empty()
+                || start.elapsed() > EVENT_TIMEOUT
+            {
+                return Ok(if is_auxiliary {
+                    Match::Skip
+                } else {
+                    Match::Missing
+                });
+            } else if !self.run.await_activity(Duration::from_millis(50))?
+                && self.run.policy.controls_timers
+                && !self.events.iter().any(is_wake)
+            {
+                self.run.wake(process)?;
+            }
+        }
+    }
+
+    /// Returns whether a process sends the statement of `request` after this event of the schedule.
+    fn is_sent_later(&self, number: usize, process: usize, request: &Request) -> bool {
+        let Some(sent) = request.statement.as_ref().map(|s| shape(&s.sql)) else {
+            return false;
+        };
+        self.events[number + 1..].iter().any(|event| {
+            matches!(event.choice.uninterrupted(), Choice::Step(id, _) if usize::from(id.0) == process)
+                && event.statement.iter().any(|s| shape(&s.sql) == sent)
+        })
+    }
+
+    /// Compares the state of a connection's request with the outcome of an event.
+    fn compare(&mut self, number: usize, at: usize) {
+        let connection = &self.run.connections[at];
+        let (actual, earlier) = match (&connection.running, &connection.outcome) {
+            (None, Some(outcome)) => (outcome.clone(), &connection.earlier_results[..]),
+            _ => (Outcome::Waits(Vec::new()), &[][..]),
+        };
+        let actual = match (&self.events[number].outcome, actual, self.mode) {
+            // A statement is paused by making it wait. In a race it is not paused, and its result is
+            // compared at the event that continues it.
+            (Some(pause @ Outcome::Pauses(_)), Outcome::Waits(_), _)
+            | (Some(pause @ Outcome::Pauses(_)), _, Mode::Racing(_)) => pause.clone(),
+            (_, actual, _) => actual,
+        };
+        self.differences.compare_outcome(number, actual, earlier);
+    }
+
+    /// Lets the processes run to their ends.
+    fn drain(&mut self, checks: &mut Checks<'_>) -> Result<End, Halt> {
+        self.run.suspended.resume(|_| true);
+        self.run.holds_reports = false;
+        for process in 0..self.run.members.len() {
+            self.run.release_reports(process, usize::MAX)?;
+            self.run.start_late(process)?;
+        }
+        for at in 0..self.run.connections.len() {
+            self.run.connections[at].is_racing = false;
+            self.pauses.select(&self.run, at, None)?;
+            self.pauses.proceed(&mut self.run, at)?;
+        }
+        self.run.settle()?;
+        let start = Instant::now();
+        for turn in 0.. {
+            if let Some(breach) = checks.after_step(&mut self.run)? {
+                return Ok(End::Violated(breach));
+            }
+            let moves = self.run.work();
+            // The schedule has gone on for as long as its workers were not idle.
+            let is_idle = self.ends_idle && !self.run.connections.iter().any(|c| c.is_busy());
+            if moves.is_empty() && (is_idle || self.run.is_finished()) {
+                let finding = checks.at_end(&mut self.run)?;
+                return Ok(finding.map_or(End::Finished, End::Violated));
+            }
+            if start.elapsed() > EVENT_TIMEOUT {
+                break;
+            }
+            if !moves.is_empty() {
+                self.run.perform(moves[turn % moves.len()].1)?;
+            } else if !self.run_timers()? {
+                let finding = checks.when_stuck(&mut self.run);
+                let mut connections = self.run.connections.iter();
+                if finding.is_some() && connections.any(|c| c.is_busy() && c.settings.may_time_out)
+                {
+                    let reason = "a statement is still waiting, but it may have a timeout";
+                    return Err(Halt::Limit(reason.to_owned()));
+                }
+                return Ok(finding.map_or(End::Unfinished, End::Violated));
+            }
+        }
+        Ok(End::Unfinished)
+    }
+
+    /// Lets the timers of the programs and of the server expire. Returns whether anything happened.
+    fn run_timers(&mut self) -> Result<bool, Halt> {
+        let run = &mut self.run;
+        if run.await_activity(NOTIFICATION_DELAY)? {
+            return Ok(true);
+        }
+        for process in 0..run.members.len() {
+            if run.policy.controls_timers && run.wake(process)? {
+                return Ok(true);
+            }
+        }
+        let is_blocked = run.connections.iter().any(|c| c.is_busy());
+        let has_timer = run.members.iter().any(Member::has_real_timers)
+            || run
+                .connections
+                .iter()
+                .any(|c| c.is_busy() && c.settings.may_time_out);
+        run.await_activity(if is_blocked && has_timer {
+            TIMER_TIMEOUT
+        } else {
+            DRAIN_TIMEOUT
+        })
+    }
+}
+
+/// Returns whether a request executes SQL that begins with a keyword. Only parsing it does not count.
+fn has_command(request: &Statement, keyword: &str, dialect: Dialect) -> bool {
+    let first = sql_text::words(&request.sql, dialect).next();
+    request.kind == StatementKind::Sql
+        && first.is_some_and(|word| word.eq_ignore_ascii_case(keyword))
+}
+
+fn is_setting(request: &Statement, dialect: Dialect) -> bool {
+    let mut batch = sql_text::Statement::batch(&request.sql, dialect);
+    has_command(request, "set", dialect) || batch.any(|statement| statement.calls("set_config"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_is_recognized_by_its_tokens() {
+        let sets = |sql: &str| is_setting(&Statement::batch(sql), Dialect::Postgres);
+        assert!(sets("/* app */ SET\ntimezone = 'UTC'"));
+        assert!(sets("SELECT pg_catalog.set_config('a.b', '1', false)"));
+        assert!(!sets("UPDATE notes SET body = 'set_config('"));
+    }
+}

@@ -1,0 +1,411 @@
+//! Checks `serializable` on the server: the committed transactions of a run are sent again, one at a
+//! time, in every order that keeps the order within each process.
+//!
+//! A server cannot undo a transaction, so each order starts from the initial state. A transaction
+//! that changes nothing adds no orders, because it can run as soon as it gives its original results.
+//!
+//! A server cannot repeat its clock or its random numbers either. A search that fails because of
+//! values is therefore repeated, and the columns in which the two searches disagree are left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rowlock_model::{BatchResult, ErrorClass, Row, Value, sql_text};
+use rowlock_oracle::Table;
+use rowlock_program::ConnectionId;
+use rowlock_scenarios::Case;
+
+use crate::client;
+use crate::halt::{Halt, Interrupt, check_interrupt};
+use crate::proxy::connection::Connection;
+use crate::proxy::database::Database;
+use crate::proxy::dbms::Handshake;
+use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories};
+use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::request::Incoming;
+use crate::search::server::commits::{CommitLog, Logged, Transaction};
+
+/// The maximum duration of the check.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The transactions that a concurrent run has committed, and the tables after them.
+pub(super) struct History {
+    transactions: Vec<Transaction>,
+    /// By the index of the connection.
+    handshakes: Vec<Handshake>,
+    tables: Vec<Table>,
+}
+
+impl Execution<'_> {
+    /// Returns what the run has committed since [`log_commits`](Self::log_commits).
+    pub(super) fn history(&mut self) -> Result<History, Halt> {
+        let log = self.listeners.detach::<CommitLog>().unwrap_or_default();
+        if log.is_partial {
+            let reason = "a COPY, or rows that are fetched in parts, cannot be sent again";
+            return Err(Halt::Limit(reason.to_owned()));
+        }
+        let handshake = |connection: &Connection| Handshake {
+            parameters: connection.parameters.clone(),
+            login: connection.mysql.as_ref().and_then(|s| s.login.clone()),
+        };
+        Ok(History {
+            transactions: log.committed,
+            handshakes: self.connections.iter().map(handshake).collect(),
+            tables: self.tables()?,
+        })
+    }
+}
+
+/// The origin of some rows.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    /// The indexes of a transaction, of its statement, and of that statement's result.
+    Result(usize, usize, usize),
+    Table(Arc<str>),
+}
+
+/// The progress of the searches for one history.
+struct Search<'a> {
+    case: &'a Case,
+    history: &'a History,
+    deadline: Instant,
+    /// Whether each transaction is known to change something.
+    has_effect: Vec<bool>,
+    /// The columns that hold generated values.
+    volatile: BTreeSet<(Source, usize)>,
+    /// The original values of those columns of results, as text.
+    generated: BTreeSet<String>,
+    /// The rows that differed from the original ones only in their values.
+    mismatches: Vec<(Source, Vec<Row>)>,
+    /// The reason why the failure of an order proves nothing.
+    doubt: Option<&'static str>,
+}
+
+/// The way in which one run of a sequence of choices ends.
+enum Ending {
+    /// This order of processes is equivalent to the concurrent run.
+    Equivalent(Vec<usize>),
+    Different,
+    /// A transaction turned out to have an effect.
+    Restart,
+}
+
+/// Returns the labels of the processes in a serial order of the transactions that is equivalent to
+/// `history`, or `None` if there is no such order.
+pub(super) fn find_order(
+    database: &mut Database,
+    case: &Case,
+    history: &History,
+    interrupt: Interrupt<'_>,
+) -> Result<Option<String>, Halt> {
+    let mut search = Search {
+        case,
+        history,
+        deadline: Instant::now() + TIMEOUT,
+        has_effect: history.transactions.iter().map(|t| t.has_written).collect(),
+        volatile: BTreeSet::new(),
+        generated: BTreeSet::new(),
+        mismatches: Vec::new(),
+        doubt: None,
+    };
+    let mut earlier: Option<Vec<(Source, Vec<Row>)>> = None;
+    loop {
+        if let Some(mut order) = search.try_orders(database, interrupt)? {
+            order.dedup();
+            let labels = order.iter().map(|process| &*case.processes[*process].label);
+            return Ok(Some(Vec::from_iter(labels).join(", ")));
+        }
+        let mismatches = std::mem::take(&mut search.mismatches);
+        match earlier.take() {
+            Some(earlier) if search.learn(&earlier, &mismatches) => {}
+            None if !mismatches.is_empty() => {
+                earlier = Some(mismatches);
+                std::thread::sleep(AGREEMENT_INTERVAL);
+            }
+            _ => {
+                return search
+                    .doubt
+                    .map_or(Ok(None), |doubt| Err(Halt::Limit(doubt.into())));
+            }
+        }
+    }
+}
+
+/// Returns the selected columns of some rows as text, in sorted order.
+fn project(rows: &[Row], is_selected: impl Fn(usize) -> bool) -> Vec<Vec<Option<String>>> {
+    let text = |value: &Value| (!value.is_null()).then(|| value.to_string());
+    let select = |row: &Row| {
+        let selected = (0..row.len()).filter(|at| is_selected(*at));
+        selected.map(|at| text(&row[at])).collect()
+    };
+    let mut rows: Vec<_> = rows.iter().map(select).collect();
+    rows.sort();
+    rows
+}
+
+impl Search<'_> {
+    /// Finds the columns in which two searches disagree. Returns whether there are new ones.
+    fn learn(&mut self, first: &[(Source, Vec<Row>)], second: &[(Source, Vec<Row>)]) -> bool {
+        let known = self.volatile.len();
+        if !first.iter().map(|m| &m.0).eq(second.iter().map(|m| &m.0)) {
+            self.doubt = Some("the same serial order had different results in two runs");
+        }
+        for ((source, a), (_, b)) in first.iter().zip(second).filter(|(a, b)| a.0 == b.0) {
+            let width = a.first().map_or(0, |row| row.len());
+            let differs = |at: &usize| project(a, |c| c == *at) != project(b, |c| c == *at);
+            for column in (0..width).filter(differs) {
+                self.volatile.insert((source.clone(), column));
+                if let Source::Result(transaction, statement, reply) = *source {
+                    let logged = &self.history.transactions[transaction].statements[statement];
+                    let rows = logged.result.replies[reply].rows.iter();
+                    self.generated
+                        .extend(rows.map(|row| spelling(&row[column])));
+                }
+            }
+        }
+        self.volatile.len() > known
+    }
+
+    fn try_orders(
+        &mut self,
+        database: &mut Database,
+        interrupt: Interrupt<'_>,
+    ) -> Result<Option<Vec<usize>>, Halt> {
+        let mut pending = Vec::new();
+        let mut ending = Ending::Restart;
+        loop {
+            match ending {
+                Ending::Equivalent(order) => return Ok(Some(order)),
+                Ending::Different => {}
+                Ending::Restart => {
+                    pending = vec![Vec::new()];
+                    self.doubt = None;
+                    self.mismatches.clear();
+                }
+            }
+            let Some(choices) = pending.pop() else {
+                return Ok(None);
+            };
+            database.reset(self.case, interrupt)?;
+            let mut histories = Histories::default();
+            let mut run = Execution::new(database, Policy::default(), &mut histories, interrupt)?;
+            ending = self.follow(&mut run, choices, &mut pending)?;
+        }
+    }
+
+    /// Runs the transactions with an effect that `choices` lists, and continues to the end of one
+    /// order. Adds the alternatives on the way to `pending`.
+    fn follow(
+        &mut self,
+        run: &mut Execution<'_>,
+        mut choices: Vec<usize>,
+        pending: &mut Vec<Vec<usize>>,
+    ) -> Result<Ending, Halt> {
+        let transactions = &self.history.transactions;
+        let mut remaining: BTreeSet<usize> = (0..transactions.len()).collect();
+        let next = |remaining: &BTreeSet<usize>| {
+            let mut first = BTreeMap::new();
+            for at in remaining {
+                first.entry(transactions[*at].process).or_insert(*at);
+            }
+            BTreeSet::from_iter(first.into_values())
+        };
+        let mut order = Vec::new();
+        for depth in 0.. {
+            let before = state(run)?;
+            let mut failed = BTreeSet::new();
+            while let Some(at) = next(&remaining)
+                .into_iter()
+                .find(|at| !self.has_effect[*at] && !failed.contains(at))
+            {
+                if self.send(run, at)? {
+                    remaining.remove(&at);
+                } else {
+                    failed.insert(at);
+                }
+                if state(run)? != before {
+                    self.has_effect[at] = true;
+                    return Ok(Ending::Restart);
+                }
+            }
+            if remaining.is_empty() {
+                break;
+            }
+            if depth == choices.len() {
+                let mut candidates = next(&remaining)
+                    .into_iter()
+                    .filter(|at| self.has_effect[*at]);
+                let Some(first) = candidates.next() else {
+                    return Ok(Ending::Different);
+                };
+                pending.extend(candidates.map(|other| [&choices[..], &[other]].concat()));
+                choices.push(first);
+            }
+            if !self.send(run, choices[depth])? {
+                return Ok(Ending::Different);
+            }
+            remaining.remove(&choices[depth]);
+            order.push(transactions[choices[depth]].process);
+        }
+        let expected = &self.history.tables;
+        let actual = run.tables()?;
+        let is_same = expected.len() == actual.len()
+            && expected
+                .iter()
+                .zip(&actual)
+                .all(|(a, b)| self.rows_match(Source::Table(a.name.clone()), &a.rows, &b.rows));
+        Ok(if is_same {
+            Ending::Equivalent(order)
+        } else {
+            Ending::Different
+        })
+    }
+
+    fn rows_match(&mut self, source: Source, expected: &[Row], actual: &[Row]) -> bool {
+        let is_stable = |column| !self.volatile.contains(&(source.clone(), column));
+        let is_same = project(expected, is_stable) == project(actual, is_stable);
+        if !is_same && expected.len() == actual.len() {
+            self.mismatches.push((source, actual.to_vec()));
+        }
+        is_same
+    }
+
+    /// Runs a transaction. Returns whether each statement had its original result.
+    fn send(&mut self, run: &mut Execution<'_>, number: usize) -> Result<bool, Halt> {
+        let transaction = &self.history.transactions[number];
+        let at = self.session(run, transaction)?;
+        if transaction.statements.is_empty() {
+            return run.close_backend(at).map(|()| true);
+        }
+        // The statements of a pipeline share a transaction even without a block.
+        if run.database.dbms.info().has_pipelines && transaction.statements.len() > 1 {
+            control(&mut run.connections[at], "BEGIN");
+        }
+        for (position, logged) in transaction.statements.iter().enumerate() {
+            let expected = &logged.result;
+            let actual = self.execute(run, at, logged)?;
+            let code = |result: &BatchResult| result.error.as_ref().map(|e| e.code.clone());
+            let mut replies = expected
+                .replies
+                .iter()
+                .enumerate()
+                .rev()
+                .zip(actual.replies.iter().rev());
+            let is_same = code(expected) == code(&actual)
+                && replies.all(|((reply, a), b)| {
+                    let source = Source::Result(number, position, reply);
+                    (a.affected == b.affected || !a.rows.is_empty())
+                        && self.rows_match(source, &a.rows, &b.rows)
+                });
+            if is_same {
+                continue;
+            }
+            let statement = &logged.statement;
+            let args = statement.args.iter().map(|arg| format!(" {arg}"));
+            let text = statement.sql.to_string() + &String::from_iter(args);
+            if self.generated.iter().any(|value| text.contains(value)) {
+                self.doubt = Some("a statement uses a value that the server generates anew");
+            }
+            if actual
+                .error
+                .iter()
+                .any(|error| error.class == ErrorClass::Contention)
+            {
+                self.doubt = Some("a statement waits for a lock in a serial order");
+            }
+            control(&mut run.connections[at], "ROLLBACK");
+            return Ok(false);
+        }
+        Ok(control(&mut run.connections[at], "COMMIT"))
+    }
+
+    /// Returns the index of the connection that stands for that of a transaction.
+    fn session(&self, run: &mut Execution<'_>, transaction: &Transaction) -> Result<usize, Halt> {
+        let peer = ConnectionId(transaction.connection as u32);
+        if let Some(at) = run.connections.iter().position(|c| c.peer == peer) {
+            return Ok(at);
+        }
+        let handshake = &self.history.handshakes[transaction.connection];
+        let process = &self.case.processes[transaction.process];
+        let failed = Halt::server("cannot connect to the server");
+        let backend = run.database.dbms.reconnect(handshake, process.isolation);
+        let mut backend = backend.map_err(&failed)?;
+        if let Some(script) = &process.connect {
+            for range in sql_text::statements(&script.text, run.database.dbms.dialect()) {
+                backend.query(&script.text[range], &[]).map_err(&failed)?;
+            }
+        }
+        let mut connection = Connection::new(transaction.process, peer);
+        connection.backend = Some(backend);
+        connection.frontend.has_started = true;
+        run.connections.push(connection);
+        Ok(run.connections.len() - 1)
+    }
+
+    /// Sends a statement again. On MySQL, only its last result is returned.
+    fn execute(
+        &self,
+        run: &mut Execution<'_>,
+        at: usize,
+        logged: &Logged,
+    ) -> Result<BatchResult, Halt> {
+        let connection = &mut run.connections[at];
+        let mut result = BatchResult::default();
+        if let Some(backend) = connection
+            .backend
+            .as_mut()
+            .filter(|_| logged.standalone.is_empty())
+        {
+            match backend.query(&logged.statement.sql, &logged.statement.args) {
+                Ok(reply) => result.replies.push(reply),
+                Err(error) => result.error = Some(error),
+            }
+        } else {
+            connection.frontend.buffer.clone_from(&logged.standalone);
+            if let Some(Incoming::Request(request)) = connection.frontend.next() {
+                connection.start(request, None);
+            }
+            while connection.is_busy() && Instant::now() < self.deadline {
+                check_interrupt(run.interrupt)?;
+                client::wait(&connection.backend, Duration::from_millis(50));
+                connection.pump();
+            }
+            result = connection.running.take().map_or(result, |r| r.result);
+        }
+        match &result.error {
+            _ if Instant::now() > self.deadline => Err(Halt::Limit(format!(
+                "the serial orders took more than {} s",
+                TIMEOUT.as_secs()
+            ))),
+            Some(error) if error.class == ErrorClass::ConnectionLost => Err(Halt::Limit(format!(
+                "a statement failed in a serial order: {error}"
+            ))),
+            _ => Ok(result),
+        }
+    }
+}
+
+/// Returns text that every notation of a value contains.
+fn spelling(value: &Value) -> String {
+    match value {
+        Value::Timestamp(micros) | Value::TimestampTz(micros) => {
+            Value::Date(micros.div_euclid(86_400_000_000) as i32).to_string()
+        }
+        _ => value.to_string(),
+    }
+}
+
+/// Runs a statement that starts or ends a transaction. Returns whether it succeeded.
+fn control(connection: &mut Connection, sql: &str) -> bool {
+    connection
+        .backend
+        .as_mut()
+        .is_some_and(|backend| backend.query(sql, &[]).is_ok())
+}
+
+/// Returns a value that changes with the rows, the sequences and the locks of sessions.
+fn state(run: &mut Execution<'_>) -> Result<(Option<Vec<Row>>, Vec<Row>), Halt> {
+    let sql = run.database.dbms.info().state_besides_rows;
+    Ok((run.data_version(), run.query(sql)?.rows.to_vec()))
+}

@@ -1,0 +1,140 @@
+//! Records what the processes of a case send in serial runs, and what the server replies, so that
+//! the same requests can be sent to a simulator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rowlock_model::BatchResult;
+use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::Test;
+
+use super::initial_seeds;
+use crate::halt::{Halt, Interrupt};
+use crate::proxy::connection::Connection;
+use crate::proxy::database::Database;
+use crate::proxy::driver::Histories;
+use crate::proxy::execution::{Execution, Policy, Purpose};
+use crate::proxy::recording::{Entry, TimedEntry, now_micros, take_entries};
+use crate::search::run::distinct_orders;
+
+/// The options of [`Proxy::record_serial_runs`](crate::proxy::Proxy::record_serial_runs).
+#[derive(Clone, Copy, Debug)]
+pub struct RecordingOptions {
+    /// The seed of the check, from which those of the programs are derived.
+    pub seed: u64,
+    /// How long a program may be idle.
+    pub program_timeout: Duration,
+    /// Whether PostgreSQL avoids hash joins, merge joins and hash aggregation, which return rows in
+    /// orders that the simulator does not try.
+    pub avoids_hashing: bool,
+}
+
+/// One serial run on a server.
+#[derive(Clone, Debug)]
+pub struct Transcript {
+    /// The setup, followed by the initial rows. It is empty if the run started from the same state as the previous one.
+    pub setup: Vec<TimedEntry>,
+    /// The requests of the processes, followed by the final state.
+    pub run: Vec<TimedEntry>,
+    /// The names that the server gives to itself, its user and its database.
+    pub names: Vec<String>,
+    /// The label of the process that did not end, if the run stopped at one.
+    pub unfinished: Option<Arc<str>>,
+}
+
+impl Execution<'_> {
+    /// Runs the query of a property.
+    fn observe_property(&mut self, sql: &str) -> TimedEntry {
+        let start = now_micros();
+        let mut result = BatchResult::default();
+        match self.observer.query(sql, &[]) {
+            Ok(reply) => result.replies.push(reply),
+            Err(error) => result.error = Some(error),
+        }
+        (Entry::Property(sql.into(), result), start..=now_micros())
+    }
+}
+
+/// Puts the database into its initial state. Returns the setup, if it had to run.
+fn record_setup(
+    database: &mut Database,
+    case: &Case,
+    is_first: bool,
+    interrupt: Interrupt<'_>,
+) -> Result<Vec<TimedEntry>, Halt> {
+    let must_run = is_first || !database.dbms.info().has_templates;
+    if must_run {
+        database.keeps_setup.set(false);
+        database.forget_setup().map_err(Halt::Error)?;
+    }
+    take_entries(database);
+    let start = now_micros();
+    database.reset(case, interrupt)?;
+    let mut entries = take_entries(database);
+    if must_run || !entries.is_empty() {
+        let mut requests = entries.iter().filter(|e| matches!(e.0, Entry::Request(_)));
+        let start = requests.next_back().map_or(start, |last| *last.1.end());
+        entries.push((Entry::SetupScript, start..=now_micros()));
+    }
+    Ok(entries)
+}
+
+/// Runs the serial orders of a case.
+pub(crate) fn record(
+    database: &mut Database,
+    case: &Case,
+    options: RecordingOptions,
+    interrupt: Interrupt<'_>,
+) -> Result<Vec<Transcript>, Halt> {
+    let policy = Policy {
+        purpose: Purpose::Transcript {
+            avoids_hashing: options.avoids_hashing,
+        },
+        is_serial: true,
+        idle_timeout: Some(options.program_timeout),
+        controls_timers: true,
+        seeds: initial_seeds(case, options.seed),
+        ..Policy::default()
+    };
+    let mut transcripts = Vec::new();
+    for order in distinct_orders(case) {
+        let mut setup = record_setup(database, case, transcripts.is_empty(), interrupt)?;
+        let mut histories = Histories::default();
+        let mut run = Execution::new(database, policy.clone(), &mut histories, interrupt)?;
+        let names = run.query(database.dbms.info().identity)?.rows.concat();
+        if !setup.is_empty() {
+            let start = now_micros();
+            setup.push((Entry::Tables(run.tables()?), start..=now_micros()));
+        }
+        run.start_serial_run(case)?;
+        let mut unfinished = None;
+        for turn in &order {
+            if !run.take_turn(turn)? {
+                unfinished = Some(Arc::clone(&case.processes[turn.process].label));
+                break;
+            }
+        }
+        // A statement that is still running is not in the transcript, but may yet commit.
+        let is_quiet = !run.connections.iter().any(Connection::is_busy);
+        let mut entries = take_entries(database);
+        for property in case.properties.iter().filter(|_| is_quiet) {
+            if let Test::Sql(sql) = &property.test {
+                entries.push(run.observe_property(&sql.text));
+            }
+        }
+        let start = now_micros();
+        match run.tables() {
+            Ok(tables) if is_quiet => entries.push((Entry::Tables(tables), start..=now_micros())),
+            // A process has kept a table locked.
+            Ok(_) | Err(Halt::Limit(_)) => {}
+            Err(halt) => return Err(halt),
+        }
+        transcripts.push(Transcript {
+            setup,
+            run: entries,
+            names: names.iter().map(ToString::to_string).collect(),
+            unfinished,
+        });
+    }
+    Ok(transcripts)
+}

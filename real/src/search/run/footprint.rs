@@ -1,0 +1,175 @@
+//! The objects that a step reads and writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Something that steps share. Tables and sequences are named in lowercase, without their schema.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Object {
+    /// The committed rows of a table. Only the end of a transaction writes them.
+    Data(Arc<str>),
+    /// The committed rows of all tables, which a snapshot reads.
+    Snapshot,
+    /// The row locks, the uncommitted rows and the physical order of a table.
+    Rows(Arc<str>),
+    /// The locks on a table that the check of a foreign key waits for.
+    Keys(Arc<str>),
+    Sequence(Arc<str>),
+    /// PostgreSQL's advisory locks, or MySQL's named locks.
+    NamedLocks,
+    /// The graph of waits, which decides on deadlocks.
+    Waits,
+    /// The dependencies between PostgreSQL's serializable transactions.
+    Serialization,
+    /// The order of the server's timestamps.
+    Clock,
+    /// The sequence of states and events that the properties see.
+    Properties,
+    /// The services that programs call, and whatever else they reach through the network.
+    Services,
+    /// The remaining number of faults.
+    Faults,
+}
+
+/// The rows that have these values in these columns. Without a column, it stands for all rows.
+pub(crate) type Pattern = BTreeMap<Arc<str>, Arc<str>>;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Access {
+    is_write: bool,
+    rows: Pattern,
+}
+
+impl Access {
+    fn conflicts(&self, other: &Access) -> bool {
+        let agrees = |(column, value)| other.rows.get(column).is_none_or(|v| v == value);
+        (self.is_write || other.is_write) && self.rows.iter().all(agrees)
+    }
+
+    fn covers(&self, other: &Access) -> bool {
+        let is_implied = |(column, value)| other.rows.get(column) == Some(value);
+        (self.is_write || !other.is_write) && self.rows.iter().all(is_implied)
+    }
+}
+
+/// The accesses of a step. It may have more than the step performs, but never fewer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Footprint {
+    /// Whether the step conflicts with every other step.
+    pub(crate) is_global: bool,
+    accesses: BTreeMap<Object, BTreeSet<Access>>,
+}
+
+impl Footprint {
+    pub(crate) fn global() -> Footprint {
+        Footprint {
+            is_global: true,
+            ..Footprint::default()
+        }
+    }
+
+    pub(crate) fn add(&mut self, object: Object, is_write: bool, rows: Pattern) {
+        let accesses = self.accesses.entry(object).or_default();
+        accesses.insert(Access { is_write, rows });
+    }
+
+    pub(crate) fn read(&mut self, object: Object) {
+        self.add(object, false, Pattern::new());
+    }
+
+    pub(crate) fn write(&mut self, object: Object) {
+        self.add(object, true, Pattern::new());
+    }
+
+    pub(crate) fn has(&self, object: &Object) -> bool {
+        self.accesses.contains_key(object)
+    }
+
+    pub(crate) fn merge(&mut self, other: &Footprint) {
+        self.is_global |= other.is_global;
+        for (object, accesses) in &other.accesses {
+            let own = self.accesses.entry(object.clone()).or_default();
+            own.extend(accesses.iter().cloned());
+        }
+    }
+
+    /// Returns whether the order of two steps can matter.
+    pub(crate) fn conflicts(&self, other: &Footprint) -> bool {
+        let overlaps = |(object, own): (&Object, &BTreeSet<Access>)| {
+            let mut others = other.accesses.get(object).into_iter().flatten();
+            others.any(|access| own.iter().any(|a| a.conflicts(access)))
+        };
+        self.is_global
+            || other.is_global
+            || (self.has(&Object::Snapshot) && other.commits())
+            || (other.has(&Object::Snapshot) && self.commits())
+            || self.accesses.iter().any(overlaps)
+    }
+
+    /// Returns whether `other` uses a table, a sequence or a named lock that this writes or locks.
+    pub(crate) fn contends_with(&self, other: &Footprint) -> bool {
+        self.accesses.keys().any(|object| match object {
+            Object::Rows(table) => other.has(object) || other.has(&Object::Data(Arc::clone(table))),
+            Object::Sequence(_) | Object::NamedLocks => other.has(object),
+            _ => false,
+        })
+    }
+
+    /// Returns whether it uses a table, and apart from the clock nothing else.
+    pub(crate) fn is_confined_to(&self, table: &str) -> bool {
+        let is_own = |object: &Object| match object {
+            Object::Data(own) | Object::Rows(own) | Object::Keys(own) => **own == *table,
+            _ => false,
+        };
+        let mut objects = self
+            .accesses
+            .keys()
+            .filter(|object| **object != Object::Clock);
+        !self.is_global && objects.clone().next().is_some() && objects.all(is_own)
+    }
+
+    fn commits(&self) -> bool {
+        self.accesses.iter().any(|(object, accesses)| {
+            matches!(object, Object::Data(_)) && accesses.iter().any(|access| access.is_write)
+        })
+    }
+
+    /// Returns the accesses of `other` that this footprint lacks, each extended to all rows.
+    pub(crate) fn missing(&self, other: &Footprint) -> Option<Footprint> {
+        let mut missing = Footprint {
+            is_global: other.is_global,
+            ..Footprint::default()
+        };
+        for (object, accesses) in &other.accesses {
+            for access in accesses {
+                let mut own = self.accesses.get(object).into_iter().flatten();
+                if !own.any(|own| own.covers(access)) {
+                    missing.add(object.clone(), access.is_write, Pattern::new());
+                }
+            }
+        }
+        (!self.is_global && missing != Footprint::default()).then_some(missing)
+    }
+
+    /// Returns the values in its patterns.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Arc<str>> {
+        let accesses = self.accesses.values().flatten();
+        accesses.flat_map(|access| access.rows.values())
+    }
+
+    /// Returns a copy whose patterns have only the values that satisfy `keeps`.
+    pub(crate) fn with_values(&self, keeps: impl Fn(&str) -> bool) -> Footprint {
+        let mut copy = Footprint {
+            is_global: self.is_global,
+            ..Footprint::default()
+        };
+        for (object, accesses) in self.accesses.iter().filter(|_| !self.is_global) {
+            for access in accesses {
+                let mut rows = access.rows.clone();
+                rows.retain(|_, value| keeps(value));
+                copy.add(object.clone(), access.is_write, rows);
+            }
+        }
+        copy
+    }
+}

@@ -1,0 +1,104 @@
+//! The choices that a concurrent run has had, and those that it has made.
+
+use std::ops::Range;
+
+use rowlock_model::schedule::Loss;
+
+use super::Footprint;
+
+/// A choice of the search. It holds the index of a connection, unless it says otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Move {
+    Release(usize),
+    /// The server detects that the client has disconnected.
+    Disconnect(usize),
+    /// The script with this index sleeps or does application work.
+    Local(usize),
+    /// The HTTP server with the first index receives its possible arrival with the second one.
+    Receive(usize, usize),
+    Lose(usize, Loss),
+    /// The process with this index crashes.
+    Crash(usize),
+}
+
+impl Move {
+    pub(crate) fn is_fault(self) -> bool {
+        matches!(self, Move::Lose(..) | Move::Crash(_))
+    }
+
+    /// Replaces the index of its connection, if it has one.
+    pub(crate) fn map_connection(self, map: impl Fn(usize) -> Option<usize>) -> Option<Move> {
+        Some(match self {
+            Move::Release(at) => Move::Release(map(at)?),
+            Move::Disconnect(at) => Move::Disconnect(map(at)?),
+            Move::Lose(at, loss) => Move::Lose(map(at)?, loss),
+            other => other,
+        })
+    }
+}
+
+/// A sequence of moves, each with the index of its process.
+pub(crate) type Order = Vec<(usize, Move)>;
+
+/// The moves that a process can make next. They count only its own connections.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Options {
+    pub(crate) work: Vec<Move>,
+    /// The faults that can happen to it while the budget lasts.
+    pub(crate) faults: Vec<Move>,
+    /// Whether one of its statements is waiting for a lock.
+    pub(crate) is_blocked: bool,
+    /// Whether it is a program that is neither asleep nor finished.
+    pub(crate) is_running_program: bool,
+}
+
+/// A move of a process, and all that follows until the next choice.
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    pub(crate) choice: (usize, Move),
+    /// The [default choice](Path::default_choice) at this point.
+    pub(crate) default: (usize, Move),
+    /// The indexes of its events in the run.
+    pub(crate) events: Range<usize>,
+    pub(crate) footprint: Footprint,
+    /// A hash of the kinds of its results.
+    pub(crate) signature: u64,
+    /// Whether a choice of the server can have changed its results.
+    pub(crate) may_vary: bool,
+    /// The processes that took part, in ascending order, with their options afterward.
+    pub(crate) options: Vec<(usize, Options)>,
+}
+
+/// The steps of a run.
+#[derive(Debug, Default)]
+pub(crate) struct Path {
+    /// Whether the processes take turns after every step.
+    pub(crate) is_lockstep: bool,
+    /// The options of each process before the first step.
+    pub(crate) start: Vec<Options>,
+    pub(crate) steps: Vec<Step>,
+}
+
+impl Path {
+    pub(crate) fn order(&self) -> Order {
+        self.steps.iter().map(|step| step.choice).collect()
+    }
+
+    /// Chooses the next move once a run has left its prefix. In lockstep, it belongs to
+    /// the process that has waited longest. Otherwise it avoids a preemption.
+    pub(crate) fn default_choice(&self, options: &[Options]) -> Option<(usize, Move)> {
+        let Path {
+            steps, is_lockstep, ..
+        } = self;
+        let last_work = steps.iter().rfind(|step| !step.choice.1.is_fault());
+        if let Some((process, last)) = last_work.map(|step| step.choice).filter(|_| !is_lockstep) {
+            let work = &options[process].work;
+            if let Some(next) = work.iter().find(|m| **m == last).or(work.first()) {
+                return Some((process, *next));
+            }
+        }
+        let ready = (0..options.len()).filter(|process| !options[*process].work.is_empty());
+        let process = ready.min_by_key(|p| steps.iter().rposition(|step| step.choice.0 == *p))?;
+        Some((process, options[process].work[0]))
+    }
+}

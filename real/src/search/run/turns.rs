@@ -1,0 +1,97 @@
+//! Enumerates the serial orders of a case.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rowlock_scenarios::Case;
+
+use crate::halt::Halt;
+
+/// The maximum number of serial orders.
+const MAX_ORDERS: usize = 120;
+
+/// Up to this number of turns, the orders that only exchange identical processes are run too.
+const MAX_EXCHANGED_TURNS: usize = 3;
+
+/// The maximum number of [distinct orders](distinct_orders) of which all are run.
+const MAX_DISTINCT_ORDERS: usize = 6;
+
+/// A process, or one request to it if it is an HTTP server.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Turn {
+    pub(crate) process: usize,
+    pub(crate) request: Option<Arc<str>>,
+}
+
+fn turns(case: &Case) -> Vec<Turn> {
+    let mut turns = Vec::new();
+    for (process, spec) in case.processes.iter().enumerate() {
+        let titles = spec.http_requests().iter().map(|r| Arc::clone(&r.title));
+        let requests = titles
+            .map(Some)
+            .chain(spec.http_requests().is_empty().then_some(None));
+        turns.extend(requests.map(|request| Turn { process, request }));
+    }
+    turns
+}
+
+/// Returns the serial orders that differ in more than the exchange of identical processes. If there
+/// are many, each kind of turn comes first in one of them.
+pub(crate) fn distinct_orders(case: &Case) -> Vec<Vec<Turn>> {
+    let class = |turn: &Turn| (&case.processes[turn.process].group, turn.request.clone());
+    let mut all = all_orders(case).unwrap_or_default();
+    let mut seen = BTreeSet::new();
+    all.retain(|order| seen.insert(Vec::from_iter(order.iter().map(class))));
+    if (1..=MAX_DISTINCT_ORDERS).contains(&all.len()) {
+        return all;
+    }
+    let turns = turns(case);
+    let mut seen = BTreeSet::new();
+    let firsts = (0..turns.len()).filter(|at| seen.insert(class(&turns[*at])));
+    firsts
+        .map(|at| [&turns[at..], &turns[..at]].concat())
+        .collect()
+}
+
+/// Returns the serial orders of a case.
+pub(crate) fn all_orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
+    let turns = turns(case);
+    let exchanges = turns.len() <= MAX_EXCHANGED_TURNS;
+    let class = |turn: &Turn| {
+        let group = &case.processes[turn.process].group;
+        (
+            group,
+            turn.request.clone(),
+            exchanges.then_some(turn.process),
+        )
+    };
+    let mut prefixes = vec![(Vec::new(), turns.clone())];
+    for _ in 0..turns.len() {
+        let mut longer = Vec::new();
+        for (prefix, rest) in prefixes {
+            let mut seen = BTreeSet::new();
+            for at in (0..rest.len()).filter(|at| seen.insert(class(&rest[*at]))) {
+                let mut prefix = prefix.clone();
+                let mut rest = rest.clone();
+                prefix.push(rest.remove(at));
+                longer.push((prefix, rest));
+            }
+        }
+        if longer.len() > MAX_ORDERS {
+            let reason = format!("the processes have more than {MAX_ORDERS} serial orders");
+            return Err(Halt::Limit(reason));
+        }
+        prefixes = longer;
+    }
+    let mut orders: Vec<Vec<Turn>> = prefixes.into_iter().map(|(order, _)| order).collect();
+    if !exchanges {
+        // One order with other instances reveals the tokens and identities that they store.
+        let mut rest = turns.clone();
+        let last_twin = |turn: &Turn| {
+            let at = rest.iter().rposition(|other| class(other) == class(turn));
+            at.map(|at| rest.remove(at))
+        };
+        orders.push(turns.iter().filter_map(last_twin).collect());
+    }
+    Ok(orders)
+}

@@ -1,0 +1,248 @@
+//! Evaluates the properties of a case during a run.
+
+use std::sync::Arc;
+
+use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::redact;
+use rowlock_model::{ErrorClass, Guarantee, Property, Row, Value};
+use rowlock_oracle::{Access, Oracle, Run};
+use rowlock_scenarios::Case;
+use rowlock_scenarios::monitor::{EventMonitor, EventState, MonitorResult};
+use rowlock_scenarios::scenario::{Test, When};
+
+use super::commits::CommitLog;
+use super::outcome::Start;
+use crate::halt::Halt;
+use crate::proxy::execution::{Execution, Observation};
+use crate::search::run::Breach;
+
+/// The built-in checks that can be evaluated from outside the server.
+pub(crate) const OBSERVABLE: [Guarantee; 3] =
+    [Guarantee::NoDeadlock, Guarantee::NoLeak, Guarantee::NoRace];
+
+/// The state of the properties in one run.
+pub(crate) struct Checks<'a> {
+    case: &'a Case,
+    /// The only property to check, or `None` for all that the case has.
+    only: Option<&'a Property>,
+    oracle: Option<&'a Oracle>,
+    /// The start of the run, if its outcome is going to be judged by `oracle`.
+    start: Option<Start>,
+    /// The process whose failure has been reported.
+    pub(crate) failed: Option<usize>,
+    monitors: Vec<(EventMonitor, EventState)>,
+    breach: Option<Breach>,
+}
+
+impl<'a> Checks<'a> {
+    /// Starts the checks of a run whose processes have not started yet.
+    pub(crate) fn new(
+        case: &'a Case,
+        only: Option<&'a Property>,
+        oracle: Option<&'a Oracle>,
+        run: &mut Execution<'_>,
+    ) -> Result<Checks<'a>, Halt> {
+        let start = oracle.map(|_| run.record_outcome()).transpose()?;
+        if let (Some(oracle), Some(log)) = (oracle, run.listeners.get_mut::<CommitLog>()) {
+            log.watched.extend(oracle.watches().cloned());
+        }
+        let monitors = EventMonitor::for_case(case).into_iter();
+        Ok(Checks {
+            case,
+            only,
+            oracle,
+            start,
+            failed: None,
+            monitors: monitors.map(|m| (m.clone(), m.start())).collect(),
+            breach: None,
+        })
+    }
+
+    fn is_checked(&self, property: &Property) -> bool {
+        match (self.only, property.guarantee()) {
+            (Some(only), _) => only == property,
+            (None, Some(guarantee)) => self.case.guarantees.contains(&guarantee),
+            (None, None) => true,
+        }
+    }
+
+    fn report(&mut self, property: Property, detail: String) {
+        if self.breach.is_some() || !self.is_checked(&property) {
+            return;
+        }
+        let kind = match property {
+            Property::Stuck => Some(FindingKind::Stuck),
+            Property::Guarantee(Guarantee::NoLeak) => Some(FindingKind::Leak),
+            _ => None,
+        };
+        self.breach = Some(Breach {
+            property,
+            detail,
+            finding: kind.map(Finding::of),
+        });
+    }
+
+    fn report_monitor(&mut self, run: &mut Execution<'_>, at: usize, result: MonitorResult) {
+        let name = self.monitors[at].0.name().to_string();
+        match result {
+            MonitorResult::Ok => {}
+            MonitorResult::Happened => drop(run.activity.occurred.insert(name)),
+            MonitorResult::Violated(detail) => self.report(Property::Stated(name.into()), detail),
+        }
+    }
+
+    /// Checks the current state and what has happened since the last call.
+    pub(crate) fn after_step(&mut self, run: &mut Execution<'_>) -> Result<Option<Breach>, Halt> {
+        self.run_queries(run, |when| when != When::AtEnd)?;
+        for observation in std::mem::take(&mut run.observations) {
+            match observation {
+                Observation::Emitted(process, event) => {
+                    let mut monitors = self.monitors.iter();
+                    let Some(at) = monitors.position(|(m, _)| m.property() == event.property)
+                    else {
+                        continue;
+                    };
+                    run.trace_event(process, event.property, event.per.clone());
+                    let monitor = self.monitors[at].0.clone();
+                    let rows = match &event.sql {
+                        Some(sql) => Some(self.query(run, monitor.name(), sql, &event.args)?),
+                        None => None,
+                    };
+                    let state = &mut self.monitors[at].1;
+                    let result = monitor.observe(state, process, &event, rows.as_deref());
+                    self.report_monitor(run, at, result);
+                }
+                Observation::Ended(process) => {
+                    for (monitor, state) in &mut self.monitors {
+                        monitor.leave(state, process);
+                    }
+                }
+                // The judge decides what it means, once the run has ended.
+                Observation::Failed(..) if self.start.is_some() => {}
+                Observation::Failed(process, reason) => {
+                    let label = &run.members[process].label;
+                    self.failed.get_or_insert(process);
+                    self.report(Property::Failed, format!("{label}: {reason}"));
+                }
+                Observation::Deadlock(victim) => {
+                    let detail = format!("the statement of {victim} was aborted by a deadlock");
+                    self.report(Guarantee::NoDeadlock.into(), detail);
+                }
+                Observation::Leak(detail) => self.report(Guarantee::NoLeak.into(), detail),
+                // In a confirmation, it is a difference from the simulator.
+                Observation::InvalidSql(..) if self.only.is_some() => {}
+                Observation::InvalidSql(process, error, message) => {
+                    let member = &run.members[process];
+                    let is_expected = |o: &Oracle| o.blames_schema_change(&member.group, &error);
+                    // The judge accepts any answer after a fault.
+                    if member.is_excused || !self.oracle.is_some_and(is_expected) {
+                        return Err(Halt::invalid(message));
+                    }
+                }
+            }
+        }
+        Ok(self.breach.take())
+    }
+
+    /// Checks the state in which every process has ended.
+    pub(crate) fn at_end(&mut self, run: &mut Execution<'_>) -> Result<Option<Breach>, Halt> {
+        self.run_queries(run, |when| when == When::AtEnd)?;
+        for at in 0..self.monitors.len() {
+            let (monitor, state) = &self.monitors[at];
+            self.report_monitor(run, at, monitor.at_end(state));
+        }
+        Ok(self.breach.take())
+    }
+
+    /// Returns the input of the judge for a run that has ended, if there is an oracle.
+    pub(crate) fn outcome(
+        &self,
+        run: &mut Execution<'_>,
+    ) -> Result<Option<(Run, Vec<Access>)>, Halt> {
+        let Some(start) = &self.start else {
+            return Ok(None);
+        };
+        let outcome = run.outcome(self.case, start, |_| true)?;
+        let accesses = run.commits().map(|log| log.accesses.clone());
+        Ok(Some((outcome, accesses.unwrap_or_default())))
+    }
+
+    /// Checks a state in which nothing can proceed, and describes the statements that are blocked.
+    pub(crate) fn when_stuck(&mut self, run: &mut Execution<'_>) -> Option<Breach> {
+        let mut waits = Vec::new();
+        for at in 0..run.connections.len() {
+            if run.connections[at].is_busy() {
+                waits.push(match run.blocker_labels(at).join(", ") {
+                    blockers if blockers.is_empty() => format!("{} waits", run.label(at)),
+                    blockers => format!("{} waits for {blockers}", run.label(at)),
+                });
+            }
+        }
+        if !waits.is_empty() {
+            self.report(Property::Stuck, waits.join("; "));
+        }
+        self.breach.take()
+    }
+
+    fn run_queries(
+        &mut self,
+        run: &mut Execution<'_>,
+        is_due: fn(When) -> bool,
+    ) -> Result<(), Halt> {
+        for property in &self.case.properties {
+            let name = &*property.name;
+            let stated = Property::Stated(Arc::clone(&property.name));
+            if let Test::Sql(sql) = &property.test
+                && is_due(property.when)
+                && self.is_checked(&stated)
+                && !run.activity.occurred.contains(name)
+            {
+                match (self.query(run, name, &sql.text, &[])?, property.when) {
+                    (rows, _) if rows.is_empty() => {}
+                    (_, When::Sometimes) => drop(run.activity.occurred.insert(name.to_owned())),
+                    (rows, _) => self.report(stated, describe_rows(&rows)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn query(
+        &mut self,
+        run: &mut Execution<'_>,
+        property: &str,
+        sql: &str,
+        args: &[Value],
+    ) -> Result<Vec<Row>, Halt> {
+        let context = || format!("the query of property `{property}`");
+        match run.observer.query(sql, args) {
+            Ok(result) => {
+                redact::remember(|secrets| secrets.add_result(&result));
+                Ok(result.rows.to_vec())
+            }
+            Err(error) if matches!(&*error.code, "55P03" | "1205") => {
+                let gap = format!("a table lock blocked the query of `{property}` in some states");
+                run.activity.add_gap(gap);
+                Ok(Vec::new())
+            }
+            Err(error) if error.class == ErrorClass::ConnectionLost => {
+                Err(Halt::server(&context())(error))
+            }
+            Err(error) => Err(Halt::invalid(format!("{}: {error}", context()))),
+        }
+    }
+}
+
+fn describe_rows(rows: &[Row]) -> String {
+    const MAX_ROWS_SHOWN: usize = 5;
+    let plural = if rows.len() == 1 { "" } else { "s" };
+    let mut text = format!("its query returned {} row{plural}:", rows.len());
+    for row in rows.iter().take(MAX_ROWS_SHOWN) {
+        let values: Vec<String> = row.iter().map(Value::to_string).collect();
+        text += &format!(" ({})", values.join(", "));
+    }
+    if rows.len() > MAX_ROWS_SHOWN {
+        text += " ...";
+    }
+    text
+}

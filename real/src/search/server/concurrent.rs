@@ -1,0 +1,277 @@
+//! Releases the requests of the processes in a given order, and records the steps.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::{Duration, Instant};
+
+use rowlock_model::Outcome;
+use rowlock_model::schedule::{Event, Loss};
+use rowlock_scenarios::Case;
+
+use super::accesses::Tracker;
+use super::checks::Checks;
+use crate::halt::Halt;
+use crate::proxy::execution::Execution;
+use crate::proxy::process::{Member, Phase};
+use crate::search::run::{Breach, Footprint, Move, Options, Prefix, RunPlan, RunRecord, Step};
+
+/// How long to wait before blocked statements that have no timeout count as stuck.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The maximum number of choices in one run, which ends polling loops.
+const MAX_CHOICES: u32 = 1_000;
+
+/// How long a run may go on once it has more steps than any other, as a multiple of the program timeout.
+const RUN_TIMEOUT_FACTOR: u32 = 3;
+
+impl Execution<'_> {
+    /// Returns the moves that make progress, each with its process.
+    pub(crate) fn work(&self) -> Vec<(usize, Move)> {
+        let mut moves = Vec::new();
+        let mut connections = Vec::from_iter(self.connections.iter().enumerate());
+        connections.sort_by_key(|(_, connection)| connection.number);
+        for (at, connection) in connections {
+            if connection.held.is_some() {
+                moves.push((connection.process, Move::Release(at)));
+            } else if connection.awaits_close {
+                moves.push((connection.process, Move::Disconnect(at)));
+            }
+        }
+        let members = self.members.iter().enumerate();
+        let local = members.filter(|(_, member)| member.has_local_step());
+        moves.extend(local.map(|(process, _)| (process, Move::Local(process))));
+        for process in 0..self.members.len() {
+            let arrivals = 0..self.arrivals(process).len();
+            moves.extend(arrivals.map(|at| (process, Move::Receive(process, at))));
+        }
+        moves
+    }
+
+    pub(crate) fn perform(&mut self, chosen: Move) -> Result<(), Halt> {
+        match chosen {
+            Move::Release(at) => self.release(at),
+            Move::Disconnect(at) => self.disconnect(at),
+            Move::Local(process) => self.run_local_step(process, true),
+            Move::Receive(process, at) => {
+                self.send_request(process, self.arrivals(process)[at].clone())?;
+                self.settle()
+            }
+            Move::Lose(at, loss) => self.lose(at, loss),
+            Move::Crash(process) => self.crash(process),
+        }
+    }
+}
+
+/// Hashes the kinds of some outcomes. Values are omitted, because timestamps and tokens differ between
+/// runs, and so is the order in which waiters completed.
+fn signature(events: &[Event]) -> u64 {
+    let hash = |event: &Event| {
+        let mut hasher = DefaultHasher::new();
+        match &event.outcome {
+            Some(Outcome::Done(result)) => (&result.tag, result.affected).hash(&mut hasher),
+            Some(Outcome::Failed(error)) => error.code.hash(&mut hasher),
+            other => other.is_some().hash(&mut hasher),
+        }
+        event.actor.hash(&mut hasher);
+        hasher.finish()
+    };
+    events.iter().map(hash).fold(0, u64::wrapping_add)
+}
+
+/// Returns each process's moves. The position of a connection among those of its own process does
+/// not depend on the order in which the processes have connected.
+fn options(case: &Case, run: &Execution<'_>) -> Vec<Options> {
+    let mut all = vec![Options::default(); run.members.len()];
+    for (process, work) in run.work() {
+        let position = |at| run.position_of(at);
+        all[process].work.extend(work.map_connection(position));
+        if let Move::Release(at) = work
+            && !run.connections[at].is_orphan
+        {
+            let losses = [Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning];
+            let losses = losses.map(|loss| Move::Lose(at, loss).map_connection(position));
+            all[process].faults.extend(losses.into_iter().flatten());
+        }
+    }
+    for (process, (options, member)) in all.iter_mut().zip(&run.members).enumerate() {
+        if case.may_crash(&case.processes[process]) && member.phase != Phase::Ended {
+            options.faults.push(Move::Crash(process));
+        }
+        options.is_blocked = run
+            .connections_of(process)
+            .any(|at| run.connections[at].is_busy());
+        options.is_running_program = member.is_program() && member.phase == Phase::Running;
+    }
+    all
+}
+
+/// Runs the processes in the order of a plan. Returns a record that has only the path, the breaches and the
+/// outcome. `longest_run` is the largest number of steps in an earlier run.
+pub(super) fn follow(
+    run: &mut Execution<'_>,
+    checks: &mut Checks<'_>,
+    plan: &RunPlan<'_>,
+    longest_run: usize,
+) -> Result<RunRecord, Halt> {
+    let case = plan.options.case;
+    let limits = plan.options.limits;
+    let (Prefix::Exact(mut prefix) | Prefix::BeforeRewriting(mut prefix)) = plan.prefix;
+    let lacks_added_statements = matches!(plan.prefix, Prefix::BeforeRewriting(_));
+    run.start_processes(case)?;
+    run.take_step(None);
+    let mut current = options(case, run);
+    let mut record = RunRecord::default();
+    let path = &mut record.path;
+    path.is_lockstep = prefix.is_empty();
+    path.start = current.clone();
+    let mut has_had_rivals = false;
+    let mut since = Instant::now();
+    let timeout = limits.program_timeout * RUN_TIMEOUT_FACTOR;
+    loop {
+        if let Some(breach) = checks.after_step(run)? {
+            record.is_cut = plan.options.stops_at(breach.finding.as_ref());
+            record.breaches.push(breach);
+            if record.is_cut {
+                return Ok(record);
+            }
+        }
+        // A run that is no longer than an earlier one is slow at worst, as on a busy machine.
+        if path.steps.len() <= longest_run {
+            since = Instant::now();
+        }
+        if path.steps.len() > limits.depth.min(MAX_CHOICES) as usize || since.elapsed() > timeout {
+            let reason = "a run did not end; a program may be polling forever, and such \
+                              workers can be checked only on the simulator";
+            return Err(Halt::Limit(reason.to_owned()));
+        }
+        let Some(default) = path.default_choice(&current) else {
+            if run.is_finished() {
+                break;
+            }
+            if let Some(breach) = await_timer(run, checks)? {
+                record.is_cut = plan.options.stops_at(breach.finding.as_ref());
+                record.breaches.push(breach);
+                return Ok(record);
+            }
+            // The work of a timer counts as a part of the previous step.
+            run.take_step(None);
+            current = options(case, run);
+            match path.steps.last_mut() {
+                Some(step) => {
+                    step.footprint = Footprint::global();
+                    step.options = current.iter().cloned().enumerate().collect();
+                }
+                None => path.start.clone_from(&current),
+            }
+            continue;
+        };
+        let is_possible = |(process, chosen): &(usize, Move)| {
+            let Options { work, faults, .. } = &current[*process];
+            work.contains(chosen) || faults.contains(chosen)
+        };
+        let is_added = |(process, chosen): &(usize, Move)| {
+            let chosen = chosen.map_connection(|nth| run.connection_at(*process, nth));
+            matches!(chosen, Some(Move::Release(at))
+                    if run.connections[at].held.as_ref().is_some_and(|held| held.is_added))
+        };
+        let choice;
+        (choice, prefix) = match prefix {
+            [first, ..] if lacks_added_statements && is_added(first) => (*first, prefix),
+            [first, rest @ ..] if is_possible(first) => (*first, rest),
+            _ => (default, &[][..]),
+        };
+        let chosen = choice
+            .1
+            .map_connection(|nth| run.connection_at(choice.0, nth));
+        let chosen = chosen.expect("the options of a process name its own connections");
+        let first_event = run.events.len();
+        let waiters = run.connections.iter().filter(|c| c.is_busy());
+        let mut waiters = Vec::from_iter(waiters.map(|connection| connection.process));
+        run.perform(chosen)?;
+        let (footprint, involved) = run.take_step(Some(chosen));
+        waiters.retain(|process| run.tracker().is_none() || involved.contains(process));
+        // The order in which several waiters have resumed may show only in a later step.
+        has_had_rivals |= waiters.len() > 1;
+        let previous = std::mem::replace(&mut current, options(case, run));
+        let took_part = |(process, now): &(usize, Options)| {
+            *process == choice.0 || involved.contains(process) || *now != previous[*process]
+        };
+        path.steps.push(Step {
+            choice,
+            default,
+            events: first_event..run.events.len(),
+            footprint,
+            signature: signature(&run.events[first_event..]),
+            may_vary: has_had_rivals || !waiters.is_empty(),
+            options: Vec::from_iter(current.iter().cloned().enumerate().filter(took_part)),
+        });
+    }
+    if let Some(tracker) = run.tracker() {
+        tracker.complete(&mut path.steps);
+    }
+    match checks.at_end(run)? {
+        Some(breach) => record.breaches.push(breach),
+        None => record.outcome = checks.outcome(run)?,
+    }
+    Ok(record)
+}
+
+/// Adds the events, the answers and the activity of a run that has stopped to its record.
+pub(super) fn complete(run: &mut Execution<'_>, record: &mut RunRecord) {
+    record.activity = std::mem::take(&mut run.activity);
+    let activity = &mut record.activity;
+    if run.has_timed_cycle {
+        activity.add_gap(
+            "statements waited for each other, and the other orders of their timeouts and deadlock \
+             checks were not explored",
+        );
+    }
+    activity.inner_race = run.inner_race();
+    activity.may_have_contention =
+        run.waits > 0 || run.tracker().is_none_or(Tracker::may_have_contention);
+    for (process, member) in run.members.iter().enumerate() {
+        if member.requests > 0 {
+            activity.active.insert(process);
+        }
+        let accepted = member.server.accepted().map(|title| (process, title));
+        activity.accepted.extend(accepted);
+        let answers = member.server.answers.iter();
+        record.answers.extend(answers.map(|a| a.text.to_string()));
+    }
+    let mut programs = run.members.iter().filter_map(Member::driver);
+    record.has_reused = programs.any(|program| program.has_reused);
+    record.waits = run.waits;
+    record.doubt = run.histories.doubt();
+    record.events = std::mem::take(&mut run.events);
+}
+
+/// Handles a state without moves in which some process has not ended. Returns `None` if a timer
+/// has made something happen.
+fn await_timer(run: &mut Execution<'_>, checks: &mut Checks<'_>) -> Result<Option<Breach>, Halt> {
+    let sleeper = run.members.iter().find(|m| m.phase == Phase::Asleep);
+    let sleeper = sleeper.map(|member| match &member.server.state {
+        Some(state) => format!("{} {}", member.label, state.describe_hang()),
+        None => format!("{} neither sent a request nor exited", member.label),
+    });
+    let may_time_out = run
+        .connections
+        .iter()
+        .any(|c| c.is_busy() && c.settings.may_time_out);
+    let is_stuck = sleeper.is_none() && !may_time_out;
+    let timeout = if is_stuck {
+        STUCK_TIMEOUT
+    } else {
+        run.policy.patience
+    };
+    if run.await_activity(timeout)? {
+        let reason = "a timer fired, and its other positions in the order were not explored";
+        run.activity.add_gap(reason);
+        return Ok(None);
+    }
+    if is_stuck && let Some(breach) = checks.when_stuck(run) {
+        return Ok(Some(breach));
+    }
+    Err(Halt::Limit(match sleeper {
+        Some(reason) => reason,
+        None => "a process is waiting for a timeout".to_owned(),
+    }))
+}

@@ -1,0 +1,64 @@
+//! Leaves large tables empty until a statement can reach them.
+//!
+//! A race can take a path that its test did not, so the tables that it needs are not known in advance.
+//! The run that first reaches such a table has seen wrong rows. The search then
+//! begins again with that table.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::halt::{Halt, Retry};
+use crate::proxy::execution::Execution;
+use crate::proxy::listener::Listener;
+use crate::proxy::request::Request;
+use crate::search::options::LazyTable;
+
+/// The rows that are inserted after the setup.
+#[derive(Clone, Debug, Default)]
+pub(super) struct InitialRows {
+    /// The script that inserts them, unless the setup does that itself.
+    pub(super) script: Option<Arc<str>>,
+    /// The tables that it leaves empty.
+    omitted: Vec<Arc<LazyTable>>,
+}
+
+impl InitialRows {
+    /// Combines the script `rows` with those of the lazy tables that have been needed so far.
+    pub(super) fn new(rows: &str, lazy_tables: &[Arc<LazyTable>]) -> InitialRows {
+        let tables = lazy_tables.iter().cloned();
+        let (needed, omitted): (Vec<_>, Vec<_>) =
+            tables.partition(|table| table.is_needed.load(Relaxed));
+        // The script of the test ends by setting the sequences.
+        let script = String::from_iter(needed.iter().map(|table| table.script())) + rows;
+        InitialRows {
+            script: Some(script.into()),
+            omitted,
+        }
+    }
+
+    /// Fails if a run has needed one of the omitted tables.
+    pub(super) fn check(&self) -> Result<(), Halt> {
+        if self.omitted.iter().any(|t| t.is_needed.load(Relaxed)) {
+            return Err(Halt::Retry(Retry::MissingTable));
+        }
+        Ok(())
+    }
+}
+
+impl Listener for InitialRows {
+    fn on_request(
+        &mut self,
+        run: &mut Execution<'_>,
+        _: usize,
+        request: &Request,
+        _: Option<usize>,
+    ) {
+        if let (Some(statement), false) = (&request.statement, self.omitted.is_empty()) {
+            let reach = run.database.reach(&statement.sql).filter(|r| !r.is_opaque);
+            for table in &self.omitted {
+                let is_reached = reach.as_ref().is_none_or(|r| r.read.contains(&*table.name));
+                table.is_needed.fetch_or(is_reached, Relaxed);
+            }
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! The [`Runner`] that runs real processes on a real server, through the [proxy](crate::proxy).
+
+mod accesses;
+pub(super) mod checks;
+pub(super) mod commits;
+mod concurrent;
+mod lazy;
+mod outcome;
+pub(super) mod probe;
+mod serial;
+mod start;
+mod tracer;
+mod warm;
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use rowlock_oracle::Run;
+use rowlock_scenarios::Case;
+
+use self::checks::Checks;
+use self::lazy::InitialRows;
+use super::memory::MemoryWatch;
+use super::options::RecordedTest;
+use super::run::{Processes, Reach, RunPlan, RunRecord, Runner, SerialPlan, SerialRecord};
+use crate::halt::{Discarded, Halt, Interrupt, Retry};
+use crate::proxy::database::Database;
+use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories, Reuse};
+use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::warm::Pair;
+
+/// Sees a concurrent run before its sessions end, and may change its record.
+type Inspect = Rc<dyn Fn(&mut Execution<'_>, &mut RunRecord) -> Result<(), Halt>>;
+
+pub(super) struct ServerRunner<'a> {
+    pub(super) database: &'a mut Database,
+    pub(super) case: &'a Case,
+    test: Option<&'a RecordedTest>,
+    pub(super) policy: Policy,
+    pub(super) interrupt: Interrupt<'a>,
+    /// Present if the processes are instances of a server command.
+    pub(super) watch: Option<MemoryWatch<'a>>,
+    pub(super) inspect: Option<Inspect>,
+    rows: InitialRows,
+    pub(super) histories: Histories,
+    /// The texts of the statements in all runs, once a program has been told that it is idle.
+    pub(super) statements: BTreeSet<Arc<str>>,
+    /// The largest number of steps in a concurrent run.
+    longest_run: usize,
+    /// Whether a run may have changed the data, so that later ones need not find that out.
+    may_have_written: bool,
+}
+
+impl<'a> ServerRunner<'a> {
+    pub(super) fn new(
+        database: &'a mut Database,
+        case: &'a Case,
+        test: Option<&'a RecordedTest>,
+        policy: Policy,
+        interrupt: Interrupt<'a>,
+    ) -> ServerRunner<'a> {
+        let is_pair_new = !database.servers.get_mut().pair(false).is_running();
+        let watch = test.and_then(|test| test.command.as_ref()).map(|command| {
+            let profile = command.profile.borrow().clone();
+            MemoryWatch::new(case, &command.recordings, profile, is_pair_new)
+        });
+        let mut runner = ServerRunner {
+            database,
+            case,
+            test,
+            policy,
+            interrupt,
+            watch,
+            inspect: None,
+            rows: InitialRows::default(),
+            histories: Histories::default(),
+            statements: BTreeSet::new(),
+            longest_run: 0,
+            may_have_written: false,
+        };
+        runner.start_over();
+        runner
+    }
+
+    /// Forgets the earlier runs, and adds the tables that they have missed to the initial rows.
+    fn start_over(&mut self) {
+        self.histories = Histories::default();
+        self.watch.iter_mut().for_each(MemoryWatch::forget_runs);
+        if let Some(test) = self.test {
+            self.rows = InitialRows::new(&test.rows, &test.lazy_tables);
+            self.may_have_written = test.known_turns.iter().any(|turn| turn.writes);
+        }
+    }
+
+    fn pair(&mut self, processes: Processes) -> &mut Pair {
+        let servers = self.database.servers.get_mut();
+        servers.pair(processes == Processes::Logging)
+    }
+
+    pub(super) fn serial_policy(&self) -> Policy {
+        Policy {
+            is_serial: true,
+            ..self.policy.clone()
+        }
+    }
+
+    /// Passes a new run to `work`, together with the watch if the servers are warm.
+    pub(super) fn execute<T>(
+        &mut self,
+        mut policy: Policy,
+        processes: Processes,
+        work: impl FnOnce(&mut Execution<'_>, Option<&mut MemoryWatch<'a>>) -> Result<T, Halt>,
+    ) -> Result<T, Halt> {
+        policy.startup = self.prepare_servers(processes)?;
+        policy.logs_stacks = processes == Processes::Logging;
+        let mut unused = Histories::default();
+        // A scan reuses every reaction at once, also those of its serial runs.
+        let (histories, reuse) = match (processes, self.test, policy.is_serial) {
+            (Processes::Usual, Some(_), true) => (&mut self.histories, Reuse::Never),
+            (Processes::Usual, Some(_), false) => (&mut self.histories, Reuse::Always),
+            (Processes::Usual, None, false) => (&mut self.histories, Reuse::Agreed),
+            _ => (&mut unused, Reuse::Agreed),
+        };
+        histories.reuse = reuse;
+        let watch = self.watch.as_mut().filter(|watch| watch.is_warm());
+        let work = |run: &mut Execution<'_>| work(run, watch);
+        let interrupt = self.interrupt;
+        self.database
+            .execute(self.case, &self.rows, policy, histories, interrupt, work)
+    }
+}
+
+impl Execution<'_> {
+    /// Fails with a [`Retry`] if a serial or concurrent run that has stopped contradicts the way it was made.
+    fn check_assumptions(
+        &self,
+        case: &Case,
+        watch: Option<&mut MemoryWatch<'_>>,
+    ) -> Result<(), Halt> {
+        // Parsing takes a weak table lock and reads the schema.
+        if self.has_locked_table && self.policy.unscheduled.parses && case.has_programs() {
+            return Err(Halt::Retry(Retry::LockedTable));
+        }
+        Ok(watch.map_or(Ok(()), |watch| self.watch_run(watch))?)
+    }
+}
+
+impl Runner for ServerRunner<'_> {
+    fn run_serial(&mut self, plan: &SerialPlan<'_>) -> Result<SerialRecord, Halt> {
+        let case = self.case;
+        self.execute(self.serial_policy(), plan.processes, |run, watch| {
+            run.run_serial(case, plan, watch)
+        })
+    }
+
+    fn run(&mut self, plan: &RunPlan<'_>) -> Result<RunRecord, Halt> {
+        let case = self.case;
+        let longest_run = self.longest_run;
+        let may_have_written = self.may_have_written;
+        let mut policy = self.policy.clone();
+        let inspect = self.inspect.clone();
+        let result = self.execute(policy.clone(), plan.processes, |run, watch| {
+            if let Some(analysis) = run.database.analysis().filter(|_| plan.is_traced) {
+                run.start_tracing(analysis, case.database);
+            }
+            let mut checks = Checks::new(case, None, plan.oracle, run)?;
+            // A function or a trigger can write although no reply says so.
+            let version = (!may_have_written).then(|| run.data_version()).flatten();
+            let record = concurrent::follow(run, &mut checks, plan, longest_run);
+            if policy.learn_timeouts(run) {
+                return Err(Halt::Retry(Retry::ReorderedDeadlines));
+            }
+            let mut record = record?;
+            run.check_assumptions(case, watch)?;
+            if !run.activity.may_have_written {
+                run.activity.may_have_written = version.is_none() || version != run.data_version();
+            }
+            let breach = record.breaches.last();
+            // A violation that ends the search is reported even if no traced run reproduces it.
+            if plan.is_traced || breach.is_some_and(|b| plan.options.stops_at(b.finding.as_ref())) {
+                record.stacks = run.stacks(plan.options.limits.is_interrupted);
+                record.output = run.outputs()?;
+            }
+            let tracer = run.finish_tracing(case, breach.map(|b| &b.property), checks.failed);
+            concurrent::complete(run, &mut record);
+            if let Some(inspect) = inspect {
+                inspect(run, &mut record)?;
+            }
+            Ok((record, tracer))
+        });
+        self.policy = policy;
+        let (mut record, tracer) = result?;
+        if let Some(tracer) = tracer
+            && self.database.restore(case, self.interrupt).is_ok()
+        {
+            record.data_flow = tracer.conclude(self.database, &record.events, self.interrupt);
+        }
+        self.histories.exhausted.clear();
+        self.longest_run = longest_run.max(record.path.steps.len());
+        self.may_have_written = record.activity.may_have_written;
+        if !self.histories.told_idle.is_empty() {
+            let sent = record.events.iter().flat_map(|event| &event.statement);
+            self.statements.extend(sent.map(|s| Arc::clone(&s.sql)));
+        }
+        Ok(record)
+    }
+
+    fn remedy(&mut self, reason: Retry) -> Result<(), Halt> {
+        if reason.discards() == Discarded::Everything {
+            self.start_over();
+        }
+        match reason {
+            Retry::ExhaustedRecording(label) => drop(self.histories.exhausted.insert(label)),
+            Retry::LockedTable => self.policy.unscheduled.parses = false,
+            Retry::Memory(symptom) => {
+                self.treat(symptom);
+                self.check_time_slice()?;
+            }
+            // The run that has shown one of these has also recorded the remedy.
+            Retry::WarmUp
+            | Retry::VaryingReaction
+            | Retry::ReorderedDeadlines
+            | Retry::ChangedOracle
+            | Retry::MissingTable => {}
+        }
+        Ok(())
+    }
+
+    fn reach(&self, sql: &str) -> Option<Reach> {
+        self.database.reach(sql)
+    }
+
+    fn is_warm(&self) -> bool {
+        self.watch.as_ref().is_some_and(MemoryWatch::is_warm)
+    }
+
+    fn check_time_slice(&self) -> Result<(), Halt> {
+        let command = self.test.and_then(|test| test.command.as_ref());
+        match command.and_then(|command| command.time_slice.as_ref()) {
+            Some(slice) if !self.is_warm() || Instant::now() > slice.end => {
+                slice.has_yielded.set(true);
+                Err(Halt::Limit("other races are waiting".to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn restart(&mut self, processes: Processes) {
+        *self.pair(processes) = Pair::default();
+    }
+
+    fn run_control(&mut self, plan: &SerialPlan<'_>, first: &Run) -> Result<Run, Halt> {
+        let later = self.run_serial(plan)?.into_outcome()?;
+        if !self.watch().knows_noise() && self.symptom(first, &later).is_some() {
+            let mut on_new_servers = || {
+                self.restart(plan.processes);
+                self.run_serial(plan)?.into_outcome()
+            };
+            let one = on_new_servers()?;
+            // Otherwise a time in whole seconds could be the same in both.
+            std::thread::sleep(AGREEMENT_INTERVAL);
+            let other = on_new_servers()?;
+            self.watch().add_noise(&one, &other);
+        }
+        match self.symptom(first, &later) {
+            Some(symptom) => Err(symptom.into()),
+            None => Ok(later),
+        }
+    }
+}
+
+/// Keeps the next race from getting servers whose memory is known to matter.
+impl Drop for ServerRunner<'_> {
+    fn drop(&mut self) {
+        if self.watch.is_some() && !self.is_warm() {
+            self.restart(Processes::Usual);
+            self.restart(Processes::Logging);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Collects the outcome of a run, which is the input of the judge.
+
+use std::sync::Arc;
+
+use rowlock_oracle::{Answer, AnswerKind, Participant, Run, StatementSummary, Table};
+use rowlock_scenarios::Case;
+
+use crate::halt::Halt;
+use crate::proxy::execution::Execution;
+use crate::proxy::recording::now_micros;
+
+/// The tables and the time at which a run started.
+#[derive(Clone, Debug)]
+pub(super) struct Start {
+    tables: Arc<[Table]>,
+    micros: i64,
+}
+
+impl Execution<'_> {
+    /// Starts to record what an [outcome](Self::outcome) consists of.
+    pub(super) fn record_outcome(&mut self) -> Result<Start, Halt> {
+        self.log_commits();
+        Ok(Start {
+            tables: self.initial_tables()?,
+            micros: now_micros(),
+        })
+    }
+
+    /// Returns the answers that a process has given so far.
+    fn answers(&mut self, process: usize) -> Result<Vec<Answer>, Halt> {
+        let member = &self.members[process];
+        let is_server = member.server.state.is_some() || !member.server.responses.is_empty();
+        let mut answers = member.server.answers.clone();
+        if member.has_crashed || answers.iter().any(Answer::is_failure) {
+            return Ok(answers);
+        }
+        let stdout = Arc::clone(&member.stdout);
+        let exit = match member.exit.clone() {
+            // Reading the log starts a program whose reactions have come from an earlier run.
+            Some(exit) if exit.failure().is_some() => {
+                let errors = member.errors.clone();
+                Answer::of_exit(exit.status(), &self.log(process)?, &errors)
+            }
+            None if member.is_program() => return Ok(answers),
+            None => match &member.unhandled_error {
+                Some(error) => Answer::of_stopped_script(error),
+                None => Answer::of_script(),
+            },
+            Some(_) => Answer::success(),
+        };
+        if !is_server {
+            answers.push(exit.with_output(&stdout));
+        } else if exit.kind == AnswerKind::Unhandled {
+            // No response shows an error in the work that follows it.
+            answers.push(exit);
+        }
+        Ok(answers)
+    }
+
+    /// Returns the outcome so far. The processes that do not satisfy `has_run` have done nothing in it.
+    pub(super) fn outcome(
+        &mut self,
+        case: &Case,
+        start: &Start,
+        has_run: impl Fn(usize) -> bool,
+    ) -> Result<Run, Halt> {
+        let mut events = Vec::new();
+        let mut processes = Vec::new();
+        for (process, spec) in case.processes.iter().enumerate() {
+            let mut participant = Participant {
+                group: Arc::clone(&spec.group),
+                answers: Vec::new(),
+                writes: 0,
+                summary: StatementSummary::default(),
+            };
+            if has_run(process) {
+                events.extend(self.members[process].reports.effects.iter().cloned());
+                participant.answers = self.answers(process)?;
+                let member = &self.members[process];
+                for answer in &mut participant.answers {
+                    // Only a program says whether it has succeeded.
+                    let is_success = member.is_program() && answer.kind == AnswerKind::Accepted;
+                    answer.is_excused = (member.is_excused && !is_success)
+                        || (member.may_fail() && answer.is_failure());
+                }
+                if let Some(log) = self.commits() {
+                    let own = log.committed.iter().filter(|t| t.process == process);
+                    let writes = own.filter(|t| t.has_written && !t.is_startup);
+                    participant.writes = writes.count() as u32;
+                    participant.summary = log.summaries.get(&process).cloned().unwrap_or_default();
+                    participant.summary.close();
+                }
+            }
+            processes.push(participant);
+        }
+        Ok(Run {
+            initial: Arc::clone(&start.tables),
+            tables: self.tables()?,
+            events,
+            processes,
+            start_micros: start.micros,
+            end_micros: now_micros(),
+        })
+    }
+}

@@ -1,0 +1,158 @@
+//! Runs the requests of a test one after another, and records the effects of each.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_model::Row;
+use rowlock_model::schedule::{Statement, StatementKind};
+use rowlock_model::sql_text::{self, Verb};
+use rowlock_oracle::{Answer, Table};
+use rowlock_scenarios::Case;
+
+use super::ServerRunner;
+use crate::halt::Halt;
+use crate::proxy::execution::Execution;
+use crate::search::run::{Processes, Turn};
+
+/// One serial run.
+#[derive(Clone, Debug, Default)]
+pub struct Probe {
+    /// The tables before the first request, sorted by name.
+    pub initial: Arc<[Table]>,
+    /// The result of each request, in the order in which they were sent.
+    pub turns: Vec<ProbedTurn>,
+}
+
+/// The result of one request of a [`Probe`].
+#[derive(Clone, Debug, Default)]
+pub struct ProbedTurn {
+    /// Its answer, if it got one.
+    pub answer: Option<Answer>,
+    /// All the SQL that it has sent.
+    pub statements: Vec<Statement>,
+    /// Whether the server has answered any of it with an error.
+    pub has_sql_error: bool,
+    /// The command and the folded table of each committed write that has found a row, in their order.
+    pub writes: Vec<(Verb, String)>,
+    /// The tables after it, in the order of [`Probe::initial`].
+    pub tables: Vec<Table>,
+    /// The last value of each of PostgreSQL's sequences after it, by their qualified names.
+    pub sequences: BTreeMap<String, i64>,
+}
+
+impl ProbedTurn {
+    /// Returns the status of its response, if it got one.
+    pub fn status(&self) -> Option<u16> {
+        self.answer.as_ref()?.http_status
+    }
+}
+
+/// The facts about a table that a script needs in order to change its rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Layout {
+    /// Its name in SQL, with quotes.
+    pub item: String,
+    /// The columns of its primary key, if it has one.
+    pub key: BTreeSet<String>,
+    /// The columns whose values the server computes from the others.
+    pub computed: BTreeSet<String>,
+    /// The columns of foreign keys, each with the name of the table that it refers to, without a schema.
+    pub references: BTreeMap<String, String>,
+}
+
+/// The layout of each table, by the name that it has in a [`Probe`].
+pub type Layouts = BTreeMap<String, Layout>;
+
+pub(crate) fn layouts(columns: &[Row]) -> Layouts {
+    let mut layouts = Layouts::new();
+    for row in columns {
+        let layout = layouts.entry(row[0].to_string()).or_default();
+        let column = row[2].to_string();
+        layout.item = row[1].to_string();
+        if row[3].as_int() == Some(1) {
+            layout.key.insert(column.clone());
+        }
+        if row[4].as_int() == Some(1) {
+            layout.computed.insert(column.clone());
+        }
+        if let Some(parent) = row[5].as_str() {
+            layout.references.insert(column, parent.to_owned());
+        }
+    }
+    layouts
+}
+
+impl Execution<'_> {
+    /// Sends the request of a process, and waits until its work is done.
+    fn probe_turn(&mut self, case: &Case, process: usize) -> Result<ProbedTurn, Halt> {
+        let first_event = self.events.len();
+        let first_commit = self.commits().map_or(0, |log| log.committed.len());
+        let request = case.processes[process].http_requests().first();
+        let request = request.map(|request| Arc::clone(&request.title));
+        if !self.take_turn(&Turn { process, request })? {
+            let label = &case.processes[process].label;
+            return Err(Halt::Limit(format!("{label} did not end")));
+        }
+        let events = self.events[first_event..].iter();
+        let statements = events.filter_map(|event| event.statement.clone());
+        let statements = statements.filter(|statement| statement.kind == StatementKind::Sql);
+        Ok(ProbedTurn {
+            answer: self.members[process].server.answers.first().cloned(),
+            statements: statements.collect(),
+            has_sql_error: !self.members[process].errors.is_empty(),
+            writes: self.writes_since(first_commit),
+            tables: self.tables()?,
+            sequences: self.sequences()?,
+        })
+    }
+
+    /// Returns the writes of the transactions from this position in the log.
+    fn writes_since(&self, first_commit: usize) -> Vec<(Verb, String)> {
+        let committed = self.commits().map_or(&[][..], |log| &log.committed);
+        let transactions = committed[first_commit..].iter().filter(|t| t.has_written);
+        let mut writes = Vec::new();
+        for logged in transactions.flat_map(|transaction| &transaction.statements) {
+            let mut replies = logged.result.replies.iter();
+            if replies.any(|reply| reply.affected > 0) {
+                let batch =
+                    sql_text::Statement::batch(&logged.statement.sql, self.database.dbms.dialect());
+                let own = batch.flat_map(|statement| statement.writes());
+                writes.extend(own.map(|write| (write.verb, write.table.name)));
+            }
+        }
+        writes
+    }
+
+    fn sequences(&mut self) -> Result<BTreeMap<String, i64>, Halt> {
+        let Some(sql) = self.database.dbms.info().sequences else {
+            return Ok(BTreeMap::new());
+        };
+        let rows = self.query(sql)?.rows;
+        let entry = |row: &Row| Some((row[0].to_string(), row[1].as_int()?));
+        Ok(rows.iter().filter_map(entry).collect())
+    }
+}
+
+impl ServerRunner<'_> {
+    /// See [`Proxy::probe`](crate::proxy::Proxy::probe). It looks for no symptoms of memory, since it may start
+    /// from rows that no test has had.
+    pub(crate) fn probe(&mut self, order: &[usize]) -> Result<Probe, Halt> {
+        let case = self.case;
+        if order.is_empty() {
+            self.database.rows.clone_from(&self.rows.script);
+            self.database.restore(case, self.interrupt)?;
+            return Ok(Probe::default());
+        }
+        self.execute(self.serial_policy(), Processes::Unrecorded, |run, _| {
+            run.mark_servers_as_used();
+            run.log_commits();
+            let initial = run.initial_tables()?;
+            run.start_serial_run(case)?;
+            let turns = order.iter().map(|process| run.probe_turn(case, *process));
+            Ok(Probe {
+                initial,
+                turns: turns.collect::<Result<_, _>>()?,
+            })
+        })
+    }
+}

@@ -1,0 +1,239 @@
+//! Runs the processes one after another.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rowlock_model::redact;
+use rowlock_model::sql_text::Verb;
+use rowlock_oracle::{
+    Departure, KnownTurn, SerialFailure, TurnResult, describe_unwritten, is_call,
+};
+use rowlock_scenarios::Case;
+
+use crate::halt::Halt;
+use crate::proxy::execution::{Execution, Purpose};
+use crate::proxy::process::Phase;
+use crate::search::memory::MemoryWatch;
+use crate::search::run::{Move, SerialPlan, SerialRecord, Turn};
+
+/// The number of steps after which a script counts as endless in a run that skips waits.
+const MAX_SCRIPT_STEPS: u32 = 200;
+
+/// How long a process without real timers may be idle in a run that skips waits.
+const BRIEF_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The number of sleeps after which a process counts as waiting for a later one.
+const MAX_SLEEPS: u32 = 200;
+
+/// How long a process may be idle before it counts as waiting for a later one.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum duration of one turn, as a multiple of the time that a process may be idle.
+const TURN_TIMEOUT_FACTOR: u32 = 3;
+
+impl Execution<'_> {
+    /// Makes a serial run. `watch` is present if the processes are warm servers.
+    pub(super) fn run_serial(
+        &mut self,
+        case: &Case,
+        plan: &SerialPlan<'_>,
+        mut watch: Option<&mut MemoryWatch<'_>>,
+    ) -> Result<SerialRecord, Halt> {
+        if plan.is_perturbed {
+            self.database.dbms.skip_keys(self)?;
+        }
+        let start = self.record_outcome()?;
+        self.start_serial_run(case)?;
+        let is_server = |process: usize| !case.processes[process].http_requests().is_empty();
+        let mut record = SerialRecord::default();
+        record.outcomes.push(self.outcome(case, &start, is_server)?);
+        for (position, turn) in plan.order.iter().enumerate() {
+            let has_ended = self.take_turn(turn)?;
+            if let Some(known) = plan.expected.get(position) {
+                let checked = self.check_turn(case, known);
+                if let Some(watch) = watch.as_deref_mut() {
+                    self.watch_turn(watch, known, position, matches!(checked, Ok(true)))?;
+                }
+                checked?;
+            }
+            if !has_ended {
+                record.waiter = Some(turn.process);
+                break;
+            }
+            let prefix = &plan.order[..=position];
+            let has_run = |p: usize| is_server(p) || prefix.iter().any(|turn| turn.process == p);
+            record.outcomes.push(self.outcome(case, &start, has_run)?);
+        }
+        self.check_assumptions(case, watch)?;
+        for (process, spec) in case.processes.iter().enumerate() {
+            if let Some(failure) = self.describe_failure(process, &spec.group)? {
+                record.failures.push((Arc::clone(&spec.group), failure));
+            }
+        }
+        record.errors = std::mem::take(&mut self.activity.errors);
+        Ok(record)
+    }
+
+    /// Explains the failure of a process in a serial run, if it has failed.
+    fn describe_failure(&mut self, process: usize, group: &str) -> Result<Option<String>, Halt> {
+        let member = &self.members[process];
+        let bad_exit = member.exit.as_ref().and_then(|exit| exit.failure());
+        let Some(reason) = bad_exit.or_else(|| member.server.failure(0)) else {
+            return Ok(None);
+        };
+        let output = self.log(process)?;
+        let failure = SerialFailure {
+            group,
+            answer: &reason,
+            error: self.activity.last_errors.get(&process),
+            has_sent: self.members[process].requests > 0,
+            output: output.trim_end(),
+        };
+        Ok(Some(failure.to_string()))
+    }
+
+    /// Runs only `process` until it has nothing to do and satisfies `is_done`. Returns false if it
+    /// waits for another process.
+    pub(crate) fn run_alone(
+        &mut self,
+        process: usize,
+        is_done: impl Fn(&Execution<'_>) -> bool,
+    ) -> Result<bool, Halt> {
+        let start = Instant::now();
+        let mut sleeps = 0;
+        let idle_timeout = self.policy.idle_timeout.unwrap_or(IDLE_TIMEOUT);
+        loop {
+            if start.elapsed() > idle_timeout * TURN_TIMEOUT_FACTOR {
+                let label = &self.members[process].label;
+                return Err(Halt::Limit(format!(
+                    "{label} did not end in a serial order"
+                )));
+            }
+            let is_own = |(owner, work): &(usize, Move)| {
+                *owner == process && !matches!(work, Move::Receive(..))
+            };
+            let skips = matches!(self.policy.purpose, Purpose::Transcript { .. });
+            let member = &self.members[process];
+            if skips && !member.is_program() && member.requests > MAX_SCRIPT_STEPS {
+                return Ok(false);
+            }
+            let patience = if skips && !member.has_real_timers() {
+                BRIEF_IDLE_TIMEOUT
+            } else {
+                idle_timeout
+            };
+            if let Some((_, work)) = self.work().into_iter().find(is_own) {
+                match work {
+                    Move::Local(_) if skips => self.run_local_step(process, false)?,
+                    _ => self.perform(work)?,
+                }
+                continue;
+            }
+            let is_busy = self
+                .connections_of(process)
+                .any(|at| self.connections[at].is_busy());
+            if !is_busy && (self.members[process].phase == Phase::Ended || is_done(self)) {
+                return Ok(true);
+            }
+            sleeps += 1;
+            let may_wake = self.policy.controls_timers && !is_busy;
+            if sleeps > MAX_SLEEPS
+                || !((may_wake && self.wake(process)?) || self.await_activity(patience)?)
+            {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Starts the processes, and waits until the HTTP servers among them listen.
+    pub(crate) fn start_serial_run(&mut self, case: &Case) -> Result<(), Halt> {
+        self.start_processes(case)?;
+        for (process, spec) in case.processes.iter().enumerate() {
+            if !spec.http_requests().is_empty() {
+                self.run_alone(process, |run| run.members[process].server.is_listening())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a turn to its end. Returns false if it waits for another process.
+    pub(crate) fn take_turn(&mut self, Turn { process, request }: &Turn) -> Result<bool, Halt> {
+        let process = *process;
+        let Some(title) = request else {
+            return self.run_alone(process, |_| false);
+        };
+        let responses = |run: &Execution<'_>| run.members[process].server.responses.len();
+        let before = responses(self);
+        self.send_request(process, Arc::clone(title))?;
+        self.settle()?;
+        self.run_alone(process, |run| {
+            // The work that its timers start after the last response belongs to the turn.
+            responses(run) > before && !(run.policy.controls_timers && run.has_responded(process))
+        })
+    }
+
+    /// Returns whether a server has done all that it did in a test. Fails with an explanation if it has
+    /// departed so far that a race would mean nothing.
+    fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<bool, Halt> {
+        const DETAIL_CHARS_MAX: usize = 200;
+        let process = turn.process;
+        let known = turn.status;
+        let requests = case.processes[process].http_requests();
+        let title = requests.first().map_or("", |request| &request.title);
+        let committed = self.commits().into_iter().flat_map(|log| &log.committed);
+        let has_written = committed.filter(|t| t.process == process).any(|t| {
+            let mut statements = t.statements.iter().map(|logged| &logged.statement);
+            t.has_written
+                || statements
+                    .any(|statement| Verb::of(&statement.sql, case.database).is_write_or_copy())
+        });
+        let response = self.members[process].server.responses.first().cloned();
+        let status = response.as_ref().map(|response| &response.status);
+        let result = TurnResult {
+            status: status.and_then(|status| status.as_ref().ok().copied()),
+            has_written,
+        };
+        let statements = self.events.iter().filter_map(|e| e.statement.as_ref());
+        let statements = statements.map(|statement| &*statement.sql);
+        match turn.departure(&[result], statements, case.database) {
+            None => return Ok(true),
+            Some(Departure::Unwritten(table)) => {
+                self.histories.doubt_with(describe_unwritten(title, &table));
+                return Ok(false);
+            }
+            Some(Departure::NoWrite) => {
+                return Err(Halt::departed(format!(
+                    "{title} wrote in the test, but committed nothing when it was sent again"
+                )));
+            }
+            Some(Departure::Status) => {}
+        }
+        let outcome = match status {
+            Some(Ok(status)) => format!("status {status}"),
+            Some(Err(reason)) => format!("no response ({reason})"),
+            None => "no response".to_owned(),
+        };
+        // The lines of a stack trace are indented, apart from that of the exception.
+        let log = self.log(process)?;
+        let error = log
+            .lines()
+            .rfind(|line| line.starts_with(char::is_alphabetic));
+        let refusal =
+            response.filter(|r| matches!(r.status, Ok(400..)) && !r.body.starts_with('<'));
+        let detail = error.or(refusal.as_ref().map(|response| &*response.body));
+        let detail = String::from_iter(
+            redact::mask(detail.unwrap_or(""))
+                .chars()
+                .take(DETAIL_CHARS_MAX),
+        );
+        let separator = if detail.is_empty() { "" } else { ": " };
+        let departure = if is_call(title) {
+            "ended differently than in the test when it was run again".to_owned()
+        } else {
+            format!("got status {known} in the test, but {outcome} when it was sent again")
+        };
+        Err(Halt::departed(format!(
+            "{title} {departure}{separator}{detail}"
+        )))
+    }
+}

@@ -1,0 +1,124 @@
+//! Brings the database and the processes into the state from which a run starts.
+
+use std::sync::Arc;
+
+use rowlock_program::Instance;
+use rowlock_scenarios::Case;
+
+use super::accesses::Analysis;
+use super::lazy::InitialRows;
+use crate::activity::Activity;
+use crate::halt::{Halt, Interrupt};
+use crate::proxy::database::Database;
+use crate::proxy::driver::Histories;
+use crate::proxy::execution::{Execution, Observation, Policy, Startup};
+use crate::proxy::restore::SavedRows;
+use crate::search::run::Reach;
+
+impl Database {
+    /// Does `work`, whose runs [`restore`](Self::restore) the database and share an [`Analysis`].
+    pub(crate) fn searching<T>(&mut self, work: impl FnOnce(&mut Database) -> T) -> T {
+        let result = self.restoring_tables(
+            |session, case| Some(Arc::new(Analysis::new(session, case)?)),
+            work,
+        );
+        self.rows = None;
+        result
+    }
+
+    /// Returns the catalog of the current search, unless no steps are known to commute.
+    pub(super) fn analysis(&self) -> Option<Arc<Analysis>> {
+        self.catalog_facts.clone()?.downcast().ok()
+    }
+
+    /// See [`Analysis::reach`].
+    pub(super) fn reach(&self, sql: &str) -> Option<Reach> {
+        Some(self.analysis()?.reach(sql))
+    }
+
+    /// Restores the initial state, and passes a new run to `work`. Its processes have yet to be started,
+    /// unless the policy starts them beforehand.
+    pub(super) fn execute<T>(
+        &mut self,
+        case: &Case,
+        rows: &InitialRows,
+        policy: Policy,
+        histories: &mut Histories,
+        interrupt: Interrupt<'_>,
+        work: impl FnOnce(&mut Execution<'_>) -> Result<T, Halt>,
+    ) -> Result<T, Halt> {
+        self.rows.clone_from(&rows.script);
+        self.restore(case, interrupt)?;
+        let mut run = Execution::new(self, policy, histories, interrupt)?;
+        run.listeners.attach(rows.clone());
+        let result = run.prepare(case).and_then(|()| work(&mut run));
+        // A missing table may be the cause of any other result.
+        rows.check().and(result)
+    }
+}
+
+impl Execution<'_> {
+    fn prepare(&mut self, case: &Case) -> Result<(), Halt> {
+        // If the run stops before it is tracked, nothing is known about the tables that it has written.
+        let mut saved = self.database.saved.take();
+        if self.policy.startup != Startup::InRun {
+            self.start_servers(case, &mut saved)?;
+        }
+        if let Some(analysis) = self.database.analysis().filter(|_| self.policy.is_search()) {
+            self.track(analysis, saved);
+        }
+        Ok(())
+    }
+
+    /// Fires the timers of the servers that could otherwise fire during their requests.
+    fn expire_imminent_timers(&mut self, case: &Case) -> Result<(), Halt> {
+        for process in 0..self.members.len() {
+            for _ in 0..Instance::IMMINENT_TIMERS_MAX {
+                if !self.expire_imminent_timer(process)? {
+                    break;
+                }
+                self.start_serial_run(case)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the servers one after another, and forgets what they have done until they listen. The
+    /// initial rows already include its effects, so they are restored. The same goes for the work of the
+    /// timers that fire before the run.
+    fn start_servers(&mut self, case: &Case, saved: &mut Option<SavedRows>) -> Result<(), Halt> {
+        self.holds_requests = true;
+        self.start_serial_run(case)?;
+        self.expire_imminent_timers(case)?;
+        self.holds_requests = false;
+        self.advance_pooled_sequences();
+        let events = std::mem::take(&mut self.events);
+        let statements = events.into_iter().filter_map(|event| event.statement);
+        if let (Some(rows), Some(analysis)) = (&mut *saved, self.database.analysis()) {
+            for reach in statements.map(|statement| analysis.reach(&statement.sql)) {
+                rows.written.extend(reach.written);
+                if reach.is_opaque {
+                    rows.distrust();
+                }
+            }
+        }
+        saved.take_if(|rows| !rows.written.is_empty() && rows.restore().is_none());
+        if self.keeps_servers() {
+            self.begin_warm_run();
+        }
+        self.origins.clear();
+        self.observations
+            .retain(|seen| matches!(seen, Observation::Failed(..)));
+        self.activity = Activity::default();
+        self.waits = 0;
+        self.has_locked_table = false;
+        for connection in &mut self.connections {
+            connection.begin_run(connection.process);
+        }
+        for member in &mut self.members {
+            member.requests = 0;
+            member.reports.effects.clear();
+        }
+        Ok(())
+    }
+}

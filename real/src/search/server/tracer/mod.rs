@@ -1,0 +1,544 @@
+//! Observes what the statements of a counterexample read, write and lock, so that it can be explained.
+//!
+//! A server traces none of this, so it is found by experiment. The counterexample runs once more, and
+//! a session of the proxy keeps a snapshot after each commit. The snapshots show the changed rows, and
+//! a query depends on a commit if it has different results before and after it (`rows`). After a
+//! reset, each writing statement runs alone, which shows what it assigns and what it locks (`locks`).
+//! PostgreSQL also lists its table locks (`table_locks`). Whatever these experiments leave open is omitted.
+
+mod locks;
+mod rows;
+mod table_locks;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rowlock_model::inspection::{LockEntry, ServerState, TableState, Trace};
+use rowlock_model::observed::{Observed, ObservedInput, RowChange};
+use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
+use rowlock_model::sql_text::fold;
+use rowlock_model::{BatchResult, Dialect, ErrorClass, Guarantee, Property, Row, Value, sql_text};
+use rowlock_program::ConnectionId;
+use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::Test;
+
+use super::accesses::Analysis;
+use crate::client::Backend;
+use crate::halt::{Interrupt, check_interrupt};
+use crate::proxy::connection::{Connection, Running};
+use crate::proxy::database::Database;
+use crate::proxy::execution::Execution;
+use crate::proxy::listener::Listener;
+use crate::proxy::request::{Incoming, Request};
+use crate::proxy::rewriting::replace_sql;
+use crate::search::run::{DataFlow, Reach};
+
+/// The number of commits above which the rows of a run are not observed.
+const MAX_SNAPSHOTS: usize = 48;
+
+/// The size of the largest table whose rows are observed.
+const MAX_ROWS: usize = 10_000;
+
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A statement of the run.
+#[derive(Debug)]
+struct Sent {
+    connection: usize,
+    /// The step that sent it, and the one in which it completed.
+    start: usize,
+    end: Option<usize>,
+    statement: Statement,
+    /// See [`Request::standalone`].
+    standalone: Vec<u8>,
+    reach: Reach,
+    result: BatchResult,
+    has_matched: bool,
+    /// The index of the last snapshot that it can have seen.
+    snapshot: usize,
+    ending: Option<Ending>,
+    /// Its rows in each snapshot, if it is a query that can be repeated.
+    results: Option<Vec<Vec<Row>>>,
+    /// Its writes if it runs alone.
+    alone: Vec<RowChange>,
+    locks: Vec<locks::RowLock>,
+}
+
+/// The end of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ending {
+    step: usize,
+    is_commit: bool,
+    /// The index of the first snapshot that has its writes, if it has any.
+    snapshot: Option<usize>,
+}
+
+/// A table that the run may have written.
+#[derive(Debug)]
+struct Watched {
+    description: TableState,
+    folded: Arc<str>,
+    /// Its `FROM` item.
+    item: String,
+    /// Its rows in each snapshot.
+    states: Vec<Vec<Row>>,
+}
+
+/// The observations of one run.
+#[derive(Debug)]
+pub(super) struct Tracer {
+    analysis: Arc<Analysis>,
+    dialect: Dialect,
+    sent: Vec<Sent>,
+    /// The initial state, and the one after each commit. It is empty if one is missing.
+    snapshots: Vec<Backend>,
+    /// The number of transactions in the log of commits that have been seen.
+    seen: usize,
+    /// The text of each line that was reported, with the step that led to it.
+    reports: Vec<(Arc<str>, usize)>,
+    /// The property and the `per` value of each event, with the step that led to it.
+    events: Vec<(usize, Option<Value>, usize)>,
+    sessions: Vec<(SessionId, String)>,
+    tables: Vec<Watched>,
+    property_input: ObservedInput,
+    /// See [`Observed::failed`].
+    failed: Option<String>,
+    /// The last step in which a timeout ended a cycle of waits.
+    timed_out: Option<usize>,
+    /// The table locks before each step that sends a request, and after the last step.
+    table_locks: BTreeMap<usize, ServerState>,
+    /// The request for a table lock that has closed the last cycle of waits, if it is known.
+    closing_request: Option<LockEntry>,
+    /// Whether every process has ended.
+    is_finished: bool,
+}
+
+fn open_snapshot(database: &Database) -> Option<Backend> {
+    let mut session = database.connect_observer().ok()?;
+    for sql in database.dbms.info().begin_snapshot {
+        session.query(sql, &[]).ok()?;
+    }
+    Some(session)
+}
+
+/// Returns the rows of a query, unless there are too many.
+fn query_rows(session: &mut Backend, item: &str, clause: &str) -> Option<Vec<Row>> {
+    let sql = format!("SELECT * FROM {item} LIMIT {} {clause}", MAX_ROWS + 1);
+    let rows = session.query(&sql, &[]).ok()?.rows;
+    (rows.len() <= MAX_ROWS).then(|| rows.to_vec())
+}
+
+impl Sent {
+    /// Returns whether it is one statement with one of these commands, and touches only its tables.
+    fn is_plain(&self, commands: &[&str], dialect: Dialect) -> bool {
+        let sql = &*self.statement.sql;
+        let first = sql_text::words(sql, dialect).next().unwrap_or_default();
+        !self.reach.is_opaque
+            && sql_text::statements(sql, dialect).len() == 1
+            && commands.iter().any(|c| c.eq_ignore_ascii_case(first))
+    }
+
+    /// Returns whether it is one [plain](Self::is_plain) query or write.
+    fn is_data_statement(&self, dialect: Dialect) -> bool {
+        const COMMANDS: [&str; 7] = [
+            "SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "REPLACE", "MERGE",
+        ];
+        self.is_plain(&COMMANDS, dialect)
+    }
+
+    /// Returns whether it belongs to a transaction that is open after a number of steps.
+    fn is_open(&self, steps: usize) -> bool {
+        self.start < steps && self.ending.is_none_or(|ending| ending.step >= steps)
+    }
+
+    /// Returns the text before its locking clause, if it is a query that has one.
+    fn without_lock(&self, dialect: Dialect) -> Option<&str> {
+        let sql = &*self.statement.sql;
+        let words = Vec::from_iter(sql_text::words(sql, dialect));
+        let clause = words.windows(2).find(|pair| {
+            let [first, second] = [0, 1].map(|at| pair[at].to_ascii_uppercase());
+            matches!(
+                (&*first, &*second),
+                ("FOR", "UPDATE" | "SHARE" | "NO" | "KEY") | ("LOCK", "IN")
+            )
+        });
+        let start = clause?[0]
+            .as_ptr()
+            .addr()
+            .checked_sub(sql.as_ptr().addr())?;
+        sql.get(..start)
+            .filter(|_| self.is_plain(&["SELECT"], dialect))
+    }
+
+    /// Sends it again with the text `sql`, and returns its rows.
+    fn repeat(&self, session: &mut Backend, sql: &str) -> Option<Vec<Row>> {
+        if self.standalone.is_empty() {
+            return Some(session.query(sql, &self.statement.args).ok()?.rows.to_vec());
+        }
+        // The original messages keep the types of the arguments and the formats of the results.
+        let mut decoder = Connection::new(0, ConnectionId(0));
+        decoder.frontend.has_started = true;
+        decoder.frontend.buffer = replace_sql(&self.standalone, |_| Some(sql.to_owned()));
+        let Incoming::Request(request) = decoder.frontend.next()? else {
+            return None;
+        };
+        let messages = session.request(&request.bytes).ok()?;
+        decoder.start(request, None);
+        messages.iter().for_each(|message| decoder.accept(message));
+        let result = decoder.running?.result;
+        let reply = result.replies.last().filter(|_| result.error.is_none())?;
+        Some(reply.rows.to_vec())
+    }
+}
+
+impl Execution<'_> {
+    /// Starts to observe a run that has no processes yet.
+    pub(super) fn start_tracing(&mut self, analysis: Arc<Analysis>, dialect: Dialect) {
+        self.log_commits();
+        self.listeners.attach(Tracer {
+            analysis,
+            dialect,
+            sent: Vec::new(),
+            snapshots: Vec::from_iter(open_snapshot(self.database)),
+            seen: 0,
+            reports: Vec::new(),
+            events: Vec::new(),
+            sessions: Vec::new(),
+            tables: Vec::new(),
+            property_input: ObservedInput::Other,
+            failed: None,
+            timed_out: None,
+            table_locks: BTreeMap::new(),
+            closing_request: None,
+            is_finished: false,
+        });
+    }
+
+    /// Returns the last step of a process.
+    fn last_step(&self, process: usize) -> Option<usize> {
+        let label = &*self.members[process].label;
+        self.events
+            .iter()
+            .rposition(|event| event.actor.split('/').next() == Some(label))
+    }
+
+    /// Notes that a process has emitted an event of the property with this index.
+    pub(super) fn trace_event(&mut self, process: usize, property: usize, per: Option<Value>) {
+        if let (Some(step), Some(tracer)) =
+            (self.last_step(process), self.listeners.get_mut::<Tracer>())
+        {
+            tracer.events.push((property, per, step));
+        }
+    }
+
+    /// Ends the observation of a run and evaluates its snapshots. `property` is that of its last breach,
+    /// and `failed` is the process whose failure has been reported.
+    pub(super) fn finish_tracing(
+        &mut self,
+        case: &Case,
+        property: Option<&Property>,
+        failed: Option<usize>,
+    ) -> Option<Tracer> {
+        let mut tracer = self.listeners.detach::<Tracer>()?;
+        tracer.is_finished = self.is_finished();
+        let steps = self.events.len();
+        tracer.read_table_locks(self, steps);
+        tracer.failed = failed.map(|at| self.members[at].label.to_string());
+        for (at, connection) in self.connections.iter().enumerate() {
+            let label = connection.label.as_deref().map(str::to_owned);
+            tracer
+                .sessions
+                .extend(label.map(|label| (SessionId(at as u8), label)));
+        }
+        for (name, item) in self.list_tables().ok()? {
+            tracer.watch(name, item);
+        }
+        let mut stated = case.properties.iter();
+        if let Some(at) = property.and_then(|p| stated.position(|s| p.is_stated_as(&s.name))) {
+            tracer.property_input = tracer.input_of(&case.properties[at].test, at);
+        } else if property == Some(&Guarantee::NoDeadlock.into()) {
+            tracer.property_input =
+                ObservedInput::Steps(Vec::from_iter(locks::victim(&self.events)));
+        }
+        tracer.repeat_queries(self.interrupt);
+        for mut snapshot in std::mem::take(&mut tracer.snapshots) {
+            snapshot.close(CLOSE_TIMEOUT);
+        }
+        Some(tracer)
+    }
+}
+
+impl Listener for Tracer {
+    fn on_request(
+        &mut self,
+        run: &mut Execution<'_>,
+        at: usize,
+        request: &Request,
+        step: Option<usize>,
+    ) {
+        if let Some(step) = step {
+            self.read_table_locks(run, step);
+        }
+        let (Some(statement), Some(start)) = (&request.statement, step) else {
+            return;
+        };
+        self.sent.push(Sent {
+            connection: at,
+            start,
+            end: None,
+            statement: statement.clone(),
+            standalone: request.standalone.clone(),
+            reach: self.analysis.reach(&statement.sql),
+            result: BatchResult::default(),
+            has_matched: false,
+            snapshot: 0,
+            ending: None,
+            results: None,
+            alone: Vec::new(),
+            locks: Vec::new(),
+        });
+    }
+
+    /// Notes the requests that have completed together, and the transactions that they have ended.
+    fn on_completions(&mut self, run: &mut Execution<'_>, completed: &[(usize, Running)]) {
+        let Some(log) = run.commits() else {
+            return;
+        };
+        let committed = &log.committed[std::mem::replace(&mut self.seen, log.committed.len())..];
+        let before = self.snapshots.len().saturating_sub(1);
+        if committed.iter().any(|t| t.has_written) && !self.snapshots.is_empty() {
+            match open_snapshot(run.database).filter(|_| before < MAX_SNAPSHOTS) {
+                Some(snapshot) => self.snapshots.push(snapshot),
+                None => self.snapshots.clear(),
+            }
+        }
+        let after = self.snapshots.len().saturating_sub(1);
+        for (at, running) in completed {
+            let connection = &run.connections[*at];
+            let is_own = |event: &Event| Some(&event.actor) == connection.label.as_ref();
+            let Some(step) = run.events.iter().rposition(is_own) else {
+                continue;
+            };
+            let open = self.sent.iter_mut();
+            let mut open =
+                Vec::from_iter(open.filter(|s| s.connection == *at && s.ending.is_none()));
+            if let Some(sent) = open.last_mut().filter(|sent| sent.end.is_none()) {
+                sent.end = Some(step);
+                sent.has_matched = running.has_matched;
+                sent.result = running.result.clone();
+                sent.snapshot = if running.has_waited { after } else { before };
+            }
+            let mut own = committed.iter().filter(|t| t.connection == *at);
+            let commit = own.find(|transaction| !transaction.statements.is_empty());
+            let class = running.result.error.as_ref().map(|error| error.class);
+            let is_timeout = matches!(class, Some(ErrorClass::Contention | ErrorClass::Cancelled));
+            if is_timeout && run.has_timed_cycle {
+                self.timed_out = Some(step);
+            }
+            let is_victim = class == Some(ErrorClass::Deadlock) || self.timed_out == Some(step);
+            let ending = (commit.is_some() || connection.is_idle() || is_victim).then(|| Ending {
+                step,
+                is_commit: commit.is_some(),
+                snapshot: commit.filter(|t| t.has_written).map(|_| after),
+            });
+            open.into_iter().for_each(|sent| sent.ending = ending);
+        }
+    }
+
+    fn on_report(&mut self, run: &Execution<'_>, process: usize, text: &Arc<str>) {
+        if let Some(step) = run.last_step(process) {
+            self.reports.push((Arc::clone(text), step));
+        }
+    }
+}
+
+impl Tracer {
+    /// Notes the current table locks as those after a number of steps.
+    fn read_table_locks(&mut self, run: &mut Execution<'_>, steps: usize) {
+        if self.dialect == Dialect::Postgres {
+            let pids = Vec::from_iter(run.connections.iter().map(Connection::pid));
+            let state = table_locks::read(&mut run.observer, &pids);
+            self.table_locks.extend(state.map(|state| (steps, state)));
+        }
+    }
+
+    /// Reads a table in every snapshot, if the run may have written it.
+    fn watch(&mut self, name: String, item: String) -> Option<()> {
+        let folded: Arc<str> = fold(name.rsplit('.').next()?).into();
+        self.sent
+            .iter()
+            .find(|sent| sent.reach.written.contains(&folded))?;
+        let key_query = match self.dialect {
+            Dialect::Postgres => {
+                "SELECT attname::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid \
+                 WHERE indisprimary AND attnum = ANY (indkey) AND indrelid = $1::text::regclass"
+            }
+            _ => {
+                "SELECT CAST(column_name AS CHAR) FROM information_schema.statistics \
+                 WHERE table_schema = DATABASE() AND index_name = 'PRIMARY' AND table_name = ?"
+            }
+        };
+        let table = match self.dialect {
+            Dialect::Postgres => item.trim_start_matches("ONLY "),
+            _ => &name,
+        };
+        let initial = self.snapshots.first_mut()?;
+        let key = initial.query(key_query, &[Value::text(table)]).ok()?.rows;
+        let empty = initial
+            .query(&format!("SELECT * FROM {item} LIMIT 0"), &[])
+            .ok()?;
+        let states = self.snapshots.iter_mut();
+        let states = states.map(|snapshot| query_rows(snapshot, &item, ""));
+        self.tables.push(Watched {
+            states: states.collect::<Option<_>>()?,
+            description: TableState {
+                name,
+                columns: empty.columns.iter().map(|c| c.name.to_string()).collect(),
+                key: key.iter().map(|row| row[0].to_string()).collect(),
+                ..TableState::default()
+            },
+            folded,
+            item,
+        });
+        Some(())
+    }
+
+    /// Returns the tables or steps that the property with the index `at` has checked.
+    fn input_of(&self, test: &Test, at: usize) -> ObservedInput {
+        match test {
+            Test::Sql(sql) => {
+                let read = self.analysis.reach(&sql.text).read;
+                let tables = self.tables.iter().filter(|t| read.contains(&t.folded));
+                ObservedInput::Tables(tables.map(|t| t.description.name.as_str().into()).collect())
+            }
+            Test::Event(_) => {
+                let own = self.events.iter().filter(|event| event.0 == at);
+                let per = own.clone().next_back().map(|event| &event.1);
+                ObservedInput::Steps(Vec::from_iter(
+                    own.filter(|e| Some(&e.1) == per).map(|event| event.2),
+                ))
+            }
+        }
+    }
+
+    /// Returns whether a statement shares a table with one of another session, and either writes it.
+    fn has_conflict(&self, sent: &Sent) -> bool {
+        self.sent.iter().any(|other| {
+            let own = &sent.reach;
+            let theirs = &other.reach;
+            other.connection != sent.connection
+                && !(own.read.is_disjoint(&theirs.written) && own.written.is_disjoint(&theirs.read))
+        })
+    }
+
+    /// Runs each query whose tables another session writes in every snapshot.
+    fn repeat_queries(&mut self, interrupt: Interrupt<'_>) {
+        for at in 0..self.sent.len() {
+            let sent = &self.sent[at];
+            let unlocked = sent.without_lock(self.dialect);
+            let is_query = sent.is_plain(&["SELECT", "WITH"], self.dialect)
+                && (unlocked.is_some() || sent.reach.written.is_empty());
+            if !is_query || !self.has_conflict(sent) || check_interrupt(interrupt).is_err() {
+                continue;
+            }
+            let results = self.snapshots.iter_mut().map(|snapshot| {
+                let rows = sent.repeat(snapshot, unlocked.unwrap_or(&sent.statement.sql));
+                if rows.is_none() && self.dialect == Dialect::Postgres {
+                    snapshot.query("ROLLBACK TO intact", &[]).ok()?;
+                }
+                rows
+            });
+            self.sent[at].results = results.collect();
+        }
+    }
+
+    /// Runs each statement that writes or locks a shared table in a transaction that is rolled back.
+    /// The database must be in its initial state.
+    fn run_alone(
+        &mut self,
+        database: &Database,
+        events: &[Event],
+        interrupt: Interrupt<'_>,
+    ) -> Option<()> {
+        let mut session = database.connect_observer().ok()?;
+        let mut other = database.connect_observer().ok()?;
+        let closer = self.closer(events);
+        for at in 0..self.sent.len() {
+            let sent = &self.sent[at];
+            let writes = !sent.reach.written.is_empty() && sent.is_data_statement(self.dialect);
+            if !writes || !self.has_conflict(sent) {
+                continue;
+            }
+            check_interrupt(interrupt).ok()?;
+            session.query("BEGIN", &[]).ok()?;
+            let mut changes = Vec::new();
+            let mut locks = Vec::new();
+            if sent.repeat(&mut session, &sent.statement.sql).is_some() {
+                let tables = (0..).zip(&self.tables);
+                for (id, table) in tables.filter(|(_, t)| sent.reach.read.contains(&t.folded)) {
+                    let before = query_rows(&mut other, &table.item, "")?;
+                    let after = query_rows(&mut session, &table.item, "")?;
+                    changes.extend(table.changes_alone(id, &before, &after));
+                    let found = closer.and_then(|_| table.locks(&before, &mut other, self.dialect));
+                    locks.extend(found.unwrap_or_default());
+                }
+            }
+            session.query("ROLLBACK", &[]).ok()?;
+            self.sent[at].alone = changes;
+            self.sent[at].locks = locks;
+        }
+        self.closing_request =
+            closer.and_then(|step| self.find_closing_request(step, &mut session, &mut other));
+        session.close(CLOSE_TIMEOUT);
+        other.close(CLOSE_TIMEOUT);
+        Some(())
+    }
+
+    /// Completes the observations. The database must be in its initial state.
+    pub(super) fn conclude(
+        mut self,
+        database: &Database,
+        events: &[Event],
+        interrupt: Interrupt<'_>,
+    ) -> Option<DataFlow> {
+        self.run_alone(database, events, interrupt)?;
+        let is_local = |sent: &&Sent| sent.reach.read.is_empty() && !sent.reach.is_opaque;
+        let mut local = BTreeSet::from_iter(self.sent.iter().filter(is_local).map(|s| s.start));
+        let is_protocol = |step: &usize| {
+            let statement = events[*step].statement.as_ref();
+            statement.is_some_and(|s| matches!(s.kind, StatementKind::Protocol(_)))
+        };
+        local.extend((0..events.len()).filter(is_protocol));
+        // A read can be the fault although the write that it should have waited for is yet to come.
+        let is_known = self.is_finished && !self.sent.iter().any(|sent| sent.reach.is_opaque);
+        let is_independent =
+            |sent: &&Sent| is_known && !sent.reach.read.is_empty() && !self.has_conflict(sent);
+        let independent = self.sent.iter().filter(is_independent);
+        let trace = Trace {
+            states: self.lock_states(events),
+            local_steps: local.into_iter().collect(),
+            independent_steps: independent.map(|sent| sent.start).collect(),
+            sessions: self.sessions.clone(),
+            ..Trace::default()
+        };
+        let alone = self
+            .sent
+            .iter()
+            .filter_map(|s| Some((s.end?, s.alone.clone())));
+        let observed = Observed {
+            dialect: self.dialect,
+            window_start: None,
+            accesses: self.accesses(),
+            alone: BTreeMap::from_iter(alone),
+            property_input: self.property_input,
+            failed: self.failed,
+            tables: self.tables.into_iter().map(|t| t.description).collect(),
+        };
+        Some(DataFlow {
+            trace,
+            observed,
+            reports: self.reports,
+        })
+    }
+}

@@ -1,0 +1,126 @@
+//! Turns the record of a run and its judgment into counterexamples.
+
+use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::observed::WindowStart;
+use rowlock_model::schedule::Schedule;
+use rowlock_model::verdict::Violation;
+use rowlock_model::{Guarantee, Property};
+use rowlock_oracle::Judgment;
+use rowlock_oracle::windows::Symptoms;
+use rowlock_scenarios::Case;
+
+use crate::search::run::{Breach, Order, RunRecord};
+
+/// An order that has had a violation in one run.
+#[derive(Clone, Debug)]
+pub(super) struct Counterexample {
+    /// It has no cause yet.
+    pub(super) violation: Violation,
+    /// `None` if the violation has no finding.
+    pub(super) symptoms: Option<Symptoms>,
+    pub(super) order: Order,
+    /// The start of the race window for which it stands, if any. Its steps are indexes into `order`.
+    pub(super) window_start: Option<WindowStart>,
+    /// See [`Window::is_later_stage`](rowlock_oracle::windows::Window::is_later_stage).
+    pub(super) is_later_stage: bool,
+    /// Whether recorded reactions have stood in for a program.
+    pub(super) has_reused: bool,
+    /// Whether it is the lockstep, and how often a statement waits. Both make it harder to read.
+    pub(super) complexity: (bool, u64),
+}
+
+/// Returns whether a violation comes from the comparison of a whole run with the serial ones.
+pub(crate) fn is_judged(violation: &Violation) -> bool {
+    violation.property == Guarantee::NoRace
+        || (violation.property == Property::Failed && violation.finding.is_some())
+}
+
+/// Returns the breach that the judge has found.
+pub(crate) fn breach_of(judgment: &Judgment, case: &Case) -> Breach {
+    let kind = judgment.finding.kind;
+    let mut breach = Breach {
+        property: Guarantee::NoRace.into(),
+        detail: judgment.detail.clone(),
+        finding: Some(judgment.finding.clone()),
+    };
+    if let (FindingKind::Failed | FindingKind::Error, Some(process)) = (kind, judgment.failed) {
+        let label = &case.processes[process].label;
+        breach.property = Property::Failed;
+        breach.detail = format!("{label}: {}", judgment.detail_without_group);
+    }
+    breach
+}
+
+impl Counterexample {
+    /// Returns one for each breach of a run, followed by one for its judgment.
+    pub(super) fn all(case: &Case, run: &RunRecord, judgment: Option<&Judgment>) -> Vec<Self> {
+        let has_failed = judgment.is_some_and(|judgment| judgment.failed.is_some());
+        let counterexample = |breach: Breach| {
+            let mut violation = Violation {
+                property: breach.property,
+                detail: breach.detail,
+                finding: breach.finding.clone(),
+                schedule: Schedule {
+                    events: run.events.clone(),
+                    ..Schedule::default()
+                },
+                answers: run.answers.clone(),
+                output: run.output.clone(),
+                stacks: run.stacks.clone(),
+                blame: Vec::new(),
+                wrong_rows: Vec::new(),
+                serial_answers: Vec::new(),
+                relevant_events: Vec::new(),
+                trace: None,
+            };
+            if let Some(judgment) = judgment {
+                judgment.contrast.add_to(&mut violation);
+            }
+            Counterexample {
+                violation,
+                symptoms: breach.finding.map(|finding| Symptoms {
+                    finding,
+                    has_failed,
+                }),
+                order: run.path.order(),
+                window_start: None,
+                is_later_stage: false,
+                has_reused: run.has_reused,
+                complexity: (run.path.is_lockstep, run.waits),
+            }
+        };
+        let judged = judgment.map(|judgment| breach_of(judgment, case));
+        let breaches = run.breaches.iter().cloned().chain(judged);
+        breaches.map(counterexample).collect()
+    }
+
+    pub(super) fn finding(&self) -> Option<&Finding> {
+        self.violation.finding.as_ref()
+    }
+
+    pub(super) fn kind(&self) -> Option<FindingKind> {
+        self.finding().map(|finding| finding.kind)
+    }
+
+    /// Returns whether another run of its order has had a violation that is at least as severe.
+    pub(super) fn is_reproduced_by(&self, repeated: &Violation) -> bool {
+        repeated.finding.as_ref().map(|finding| finding.kind) <= self.kind()
+    }
+
+    /// Returns whether there is no reason to report `other` beside it.
+    pub(super) fn supersedes(&self, other: &Counterexample) -> bool {
+        let (Some(ours), Some(theirs)) = (self.finding(), other.finding()) else {
+            return false;
+        };
+        match (&self.window_start, &other.window_start) {
+            (Some(start), Some(other_start)) => {
+                start.step == other_start.step
+                    && self.order.first() == other.order.first()
+                    && ours.kind <= theirs.kind
+            }
+            (None, Some(_)) => false,
+            (None, None) if ours == theirs => self.complexity <= other.complexity,
+            (_, None) => ours.covers(theirs),
+        }
+    }
+}

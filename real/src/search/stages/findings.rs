@@ -1,0 +1,89 @@
+//! Decides which counterexamples of a search are worth reproducing, and which of those are reported.
+
+use rowlock_model::finding::Finding;
+use rowlock_model::verdict::Violation;
+use rowlock_oracle::windows::is_explained_by;
+
+use super::counterexample::Counterexample;
+use crate::search::run::Order;
+
+/// The violations after which a search has continued.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// The counterexamples that have been selected for reproduction. None of them supersedes a later one.
+    selected: Vec<Counterexample>,
+    /// Those to report, each with the violation of the run that has reproduced it.
+    reproduced: Vec<(Counterexample, Violation)>,
+    /// Whether the order of a counterexample has had a milder outcome when it was repeated.
+    pub(super) has_unreproduced: bool,
+}
+
+/// Returns whether the race windows among some counterexamples leave nothing of a finding to report.
+pub(super) fn windows_explain<'a>(
+    known: impl IntoIterator<Item = &'a Counterexample>,
+    finding: Option<&Finding>,
+) -> bool {
+    let windows = known.into_iter().filter(|c| c.window_start.is_some());
+    let symptoms = Vec::from_iter(windows.flat_map(|window| &window.symptoms));
+    finding.is_some_and(|finding| is_explained_by(finding, &symptoms))
+}
+
+impl Findings {
+    /// Returns the violations to report, the most severe first.
+    pub(crate) fn violations(&self) -> impl Iterator<Item = &Violation> {
+        let mut all = Vec::from_iter(&self.reproduced);
+        all.sort_by_key(|(counterexample, _)| counterexample.finding());
+        all.into_iter().map(|(_, violation)| violation)
+    }
+
+    /// Returns the order that leads to a reported finding.
+    pub(crate) fn order_of(&self, finding: &Finding) -> Option<&Order> {
+        let mut all = self.reproduced.iter();
+        let (counterexample, _) = all.find(|(_, found)| found.finding.as_ref() == Some(finding))?;
+        Some(&counterexample.order)
+    }
+
+    /// Returns whether a counterexample shows something that the selected ones do not.
+    pub(super) fn is_new(&self, found: &Counterexample) -> bool {
+        !self.selected.iter().any(|known| known.supersedes(found))
+            && (found.window_start.is_some() || !windows_explain(&self.selected, found.finding()))
+    }
+
+    /// Notes that a new counterexample is going to be reproduced.
+    pub(super) fn select(&mut self, found: &Counterexample) {
+        self.selected.retain(|known| !found.supersedes(known));
+        self.selected.push(found.clone());
+    }
+
+    /// Adds a counterexample with the violation of its second run, unless the report is better without it.
+    pub(super) fn add(&mut self, new: Counterexample, violation: Violation) {
+        let all = &mut self.reproduced;
+        if new.is_later_stage && !violation.has_cause() && !all.is_empty() {
+            return;
+        }
+        // A more readable order replaces one that has no check.
+        all.retain(|(known, found)| !found.blame.is_empty() || !new.supersedes(known));
+        let is_preferred = |(known, found): &(Counterexample, Violation)| {
+            let is_less_exact = known.window_start.is_none() && new.window_start.is_some();
+            found.supersedes(&violation) && !(is_less_exact && violation.supersedes(found))
+        };
+        if all.iter().any(is_preferred) {
+            return;
+        }
+        all.retain(|(_, found)| !violation.supersedes(found));
+        all.push((new, violation));
+        // The order in which a finding first occurred gives way to the windows that explain it.
+        let located = all.iter().filter(|(_, found)| found.has_cause());
+        let located = Vec::from_iter(located.map(|(known, _)| known.clone()));
+        all.retain(|(known, _)| {
+            known.window_start.is_some() || !windows_explain(&located, known.finding())
+        });
+    }
+
+    /// Returns a violation with a check that can be reported in place of one without, if there is one.
+    pub(super) fn replacement_for(&self, violation: &Violation) -> Option<&Violation> {
+        let mut all = self.violations();
+        let located = all.find(|found| !found.is_for_review() && !found.blame.is_empty());
+        located.filter(|_| windows_explain(&self.selected, violation.finding.as_ref()))
+    }
+}

@@ -1,0 +1,62 @@
+//! Stage 5: decides whether a change removes a finding.
+//!
+//! The runner applies the change to the statements, so this is an ordinary search. It ends at the first
+//! counterexample, which needs neither to be reproduced nor to be located.
+
+use rowlock_model::finding::Finding;
+use rowlock_model::verdict::Verdict;
+
+use super::counterexample::Counterexample;
+use super::progress::Progress;
+use super::reproduce::is_artifact;
+use super::search::Search;
+use super::serial::SerialRuns;
+use crate::halt::{Discarded, Halt};
+use crate::search::run::{Order, Prefix, Runner, retry};
+
+/// Searches a changed case. The `tolerated` findings may remain, with those that they cover. Any other
+/// becomes the verdict, even if it is for review.
+///
+/// `original` has the serial runs of the unchanged case, and the order of the finding to remove. That one
+/// order refutes most changes, so it is run first, before the change gets serial runs of its own.
+pub(crate) fn try_fix(
+    runner: &mut dyn Runner,
+    progress: &mut Progress<'_>,
+    original: Option<(&SerialRuns, &Order)>,
+    tolerated: &[Finding],
+) -> Result<Verdict, Halt> {
+    let options = progress.options;
+    let refute = |runner: &mut dyn Runner, serial: &SerialRuns, all: Vec<Counterexample>| {
+        for found in all {
+            let is_tolerated = |finding| tolerated.iter().any(|other| other.covers(finding));
+            if options.stops_at(found.finding())
+                || !(found.finding().is_some_and(is_tolerated)
+                    || is_artifact(runner, options, serial, &found)?)
+            {
+                return Ok(Some(Verdict::from(found.violation)));
+            }
+        }
+        Ok::<_, Halt>(None)
+    };
+    // The original runs cannot accept a change, because they let times differ by as long as they lie back.
+    if let Some((serial, order)) = original {
+        let mut serial = serial.clone();
+        let refuted = retry(runner, Discarded::Everything, |runner| {
+            let prefix = Prefix::BeforeRewriting(order);
+            let found = Search::new(options).run(runner, &mut serial, prefix)?;
+            refute(runner, &serial, found)
+        })?;
+        if let Some(verdict) = refuted {
+            return Ok(verdict);
+        }
+    }
+    progress.after_serial_runs(runner, |runner, Progress { serial, search, .. }| {
+        serial.perturb(runner, options.case)?;
+        while let Some(found) = search.next_counterexamples(runner, serial)? {
+            if let Some(verdict) = refute(runner, serial, found)? {
+                return Ok(verdict);
+            }
+        }
+        Ok(search.verdict())
+    })
+}

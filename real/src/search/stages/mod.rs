@@ -1,0 +1,130 @@
+//! The decisions of a search. They see runs only as the records of a [`Runner`], so their tests need no server.
+//!
+//! | Stage | Function | Result |
+//! | --- | --- | --- |
+//! | 1 | [`run_serial_orders`] | The outcomes that are correct |
+//! | 2 | [`search::Search::next_counterexamples`] | An order with another outcome, or with a breach |
+//! | 3 | [`reproduce()`] | Its violation in a second run, with call stacks and a cause |
+//! | 4 | [`locate()`] | One order for each race, which is reproduced in turn |
+//! | 5 | [`try_fix`] | The verdict on a changed case |
+//!
+//! [`check`] calls the first four. The caller then derives a change from each cause, and tries it.
+
+mod counterexample;
+mod findings;
+mod fix;
+mod locate;
+mod pauses;
+mod progress;
+mod reproduce;
+mod search;
+mod serial;
+mod unfolding;
+
+use rowlock_model::verdict::{Verdict, Violation};
+
+use self::counterexample::Counterexample;
+pub(super) use self::counterexample::{breach_of, is_judged};
+pub(super) use self::findings::Findings;
+pub(super) use self::fix::try_fix;
+use self::locate::locate;
+pub(super) use self::progress::Progress;
+use self::reproduce::{is_artifact, reproduce};
+pub(super) use self::serial::{SerialRuns, find_serial_failures, run_serial_orders};
+use super::run::{Processes, Runner, optional};
+use crate::halt::Halt;
+
+/// Searches a case. Returns its verdict apart from the findings, which are left in `progress`.
+pub(super) fn check(runner: &mut dyn Runner, progress: &mut Progress<'_>) -> Result<Verdict, Halt> {
+    let options = progress.options;
+    progress.after_serial_runs(runner, |runner, progress| {
+        // Most races of a scan never differ from their serial runs, and so can do without this run.
+        if options.test.is_none() {
+            progress.serial.perturb(runner, options.case)?;
+        }
+        while let Some(mut found) = progress
+            .search
+            .next_counterexamples(runner, &mut progress.serial)?
+        {
+            let mut last = found.pop_if(|last| options.stops_at(last.finding()));
+            let has_new = add_findings(runner, progress, found)?;
+            if has_new && last.is_none() {
+                last = locate_findings(runner, progress, None)?;
+            }
+            if let Some(last) = last {
+                return explain_last(runner, progress, last).map(Verdict::from);
+            }
+        }
+        // Without the exchange, the state that only the second request leaves in memory might never show.
+        progress.serial.run_control(runner, Processes::Exchanged)?;
+        Ok(progress.search.verdict())
+    })
+}
+
+/// Reproduces the counterexamples that are new, and adds them to the findings. Returns whether any was new.
+///
+/// A counterexample is added before it is located, so that no limit can lose it.
+fn add_findings(
+    runner: &mut dyn Runner,
+    progress: &mut Progress<'_>,
+    all: Vec<Counterexample>,
+) -> Result<bool, Halt> {
+    let options = progress.options;
+    let findings = &mut progress.findings;
+    let mut new = Vec::new();
+    for found in all {
+        if findings.is_new(&found) && !is_artifact(runner, options, &progress.serial, &found)? {
+            findings.select(&found);
+            new.retain(|earlier| !found.supersedes(earlier));
+            new.push(found);
+        }
+    }
+    let has_new = !new.is_empty();
+    for found in new {
+        let repeated = reproduce(runner, options, &mut progress.serial, &found)?;
+        findings.has_unreproduced |= !repeated.iter().any(|second| found.is_reproduced_by(second));
+        if let Some(violation) = repeated {
+            findings.add(found, violation);
+        }
+    }
+    Ok(has_new)
+}
+
+/// Adds a finding for each race window. `last` is a violation besides the findings that needs a check.
+/// Returns a counterexample without a finding, such as that of a stated property, if a pause has one.
+fn locate_findings(
+    runner: &mut dyn Runner,
+    progress: &mut Progress<'_>,
+    last: Option<&Violation>,
+) -> Result<Option<Counterexample>, Halt> {
+    let all = progress.findings.violations().chain(last);
+    let unexplained = all.filter(|violation| violation.blame.is_empty());
+    let unexplained = Vec::from_iter(unexplained.flat_map(|violation| &violation.finding));
+    let Progress { serial, search, .. } = progress;
+    let mut located = locate(runner, serial, search, &unexplained)?;
+    let stated = located.counterexamples.pop_if(|c| c.finding().is_none());
+    add_findings(runner, progress, located.counterexamples)?;
+    located.limit.map(Halt::Limit).map_or(Ok(stated), Err)
+}
+
+/// Explains the counterexample at which the search stops. Its violation stands even if that fails.
+fn explain_last(
+    runner: &mut dyn Runner,
+    progress: &mut Progress<'_>,
+    last: Counterexample,
+) -> Result<Violation, Halt> {
+    let repeated = reproduce(runner, progress.options, &mut progress.serial, &last);
+    let is_same = |second: &Violation| {
+        second.property == last.violation.property && last.is_reproduced_by(second)
+    };
+    let repeated = optional(repeated)?.flatten().filter(is_same);
+    let violation = repeated.unwrap_or(last.violation);
+    if !is_judged(&violation) || !violation.blame.is_empty() || violation.is_due_to_new_schema() {
+        return Ok(violation);
+    }
+    if let Some(stated) = optional(locate_findings(runner, progress, Some(&violation)))?.flatten() {
+        return explain_last(runner, progress, stated);
+    }
+    let replacement = progress.findings.replacement_for(&violation);
+    Ok(replacement.cloned().unwrap_or(violation))
+}

@@ -1,0 +1,302 @@
+//! Derives the [race windows](rowlock_oracle::windows) of a case from the runs in which one process is paused.
+//!
+//! A *sample* is any run in which the first process is paused once, and the others then run without a
+//! preemption. The windows are known once there is a sample after each statement that can go stale, and
+//! before each that seems to start a window.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_model::observed::{WindowStart, statements_of};
+use rowlock_model::sql_text::{Statement, TransactionControl, Verb};
+use rowlock_oracle::windows::{Pause, Symptoms, may_be_check, windows};
+
+use super::counterexample::Counterexample;
+use crate::search::options::SearchOptions;
+use crate::search::run::{Move, Order, Path, Reach, RunRecord, Runner, Step};
+
+/// The attributes of a step that decide whether a pause before or after it is worth a run.
+#[derive(Debug)]
+struct StepSummary {
+    choice: Move,
+    /// It is `None` if the move sends no SQL, or nothing is known about that.
+    reach: Option<Reach>,
+    may_be_check: bool,
+    is_write: bool,
+    ends_transaction: bool,
+    uses_only_cache: bool,
+}
+
+/// A place at which a pause can have another result than the one before it.
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    /// The index of the move that it follows.
+    after: usize,
+    /// The number of moves before the pause.
+    moves: usize,
+    follows_check: bool,
+}
+
+/// The result of a run in which a process was paused.
+#[derive(Debug)]
+struct Sample {
+    counterexample: Option<Counterexample>,
+    /// The statements of that process.
+    sent: Vec<Arc<str>>,
+}
+
+/// The samples of the processes of one group, and the statements after which they can be paused.
+#[derive(Debug, Default)]
+struct Group {
+    /// A process of the group with its first move, and the first move of another process.
+    starts: Option<[(usize, Move); 2]>,
+    /// The steps of a process of the group that runs before all others.
+    solo: Option<Vec<StepSummary>>,
+    /// The statements of a process of the group in a serial run in which it comes last.
+    sent_if_last: Option<Vec<Arc<str>>>,
+    /// Each pause that has been run, by the number of moves before it.
+    samples: BTreeMap<usize, Sample>,
+}
+
+/// The results of the runs with at most one pause, by the group of the process that goes first.
+#[derive(Debug, Default)]
+pub(super) struct Pauses {
+    groups: BTreeMap<Arc<str>, Group>,
+    /// The tables that a process has written when it went first, or in a run with a finding.
+    written: BTreeSet<Arc<str>>,
+    /// The orders that have been asked for. A program need not follow them.
+    requested: Vec<Order>,
+}
+
+impl Sample {
+    fn symptoms(&self) -> Option<&Symptoms> {
+        self.counterexample.as_ref()?.symptoms.as_ref()
+    }
+}
+
+impl Group {
+    fn positions(&self, written: &BTreeSet<Arc<str>>) -> Vec<Position> {
+        let solo = self.solo.as_deref().unwrap_or_default();
+        let mut positions: Vec<Position> = Vec::new();
+        let mut has_written = false;
+        for (after, step) in solo.iter().enumerate() {
+            let is_shared = step.reach.as_ref().map_or(step.may_be_check, |reach| {
+                has_written |= !reach.written.is_empty();
+                reach.is_opaque || !reach.read.is_disjoint(written)
+            });
+            let publishes = step.ends_transaction && std::mem::take(&mut has_written);
+            // No process is interrupted just before it uses the cache.
+            let skipped = solo[after + 1..].iter().take_while(|m| m.uses_only_cache);
+            let moves = after + 1 + skipped.count();
+            let is_new = positions.last().is_none_or(|last| last.moves < moves);
+            if (is_shared || publishes) && is_new && moves < solo.len() {
+                positions.push(Position {
+                    after,
+                    moves,
+                    follows_check: step.may_be_check,
+                });
+            }
+        }
+        positions
+    }
+
+    /// Returns each position with the result of a pause there, or before the next one, if that is known.
+    fn results(&self, written: &BTreeSet<Arc<str>>) -> Vec<(Position, Option<&Sample>)> {
+        let positions = self.positions(written);
+        let result = |(at, position): (usize, &Position)| {
+            let next = positions.get(at + 1).map(|next| next.after + 1);
+            let mut samples = self.samples.range(position.moves..);
+            let sample = samples
+                .next()
+                .filter(|(moves, _)| next.is_none_or(|n| **moves < n));
+            (*position, sample.map(|(_, sample)| sample))
+        };
+        positions.iter().enumerate().map(result).collect()
+    }
+
+    /// Returns the orders that remain to be run, as far as the results so far tell. Unless
+    /// `tries_writes`, a pause after a write is needed only to find the start of a window.
+    fn missing_orders(&self, written: &BTreeSet<Arc<str>>, tries_writes: bool) -> Vec<Order> {
+        let Some([(process, first), other]) = self.starts else {
+            return Vec::new();
+        };
+        let Some(solo) = &self.solo else {
+            return vec![vec![(process, first)]];
+        };
+        let results = self.results(written);
+        let mut missing = Vec::new();
+        let mut last_known = None;
+        for (at, (position, result)) in results.iter().enumerate() {
+            let next = results
+                .get(at + 1)
+                .and_then(|(next, result)| Some((next.follows_check, (*result)?.symptoms()?)));
+            let precedes_start = next.is_some_and(|(follows_check, symptoms)| {
+                follows_check || symptoms.exceeds(last_known)
+            });
+            match result {
+                Some(sample) => last_known = sample.symptoms(),
+                None if tries_writes || position.follows_check || precedes_start => {
+                    let before = solo[..position.moves].iter();
+                    let before = before.map(|step| (process, step.choice));
+                    missing.push(before.chain([other]).collect());
+                }
+                None => {}
+            }
+        }
+        missing
+    }
+}
+
+impl Pauses {
+    /// Adds a run, which has ended with this counterexample or without any.
+    pub(super) fn add(
+        &mut self,
+        runner: &dyn Runner,
+        options: &SearchOptions<'_>,
+        run: &RunRecord,
+        counterexample: Option<&Counterexample>,
+    ) {
+        let processes = &options.case.processes;
+        let order = run.path.order();
+        if counterexample.is_some() {
+            let sent = run.events.iter().flat_map(|event| &event.statement);
+            let reaches = sent.filter_map(|statement| runner.reach(&statement.sql));
+            self.written.extend(reaches.flat_map(|reach| reach.written));
+        }
+        for (at, process) in processes.iter().enumerate() {
+            let first = order.iter().find(|(owner, _)| *owner == at);
+            let other = order.iter().find(|(owner, _)| *owner != at);
+            let group = self.groups.entry(Arc::clone(&process.group)).or_default();
+            group.starts = group.starts.or(first.zip(other).map(|(a, b)| [*a, *b]));
+        }
+        let Some(switch) = first_switch(&run.path) else {
+            return;
+        };
+        let first = &processes[order[0].0];
+        let group = self.groups.entry(Arc::clone(&first.group)).or_default();
+        let is_paused = run.path.steps[switch].default.0 == order[0].0;
+        if is_paused {
+            let sample = Sample {
+                counterexample: counterexample.cloned(),
+                sent: statements_of(&run.events, &first.label),
+            };
+            group.samples.insert(switch, sample);
+            return;
+        }
+        let steps = run.path.steps[..switch].iter();
+        let steps = steps.map(|step| summarize(runner, options, run, step));
+        let solo = group.solo.get_or_insert_with(|| steps.collect());
+        for reach in solo.iter().flat_map(|step| &step.reach) {
+            self.written.extend(reach.written.iter().cloned());
+        }
+        let last = &processes[order[order.len() - 1].0];
+        let group = self.groups.entry(Arc::clone(&last.group)).or_default();
+        group.sent_if_last = Some(statements_of(&run.events, &last.label));
+    }
+
+    /// Returns the prefix of the next pause to run, or `None` if the windows are known. With `tries_writes`,
+    /// there is a pause after each write too.
+    pub(super) fn next_order(&mut self, tries_writes: bool) -> Option<Order> {
+        let groups = self.groups.values();
+        let mut missing =
+            groups.flat_map(|group| group.missing_orders(&self.written, tries_writes));
+        let order = missing.find(|order| !self.requested.contains(order))?;
+        self.requested.push(order.clone());
+        Some(order)
+    }
+
+    /// Returns the clearest counterexample of each race window, with the start of that window.
+    pub(super) fn windows(&self) -> Vec<Counterexample> {
+        let mut found = Vec::new();
+        for group in self.groups.values() {
+            let results = group.results(&self.written).into_iter();
+            let known = Vec::from_iter(results.filter_map(|(at, result)| Some((at, result?))));
+            let pauses = known.iter().map(|(position, sample)| Pause {
+                follows_check: position.follows_check,
+                symptoms: sample.symptoms(),
+            });
+            for window in windows(&Vec::from_iter(pauses)) {
+                let step = |at: &usize| known[*at].0.after;
+                let start = WindowStart {
+                    step: step(&window.start),
+                    enclosing: window.enclosing.iter().map(step).collect(),
+                    if_fresh: match window.start.checked_sub(1) {
+                        Some(before) => Some(known[before].1.sent.clone()),
+                        None => group.sent_if_last.clone(),
+                    },
+                };
+                let clearest = known[window.clearest].1.counterexample.as_ref();
+                found.extend(clearest.map(|clearest| Counterexample {
+                    window_start: Some(start),
+                    is_later_stage: window.is_later_stage,
+                    ..clearest.clone()
+                }));
+            }
+        }
+        found
+    }
+}
+
+/// Returns the index of the step at which a second process first moves, unless the run has a fault, or a
+/// preemption at another step.
+fn first_switch(path: &Path) -> Option<usize> {
+    let steps = &path.steps;
+    let switch = steps.iter().position(|s| s.choice.0 != steps[0].choice.0)?;
+    let mut others = steps[1..switch].iter().chain(&steps[switch + 1..]);
+    let is_plain = others.all(|step| step.choice == step.default);
+    (is_plain && !path.is_lockstep && !steps[switch].choice.1.is_fault()).then_some(switch)
+}
+
+fn summarize(
+    runner: &dyn Runner,
+    options: &SearchOptions<'_>,
+    run: &RunRecord,
+    step: &Step,
+) -> StepSummary {
+    let dialect = options.case.database;
+    let event = run.events[step.events.clone()].first();
+    let sql = event.and_then(|event| Some(&*event.statement.as_ref()?.sql));
+    let reach = sql.and_then(|sql| runner.reach(sql));
+    let uses_only_cache = reach.iter().zip(options.test).any(|(reach, test)| {
+        let written = Some(&reach.written).filter(|tables| !tables.is_empty());
+        *written.unwrap_or(&reach.read) == [test.cache.into()].into()
+    });
+    let mut statements = Statement::batch(sql.unwrap_or_default(), dialect);
+    StepSummary {
+        choice: step.choice.1,
+        reach,
+        may_be_check: may_be_check(event.and_then(|event| event.outcome.as_ref())),
+        is_write: sql.is_some_and(|sql| Verb::of(sql, dialect).is_write_or_copy()),
+        ends_transaction: statements.any(|statement| {
+            let control = statement.transaction_control();
+            matches!(control, Some(TransactionControl::Commit { .. }))
+        }),
+        uses_only_cache,
+    }
+}
+
+/// Returns the prefixes that pause a process of a run just before its first or its last write.
+pub(super) fn promising_orders(
+    runner: &dyn Runner,
+    options: &SearchOptions<'_>,
+    run: &RunRecord,
+) -> Vec<Order> {
+    let mut orders = Vec::new();
+    let mut groups = BTreeSet::new();
+    for (at, process) in options.case.processes.iter().enumerate() {
+        let (steps, others): (Vec<&Step>, Vec<&Step>) =
+            run.path.steps.iter().partition(|step| step.choice.0 == at);
+        let Some(other) = others.first().filter(|_| groups.insert(&process.group)) else {
+            continue;
+        };
+        let mut writes = (1..steps.len()).filter(|index| {
+            let summary = summarize(runner, options, run, steps[*index]);
+            summary.is_write && !summary.uses_only_cache
+        });
+        for index in [writes.next(), writes.next_back()].into_iter().flatten() {
+            let prefix = steps[..index].iter().chain([other]);
+            orders.push(prefix.map(|step| step.choice).collect());
+        }
+    }
+    orders
+}

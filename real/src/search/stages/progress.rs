@@ -1,0 +1,146 @@
+//! Holds the results of the stages for one case, discards them after a retry, and derives the verdict.
+
+use rowlock_model::inconclusive::VacuousReason;
+use rowlock_model::note::Note;
+use rowlock_model::scope::Scope;
+use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_model::{ErrorClass, Guarantee, Property};
+use rowlock_oracle::Oracle;
+
+use super::findings::Findings;
+use super::search::Search;
+use super::serial::{SerialRuns, find_serial_failures, run_serial_orders};
+use crate::halt::{Discarded, Halt, ProxyError, check_interrupt};
+use crate::search::options::{Orders, SearchOptions};
+use crate::search::run::{Runner, retry};
+
+/// The note of a search that passes although a statement was the victim of a deadlock.
+const DEADLOCK_NOTE: &str = "a deadlock can occur, and is retried or handled";
+
+/// The results of the stages so far. They remain when a limit stops the search.
+pub(crate) struct Progress<'a> {
+    pub(crate) options: &'a SearchOptions<'a>,
+    pub(crate) serial: SerialRuns,
+    pub(crate) search: Search<'a>,
+    pub(crate) findings: Findings,
+}
+
+impl<'a> Progress<'a> {
+    pub(crate) fn new(options: &'a SearchOptions<'a>) -> Progress<'a> {
+        Progress {
+            options,
+            serial: SerialRuns::default(),
+            search: Search::new(options),
+            findings: Findings::default(),
+        }
+    }
+
+    /// Runs the serial orders, and then `stages`. After a retry, it discards the invalid results and starts
+    /// again.
+    pub(super) fn after_serial_runs(
+        &mut self,
+        runner: &mut dyn Runner,
+        stages: impl Fn(&mut dyn Runner, &mut Self) -> Result<Verdict, Halt>,
+    ) -> Result<Verdict, Halt> {
+        let SearchOptions { case, test, .. } = *self.options;
+        let attempt = |runner: &mut dyn Runner, progress: &mut Self| {
+            if case.guarantees.contains(&Guarantee::NoRace) && progress.serial.is_empty() {
+                progress.serial = run_serial_orders(runner, case, test)?;
+                progress.serial.check_setup()?;
+            }
+            match progress.serial.endless() {
+                Some(label) => Ok(Verdict::Vacuous(VacuousReason::NoSerialEnd(label.into()))),
+                None => stages(runner, progress),
+            }
+        };
+        retry(runner, Discarded::Everything, |runner| {
+            let result = attempt(runner, self);
+            if let Err(Halt::Retry(reason)) = &result {
+                self.discard(reason.discards());
+            }
+            result
+        })
+    }
+
+    fn discard(&mut self, discarded: Discarded) {
+        match discarded {
+            // The stage that has made the run cannot continue, so it has to start again too.
+            Discarded::Run | Discarded::ConcurrentRuns => self.search.restart(),
+            Discarded::Findings => {
+                self.search.restart();
+                self.findings = Findings::default();
+            }
+            Discarded::Everything => *self = Progress::new(self.options),
+        }
+    }
+
+    /// Returns the verdict, apart from the findings, of stages that have ended with this result.
+    fn verdict(&self, result: Result<Verdict, Halt>) -> Result<Verdict, Halt> {
+        let verdict = match result {
+            Err(Halt::Limit(reason)) => return Ok(self.search.stopped(reason)),
+            // Neither the loss of the server nor Ctrl-C, which also ends the programs, may cost a finding.
+            Err(Halt::Error(error))
+                if self.findings.violations().next().is_some()
+                    && (matches!(error, ProxyError::Server(_))
+                        || check_interrupt(self.options.interrupt).is_err()) =>
+            {
+                return Ok(Verdict::stopped(error.to_string()));
+            }
+            other => other?,
+        };
+        let is_about_all_orders = matches!(
+            verdict,
+            Verdict::Holds
+                | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten)
+        );
+        Ok(if is_about_all_orders && self.findings.has_unreproduced {
+            Verdict::stopped("an order had a wrong outcome, but not when it was repeated")
+        } else if is_about_all_orders && self.options.orders == Orders::Promising {
+            Verdict::stopped("only the most promising orders were tried")
+        } else {
+            verdict
+        })
+    }
+
+    /// Combines the result of the stages with the findings, the counts and the notes.
+    ///
+    /// # Errors
+    /// Fails if the stages have, or if a program that has failed also does so in every serial order.
+    pub(crate) fn conclude(
+        &self,
+        runner: &mut dyn Runner,
+        result: Result<Verdict, Halt>,
+        scope: Scope,
+    ) -> Result<Exploration, Halt> {
+        let case = self.options.case;
+        let mut exploration = Exploration::new(self.verdict(result)?, scope);
+        exploration.counts = self.search.counts.clone();
+        let found = Vec::from_iter(self.findings.violations().cloned());
+        // The case also passes if its author accepts the findings that are for review.
+        if exploration.verdict == Verdict::Holds && found.iter().all(Violation::is_for_review) {
+            exploration.counts.orders = Some(self.search.unfolding.order_count());
+            let remarks = self.serial.oracle.iter().flat_map(Oracle::blind_spots);
+            let remarks = remarks.chain(case.autocommit_note());
+            exploration.notes.extend(remarks.map(Note::coverage));
+            let mut errors = self.search.activity.errors.values();
+            if found.is_empty() && errors.any(|class| *class == ErrorClass::Deadlock) {
+                exploration.notes.push(Note::coverage(DEADLOCK_NOTE));
+            }
+        }
+        exploration.add_violations(found);
+        if let (Some(_), Some(text)) = (exploration.verdict.violation(), case.deployment()) {
+            let note = Note::hint(format!("found with {text}"));
+            exploration.notes.push(note);
+        }
+        let is_unjudged_failure =
+            |v: &Violation| v.property == Property::Failed && v.finding.is_none();
+        if case.has_programs() && exploration.violations().any(is_unjudged_failure) {
+            let serial = retry(runner, Discarded::Everything, |runner| {
+                find_serial_failures(runner, case)
+            });
+            // The failure stands if the serial runs cannot be completed.
+            serial.unwrap_or_default().check_setup()?;
+        }
+        Ok(exploration)
+    }
+}

@@ -1,0 +1,307 @@
+//! Stage 2: chooses the concurrent orders, runs them, and has each judged.
+//!
+//! A server has no undo, so every run starts from the initial state. The first run moves the processes in
+//! lockstep. The [`Unfolding`] then chooses the runs that cover all orders with one preemption, with two,
+//! and with any number. A *preemption* is a switch away from a connection that could have continued.
+
+use std::collections::VecDeque;
+
+use rowlock_model::ErrorClass;
+use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
+use rowlock_model::verdict::{Counts, Verdict};
+use rowlock_oracle::{Judgment, SearchFacts, vacuity};
+use rowlock_scenarios::scenario::{Body, When};
+
+use super::counterexample::Counterexample;
+use super::pauses::{Pauses, promising_orders};
+use super::serial::SerialRuns;
+use super::unfolding::Unfolding;
+use crate::activity::Activity;
+use crate::halt::{Discarded, Halt, Retry};
+use crate::search::options::{Orders, SearchOptions};
+use crate::search::run::{Move, Order, Path, Prefix, Processes, RunPlan, RunRecord, Runner, retry};
+
+/// The preemption bounds that are completed, in this order, before the search of all orders.
+const BOUNDS: [u32; 2] = [1, 2];
+
+/// The maximum number of runs of a search with a bound on preemptions.
+const MAX_BOUNDED_RUNS: u64 = 200;
+
+/// The number of consecutive runs without news after which the search gives up on an order.
+const MAX_FRUITLESS_RUNS: u32 = 50;
+
+/// How often a search may start again because of [`Retry::WarmUp`].
+const MAX_WARM_UPS: u32 = 3;
+
+/// The concurrent runs of a case so far.
+pub(crate) struct Search<'a> {
+    options: &'a SearchOptions<'a>,
+    pub(crate) counts: Counts,
+    pub(crate) activity: Activity,
+    pub(super) pauses: Pauses,
+    pub(super) unfolding: Unfolding,
+    /// The prefixes that remain of [`Orders::Promising`].
+    promising: VecDeque<Order>,
+    /// The number of [`BOUNDS`] that have been completed.
+    completed_bounds: usize,
+    /// The number of orders that have been chosen since one has added something to `unfolding`.
+    fruitless_runs: u32,
+    /// Whether an order has had other results than an earlier run predicted.
+    has_diverged: bool,
+    warm_ups: u32,
+    /// See [`RunRecord::doubt`].
+    doubt: Option<String>,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(options: &'a SearchOptions<'a>) -> Search<'a> {
+        Search {
+            options,
+            counts: Counts::default(),
+            activity: Activity::default(),
+            pauses: Pauses::default(),
+            unfolding: Unfolding::new(options.case, options.test.map(|test| test.cache)),
+            promising: VecDeque::new(),
+            completed_bounds: 0,
+            fruitless_runs: 0,
+            has_diverged: false,
+            warm_ups: 0,
+            doubt: None,
+        }
+    }
+
+    /// Forgets all runs, but not how often the servers have been given time to warm up.
+    pub(super) fn restart(&mut self) {
+        *self = Search {
+            warm_ups: self.warm_ups,
+            ..Search::new(self.options)
+        };
+    }
+
+    /// Runs orders until one has counterexamples, and returns those. Returns `None` if no order remains.
+    pub(super) fn next_counterexamples(
+        &mut self,
+        runner: &mut dyn Runner,
+        serial: &mut SerialRuns,
+    ) -> Result<Option<Vec<Counterexample>>, Halt> {
+        loop {
+            if self.has_diverged && runner.is_warm() && self.warm_ups < MAX_WARM_UPS {
+                self.warm_ups += 1;
+                return Err(Halt::Retry(Retry::WarmUp));
+            }
+            let Some(prefix) = self.next_prefix()? else {
+                return Ok(None);
+            };
+            self.fruitless_runs += 1;
+            let found = self.run(runner, serial, Prefix::Exact(&prefix))?;
+            if !found.is_empty() {
+                return Ok(Some(found));
+            }
+        }
+    }
+
+    /// Returns the start of the next run, or `None` if the search is complete.
+    fn next_prefix(&mut self) -> Result<Option<Order>, Halt> {
+        let interrupt = self.options.interrupt;
+        let states = self.options.limits.states;
+        if self.fruitless_runs > MAX_FRUITLESS_RUNS {
+            let reason = "the same order of statements keeps having different results";
+            return Err(Halt::Limit(reason.to_owned()));
+        }
+        if self.counts.states > states {
+            return Err(Halt::Limit(format!("limit of {states} states")));
+        }
+        let unfolding = &mut self.unfolding;
+        match (self.options.orders, self.counts.executions) {
+            (Orders::Promising, 0) => Ok(Some(Order::new())),
+            (Orders::Promising, _) => Ok(self.promising.pop_front()),
+            // The lockstep exceeds the bound, and the reactions for this order are known.
+            (Orders::Preemptions(_), 0) => Ok(Some(vec![(0, Move::Release(0))])),
+            (Orders::Preemptions(_), MAX_BOUNDED_RUNS..) => {
+                let reason = format!("there are more than {MAX_BOUNDED_RUNS} orders");
+                Err(Halt::Limit(reason))
+            }
+            (Orders::Preemptions(bound), _) => {
+                unfolding.next_prefix(Some(bound), states, interrupt)
+            }
+            (Orders::All, _) => loop {
+                let bound = BOUNDS.get(self.completed_bounds).copied();
+                let prefix = unfolding.next_prefix(bound, states, interrupt)?;
+                if prefix.is_some() || bound.is_none() {
+                    return Ok(prefix);
+                }
+                self.completed_bounds += 1;
+            },
+        }
+    }
+
+    /// Runs one order as a part of the search, and returns its counterexamples.
+    pub(super) fn run(
+        &mut self,
+        runner: &mut dyn Runner,
+        serial: &mut SerialRuns,
+        prefix: Prefix<'_>,
+    ) -> Result<Vec<Counterexample>, Halt> {
+        let options = self.options;
+        let plan = RunPlan {
+            options,
+            oracle: serial.oracle.as_ref(),
+            prefix,
+            processes: Processes::Usual,
+            is_traced: false,
+        };
+        runner.check_time_slice()?;
+        self.counts.executions += 1;
+        let run = retry(runner, Discarded::Run, |runner| runner.run(&plan));
+        (options.on_run)(&self.counts);
+        let mut run = run?;
+        let found = if let Some(gap) = self.translation_gap(serial, &run.activity) {
+            run.activity.add_gap(gap);
+            Vec::new()
+        } else {
+            let judgment = self.judge(runner, serial, &run)?;
+            Counterexample::all(options.case, &run, judgment.as_ref())
+        };
+        self.pauses.add(runner, options, &run, found.last());
+        if run.path.is_lockstep && options.orders == Orders::Promising {
+            self.promising = promising_orders(runner, options, &run).into();
+        }
+        let sent = run.events.iter().flat_map(|event| &event.statement);
+        self.counts.statements += sent.count() as u64;
+        self.counts.transitions += run.path.steps.len() as u64;
+        self.counts.waits += run.waits;
+        self.activity.merge(run.activity);
+        self.doubt = run.doubt;
+        if !run.is_cut {
+            self.add_path(run.path);
+        }
+        Ok(found)
+    }
+
+    /// Explains that a run proves nothing, if it has sent SQL that only the database of the tests may accept.
+    fn translation_gap(&self, serial: &SerialRuns, activity: &Activity) -> Option<String> {
+        let is_translated = self.options.test?.is_translated;
+        let invalid_sql = activity.invalid_sql.as_ref()?;
+        let mut errors = activity.errors.iter();
+        let is_new = errors.any(|(code, class)| {
+            *class == ErrorClass::Invalid && !serial.errors.contains_key(code)
+        });
+        (is_translated && is_new)
+            .then(|| format!("the tests use another database, and on this one {invalid_sql}"))
+    }
+
+    /// Returns the objection of the judge to a run, once further serial runs have ruled out chance.
+    fn judge(
+        &mut self,
+        runner: &mut dyn Runner,
+        serial: &mut SerialRuns,
+        run: &RunRecord,
+    ) -> Result<Option<Judgment>, Halt> {
+        let case = self.options.case;
+        let Some((outcome, accesses)) = &run.outcome else {
+            return Ok(None);
+        };
+        let mut judgment = serial.judge(case, outcome, accesses);
+        if judgment.is_some() && serial.perturb_late(runner, case)? {
+            judgment = serial.judge(case, outcome, accesses);
+        }
+        let Some(judgment) = judgment else {
+            return Ok(None);
+        };
+        serial.reconsider(runner, case, outcome, &judgment.finding)?;
+        match serial.instability(&judgment.finding) {
+            None => Ok(Some(judgment)),
+            Some(reason) if self.options.keeps_going => {
+                self.activity.add_gap(reason);
+                Ok(None)
+            }
+            Some(reason) => Err(Halt::Limit(reason)),
+        }
+    }
+
+    fn add_path(&mut self, path: Path) {
+        let size = |known: &Unfolding| (known.event_count(), known.order_count());
+        let before = size(&self.unfolding);
+        if !self.unfolding.add(path) {
+            let reason = "the same order of statements had different results in two runs";
+            self.activity.add_gap(reason);
+            self.has_diverged = true;
+        }
+        if size(&self.unfolding) != before {
+            self.fruitless_runs = 0;
+        }
+        self.counts.states = self.unfolding.event_count();
+        self.counts.terminal_states += 1;
+    }
+
+    /// Returns the verdict, apart from any findings, on the assumption that no order remains.
+    pub(super) fn verdict(&self) -> Verdict {
+        if let Some(doubt) = self.doubt.clone() {
+            return Verdict::Incomplete(IncompleteReason::Program(doubt));
+        }
+        if let Some(gap) = self
+            .activity
+            .gap
+            .clone()
+            .or_else(|| self.rejected_request())
+        {
+            let runs = SearchStage::AfterRuns(self.counts.executions);
+            return Verdict::Incomplete(IncompleteReason::Program(gap).at(runs));
+        }
+        vacuity(self.facts()).map_or(Verdict::Holds, Verdict::Vacuous)
+    }
+
+    /// Returns the verdict of a search that a limit has stopped, with the bound that it has completed.
+    pub(super) fn stopped(&self, reason: String) -> Verdict {
+        let runs = SearchStage::AfterRuns(self.counts.executions);
+        let reason = IncompleteReason::Stopped(reason).at(runs);
+        let is_sound = self.verdict() == Verdict::Holds;
+        Verdict::Incomplete(match BOUNDS[..self.completed_bounds].last() {
+            Some(bound) if is_sound => reason.at(SearchStage::AfterPreemptions(*bound)),
+            _ => reason,
+        })
+    }
+
+    /// Names a request that has been accepted in no run, although its server must not fail.
+    fn rejected_request(&self) -> Option<String> {
+        let SearchOptions { case, test, .. } = self.options;
+        // A recorded request has no wrong path. It may be refused in its test too, or have been done already.
+        if test.is_some_and(|test| !test.known_turns.is_empty()) {
+            return None;
+        }
+        case.processes.iter().find_map(|process| {
+            let may_fail = matches!(&process.body, Body::External(external) if external.may_fail);
+            let mut titles = process.http_requests().iter().map(|request| &request.title);
+            let is_accepted = |title| {
+                let mut all = self.activity.accepted.iter();
+                all.any(|(at, other)| other == title && case.processes[*at].group == process.group)
+            };
+            let title = titles.find(|title| !may_fail && !is_accepted(*title))?;
+            Some(format!("`{}` rejected {title} in every run", process.group))
+        })
+    }
+
+    /// Returns the facts that decide whether the runs have exercised anything.
+    fn facts(&self) -> SearchFacts {
+        let case = self.options.case;
+        let activity = &self.activity;
+        let mut properties = case.properties.iter();
+        let missed =
+            properties.find(|p| p.when == When::Sometimes && !activity.occurred.contains(&*p.name));
+        let dead_end = || activity.steps.dead_end(&case.processes, case.database);
+        SearchFacts {
+            unexercised: activity.invalid_sql.clone().or_else(dead_end),
+            // The search does not start if no serial order ends.
+            uncompared: None,
+            missed_condition: missed.map(|property| property.name.to_string()),
+            // A run that does not end stops the search, and the clock of a server is real.
+            lacks_end: false,
+            waits_for_frozen_clock: false,
+            needs_contention: case.needs_contention,
+            may_have_contention: activity.may_have_contention,
+            active_processes: Some(activity.active.len()),
+            has_sent_write: activity.has_sent_write,
+            may_have_written: activity.may_have_written,
+        }
+    }
+}

@@ -1,0 +1,375 @@
+//! Stage 1: runs the processes one after another, and judges concurrent runs by the outcomes.
+//!
+//! A difference from the serial runs may be a value that varies anyway, such as a generated key or a random
+//! token. Finding those takes further serial runs, which are made when the judge first objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_oracle::{
+    Access, Judgment, KnownTurn, Oracle, Run, SerialOutcomes, SerialRun, TurnPosition, judge,
+    setup_error,
+};
+use rowlock_scenarios::Case;
+
+use crate::activity::Errors;
+use crate::halt::{Halt, Retry};
+use crate::search::options::RecordedTest;
+use crate::search::run::{
+    Processes, Runner, SerialPlan, Turn, all_orders, describe_instability, distinct_orders,
+    optional,
+};
+
+/// How often an order is repeated after the perturbed run if that has another outcome, or if a
+/// number with a fraction varies.
+const EXTRA_REPETITIONS: usize = 6;
+
+/// The results of running the processes of a case one after another.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SerialRuns {
+    /// `None` unless the outcomes are compared and some order ends.
+    pub(crate) oracle: Option<Oracle>,
+    /// The errors that the processes have received.
+    pub(crate) errors: Errors,
+    /// The outcome of each prefix of each order.
+    prefixes: Vec<SerialRun>,
+    /// The orders that have ended.
+    orders: Vec<Vec<Turn>>,
+    /// The label of a process that has not ended in some order.
+    waiter: Option<Arc<str>>,
+    /// The groups of which a process fails in every order, each with an explanation.
+    failing: Vec<(Arc<str>, String)>,
+    /// Whether the first order has had its [perturbed run](Self::perturb).
+    is_perturbed: bool,
+    /// The other distinct orders that end, until each has had a perturbed run.
+    unperturbed: Vec<Vec<Turn>>,
+    /// The outcomes of the orders that have been repeated since the oracle was made.
+    repetitions: BTreeMap<Vec<Turn>, Vec<Run>>,
+    /// The last outcome of each finding that has been [reconsidered](Self::reconsider).
+    upheld: BTreeMap<Finding, Run>,
+}
+
+/// Runs the serial orders of a case, and makes an oracle from their outcomes.
+pub(crate) fn run_serial_orders(
+    runner: &mut dyn Runner,
+    case: &Case,
+    test: Option<&RecordedTest>,
+) -> Result<SerialRuns, Halt> {
+    let orders = match test {
+        // The perturbed run reveals the values that identical servers generate.
+        Some(test) => with_expectations(distinct_orders(case), &test.known_turns),
+        None => with_expectations(all_orders(case)?, &[]),
+    };
+    let mut serial = SerialRuns::default();
+    for (order, expected) in orders {
+        serial.add(runner, case, order, &expected)?;
+    }
+    if let Some(first) = serial.orders.first() {
+        let mut others = BTreeSet::from_iter(serial.orders.iter().map(|order| names(case, order)));
+        others.remove(&names(case, first));
+        serial.unperturbed = distinct_orders(case);
+        serial
+            .unperturbed
+            .retain(|order| others.remove(&names(case, order)));
+        serial.oracle = Some(serial.make_oracle(case, &[])?);
+    }
+    Ok(serial)
+}
+
+/// Runs serial orders until it is known whether some process fails in all of them. It makes no oracle.
+pub(crate) fn find_serial_failures(
+    runner: &mut dyn Runner,
+    case: &Case,
+) -> Result<SerialRuns, Halt> {
+    let mut serial = SerialRuns::default();
+    for order in all_orders(case)? {
+        serial.add(runner, case, order, &[])?;
+        if serial.failing.is_empty() {
+            break;
+        }
+    }
+    Ok(serial)
+}
+
+/// Pairs each order with the results that a test has recorded for its first turns. The order of the test
+/// comes first, so that a request which cannot be sent again costs only one run.
+fn with_expectations(
+    mut orders: Vec<Vec<Turn>>,
+    known: &[KnownTurn],
+) -> Vec<(Vec<Turn>, Vec<KnownTurn>)> {
+    let independent = known
+        .iter()
+        .find(|turn| turn.position != TurnPosition::AsListed);
+    let mut listed = known.to_vec();
+    listed.retain(|turn| turn.position != TurnPosition::First);
+    let differs = |(turn, known): (&Turn, &KnownTurn)| turn.process != known.process;
+    orders.sort_by_key(|order| order.iter().zip(&listed).any(differs));
+    let pair = |order: Vec<Turn>| {
+        let mut expected = std::mem::take(&mut listed);
+        let first = independent.filter(|known| order[0].process == known.process);
+        expected.extend(first.cloned());
+        (order, expected)
+    };
+    orders.into_iter().map(pair).collect()
+}
+
+/// Returns the name of each turn, as in [`SerialRun::order`].
+fn names(case: &Case, order: &[Turn]) -> Vec<Arc<str>> {
+    let name = |turn: &Turn| {
+        let group = &case.processes[turn.process].group;
+        Arc::clone(turn.request.as_ref().unwrap_or(group))
+    };
+    order.iter().map(name).collect()
+}
+
+/// Returns the outcome of an order that has ended before.
+fn repeat(runner: &mut dyn Runner, order: &[Turn]) -> Result<Run, Halt> {
+    let plan = SerialPlan::new(order, Processes::Usual);
+    runner.run_serial(&plan)?.into_outcome()
+}
+
+/// Returns the outcome of an order with other generated keys. There is none if a process then waits for a
+/// row that does not exist.
+fn repeat_perturbed(runner: &mut dyn Runner, order: &[Turn]) -> Result<Option<Run>, Halt> {
+    let mut plan = SerialPlan::new(order, Processes::Usual);
+    plan.is_perturbed = true;
+    Ok(runner.run_serial(&plan)?.into_outcome().ok())
+}
+
+/// Returns whether a value that varies can cause a finding. It cannot if the data is that of a serial run.
+fn may_be_chance(kind: FindingKind) -> bool {
+    !matches!(kind, FindingKind::Overwrite | FindingKind::Error) && !kind.is_due_to_new_schema()
+}
+
+impl SerialRuns {
+    /// Runs an order for the first time.
+    fn add(
+        &mut self,
+        runner: &mut dyn Runner,
+        case: &Case,
+        order: Vec<Turn>,
+        expected: &[KnownTurn],
+    ) -> Result<(), Halt> {
+        let mut plan = SerialPlan::new(&order, Processes::Usual);
+        plan.expected = expected;
+        let record = runner.run_serial(&plan)?;
+        for (length, run) in record.outcomes.into_iter().enumerate() {
+            self.prefixes.push(SerialRun {
+                order: names(case, &order[..length]),
+                is_complete: length == order.len(),
+                run,
+            });
+        }
+        self.errors.extend(record.errors);
+        if let Some(process) = record.waiter {
+            self.waiter = Some(Arc::clone(&case.processes[process].label));
+            return Ok(());
+        }
+        if self.orders.is_empty() {
+            self.failing = record.failures;
+        } else {
+            let fails = |group: &Arc<str>| record.failures.iter().any(|(other, _)| other == group);
+            self.failing.retain(|(group, _)| fails(group));
+        }
+        self.orders.push(order);
+        Ok(())
+    }
+
+    fn make_oracle(&self, case: &Case, repetitions: &[Run]) -> Result<Oracle, Halt> {
+        Oracle::new(&self.prefixes, repetitions, &case.ignore).map_err(Halt::invalid)
+    }
+
+    /// Returns the outcome of each order that has ended.
+    fn complete(&self) -> impl Iterator<Item = &Run> {
+        let complete = self.prefixes.iter().filter(|prefix| prefix.is_complete);
+        complete.map(|prefix| &prefix.run)
+    }
+
+    /// Returns whether no order has been run.
+    pub(super) fn is_empty(&self) -> bool {
+        self.prefixes.is_empty()
+    }
+
+    /// Returns the label of a process that does not end, if no order does.
+    pub(crate) fn endless(&self) -> Option<&str> {
+        self.waiter.as_deref().filter(|_| self.orders.is_empty())
+    }
+
+    /// Returns whether a process of this group fails in every serial order.
+    pub(crate) fn always_fails(&self, group: &str) -> bool {
+        self.failing.iter().any(|(other, _)| **other == *group)
+    }
+
+    /// Fails with an explanation if no process of some group ever succeeds.
+    pub(super) fn check_setup(&self) -> Result<(), Halt> {
+        let failures = self.failing.iter().map(|(group, text)| (&**group, text));
+        setup_error(&self.prefixes, failures).map_or(Ok(()), |text| Err(Halt::invalid(text)))
+    }
+
+    /// Returns the outcomes and the errors, unless no order has been run.
+    pub(crate) fn outcomes(&self) -> Option<(SerialOutcomes, Errors)> {
+        let runs = self.complete().cloned().collect();
+        let outcomes = SerialOutcomes {
+            tables: Arc::clone(&self.prefixes.last()?.run.initial),
+            runs: self.oracle.clone().map(|oracle| (runs, oracle)),
+            is_endless: self.endless().is_some(),
+        };
+        Some((outcomes, self.errors.clone()))
+    }
+
+    /// Makes a [control run](Runner::run_control) of the first order, if the processes are warm servers.
+    pub(super) fn run_control(
+        &self,
+        runner: &mut dyn Runner,
+        processes: Processes,
+    ) -> Result<Option<Run>, Halt> {
+        let Some(first) = self.complete().next().filter(|_| runner.is_warm()) else {
+            return Ok(None);
+        };
+        let plan = SerialPlan::new(&self.orders[0], processes);
+        runner.run_control(&plan, first).map(Some)
+    }
+
+    /// Compares an outcome with the serial runs so far. Returns `None` if it holds, or if there is no oracle.
+    pub(crate) fn judge(&self, case: &Case, run: &Run, accesses: &[Access]) -> Option<Judgment> {
+        judge(self.oracle.as_ref()?, run, accesses, case.database)
+    }
+
+    /// Explains why a finding cannot be told from chance, if the serial runs disagree with each other.
+    pub(crate) fn instability(&self, finding: &Finding) -> Option<String> {
+        let difference = self.oracle.as_ref()?.instability()?;
+        let is_affected = may_be_chance(finding.kind) && finding.kind != FindingKind::Failed;
+        is_affected.then(|| describe_instability(difference))
+    }
+
+    /// Repeats the first order with other keys, in order to learn which values are generated. Until then,
+    /// the judge requires those values to be equal too. A second call does nothing.
+    pub(crate) fn perturb(&mut self, runner: &mut dyn Runner, case: &Case) -> Result<(), Halt> {
+        let Some(order) = self.orders.first().filter(|_| !self.is_perturbed) else {
+            return Ok(());
+        };
+        let perturbed = repeat_perturbed(runner, order)?;
+        let mut repetitions = vec![perturbed.map_or_else(|| repeat(runner, order), Ok)?];
+        let mut oracle = self.make_oracle(case, &repetitions)?;
+        // Unlike the simulator, a server draws new random numbers in every run.
+        if oracle.has_varying_fractions() || oracle.instability().is_some() {
+            for _ in 0..EXTRA_REPETITIONS {
+                repetitions.push(repeat(runner, order)?);
+            }
+            // The oracle lets times differ by the period that ends with the first of them.
+            repetitions[0].end_micros = repetitions[EXTRA_REPETITIONS].end_micros;
+            oracle = self.make_oracle(case, &repetitions)?;
+        }
+        self.oracle = Some(oracle);
+        self.is_perturbed = true;
+        Ok(())
+    }
+
+    /// Does [`perturb`](Self::perturb) after concurrent runs, and returns whether it was still to be done.
+    /// Fails with [`Retry::ChangedOracle`] if the judge now needs accesses that those have not recorded.
+    pub(super) fn perturb_late(
+        &mut self,
+        runner: &mut dyn Runner,
+        case: &Case,
+    ) -> Result<bool, Halt> {
+        let is_due = !self.is_perturbed;
+        self.perturb(runner, case)?;
+        let mut watches = self.oracle.iter().flat_map(Oracle::watches);
+        if is_due && watches.next().is_some() {
+            return Err(Halt::Retry(Retry::ChangedOracle));
+        }
+        Ok(is_due)
+    }
+
+    /// Makes further serial runs, in case the `finding` of an outcome is due to values that vary. Fails
+    /// with [`Retry::ChangedOracle`] if that changes this finding or an earlier one. The findings stand if
+    /// the runs cannot be completed.
+    pub(crate) fn reconsider(
+        &mut self,
+        runner: &mut dyn Runner,
+        case: &Case,
+        outcome: &Run,
+        finding: &Finding,
+    ) -> Result<(), Halt> {
+        if !may_be_chance(finding.kind) {
+            return Ok(());
+        }
+        let is_stable = |oracle: &Oracle| oracle.instability().is_none();
+        let was_stable = self.oracle.iter().all(is_stable);
+        let mut has_learned = self.perturb_other_orders(runner, case)?;
+        if self.judge(case, outcome, &[]).is_some() {
+            has_learned |= self.repeat_closest_order(runner, case, outcome)?;
+        }
+        self.upheld.insert(finding.clone(), outcome.clone());
+        let has_changed = |(finding, outcome): (&Finding, &Run)| {
+            let judgment = self.judge(case, outcome, &[]);
+            judgment.is_none_or(|judgment| judgment.finding != *finding)
+        };
+        if self.oracle.iter().all(is_stable) != was_stable
+            || (has_learned && self.upheld.iter().any(has_changed))
+        {
+            self.upheld.clear();
+            return Err(Halt::Retry(Retry::ChangedOracle));
+        }
+        Ok(())
+    }
+
+    /// Learns which values the orders after the first generate. Returns false if it has made no run.
+    fn perturb_other_orders(&mut self, runner: &mut dyn Runner, case: &Case) -> Result<bool, Halt> {
+        let mut runs = Vec::new();
+        for order in std::mem::take(&mut self.unperturbed) {
+            let Some(outcome) = optional(repeat_perturbed(runner, &order))? else {
+                break;
+            };
+            runs.extend(outcome.map(|run| SerialRun {
+                order: names(case, &order),
+                is_complete: true,
+                run,
+            }));
+        }
+        if let Some(oracle) = self.oracle.take_if(|_| !runs.is_empty()) {
+            self.oracle = Some(oracle.with_other_orders(&runs));
+        }
+        Ok(!runs.is_empty())
+    }
+
+    /// Learns the random choices that could explain an outcome, from the order that is closest to it.
+    /// Returns false if it has made no run.
+    fn repeat_closest_order(
+        &mut self,
+        runner: &mut dyn Runner,
+        case: &Case,
+        outcome: &Run,
+    ) -> Result<bool, Halt> {
+        let Some(oracle) = &self.oracle else {
+            return Ok(false);
+        };
+        // Only the first order can show that the oracle is stable after all.
+        let closest = oracle.closest_order(outcome);
+        let closest = closest.filter(|_| oracle.instability().is_none());
+        let is_closest = |order: &Vec<Turn>| closest == Some(&names(case, order)[..]);
+        let order = distinct_orders(case).into_iter().find(is_closest);
+        let order = order.unwrap_or_else(|| self.orders[0].clone());
+        let end_micros = self.complete().last().map_or(0, |run| run.end_micros);
+        let repetitions = self.repetitions.entry(order.clone()).or_default();
+        let known = repetitions.len();
+        let mut needed = oracle.repetitions_needed(outcome);
+        // A signed time, as in a link that resets a password, is the same in all runs of one second.
+        let is_early = |run: &Run| run.start_micros < end_micros + 1_000_000;
+        if needed > 0 && repetitions.last().is_some_and(is_early) {
+            needed = needed.max(known + 1);
+        }
+        while repetitions.len() < needed
+            && let Some(run) = optional(repeat(runner, &order))?
+        {
+            repetitions.push(run);
+        }
+        let has_run = repetitions.len() > known;
+        if let Some(oracle) = self.oracle.take_if(|_| has_run) {
+            let order = names(case, &order);
+            self.oracle = Some(oracle.with_repetitions(&order, repetitions, case.database));
+        }
+        Ok(has_run)
+    }
+}

@@ -1,0 +1,511 @@
+//! Predicts the orders that have not been run from those that have.
+//!
+//! An *event* is a step together with the earlier steps that it depends on. It has the same result in
+//! every order that has the same such steps before it, so the known events are a model of the
+//! processes: a prefix of their unfolding (Rodríguez et al., "Unfolding-based Partial Order
+//! Reduction", CONCUR 2015). A search of that model costs no run. It stops at the first move whose
+//! event is unknown, or at a final state that no run has reached, and that order is run next.
+//!
+//! The search of the model skips no order within a preemption bound, unlike one with backtrack sets
+//! that is cut at the bound. No class of equivalent orders is run twice, whatever the bounds.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use rowlock_scenarios::Case;
+
+use crate::halt::{Halt, Interrupt, check_interrupt};
+use crate::search::run::{Footprint, Move, Options, Order, Path, Step};
+
+/// The index of a process's last event, if it has one.
+type Last = Option<usize>;
+
+#[derive(Debug)]
+struct Event {
+    /// The path and the step in which it was first seen.
+    origin: (usize, usize),
+    shape: usize,
+    /// The number of the last path that had it.
+    seen_in: usize,
+}
+
+/// The attributes of an event on which its conflicts depend.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Shape {
+    mover: usize,
+    processes: Vec<usize>,
+    footprint: Footprint,
+}
+
+/// The events of all paths, and the states that have been searched.
+#[derive(Debug, Default)]
+struct Model {
+    events: Vec<Event>,
+    shapes: Vec<Shape>,
+    shape_indexes: HashMap<Shape, usize>,
+    /// Whether two shapes conflict, by the larger index and then the smaller one.
+    conflicts: Vec<Vec<bool>>,
+    /// Whether a shape conflicts with one that another process can have.
+    is_visible: Vec<bool>,
+    /// The shapes that a move has had after the last event of its process.
+    successors: HashMap<(Last, (usize, Move)), BTreeSet<usize>>,
+    /// The events by their move, their shape and the last event of each process that they depend on.
+    /// There are several if the server has made different choices.
+    index: HashMap<(Move, usize, Vec<Last>), Vec<usize>>,
+    /// The final states of the paths.
+    ends: HashSet<Vec<Last>>,
+    /// The states from which every order within the remaining budget has been run.
+    finished: HashSet<(Vec<Last>, Option<Budget>)>,
+}
+
+/// The move that continues without a preemption, and the number of preemptions that remain.
+type Budget = (Option<(usize, Move)>, u32);
+
+/// A state of the model.
+struct State {
+    /// The events in which each process has taken part.
+    histories: Vec<Vec<usize>>,
+    order: Order,
+}
+
+impl State {
+    fn new(processes: usize) -> State {
+        State {
+            histories: vec![Vec::new(); processes],
+            order: Vec::new(),
+        }
+    }
+
+    fn frontier(&self) -> Vec<Last> {
+        self.histories.iter().map(|h| h.last().copied()).collect()
+    }
+}
+
+/// The runs of a search, and what follows from them.
+#[derive(Debug, Default)]
+pub(super) struct Unfolding {
+    /// For each process, the first one that is identical to it.
+    twins: Vec<usize>,
+    max_crashes: u32,
+    max_drops: u32,
+    /// See [`RecordedTest::cache`](crate::search::RecordedTest::cache).
+    cache: Option<&'static str>,
+    paths: Vec<Path>,
+    model: Model,
+    /// The values in the footprints of the first path, and those that a later one had too.
+    first_values: BTreeSet<Arc<str>>,
+    repeated_values: BTreeSet<Arc<str>>,
+    /// The values that the model compares. A generated one could be equal within each run, and still
+    /// differ between two runs.
+    stable_values: BTreeSet<Arc<str>>,
+    /// Whether the model has changed since its search began.
+    has_changed: bool,
+}
+
+impl Unfolding {
+    pub(super) fn new(case: &Case, cache: Option<&'static str>) -> Unfolding {
+        let class = |at: usize| {
+            let process = &case.processes[at];
+            (&process.group, case.may_crash(process))
+        };
+        let twin = |at: usize| (0..at).find(|other| class(*other) == class(at));
+        Unfolding {
+            twins: Vec::from_iter((0..case.processes.len()).map(|at| twin(at).unwrap_or(at))),
+            max_crashes: case.bounds.crashes,
+            max_drops: case.bounds.drops,
+            cache,
+            ..Unfolding::default()
+        }
+    }
+
+    pub(super) fn event_count(&self) -> u64 {
+        self.model.events.len() as u64
+    }
+
+    /// Returns the number of inequivalent orders that have been run.
+    pub(super) fn order_count(&self) -> u64 {
+        self.model.ends.len() as u64
+    }
+
+    /// Adds a run. Returns whether its results agree with the predictions, apart from those that may vary.
+    pub(super) fn add(&mut self, path: Path) -> bool {
+        let values = path.steps.iter().flat_map(|step| step.footprint.values());
+        if self.paths.is_empty() {
+            self.first_values = values.cloned().collect();
+        } else {
+            let repeated = values.filter(|value| self.first_values.contains(*value));
+            self.repeated_values.extend(repeated.cloned());
+        }
+        let mut agrees = self
+            .paths
+            .first()
+            .is_none_or(|first| first.start == path.start);
+        self.paths.push(path);
+        self.has_changed = true;
+        let mut next = self.paths.len() - 1;
+        if self.paths.len().is_power_of_two() && self.stable_values != self.repeated_values {
+            self.stable_values = self.repeated_values.clone();
+            self.model = Model::default();
+            next = 0;
+        }
+        while next < self.paths.len() {
+            match self.learn(next) {
+                Some(is_predicted) => {
+                    next += 1;
+                    agrees &= is_predicted || next < self.paths.len();
+                }
+                None => {
+                    self.model = Model::default();
+                    next = 0;
+                }
+            }
+        }
+        agrees
+    }
+
+    /// Adds the events of a path, and returns whether they were as predicted. Returns `None` if it
+    /// has extended the footprint of an earlier step instead, which invalidates the model.
+    fn learn(&mut self, path: usize) -> Option<bool> {
+        let mut state = State::new(self.twins.len());
+        let mut is_predicted = true;
+        for at in 0..self.paths[path].steps.len() {
+            let step = &self.paths[path].steps[at];
+            let is_small = |value: &str| value.len() < 5 && value.parse::<i16>().is_ok();
+            let footprint = step
+                .footprint
+                .with_values(|v| is_small(v) || self.stable_values.contains(v));
+            let choice = step.choice;
+            let known = self.candidates(&state, step.choice);
+            let event = match known.iter().find(|event| self.has_result(**event, step)) {
+                Some(&event) => {
+                    let Event { origin, shape, .. } = self.model.events[event];
+                    if let Some(missing) = self.model.shapes[shape].footprint.missing(&footprint) {
+                        self.paths[origin.0].steps[origin.1]
+                            .footprint
+                            .merge(&missing);
+                        return None;
+                    }
+                    event
+                }
+                None => {
+                    is_predicted &= known.is_empty() || step.may_vary;
+                    let shape = self.intern(Shape {
+                        mover: choice.0,
+                        processes: step.options.iter().map(|(process, _)| *process).collect(),
+                        footprint,
+                    });
+                    let key = (choice.1, shape, self.causes(&state, shape));
+                    let last = state.histories[choice.0].last();
+                    let model = &mut self.model;
+                    let shapes = model.successors.entry((last.copied(), choice));
+                    shapes.or_default().insert(shape);
+                    model.index.entry(key).or_default().push(model.events.len());
+                    model.events.push(Event {
+                        origin: (path, at),
+                        shape,
+                        seen_in: path,
+                    });
+                    model.events.len() - 1
+                }
+            };
+            self.model.events[event].seen_in = path;
+            self.push(&mut state, event);
+        }
+        self.model.ends.insert(state.frontier());
+        Some(is_predicted)
+    }
+
+    fn intern(&mut self, shape: Shape) -> usize {
+        let model = &mut self.model;
+        let twins = &self.twins;
+        if let Some(known) = model.shape_indexes.get(&shape) {
+            return *known;
+        }
+        let new = model.shapes.len();
+        model.shape_indexes.insert(shape.clone(), new);
+        model.shapes.push(shape.clone());
+        model.is_visible.push(shape.processes.len() > 1);
+        // The orders that exchange identical programs are not run, so one stands for the others.
+        let has_twin = twins.iter().filter(|t| **t == twins[shape.mover]).count() > 1;
+        let mut conflicts = Vec::new();
+        for (at, other) in model.shapes.iter().enumerate() {
+            let overlaps = shape.footprint.conflicts(&other.footprint);
+            if overlaps && (has_twin || other.mover != shape.mover) {
+                model.is_visible[at] = true;
+                model.is_visible[new] = true;
+            }
+            conflicts.push(overlaps || shape.processes.iter().any(|p| other.processes.contains(p)));
+        }
+        model.conflicts.push(conflicts);
+        new
+    }
+
+    fn step(&self, event: usize) -> &Step {
+        let (path, at) = self.model.events[event].origin;
+        &self.paths[path].steps[at]
+    }
+
+    fn has_result(&self, event: usize, step: &Step) -> bool {
+        let known = self.step(event);
+        known.signature == step.signature && known.options == step.options
+    }
+
+    /// Returns the last event of each process that conflicts with a shape.
+    fn causes(&self, state: &State, shape: usize) -> Vec<Last> {
+        let conflicts = |event: &usize| {
+            let other = self.model.events[*event].shape;
+            self.model.conflicts[shape.max(other)][shape.min(other)]
+        };
+        let last = |history: &Vec<usize>| history.iter().copied().rfind(conflicts);
+        state.histories.iter().map(last).collect()
+    }
+
+    /// Returns the events that a move is known to have in a state, the oldest first.
+    fn candidates(&self, state: &State, choice: (usize, Move)) -> Vec<usize> {
+        let last = state.histories[choice.0].last().copied();
+        let mut events = Vec::new();
+        for shape in self
+            .model
+            .successors
+            .get(&(last, choice))
+            .into_iter()
+            .flatten()
+        {
+            let key = (choice.1, *shape, self.causes(state, *shape));
+            events.extend(self.model.index.get(&key).into_iter().flatten());
+        }
+        events.sort_unstable();
+        events
+    }
+
+    /// Returns the event of a move. The server's choices cannot be forced, so it is the latest one.
+    fn predict(&self, state: &State, choice: (usize, Move)) -> Option<usize> {
+        let events = self.candidates(state, choice);
+        let latest = *events
+            .iter()
+            .max_by_key(|event| self.model.events[**event].seen_in)?;
+        events
+            .into_iter()
+            .find(|event| self.has_result(*event, self.step(latest)))
+    }
+
+    fn push(&self, state: &mut State, event: usize) {
+        state.order.push(self.step(event).choice);
+        for (process, _) in &self.step(event).options {
+            state.histories[*process].push(event);
+        }
+    }
+
+    fn pop(&self, state: &mut State, event: usize) {
+        state.order.pop();
+        for (process, _) in &self.step(event).options {
+            state.histories[*process].pop();
+        }
+    }
+
+    fn options(&self, state: &State, process: usize) -> &Options {
+        let last = state.histories[process].last();
+        let own = last.and_then(|e| self.step(*e).options.iter().find(|(p, _)| *p == process));
+        own.map_or(&self.paths[0].start[process], |(_, options)| options)
+    }
+
+    fn is_visible(&self, event: usize) -> bool {
+        self.model.is_visible[self.model.events[event].shape]
+    }
+
+    /// Returns the moves of a state. The faults come last.
+    fn moves(&self, state: &State) -> Vec<(usize, Move)> {
+        let processes = 0..self.twins.len();
+        let mut moves = Vec::new();
+        for process in processes.clone() {
+            moves.extend(
+                self.options(state, process)
+                    .work
+                    .iter()
+                    .map(|m| (process, *m)),
+            );
+        }
+        if moves.is_empty() || self.max_crashes + self.max_drops == 0 {
+            return moves;
+        }
+        let faults = Vec::from_iter(state.order.iter().filter(|(_, m)| m.is_fault()));
+        let is_crash = |fault: &Move| matches!(fault, Move::Crash(_));
+        let crashes = faults.iter().filter(|(_, fault)| is_crash(fault)).count() as u32;
+        let is_allowed = |fault: &&Move| {
+            if is_crash(fault) {
+                crashes < self.max_crashes
+            } else {
+                faults.len() as u32 - crashes < self.max_drops
+            }
+        };
+        for process in processes {
+            let allowed = self
+                .options(state, process)
+                .faults
+                .iter()
+                .filter(is_allowed);
+            moves.extend(allowed.map(|fault| (process, *fault)));
+        }
+        moves
+    }
+
+    /// Returns whether an earlier process is an identical program in the same state.
+    fn has_earlier_twin(&self, state: &State, process: usize) -> bool {
+        let is_fresh = |process: usize| {
+            let is_private = |event: &usize| {
+                !self.is_visible(*event) && matches!(self.step(*event).choice.1, Move::Release(0))
+            };
+            self.paths[0].start[process].is_running_program
+                && state.histories[process].iter().all(is_private)
+        };
+        (0..process).any(|other| {
+            self.twins[other] == self.twins[process]
+                && state.histories[other].len() == state.histories[process].len()
+                && is_fresh(other)
+                && is_fresh(process)
+        })
+    }
+
+    /// Returns the start of an order that must be run, or `None` if every order with at most `bound`
+    /// preemptions is equivalent to one that has been. The model may have `max_states` states.
+    pub(super) fn next_prefix(
+        &mut self,
+        bound: Option<u32>,
+        max_states: u64,
+        interrupt: Interrupt<'_>,
+    ) -> Result<Option<Order>, Halt> {
+        while !self.paths.is_empty() {
+            let mut state = State::new(self.twins.len());
+            if self.visit(&mut state, bound.map(|b| (None, b)), max_states, interrupt)? {
+                return Ok(Some(state.order));
+            }
+            self.model.finished.clear();
+            // A step that the search took as invisible may conflict with one that it found later.
+            if !std::mem::take(&mut self.has_changed) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Vec::new()))
+    }
+
+    /// Searches the model from `state`. Returns true if it has extended the order to one to run.
+    fn visit(
+        &mut self,
+        state: &mut State,
+        budget: Option<Budget>,
+        max_states: u64,
+        interrupt: Interrupt<'_>,
+    ) -> Result<bool, Halt> {
+        let key = (state.frontier(), budget);
+        if self.model.finished.contains(&key) {
+            return Ok(false);
+        }
+        check_interrupt(interrupt)?;
+        if self.model.finished.len() as u64 > max_states {
+            return Err(Halt::Limit(format!("limit of {max_states} states")));
+        }
+        let moves = self.moves(state);
+        if moves.is_empty() {
+            return Ok(!self.model.ends.contains(&key.0));
+        }
+        for (choice, budget) in self.choices(state, &moves, budget) {
+            let Some(event) = self.predict(state, choice) else {
+                state.order.push(choice);
+                return Ok(true);
+            };
+            self.push(state, event);
+            if self.visit(state, budget, max_states, interrupt)? {
+                return Ok(true);
+            }
+            self.pop(state, event);
+        }
+        self.model.finished.insert(key);
+        Ok(false)
+    }
+
+    /// Returns those of `moves` that must be tried, each with the budget that it leaves.
+    fn choices(
+        &self,
+        state: &State,
+        moves: &[(usize, Move)],
+        budget: Option<Budget>,
+    ) -> Vec<((usize, Move), Option<Budget>)> {
+        // A step that commutes with all that the others can do is taken at once, and for free.
+        let is_invisible = |choice: &&(usize, Move)| {
+            let options = self.options(state, choice.0);
+            options.work.len() == 1
+                && !options.is_blocked
+                && self
+                    .predict(state, **choice)
+                    .is_some_and(|event| !self.is_visible(event))
+        };
+        if !moves.iter().any(|(_, chosen)| chosen.is_fault())
+            && let Some(choice) = moves.iter().find(is_invisible)
+        {
+            return vec![(*choice, budget)];
+        }
+        let current = budget.and_then(|(current, _)| current);
+        let continues = |choice: &(usize, Move)| match current {
+            Some(current) if moves.contains(&current) => *choice == current,
+            Some((process, _)) => choice.0 == process && !choice.1.is_fault(),
+            None => false,
+        };
+        let can_continue = moves.iter().any(continues);
+        let uses_cache = |choice: &(usize, Move)| {
+            let event = self
+                .cache
+                .and_then(|table| Some((table, self.predict(state, *choice)?)));
+            event.is_some_and(|(table, event)| self.step(event).footprint.is_confined_to(table))
+        };
+        let must_continue = moves.iter().any(|m| continues(m) && uses_cache(m));
+        let mut choices = Vec::new();
+        let is_needed = |c: &&(usize, Move)| {
+            current.is_some_and(|(own, _)| own == c.0)
+                || !(must_continue || self.has_earlier_twin(state, c.0))
+        };
+        for choice in moves.iter().filter(is_needed) {
+            let cost = u32::from(can_continue && !continues(choice));
+            match budget {
+                Some((_, left)) if !choice.1.is_fault() => {
+                    let budget = left.checked_sub(cost).map(|left| (Some(*choice), left));
+                    choices.extend(budget.map(|budget| (*choice, Some(budget))));
+                }
+                _ => choices.push((*choice, budget)),
+            }
+        }
+        choices.sort_by_key(|(choice, _)| !continues(choice));
+        choices
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_choice_of_the_server_excuses_only_its_own_step() {
+        let path = |signatures: [u64; 2]| {
+            let step = |at: usize| Step {
+                choice: (0, Move::Release(0)),
+                default: (0, Move::Release(0)),
+                events: at..at + 1,
+                footprint: Footprint::default(),
+                signature: signatures[at],
+                may_vary: at == 1,
+                options: vec![(0, Options::default())],
+            };
+            Path {
+                is_lockstep: false,
+                start: vec![Options::default()],
+                steps: vec![step(0), step(1)],
+            }
+        };
+        let mut unfolding = Unfolding {
+            twins: vec![0],
+            ..Unfolding::default()
+        };
+        assert!(unfolding.add(path([0, 0])));
+        assert!(unfolding.add(path([0, 1])));
+        assert!(!unfolding.add(path([1, 0])));
+    }
+}

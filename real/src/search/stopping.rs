@@ -1,0 +1,74 @@
+//! Runs a program that stops when it is idle once more, alone and without the signal. Its statements then
+//! show whether it has [stopped too early](SearchedStatements::judge).
+
+use std::collections::BTreeSet;
+
+use rowlock_model::Outcome;
+use rowlock_model::schedule::{Event, StatementKind, final_outcome};
+use rowlock_program::{LATER_WAKEUPS, LaterStatement, SearchedStatements, StopFinding};
+
+use super::confirm::{initial_seeds, shape};
+use super::run::Processes;
+use super::server::ServerRunner;
+use crate::halt::Halt;
+use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::process::Phase;
+
+/// Finds out whether the programs have stopped too early in all runs of a search.
+pub(super) fn examine_stops(runner: &mut ServerRunner<'_>) -> Result<Vec<StopFinding>, Halt> {
+    let mut findings = Vec::new();
+    let mut examined = BTreeSet::new();
+    for (at, process) in runner.case.processes.iter().enumerate() {
+        if !runner.histories.told_idle.contains(&process.label) || !examined.insert(&process.group)
+        {
+            continue;
+        }
+        let (events, starts) = run_without_signal(runner, at)?;
+        let mut searched = SearchedStatements::new(runner.statements.iter().map(|sql| shape(sql)));
+        let mut later = Vec::new();
+        for (index, event) in events.iter().enumerate() {
+            let Some(sent) = &event.statement else {
+                continue;
+            };
+            let kind = shape(&sent.sql);
+            if let Some(Outcome::Done(result)) = final_outcome(&events, index)
+                && sent.kind == StatementKind::Sql
+            {
+                searched.note_result(kind.clone(), result);
+            }
+            if let Some(wakeup) = starts.iter().rposition(|start| *start <= index) {
+                let sql = sent.sql.clone();
+                later.push(LaterStatement { kind, sql, wakeup });
+            }
+        }
+        findings.extend(searched.judge(&process.group, &later));
+    }
+    Ok(findings)
+}
+
+/// Returns the events of a process that runs alone, and their number before each of its wake-ups.
+fn run_without_signal(
+    runner: &mut ServerRunner<'_>,
+    at: usize,
+) -> Result<(Vec<Event>, Vec<usize>), Halt> {
+    let case = runner.case;
+    let policy = Policy {
+        controls_timers: true,
+        withholds_idle_signal: true,
+        seeds: initial_seeds(case, 0),
+        ..runner.serial_policy()
+    };
+    runner.execute(policy, Processes::Unrecorded, |run, _| {
+        run.start_processes(case)?;
+        let is_asleep = |run: &Execution<'_>| run.members[at].phase == Phase::Asleep;
+        run.run_alone(at, is_asleep)?;
+        let mut starts = Vec::new();
+        while starts.len() < LATER_WAKEUPS && is_asleep(run) {
+            starts.push(run.events.len());
+            if !run.wake(at)? || !run.run_alone(at, is_asleep)? {
+                break;
+            }
+        }
+        Ok((std::mem::take(&mut run.events), starts))
+    })
+}
