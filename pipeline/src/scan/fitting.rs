@@ -16,7 +16,7 @@ use rowlock_model::{DbError, Dialect};
 use rowlock_reports::scan::Reason;
 
 use super::capture::Captured;
-use super::shape::names;
+use super::shape::{names, statements};
 use super::state::State;
 
 /// Runs the statements of a schema and then those of its rows in an empty database, and returns the
@@ -82,6 +82,11 @@ fn is_dispensable(statement: &Statement<'_>) -> bool {
         || (statement.is(0, &["alter"]) && statement.has_phrase(&["foreign", "key"]))
 }
 
+/// Stores the error of a table or a statement, and returns true, unless it has one already.
+fn add_first_error(errors: &mut BTreeMap<String, String>, key: String, error: &DbError) -> bool {
+    !errors.contains_key(&key) && errors.insert(key, error.message.to_string()).is_none()
+}
+
 impl Fitting {
     /// Forgets the tables that were left out only because of the rows of one state.
     pub(super) fn forget_rows(&mut self) {
@@ -94,10 +99,8 @@ impl Fitting {
         let mut has_changed = false;
         loop {
             let fitted = self.apply(state);
-            let [schema, rows] = [&*fitted.schema, &fitted.rows].map(|script| {
-                let ranges = sql_text::statements(script, state.database).into_iter();
-                Vec::from_iter(ranges.map(|range| &script[range]))
-            });
+            let schema = statements(&fitted.schema, state.database);
+            let rows = statements(&fitted.rows, state.database);
             let errors = probe(&schema, &rows)?;
             let mut errors = errors.iter();
             let mut has_learned = false;
@@ -137,11 +140,7 @@ impl Fitting {
             // A table that needs a refused type or extension is refused too.
             _ => (statements, sql.trim().to_owned()),
         };
-        let is_new = !refused.contains_key(&key);
-        refused
-            .entry(key)
-            .or_insert_with(|| error.message.to_string());
-        is_new
+        add_first_error(refused, key, error)
     }
 
     /// Returns whether the error has led to a change.
@@ -158,11 +157,7 @@ impl Fitting {
         if DOES_NOT_FIT.contains(&&*error.code) && !was_widened.contains(&table) {
             return self.widened.insert(table);
         }
-        let is_new = !self.unfilled.contains_key(&table);
-        self.unfilled
-            .entry(table)
-            .or_insert_with(|| error.message.to_string());
-        is_new
+        add_first_error(&mut self.unfilled, table, error)
     }
 
     /// Returns the tables that are left out, each with its error.
@@ -178,8 +173,8 @@ impl Fitting {
     pub(super) fn apply(&self, state: &State) -> State {
         let keep = |script: &str| {
             let mut kept = String::new();
-            for range in sql_text::statements(script, state.database) {
-                let sql = script[range].trim();
+            for sql in statements(script, state.database) {
+                let sql = sql.trim();
                 let Some(statement) = Statement::parse(sql, state.database) else {
                     continue;
                 };

@@ -14,13 +14,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::Row;
-use rowlock_oracle::{AnswerKind, KnownTurn, TurnPosition};
-use rowlock_real::search::ProbedTurn;
+use rowlock_oracle::{KnownTurn, TurnPosition};
 
 use self::forward::{Delta, Observation};
 use self::script::Script;
 use super::changes::TableChange;
-use super::probe::{Gap, Probed, Prober, Probing, claim};
+use super::probe::{Gap, Probed, Prober, Probing, claim, has_crashed};
 use super::race::Job;
 
 /// The greatest number of real requests that make a state whose extrapolation has been refuted.
@@ -260,15 +259,6 @@ impl Search<'_, '_, '_> {
         })
     }
 
-    /// Returns whether a request has failed, rather than been refused. A function refuses by raising an
-    /// exception, but not one from the database.
-    fn has_crashed(&self, turn: &ProbedTurn) -> bool {
-        let is_call = self.job.race.basis.has_call();
-        turn.answer.as_ref().is_none_or(|answer| {
-            answer.kind == AnswerKind::Unhandled && (!is_call || turn.has_sql_error)
-        })
-    }
-
     /// Returns the job after real requests, each of which starts from the rows that the previous one has left.
     fn repeated(&mut self, count: u64) -> Option<Job> {
         let mut job = self.job.clone();
@@ -300,7 +290,7 @@ impl Search<'_, '_, '_> {
                 job = self.repeated(count)?;
                 probed = self.prober.probe(&job, &[0, 1])?;
             }
-            if self.has_crashed(&probed.turns[1]) {
+            if has_crashed(&probed.turns[1], job.race.basis.has_call()) {
                 break;
             }
             if self.is_at_limit(&probed) {

@@ -27,6 +27,7 @@ mod state;
 mod tables;
 mod warm;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rowlock_reports::scan::{RaceReport, Sighting};
@@ -110,3 +111,7 @@ pub trait ScanObserver: Sync {
 }
 
 impl ScanObserver for () {}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

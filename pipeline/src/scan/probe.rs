@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rowlock_model::sql_text::is_named;
-use rowlock_oracle::compared_columns;
+use rowlock_oracle::{AnswerKind, compared_columns};
 use rowlock_real::search::{Layouts, Probe, ProbedTurn};
 use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::Cost;
@@ -16,7 +16,7 @@ use super::aging::Delay;
 use super::changes::{self, TableChange};
 use super::race::{Job, Racer};
 use super::shape::outline;
-use super::{limit, rival};
+use super::{limit, lock, rival};
 use crate::run::Failure;
 use crate::supervise;
 
@@ -107,6 +107,14 @@ pub(super) fn claim(kind: &str, job: &Job, turn: &ProbedTurn) -> u64 {
     xxh3_64_with_seed(text.as_bytes(), job.race.identity)
 }
 
+/// Returns whether a request has failed, rather than been refused. If `may_raise` is set, an exception that
+/// does not come from the database counts as a refusal.
+pub(super) fn has_crashed(turn: &ProbedTurn, may_raise: bool) -> bool {
+    let is_refusal = may_raise && !turn.has_sql_error;
+    let answer = turn.answer.as_ref();
+    answer.is_none_or(|answer| answer.kind == AnswerKind::Unhandled && !is_refusal)
+}
+
 /// The hash of each race that a probe has led to, with the least position of such a probe in the queue.
 pub(super) type Claimed = Mutex<BTreeMap<u64, usize>>;
 
@@ -120,13 +128,13 @@ pub(super) struct Claims<'a> {
 
 impl Claims<'_> {
     pub(super) fn contains(&self, hash: u64) -> bool {
-        let claimed = self.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        let claimed = lock(self.claimed);
         claimed.get(&hash).is_some_and(|first| *first <= self.at)
     }
 
     /// Returns whether this probe gets the race.
     pub(super) fn insert(&self, hash: u64) -> bool {
-        let mut claimed = self.claimed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claimed = lock(self.claimed);
         let first = claimed.entry(hash).or_insert(usize::MAX);
         self.at < std::mem::replace(first, self.at.min(*first))
     }

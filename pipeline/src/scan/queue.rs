@@ -16,7 +16,7 @@ use super::plan::Planner;
 use super::probe::{Claimed, Claims, FOLLOW_UPS_MAX, Gap, Prober, Probing, follow_ups};
 use super::race::{Effort, Job, Racer};
 use super::state::States;
-use super::{ScanObserver, ScanOptions, ScanProgress};
+use super::{ScanObserver, ScanOptions, ScanProgress, lock};
 use crate::run::Failure;
 use crate::{Threads, supervise};
 
@@ -446,10 +446,6 @@ impl Queue {
 fn holds_process(job: &Job) -> bool {
     let mut replays = job.requests.iter().flat_map(|request| &request.replay);
     replays.any(|replay| matches!(replay.handler, Handler::Fork(_)))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Fails if races could change the user's files, and the user has not agreed to that.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::finding::{Finding, Subject};
 use rowlock_model::http::Request;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
-use rowlock_model::{DatabaseName, Dialect, Guarantee, sql_text};
+use rowlock_model::{DatabaseName, Dialect, Guarantee};
 use rowlock_oracle::KnownTurn;
 use rowlock_real::proxy::{Proxy, Swap};
 use rowlock_real::search::{Layouts, RecordedTest, ServerCommand, ServerProfile, TimeSlice};
@@ -28,7 +28,7 @@ use rowlock_scenarios::scenario::{
 use super::capture::{Captured, Handler, PausedFork};
 use super::fitting::Fitting;
 use super::session::is_session_text;
-use super::shape::{head, names};
+use super::shape::{head, names, statements};
 use super::state::State;
 use super::warm::WarmForks;
 use super::{ScanOptions, aging};
@@ -428,11 +428,6 @@ fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Reques
     Ok((launch, request))
 }
 
-fn statements(script: &str, dialect: Dialect) -> Vec<&str> {
-    let ranges = sql_text::statements(script, dialect).into_iter();
-    ranges.map(|range| &script[range]).collect()
-}
-
 /// Returns a script that creates the tables and their rows. The simulated PostgreSQL cannot turn off
 /// foreign keys, so those that are added to a table follow the rows, as do the triggers. The others
 /// refer to tables that were created earlier, which are filled earlier too.
@@ -520,7 +515,7 @@ impl Job {
         })
     }
 
-    fn survey(
+    fn recorded_test(
         &self,
         profile: &Rc<RefCell<ServerProfile>>,
         time_slice: Option<Rc<TimeSlice>>,
@@ -607,14 +602,21 @@ impl<'a> Racing<'a> {
         let scenario = job.scenario(case, &job.state.schema);
         let selected = SelectedCase::new(&scenario, &scenario.cases[0]);
         let searched = ServerCase {
-            test: Some(job.survey(&self.profile, self.time_slice.clone())),
+            test: Some(job.recorded_test(&self.profile, self.time_slice.clone())),
             ..ServerCase::new(selected.case.clone())
         };
         let has_command = searched.test.iter().any(|own| own.command.is_some());
         self.report.server = Some(proxy.version());
         let reporter = self.reporter(&checker, &selected, true);
+        let on_finding = |found: &Exploration| {
+            let is_finding = |own: &&Violation| job.counts(own) && !is_session_text(own);
+            for violation in found.violations().filter(is_finding) {
+                reporter.report(violation, found, &[]);
+            }
+        };
         let before = proxy.totals();
         let mut backend = Server::new(proxy, checker.context(&selected), searched);
+        backend.on_finding = &on_finding;
         let result = self.check(&mut backend, &reporter);
         if let Some(reason) = backend.cold_reason() {
             let routes = job.race.routes.join("` with `");

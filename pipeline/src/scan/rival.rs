@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use rowlock_model::{Row, Value, redact};
-use rowlock_oracle::{AnswerKind, KnownTurn, TurnPosition, compared_columns};
+use rowlock_oracle::{KnownTurn, TurnPosition, compared_columns};
 use rowlock_real::proxy::Swap;
 use rowlock_real::search::ProbedTurn;
 use rowlock_reports::scan::{Opponent, Replacement};
@@ -19,7 +19,7 @@ pub(super) use self::values::carried;
 use self::values::{Known, has_string};
 use super::changes::TableChange;
 use super::limit;
-use super::probe::{Probed, Prober, Probing, claim};
+use super::probe::{Probed, Prober, Probing, claim, has_crashed};
 use super::race::Job;
 
 /// Returns the races of a request against its rival. `twice` is the probe of the request and its copy, and
@@ -34,7 +34,8 @@ pub(super) fn races(
         return Vec::new();
     };
     let both = prober.probe(&job, &[0, 1]);
-    let Some(both) = both.filter(|both| !has_failed(&both.turns[1], &twice.turns[1])) else {
+    let second_crashes = |probed: &Probed| has_crashed(&probed.turns[1], false);
+    let Some(both) = both.filter(|both| !second_crashes(both) || second_crashes(twice)) else {
         return Vec::new();
     };
     let [first, copy, rival] = [(&both, 0), (twice, 1), (&both, 1)];
@@ -88,15 +89,6 @@ fn keep_secret(replacement: &Replacement) {
     if redact::mask(&replacement.value) != replacement.value {
         redact::remember(|secrets| secrets.add_field("password", &replacement.substitute));
     }
-}
-
-/// Returns whether a second request has crashed, unless a copy does so too.
-fn has_failed(second: &ProbedTurn, copy: &ProbedTurn) -> bool {
-    let has_crashed = |turn: &ProbedTurn| {
-        let answer = turn.answer.as_ref();
-        answer.is_none_or(|answer| answer.kind == AnswerKind::Unhandled)
-    };
-    has_crashed(second) && !has_crashed(copy)
 }
 
 /// Returns whether the compared rows suffice to refuse the rival. Otherwise the original has only used up

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_model::sql_text::{Statement, Token, Verb, Write, skip_quoted_or_comment};
+use rowlock_model::sql_text::{self, Statement, Token, Verb, Write, skip_quoted_or_comment};
 use rowlock_real::proxy::{Catalog, CatalogTable};
 
 use crate::Dialect;
@@ -83,6 +83,12 @@ fn lowercase_names(tokens: &[Token]) -> impl Iterator<Item = String> {
 pub(super) fn names(sql: &str, dialect: Dialect) -> impl Iterator<Item = String> {
     Statement::batch(sql, dialect)
         .flat_map(|statement| Vec::from_iter(lowercase_names(statement.tokens())))
+}
+
+/// Splits a script into its statements.
+pub(super) fn statements(script: &str, dialect: Dialect) -> Vec<&str> {
+    let ranges = sql_text::statements(script, dialect).into_iter();
+    ranges.map(|range| &script[range]).collect()
 }
 
 /// Returns a statement up to its first parenthesis. That names the table of a `CREATE TABLE` or an

@@ -1,7 +1,7 @@
 //! The database before a request, as scripts that create it on another server.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::SystemTime;
 
 use rowlock_model::redact;
@@ -10,10 +10,10 @@ use rowlock_real::search::LazyTable;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::aging::Delay;
-use super::extensions;
 use super::row_security::RowSecurity;
 use super::shape::{Vocabulary, names};
 use super::tables::TableLog;
+use super::{extensions, lock};
 use crate::Dialect;
 
 /// The number of versions of a large table that are kept, so that a rollback returns to a known one.
@@ -184,7 +184,7 @@ impl States {
 
     /// Returns the rows that the tables have held in all the states that were read.
     pub(super) fn log(&self) -> MutexGuard<'_, TableLog> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.log)
     }
 
     /// Reads the current state of a database of the given kind.
@@ -250,7 +250,7 @@ impl States {
         script: impl FnOnce() -> Result<String, String>,
     ) -> Result<Arc<LargeTable>, String> {
         let version = xxh3_64(version.as_bytes());
-        let mut known = self.large.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.large);
         let is_current = |old: &Arc<LargeTable>| old.version == version && old.table == *table;
         let position = known.iter().position(is_current);
         let current = match position.and_then(|at| known.remove(at)) {
@@ -278,7 +278,7 @@ impl States {
 
     /// Returns the entries of `--ignore` that name nothing in any schema that has been read.
     pub(super) fn unknown(&self, ignore: &[String]) -> Vec<String> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = lock(&self.known);
         let is_named = |entry: &str| {
             let mut tables = known.iter().flat_map(|(catalog, ..)| catalog.tables());
             tables.any(|table| match table.compared_columns(&[]) {
@@ -302,13 +302,9 @@ impl States {
         unknown.cloned().collect()
     }
 
-    fn filtered(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.filtered.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a note for the report if the states may lack rows that a policy hides from the tests.
     pub(super) fn note_on_hidden_rows(&self) -> Option<String> {
-        let tables = Vec::from_iter(self.filtered().iter().cloned());
+        let tables = Vec::from_iter(lock(&self.filtered).iter().cloned());
         (!tables.is_empty()).then(|| {
             format!(
                 "Row-level security: the races start with only those rows of {} that the connection of \
@@ -325,7 +321,7 @@ impl States {
         source: &mut dyn Source,
         setup: Option<String>,
     ) -> Result<Arc<Schema>, String> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.known);
         if let Some((.., schema)) = known.iter().find(|k| (&k.0, &k.1) == (catalog, &setup)) {
             return schema.clone();
         }
@@ -335,7 +331,7 @@ impl States {
             _ => RowSecurity::default(),
         };
         let filtered = security.filtered_tables().map(str::to_owned);
-        self.filtered().extend(filtered);
+        lock(&self.filtered).extend(filtered);
         let schema = read_schema(catalog, target, source, &security).map(|models| {
             let script = models.script;
             // A dump ends with an empty search path.

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_model::sql_text::{self, Statement, Verb, fold};
+use rowlock_model::sql_text::{Statement, Verb, fold};
 use rowlock_reports::fixes::{Change, Fixes, Objection, Uniqueness};
 use rowlock_reports::scan::ScanReport;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::shape::head;
+use super::shape::{head, statements};
 use crate::Dialect;
 use crate::fixes::{may_violate, searched_columns};
 
@@ -38,8 +38,7 @@ impl TableLog {
     /// Adds the rows of a script, which inserts all the rows of each table that it names.
     pub(super) fn add_rows(&mut self, script: &str, dialect: Dialect) {
         let mut tables: BTreeMap<_, String> = BTreeMap::new();
-        for range in sql_text::statements(script, dialect) {
-            let sql = &script[range];
+        for sql in statements(script, dialect) {
             let head = Statement::parse(head(sql, dialect), dialect);
             let head = head.filter(|head| head.verb() == Verb::Insert);
             if let Some(table) = head.and_then(|head| head.table()) {

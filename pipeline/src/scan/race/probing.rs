@@ -72,7 +72,7 @@ impl Racer<'_> {
         let _core = config.explore.threads.occupy();
         let scenario = prepared.scenario(case, &prepared.state.schema);
         let selected = SelectedCase::new(&scenario, &scenario.cases[0]);
-        let survey = prepared.survey(&self.profile, None);
+        let survey = prepared.recorded_test(&self.profile, None);
         let has_command = survey.command.is_some();
         let searched = ServerCase {
             test: Some(survey),
