@@ -261,10 +261,6 @@ impl ScanObserver for ScanDisplay {
         self.print(&text::notice(race, sighting, &self.plain()));
     }
 
-    fn withdrawn(&self, race: &RaceReport, sighting: &Sighting) {
-        self.print(&text::retraction(race, sighting, &self.plain()));
-    }
-
     fn recorded(&self) {
         self.have_tests_ended.store(true, Relaxed);
     }

@@ -3,18 +3,16 @@
 //! The application and the database both compare times with the real clock, and a server's clock
 //! cannot be set back. So the times in the rows move forward by as long as the rows have waited.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, LazyLock};
 use std::time::UNIX_EPOCH;
 
 use regex::{Captures, Regex};
 use rowlock_oracle::tokens::{SECOND, Token, replace_in_text};
 use rowlock_program::unix_time::{MAX_DISTANCE_MICROS, UnixTime};
-use rowlock_reports::scan::{Coverage, RaceReport, Reason};
 
-use super::race::Job;
+use super::job::Job;
 use super::state::State;
-use crate::run::Failure;
 
 /// A time that is a multiple of this was chosen, as that of an appointment is, or names a period, as
 /// the key of a daily total does. A request computes the same value again, so it must not move.
@@ -122,58 +120,6 @@ impl Delay {
     }
 }
 
-/// Runs a race from rows that are as old as they were in the test. If the requests then behave
-/// differently, the times that they name move too, since a request may only repeat a deadline that it
-/// depends on. The last resort is the recorded rows, as for a request with a signature of such a time.
-pub(super) fn race(
-    job: &Job,
-    mut run: impl FnMut(&Job) -> Result<RaceReport, Failure>,
-) -> Result<RaceReport, Failure> {
-    let mut attempt = |state: Arc<State>| {
-        run(&Job {
-            state,
-            ..job.clone()
-        })
-    };
-    let delay = Delay::of(job);
-    let state = Arc::new(job.state.delayed(delay.clone()));
-    let has_moved = state.rows != job.state.rows || (delay.seconds > 0 && !state.large.is_empty());
-    let mut report = attempt(Arc::clone(&state))?;
-    if !may_blame_rows(&report) {
-        return Ok(report);
-    }
-    let all_moved = job.state.delayed(Delay {
-        quoted: Arc::default(),
-        ..delay
-    });
-    let alternatives = [
-        (all_moved.rows != state.rows).then(|| Arc::new(all_moved)),
-        has_moved.then(|| Arc::clone(&job.state)),
-    ];
-    for state in alternatives.into_iter().flatten() {
-        let earlier_cost = report.cost;
-        report = attempt(state)?;
-        report.cost += earlier_cost;
-        if !may_blame_rows(&report) {
-            break;
-        }
-    }
-    Ok(report)
-}
-
-/// Returns whether a race has failed in a way that other rows could prevent. That includes a
-/// constraint that rejects them, and a request that is refused in every run.
-fn may_blame_rows(report: &RaceReport) -> bool {
-    let (Coverage::Skipped(reason) | Coverage::CutShort(reason)) = &report.coverage else {
-        return false;
-    };
-    let is_possible = matches!(
-        reason,
-        Reason::Departed(_) | Reason::Simulator(_) | Reason::Failed(_) | Reason::Other(_)
-    );
-    is_possible && report.sightings.is_empty()
-}
-
 impl State {
     pub(super) fn delayed(&self, delay: Delay) -> State {
         State {
@@ -181,6 +127,20 @@ impl State {
             delay,
             ..self.clone()
         }
+    }
+
+    /// Returns the states to try if requests behave differently from `moved`, which is this state with its
+    /// times moved. First the times that they name move too, since a request may only repeat a deadline that it
+    /// depends on. The last resort is the recorded rows, as for a request with a signature of such a time.
+    pub(super) fn other_times(&self, moved: &State) -> VecDeque<State> {
+        let all_moved = self.delayed(Delay {
+            quoted: Arc::default(),
+            ..moved.delay.clone()
+        });
+        let moves_large_tables = moved.delay.seconds > 0 && !self.large.is_empty();
+        let recorded = (moved.rows != self.rows || moves_large_tables).then(|| self.clone());
+        let all_moved = Some(all_moved).filter(|state| state.rows != moved.rows);
+        all_moved.into_iter().chain(recorded).collect()
     }
 }
 

@@ -19,8 +19,10 @@ use rowlock_oracle::{KnownTurn, TurnPosition};
 use self::forward::{Delta, Observation};
 use self::script::Script;
 use super::changes::TableChange;
-use super::probe::{Gap, Probed, Prober, Probing, claim, has_crashed};
-use super::race::Job;
+use super::job::{Job, Probing};
+use super::probe::{Prober, claim, has_crashed};
+use super::race::Probed;
+use super::results::Gap;
 
 /// The greatest number of real requests that make a state whose extrapolation has been refuted.
 const REPETITIONS_MAX: u64 = 20;
@@ -320,8 +322,7 @@ impl Search<'_, '_, '_> {
 
 /// Returns a job whose rows a script has brought to the state after `count` requests.
 fn changed(job: &Job, count: u64, script: &str) -> Job {
-    let mut job = job.clone();
-    job.state = Arc::new(job.state.with_changes(script));
+    let mut job = job.with_state(job.state.with_changes(script));
     job.race.basis.limit = Some(count);
     job
 }

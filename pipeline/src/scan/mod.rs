@@ -10,7 +10,9 @@ mod capture;
 mod changes;
 mod dump;
 mod extensions;
+mod fallback;
 mod fitting;
+mod job;
 mod limit;
 mod nesting;
 mod plan;
@@ -19,6 +21,7 @@ mod protocol;
 mod queue;
 mod race;
 mod record;
+mod results;
 mod rival;
 mod row_security;
 mod session;
@@ -26,6 +29,7 @@ mod shape;
 mod state;
 mod tables;
 mod warm;
+mod workers;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -99,12 +103,9 @@ pub trait ScanObserver: Sync {
     /// Is called when the progress changes, and about once a second after the tests have ended.
     fn update(&self, _progress: ScanProgress) {}
 
-    /// Is called once for each new finding, as soon as a race has confirmed it. The report of the scan
-    /// will contain it too, unless it is withdrawn.
+    /// Is called once for each new finding between requests, when the search of its race has returned and
+    /// before fixes are tried. The report of the scan will contain it too.
     fn found(&self, _race: &RaceReport, _sighting: &Sighting) {}
-
-    /// Is called if further runs of its race have explained such a finding.
-    fn withdrawn(&self, _race: &RaceReport, _sighting: &Sighting) {}
 
     /// Is called when the tests have ended, after which nothing else writes to the terminal.
     fn recorded(&self) {}

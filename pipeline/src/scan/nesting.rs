@@ -9,9 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock_reports::scan::{RaceReport, Reason, ScanReport};
 use serde::Deserialize;
 
-use super::ScanObserver;
-
-/// What one process has seen of the application's functions. A place is a file and a line.
+/// The functions of the application that one process has seen. A place is a file and a line.
 #[derive(Debug, Deserialize)]
 pub(super) struct Nesting {
     /// The place of each direct call by its endpoint, such as `call shop.stock.reserve`. A task, a command
@@ -35,33 +33,17 @@ fn obstacle(nestings: &[Nesting], endpoint: &str) -> Option<Reason> {
     })
 }
 
-/// Marks the calls of inner functions as skipped, drops their other races, and takes back the findings that
-/// only those had.
-pub(super) fn withdraw_inner_calls(
-    nestings: &[Nesting],
-    report: &mut ScanReport,
-    progress: &dyn ScanObserver,
-) {
-    let reason = |own: &RaceReport| {
-        let mut routes = own.race.routes.iter();
-        routes.find_map(|route| obstacle(nestings, route))
-    };
-    let withdrawn = Vec::from_iter(report.races.extract_if(.., |own| reason(own).is_some()));
-    let mut settled = BTreeSet::new();
-    for own in &report.races {
-        settled.extend(own.sightings.iter().map(|each| each.identity(&own.race)));
-    }
-    for own in withdrawn {
-        for sighting in &own.sightings {
-            // One that the baseline accepts has no report, and was not announced.
-            if sighting.report.is_some() && settled.insert(sighting.identity(&own.race)) {
-                progress.withdrawn(&own, sighting);
-            }
-        }
-        if let Some(reason) = reason(&own).filter(|_| own.race.basis.is_repetition()) {
-            report.races.push(RaceReport::skipped(own.race, reason));
-        }
-    }
+/// Marks the calls of inner functions as skipped, and drops their other races.
+pub(super) fn skip_inner_calls(nestings: &[Nesting], report: &mut ScanReport) {
+    let mut skipped = Vec::new();
+    report.races.retain(|RaceReport { race, .. }| {
+        let mut routes = race.routes.iter();
+        let reason = routes.find_map(|route| obstacle(nestings, route));
+        let listed = reason.clone().filter(|_| race.basis.is_repetition());
+        skipped.extend(listed.map(|reason| RaceReport::skipped(race.clone(), reason)));
+        reason.is_none()
+    });
+    report.races.extend(skipped);
 }
 
 #[cfg(test)]

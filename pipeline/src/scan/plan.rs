@@ -14,8 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::ScanOptions;
 use super::capture::{Captured, Origin, Test};
-use super::probe::Probing;
-use super::race::Job;
+use super::job::{Job, Probing};
 use super::rival;
 use super::shape::{Shape, Usage, Vocabulary, outline};
 use pairs::Pairs;
@@ -44,8 +43,6 @@ pub(super) struct Planner<'a> {
     /// The routes of the pages that have made each write.
     page_writes: BTreeMap<Shape, BTreeSet<String>>,
     pairs: Pairs<'a>,
-    /// The tentative races that were skipped, each with its reason.
-    withdrawn: Vec<(Race, String)>,
 }
 
 /// A request that can be sent again.
@@ -144,12 +141,12 @@ impl<'a> Planner<'a> {
             successes: BTreeMap::new(),
             page_writes: BTreeMap::new(),
             pairs: Pairs::new(options),
-            withdrawn: Vec::new(),
         }
     }
 
-    /// Returns the counts, and the reports of the requests that could never be sent again.
-    pub(super) fn report(&self) -> ScanReport {
+    /// Returns the counts, and the reports of the requests that could never be sent again. `unraced` has the
+    /// tentative races that were skipped, each with its reason.
+    pub(super) fn report(&self, unraced: &[(Race, String)]) -> ScanReport {
         let mut distinct = self.distinct.clone();
         let mut races = Vec::new();
         for (test, request) in self.unrepeatable.values() {
@@ -174,14 +171,9 @@ impl<'a> Planner<'a> {
             failed_routes: failed.map(|(route, _)| route.clone()).collect(),
             is_shard: self.options.shard.is_some(),
             races,
-            notes: self.pairs.notes(&self.withdrawn),
+            notes: self.pairs.notes(unraced),
             ..self.report.clone()
         }
-    }
-
-    /// Notes that a tentative race has been skipped, and has no report.
-    pub(super) fn withdraw(&mut self, race: &Race, reason: String) {
-        self.withdrawn.push((race.clone(), reason));
     }
 
     /// Returns the races of a test that are not like an earlier one.
@@ -388,7 +380,7 @@ pub(super) mod tests {
         ];
         assert_eq!(plan(&mut planner, test(&requests)), expected);
         assert_eq!(plan(&mut planner, test(&requests)), [""; 0]);
-        let report = planner.report();
+        let report = planner.report(&[]);
         assert_eq!((report.tests, report.writing, report.distinct), (2, 4, 2));
     }
 
@@ -426,7 +418,7 @@ pub(super) mod tests {
             let mut planner = Planner::new(&options);
             plan(&mut planner, test(&[("POST", "/buy", BUY)]));
             let again = plan(&mut planner, test(&[("POST", "/buy", BUY)]));
-            assert_eq!((again.len(), planner.report().alike), expected);
+            assert_eq!((again.len(), planner.report(&[]).alike), expected);
         }
     }
 
@@ -441,7 +433,7 @@ pub(super) mod tests {
         assert_eq!(plan(&[("POST", "/a", BUY)]), [""; 0]);
         let after_a_change = [("POST", "/notes", "DELETE FROM note"), ("POST", "/c", BUY)];
         assert_eq!(plan(&after_a_change), ["POST /notes [0]", "POST /c [0]"]);
-        let note = planner.report().notes.concat();
+        let note = planner.report(&[]).notes.concat();
         assert!(
             note.contains("2 pairs") && note.contains("`POST /a` with `POST /c`"),
             "{note}"
@@ -494,7 +486,7 @@ pub(super) mod tests {
             let routes = ["/a", "/b", "/c", "/d", "/e"];
             let jobs = routes.map(|route| planner.plan(test(&[("POST", route, BUY)])).len());
             assert_eq!(jobs.iter().sum::<usize>(), routes.len() + expected);
-            let notes = planner.report().notes.concat();
+            let notes = planner.report(&[]).notes.concat();
             assert_eq!(
                 notes.contains("save time: 5 pairs"),
                 !is_thorough,
@@ -517,12 +509,12 @@ pub(super) mod tests {
         ];
         for (read, distinct) in reads {
             planner.plan(test(&[("POST", "/buy", &format!("{read}; {BUY}"))]));
-            assert_eq!(planner.report().distinct, distinct, "{read}");
+            assert_eq!(planner.report(&[]).distinct, distinct, "{read}");
         }
     }
 
     #[test]
-    fn routes_whose_races_were_all_withdrawn_count_as_not_raced() {
+    fn routes_whose_races_were_all_skipped_count_as_not_raced() {
         let options = ScanOptions::default();
         let mut planner = Planner::new(&options);
         let requests = [("POST", "/a", BUY), ("POST", "/b", BUY)];
@@ -530,14 +522,14 @@ pub(super) mod tests {
         let [.., earlier_start, later_start] = &jobs[..] else {
             panic!("too few races");
         };
-        planner.withdraw(&earlier_start.race, "it got status 404".to_owned());
-        assert_eq!(planner.report().notes, [""; 0]);
+        let mut unraced = vec![(earlier_start.race.clone(), "it got status 404".to_owned())];
+        assert_eq!(planner.report(&unraced).notes, [""; 0]);
         // A pair like an earlier one is not raced, so it does not make up for that.
         assert!(planner.plan(test(&requests)).is_empty());
-        planner.withdraw(&later_start.race, "it got status 409".to_owned());
+        unraced.push((later_start.race.clone(), "it got status 409".to_owned()));
         let expected = "Not raced: 1 pair of routes that could not be sent together, such as \
                         `POST /a` with `POST /b`: it got status 404";
-        assert_eq!(planner.report().notes, [expected]);
+        assert_eq!(planner.report(&unraced).notes, [expected]);
     }
 
     #[test]
@@ -555,9 +547,9 @@ pub(super) mod tests {
         }
         planner.plan(skipped);
         let counts = |report: ScanReport| (report.races.len(), report.distinct);
-        assert_eq!(counts(planner.report()), (3, 3));
+        assert_eq!(counts(planner.report(&[])), (3, 3));
         planner.plan(test(&[("POST", "/graphql", BUY)]));
-        assert_eq!(counts(planner.report()), (2, 3));
+        assert_eq!(counts(planner.report(&[])), (2, 3));
     }
 
     #[test]
@@ -574,7 +566,7 @@ pub(super) mod tests {
             request.status = 403;
         }
         planner.plan(test);
-        assert_eq!(planner.report().failed_routes, ["POST /orders"]);
+        assert_eq!(planner.report(&[]).failed_routes, ["POST /orders"]);
     }
 
     #[test]

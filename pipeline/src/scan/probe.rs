@@ -1,102 +1,31 @@
 //! Runs a request alone or after another, in order to find the races that no test comes near.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use rowlock_model::sql_text::is_named;
 use rowlock_oracle::{AnswerKind, compared_columns};
-use rowlock_real::search::{Layouts, Probe, ProbedTurn};
-use rowlock_reports::layout::pluralize;
+use rowlock_real::proxy::ProxyError;
+use rowlock_real::search::ProbedTurn;
 use rowlock_reports::scan::Cost;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::aging::Delay;
 use super::changes::{self, TableChange};
-use super::race::{Job, Racer};
+use super::job::{Job, Probing};
+use super::queue::Assignment;
+use super::race::{Probed, Racer};
+use super::results::Gap;
 use super::shape::outline;
 use super::{limit, lock, rival};
 use crate::run::Failure;
 use crate::supervise;
-
-/// The number of races that one [`Probing`] can lead to, at most.
-pub(super) const FOLLOW_UPS_MAX: usize = 3;
 
 /// The number of rows that a request may change. Comparing them takes quadratic time.
 const CHANGED_ROWS_MAX: usize = 256;
 
 /// The time limit of a probe: a constant, and a multiple of the time of the request's first probe.
 const PATIENCE: (Duration, u32) = (Duration::from_secs(20), 5);
-
-/// A request that is to be probed.
-#[derive(Clone, Debug)]
-pub(crate) struct Probing {
-    /// Its race against a copy of itself.
-    pub(crate) job: Job,
-    /// Whether that race is planned. It is not if an earlier request is like this one.
-    pub(crate) is_raced: bool,
-    /// The values that it and the earlier requests of its test have carried. A form of several pages keeps
-    /// those in a session until its last request.
-    pub(crate) values: Vec<String>,
-}
-
-/// A probe of a job.
-#[derive(Debug)]
-pub(super) struct Probed {
-    pub(super) probe: Probe,
-    pub(super) layouts: Arc<Layouts>,
-    /// How far the times in its rows are ahead of those in the state of the job.
-    pub(super) delay: Delay,
-}
-
-impl Deref for Probed {
-    type Target = Probe;
-
-    fn deref(&self) -> &Probe {
-        &self.probe
-    }
-}
-
-/// Why a probe has no result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Miss {
-    /// No request from this state can be probed, for a reason that the report gives anyway.
-    Impossible,
-    /// The server refuses the rows.
-    Unloadable,
-    /// A request has not ended in time, or the server has failed.
-    Stopped,
-}
-
-/// Why a request may have races that were not looked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Gap {
-    OutOfTime,
-    CrowdedOut,
-    Unrepeatable,
-    Bulk,
-    /// The states that were made for it do not load, or real requests have refuted them.
-    Unconfirmed,
-}
-
-impl Gap {
-    /// Returns the remark on the requests to these routes, of which there is at least one.
-    pub(super) fn note(self, routes: &BTreeSet<String>) -> String {
-        let cause = match self {
-            Gap::OutOfTime => "the time limit of the scan left no time for that",
-            Gap::CrowdedOut => "under a time limit, only so many can wait for the other races",
-            Gap::Unrepeatable => "a repeated request failed or did not end",
-            Gap::Bulk => "a request changes too many rows",
-            Gap::Unconfirmed => "the rows after many such requests could not be computed",
-        };
-        format!(
-            "Not raced at a limit or with other values: {}, such as `{}`, because {cause}",
-            pluralize(routes.len() as u64, "route"),
-            routes.first().map_or("", String::as_str)
-        )
-    }
-}
 
 /// Returns the hash that the races of one `kind` share if their requests are similar, and the second of them
 /// fares as in `turn`.
@@ -154,62 +83,39 @@ pub(super) struct Prober<'a, 'b> {
     is_stopped: bool,
     pub(super) gap: Option<Gap>,
     /// The work of the probes so far.
-    pub(super) cost: Cost,
+    cost: Cost,
     /// Why no race can run, if that has turned out.
-    pub(super) failure: Option<Failure>,
+    failure: Option<Failure>,
 }
 
-impl<'a, 'b> Prober<'a, 'b> {
-    pub(super) fn new(
-        racer: &'a mut Racer<'b>,
-        claims: Claims<'a>,
-        ignore: Vec<String>,
-        deadline: Option<Instant>,
-    ) -> Prober<'a, 'b> {
-        Prober {
-            racer,
-            claims,
-            ignore,
-            deadline,
-            patience: None,
-            is_stopped: false,
-            gap: None,
-            cost: Cost::default(),
-            failure: None,
-        }
-    }
-
+impl Prober<'_, '_> {
     /// Sends the requests of a job one after another from its state. `processes` has 0 for the first of
-    /// the two and 1 for the second, and is empty in order to only load the state. Returns `None` after
-    /// any [`Miss`].
+    /// the two and 1 for the second, and is empty in order to only load the state. Returns `None` if
+    /// the probe has failed.
     pub(super) fn probe(&mut self, job: &Job, processes: &[usize]) -> Option<Probed> {
         let is_late = || self.deadline.is_some_and(|end| end <= Instant::now());
         if self.is_stopped || self.failure.is_some() || supervise::is_interrupted() {
             return None;
         }
+        if is_late() {
+            self.gap = Some(Gap::OutOfTime);
+            return None;
+        }
         let start = Instant::now();
-        let own_end = self.patience.map(|patience| start + patience);
-        let end = own_end.into_iter().chain(self.deadline).min();
-        let result = if is_late() {
-            Ok(Err(Miss::Stopped))
-        } else {
-            self.racer.probe(job, processes, end, &mut self.cost)
-        };
-        match result {
+        let timeout = self.patience.map(|patience| start + patience);
+        let end = timeout.into_iter().chain(self.deadline).min();
+        let result = self.racer.probe(job, processes, end, &mut self.cost);
+        match result.transpose()? {
             Ok(Ok(probed)) => {
                 let patience = PATIENCE.0 + PATIENCE.1 * start.elapsed();
                 self.patience.get_or_insert(patience);
                 return Some(probed);
             }
-            Ok(Err(Miss::Impossible)) => {}
-            Ok(Err(Miss::Unloadable)) if job.race.basis.limit.is_some() => {}
-            Ok(Err(Miss::Unloadable | Miss::Stopped)) => {
+            Ok(Err(ProxyError::Invalid(_))) if job.race.basis.limit.is_some() => {}
+            Ok(Err(_)) if is_late() => self.gap = Some(Gap::OutOfTime),
+            Ok(Err(_)) => {
                 self.is_stopped = true;
-                self.gap = Some(if is_late() {
-                    Gap::OutOfTime
-                } else {
-                    Gap::Unrepeatable
-                });
+                self.gap = Some(Gap::Unrepeatable);
             }
             Err(failure) => self.failure = Some(failure),
         }
@@ -238,8 +144,44 @@ impl<'a, 'b> Prober<'a, 'b> {
     }
 }
 
-/// Probes a request, and returns the further races that it calls for.
-pub(super) fn follow_ups(prober: &mut Prober<'_, '_>, probing: &Probing) -> Vec<Job> {
+/// Probes a request, and returns the further races that it calls for. Fails only if no race can run.
+pub(super) fn run(
+    racer: &mut Racer<'_>,
+    probing: &Probing,
+    terms: Assignment,
+    claimed: &Claimed,
+) -> Result<Vec<Job>, Failure> {
+    let unshared = Claimed::default();
+    let is_thorough = racer.options.is_thorough;
+    let mut prober = Prober {
+        claims: Claims {
+            claimed: if is_thorough { &unshared } else { claimed },
+            at: terms.position.0,
+        },
+        ignore: racer.options.all_ignored(),
+        racer,
+        deadline: terms.deadline,
+        patience: None,
+        is_stopped: false,
+        gap: None,
+        cost: Cost::default(),
+        failure: None,
+    };
+    let jobs = supervise::catch(|| follow_ups(&mut prober, probing)).unwrap_or_else(|panic| {
+        prober.racer.discard_server(&probing.job);
+        lock(prober.racer.results).skip_limit(&probing.job, &panic.to_string());
+        Vec::new()
+    });
+    prober.cost.probe_runs = prober.cost.all_runs - prober.cost.rival_probe_runs;
+    let mut results = lock(prober.racer.results);
+    results.cost += prober.cost;
+    if let Some(gap) = prober.gap {
+        results.add_gap(gap, &probing.job);
+    }
+    prober.failure.map_or(Ok(jobs), Err)
+}
+
+fn follow_ups(prober: &mut Prober<'_, '_>, probing: &Probing) -> Vec<Job> {
     let job = &probing.job;
     let Some(twice) = prober.probe(job, &[0, 1]) else {
         return Vec::new();

@@ -23,10 +23,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
-use super::nesting::{Nesting, withdraw_inner_calls};
-use super::queue::{Pace, Scan, require_confinement, run};
+use super::nesting::{Nesting, skip_inner_calls};
+use super::queue::Pace;
 use super::state::{Additions, Models, Source, State};
-use super::{ScanObserver, ScanOptions, dump};
+use super::workers::{Scan, require_confinement, run};
+use super::{ScanObserver, ScanOptions, dump, lock};
 use crate::run::Failure;
 use crate::{Dialect, sanitize, supervise};
 
@@ -243,7 +244,7 @@ impl Client {
                     notes,
                 } => {
                     redact::remember(|secrets| secrets.add_arguments(&arguments));
-                    scan.note(notes);
+                    lock(&scan.results).notes.extend(notes);
                     if let Some(share) = share {
                         scan.set_share_of_tests(share);
                     }
@@ -261,7 +262,7 @@ impl Client {
                     self.send(&Reply::Ok(scan.is_spent()))?;
                 }
                 Message::Unrecorded { tests } => {
-                    scan.add_unrecorded(tests);
+                    lock(&scan.results).unrecorded += tests;
                     self.send(&Reply::Ok(()))?;
                 }
                 Message::Nesting(nesting) => {
@@ -273,7 +274,7 @@ impl Client {
                     self.send(&Reply::Ok(Vec::from_iter(lines)))?;
                 }
                 Message::End { problem } => {
-                    scan.set_problem(problem);
+                    lock(&scan.results).problem = problem;
                     return self.send(&Reply::Ok(())).map(|()| true);
                 }
             }
@@ -367,7 +368,7 @@ pub fn capture(
         let report = supervise::catch(|| run(options, progress, recorder));
         is_done.store(true, Relaxed);
         let mut report = report??;
-        withdraw_inner_calls(&Vec::from_iter(received.try_iter()), &mut report, progress);
+        skip_inner_calls(&Vec::from_iter(received.try_iter()), &mut report);
         Ok(ScanReport {
             option_prefix: "rowlock-",
             ..report

@@ -1,47 +1,37 @@
-//! Races two requests, on a temporary server or on the simulator.
-
-mod probing;
+//! Runs a race or a probe, on a temporary server or on the simulator.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use rowlock_model::finding::{Finding, Subject};
-use rowlock_model::http::Request;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
-use rowlock_model::{DatabaseName, Dialect, Guarantee};
-use rowlock_oracle::KnownTurn;
-use rowlock_real::proxy::{Proxy, Swap};
-use rowlock_real::search::{Layouts, RecordedTest, ServerCommand, ServerProfile, TimeSlice};
+use rowlock_real::proxy::{Proxy, ProxyError};
+use rowlock_real::search::{Layouts, Probe, ServerProfile, TimeSlice};
 use rowlock_reports::check::CaseReport;
-use rowlock_reports::policy::Policy;
 use rowlock_reports::real::ConfirmationReport;
-use rowlock_reports::scan::{Cost, Coverage, FindingKind, Race, RaceReport, Reason, Sighting};
+use rowlock_reports::scan::{Cost, Coverage, RaceReport, Reason, Sighting};
 use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::replay::free::Evidence;
-use rowlock_scenarios::scenario::{
-    Body, CommandLine, External, Launch, Process, default_isolation,
-};
 
-use super::capture::{Captured, Handler, PausedFork};
+use super::aging::Delay;
+use super::fallback::{Mismatch, try_databases};
 use super::fitting::Fitting;
+use super::job::{Job, script_for_simulator};
+use super::queue::Assignment;
+use super::results::Results;
 use super::session::is_session_text;
-use super::shape::{head, names, statements};
-use super::state::State;
 use super::warm::WarmForks;
-use super::{ScanOptions, aging};
+use super::{ScanObserver, ScanOptions, lock};
 use crate::backend::{Backend, Orders, SearchOptions, Server, ServerCase, Simulator};
-use crate::fixes::{CACHE_TABLE, Surroundings};
+use crate::fixes::Surroundings;
 use crate::run::check::Checker;
 use crate::run::real::{target_for, temporary_target};
 use crate::run::suite::SelectedCase;
-use crate::run::{
-    Case, CaseOutcome, CheckOptions, Failure, Origin, RealServer, Scenario, Setup, Source,
-    Supervision,
-};
-use crate::{Exploration, Granularity, Note, Verdict, Violation, supervise};
+use crate::run::{Case, CaseOutcome, CheckOptions, Failure, Origin, RealServer};
+use crate::{Exploration, Granularity, Verdict, Violation, supervise};
 
 /// The time limit of a race, as a last resort. A request that hangs is noticed much earlier, and the
 /// number of runs or states has a limit too.
@@ -53,284 +43,178 @@ const STATES_MAX: u64 = 100_000;
 /// The time limit for the fixes of one sighting: a constant, and a multiple of the time of its race.
 const FIX_TIME: (Duration, u32) = (Duration::from_secs(10), 3);
 
-/// The event with which the pytest plugin reports a login. A rival stands for another person, who may log
-/// in too.
-const LOGIN_EVENT: &str = "user logged in";
-
-/// A race that is ready to run.
-#[derive(Clone, Debug)]
-pub(crate) struct Job {
-    pub(crate) race: Race,
-    /// One request, which is sent twice, or two in the order of their test. Each has a `replay`.
-    pub(crate) requests: Vec<Arc<Captured>>,
-    /// The initial database.
-    pub(crate) state: Arc<State>,
-    /// The start of a serial order from `state`, as the test has run it. If a request now behaves
-    /// differently, the race is skipped.
-    pub(crate) known_turns: Vec<KnownTurn>,
-    /// Whether the requests may well be unable to race, so that a skip is worth only a remark.
-    pub(crate) is_tentative: bool,
-    /// The values that the database sees in place of those of the second request, if that is a
-    /// [rival](super::rival).
-    pub(crate) swap: Swap,
+/// A probe of a job.
+#[derive(Debug)]
+pub(super) struct Probed {
+    pub(super) probe: Probe,
+    pub(super) layouts: Arc<Layouts>,
+    /// How far the times in its rows are ahead of those in the state of the job.
+    pub(super) delay: Delay,
 }
 
-/// How much of a race to run.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Effort {
-    /// Whether to stop after the few orders that expose most races.
-    pub(crate) is_brief: bool,
-    /// The end of the time budget of the scan.
-    pub(crate) deadline: Option<Instant>,
-    /// The end of its [`TimeSlice`], if other requests are waiting for their first race.
-    pub(crate) slice_end: Option<Instant>,
+impl Deref for Probed {
+    type Target = Probe;
+
+    fn deref(&self) -> &Probe {
+        &self.probe
+    }
 }
 
-/// Runs one race after another on one thread, and keeps its servers between them.
-pub(crate) struct Racer<'a> {
-    options: &'a ScanOptions,
+/// Runs one race or probe after another on one thread, and keeps its servers between them.
+pub(super) struct Racer<'a> {
+    pub(super) options: &'a ScanOptions,
+    pub(super) results: &'a Mutex<Results>,
+    observer: &'a dyn ScanObserver,
+    config: CheckOptions,
     /// The server of each database that has been needed, or `None` if the simulator takes its place.
-    servers: BTreeMap<&'static str, Option<Proxy>>,
+    servers: BTreeMap<&'static str, Option<RefCell<Proxy>>>,
     forks: WarmForks,
     /// The changes to each translated schema of which a server has refused a part.
     fittings: BTreeMap<Arc<str>, Fitting>,
     /// The layouts of the tables of each schema that has been probed.
     layouts: BTreeMap<Arc<str>, Arc<Layouts>>,
     profile: Rc<RefCell<ServerProfile>>,
-    /// Why the simulator has taken the place of a server without being asked for, and why races have
-    /// needed new processes for every run.
-    pub(crate) notes: Vec<String>,
-}
-
-/// One race in progress.
-struct Racing<'a> {
-    job: &'a Job,
-    effort: Effort,
-    wants_fixes: &'a dyn Fn(&Sighting) -> bool,
-    on_finding: &'a dyn Fn(&RaceReport),
-    config: &'a CheckOptions,
-    policy: &'a Policy,
-    profile: Rc<RefCell<ServerProfile>>,
-    time_slice: Option<Rc<TimeSlice>>,
-    notes: &'a mut Vec<String>,
-    report: RaceReport,
-}
-
-/// Turns the violations of one race into sightings.
-struct Reporter<'a> {
-    checker: &'a Checker<'a>,
-    selected: &'a SelectedCase<'a>,
-    policy: &'a Policy,
-    /// The report of the race before any run.
-    empty: RaceReport,
-    /// Whether they come from a server, which has shown each of them twice.
-    are_confirmed: bool,
-    on_finding: &'a dyn Fn(&RaceReport),
-    start: Instant,
-}
-
-impl Reporter<'_> {
-    /// Returns the sighting of a violation that a search has `found`, and passes it on unless it is accepted.
-    fn report(&self, violation: &Violation, found: &Exploration, notes: &[Note]) -> Sighting {
-        let mut sighting = Sighting::new(violation);
-        if self.policy.accepts(&sighting.entry(&self.empty.race)) {
-            return sighting;
-        }
-        let alone = Exploration {
-            counts: found.counts.clone(),
-            ..Exploration::new(Verdict::from(violation.clone()), found.scope.clone())
-        };
-        let outcome = CaseOutcome::Done(alone, notes.to_vec());
-        let case = &self.selected.named;
-        let report = sighting.report.insert(CaseReport::new(case.clone()));
-        report.is_explored = true;
-        let elapsed = self.start.elapsed();
-        self.checker
-            .add_outcome(self.selected, outcome, None, elapsed, report);
-        self.checker.add_advice(self.selected.case, report);
-        let server = self.empty.server.clone().filter(|_| self.are_confirmed);
-        report.confirmation = server.map(|server| ConfirmationReport {
-            case: case.clone(),
-            server,
-            has_programs: true,
-            compares_steps: false,
-            is_for_review: violation.is_for_review(),
-            confirmation: Confirmation::Confirmed(Evidence::Property),
-            ignored: Vec::new(),
-            unconfirmable: None,
-        });
-        (self.on_finding)(&RaceReport {
-            sightings: vec![sighting.clone()],
-            runs: found.counts.runs(),
-            ..self.empty.clone()
-        });
-        sighting
-    }
 }
 
 impl<'a> Racer<'a> {
-    pub(crate) fn new(options: &'a ScanOptions) -> Racer<'a> {
+    pub(super) fn new(
+        options: &'a ScanOptions,
+        results: &'a Mutex<Results>,
+        observer: &'a dyn ScanObserver,
+    ) -> Racer<'a> {
+        let mut explore = options.check.explore.clone();
+        explore.allow_programs = true;
+        explore.limits.states = STATES_MAX;
+        explore.granularity = Some(Granularity::Statement);
         Racer {
             options,
+            results,
+            observer,
+            config: CheckOptions {
+                explore,
+                real_server: RealServer::Never,
+                fixes: options.check.fixes,
+                origin: Origin::CommandLine,
+                ..CheckOptions::default()
+            },
             servers: BTreeMap::new(),
             forks: WarmForks::default(),
             fittings: BTreeMap::new(),
             layouts: BTreeMap::new(),
             profile: Rc::default(),
-            notes: Vec::new(),
         }
     }
 
-    /// Runs a race. `wants_fixes` is called once for each violation that is not accepted.
-    /// `on_finding` gets the report so far whenever a sighting has been confirmed.
+    /// Runs a race.
     ///
     /// # Errors
     /// Fails only if no race can run, as when the server that the user has named cannot start.
-    pub(crate) fn run(
-        &mut self,
-        job: &Job,
-        effort: Effort,
-        wants_fixes: &dyn Fn(&Sighting) -> bool,
-        on_finding: &dyn Fn(&RaceReport),
-    ) -> Result<RaceReport, Failure> {
-        let run = |racer: &mut Self, fitting: Option<&Fitting>| {
-            let Some(fitting) = fitting else {
-                return racer.run_aged(job, effort, wants_fixes, on_finding);
-            };
-            if let Some(reason) = fitting.obstacle(&job.requests, job.state.database) {
-                return Ok(RaceReport::skipped(job.race.clone(), reason));
-            }
-            let fitted = Job {
-                state: Arc::new(fitting.apply(&job.state)),
-                ..job.clone()
-            };
-            racer.run_aged(&fitted, effort, wants_fixes, on_finding)
-        };
-        let known = self.fittings.get(&job.state.schema).cloned();
-        let report = run(self, known.as_ref())?;
-        let may_be_refused = job.state.is_translated()
-            && report.cost.all_runs == 0
-            && matches!(report.coverage, Coverage::Skipped(Reason::Other(_)));
-        if may_be_refused && let Some(fitting) = self.fit(job, known.unwrap_or_default())? {
-            return run(self, Some(&fitting));
-        }
-        Ok(report)
-    }
-
-    /// Returns `fitting` with further changes, if the server needs some for the initial database of a race.
-    fn fit(&mut self, job: &Job, mut fitting: Fitting) -> Result<Option<Fitting>, Failure> {
-        let case = self.prepare(job)?;
-        let state = &job.state;
-        let Some(Some(proxy)) = self.servers.get_mut(state.database.name()) else {
-            return Ok(None);
-        };
-        let mut probe = |schema: &[&str], rows: &[&str]| proxy.refusals(&case, schema, rows);
-        // The race has been skipped, and its reason stands if the server fails now.
-        if !fitting.learn(state, &mut probe).unwrap_or(false) {
-            return Ok(None);
-        }
-        self.notes.extend(fitting.notes(state.database));
-        let mut lasting = fitting.clone();
-        lasting.forget_rows();
-        self.fittings.insert(Arc::clone(&state.schema), lasting);
-        Ok(Some(fitting))
-    }
-
-    /// Runs a race from rows that have not [aged](aging).
-    fn run_aged(
-        &mut self,
-        job: &Job,
-        effort: Effort,
-        wants_fixes: &dyn Fn(&Sighting) -> bool,
-        on_finding: &dyn Fn(&RaceReport),
-    ) -> Result<RaceReport, Failure> {
+    pub(super) fn race(&mut self, job: &Job, terms: Assignment) -> Result<RaceReport, Failure> {
         // The rows must not age while the server starts.
         self.prepare(job)?;
-        // A departure that one set of rows has caused must not count against a request, now or later.
+        let fitting = self.fittings.get(&job.state.schema).cloned();
         let known = self.profile.borrow().clone();
-        let mut first_profile: Option<ServerProfile> = None;
-        let report = aging::race(job, |job| {
-            let report = self.run_once(job, effort, wants_fixes, on_finding);
-            let learned = self.profile.replace(known.clone());
-            match &mut first_profile {
-                Some(first) => first.retain_confirmed(&learned),
-                None => first_profile = Some(learned),
+        let mut learned: Option<(Arc<str>, ServerProfile)> = None;
+        let mut cost = Cost::default();
+        let report = try_databases(self, job, fitting, Self::fit, |racer, job| {
+            let mut report = racer.race_once(job, terms)?;
+            cost += report.cost;
+            report.cost = cost;
+            // A departure that one set of rows has caused must not count against a request, now or later.
+            let latest = racer.profile.replace(known.clone());
+            match &mut learned {
+                Some((schema, first)) if *schema == job.state.schema => {
+                    first.retain_confirmed(&latest)
+                }
+                _ => learned = Some((Arc::clone(&job.state.schema), latest)),
             }
-            report
-        });
+            let mismatches = Mismatch::of_race(&report);
+            Ok((report, mismatches))
+        })?;
         // Nor must one from rows that no test has had.
-        let learned =
-            first_profile.filter(|_| job.race.basis.is_repetition() || job.requests.len() > 1);
-        self.profile.replace(learned.unwrap_or(known));
-        report
+        let has_recorded_rows = job.race.basis.is_repetition() || job.is_pair();
+        if has_recorded_rows && let Some((_, profile)) = learned {
+            self.profile.replace(profile);
+        }
+        Ok(report.unwrap_or_else(|reason| job.skipped(reason)))
+    }
+
+    /// Sends the requests of `processes` one after another, and adds the work to `cost`. Returns `None` if
+    /// they cannot be probed, for a reason that the report gives anyway. Fails only if no race can run.
+    pub(super) fn probe(
+        &mut self,
+        job: &Job,
+        processes: &[usize],
+        deadline: Option<Instant>,
+        cost: &mut Cost,
+    ) -> Result<Option<Result<Probed, ProxyError>>, Failure> {
+        let case = self.prepare(job)?;
+        let schema = &job.state.schema;
+        let fitting = self.fittings.get(schema).cloned();
+        let is_new = fitting.is_none() && !self.layouts.contains_key(schema);
+        let options = SearchOptions {
+            orders: Orders::default(),
+            goes_on: false,
+            time_limit: RACE_TIME,
+            deadline,
+        };
+        let probed = try_databases(self, job, fitting, Self::fit, |racer, job| {
+            let Some(proxy) = racer.server(job) else {
+                racer.note("Not raced at a limit or with other values: that needs a real server");
+                return Ok((None, &[]));
+            };
+            let (probe, work) = racer.on_server(proxy, job, &case, None, |server, _| {
+                server.probe(processes, &options)
+            });
+            *cost += work;
+            let probed = probe.and_then(|probe| {
+                let layouts = match racer.layouts.get(schema) {
+                    Some(known) => Arc::clone(known),
+                    None => Arc::new(proxy.borrow().layouts()?),
+                };
+                Ok(Probed {
+                    probe,
+                    layouts,
+                    delay: job.state.delay.clone(),
+                })
+            });
+            if let Ok(Probed { layouts, .. }) = &probed {
+                racer.layouts.insert(schema.clone(), layouts.clone());
+            } else if let Err(ProxyError::Server(_)) = probed {
+                racer.discard_server(job);
+            }
+            let mismatches = Mismatch::of_probe(probed.as_ref().err(), job, is_new);
+            Ok((Some(probed), mismatches))
+        })?;
+        Ok(probed.unwrap_or(None))
+    }
+
+    fn note(&self, note: impl Into<String>) {
+        lock(self.results).notes.insert(note.into());
+    }
+
+    fn server(&self, job: &Job) -> Option<&RefCell<Proxy>> {
+        self.servers.get(job.state.database.name())?.as_ref()
+    }
+
+    /// Gives the next race a server in a known state.
+    pub(super) fn discard_server(&mut self, job: &Job) {
+        self.servers.remove(job.state.database.name());
     }
 
     /// Returns the case of a race, and starts its database server unless that is running.
     fn prepare(&mut self, job: &Job) -> Result<Case, Failure> {
-        let case = self.case(job)?;
+        let case = job.case(self.options, &mut self.forks)?;
         let name = job.state.database.name();
         if !self.servers.contains_key(name) {
             let server = self.open(&case)?;
-            self.servers.insert(name, server);
+            self.servers.insert(name, server.map(RefCell::new));
         }
         Ok(case)
     }
 
-    fn run_once(
-        &mut self,
-        job: &Job,
-        effort: Effort,
-        wants_fixes: &dyn Fn(&Sighting) -> bool,
-        on_finding: &dyn Fn(&RaceReport),
-    ) -> Result<RaceReport, Failure> {
-        let config = self.config();
-        let case = self.prepare(job)?;
-        let name = job.state.database.name();
-        let mut racing = Racing {
-            job,
-            effort,
-            wants_fixes,
-            on_finding,
-            config: &config,
-            policy: &self.options.check.policy,
-            profile: Rc::clone(&self.profile),
-            time_slice: effort.slice_end.map(|end| Rc::new(TimeSlice::until(end))),
-            notes: &mut self.notes,
-            report: RaceReport {
-                race: job.race.clone(),
-                sightings: Vec::new(),
-                coverage: Coverage::Complete,
-                server: None,
-                runs: 0,
-                cost: Cost::default(),
-            },
-        };
-        let server = self.servers.get_mut(name).and_then(Option::as_mut);
-        let result = supervise::catch(|| racing.run(case, server));
-        if let Err(failure) = result.flatten() {
-            // The next race gets a server in a known state.
-            self.servers.remove(name);
-            racing.stop(Reason::Failed(failure.to_string()));
-        }
-        Ok(racing.report)
-    }
-
-    fn config(&self) -> CheckOptions {
-        let mut explore = self.options.check.explore.clone();
-        explore.allow_programs = true;
-        explore.limits.states = STATES_MAX;
-        explore.granularity = Some(Granularity::Statement);
-        CheckOptions {
-            explore,
-            real_server: RealServer::Never,
-            fixes: self.options.check.fixes,
-            origin: Origin::CommandLine,
-            ..CheckOptions::default()
-        }
-    }
-
     /// Starts the server for a case, unless the simulator is to be used.
-    fn open(&mut self, case: &Case) -> Result<Option<Proxy>, Failure> {
+    fn open(&self, case: &Case) -> Result<Option<Proxy>, Failure> {
         let check = &self.options.check;
         let target = match &check.real {
             _ if self.options.is_simulated => return Ok(None),
@@ -341,7 +225,7 @@ impl<'a> Racer<'a> {
         match Proxy::open(&target, check.sandbox) {
             Ok(proxy) => Ok(Some(proxy)),
             Err(error) if check.real.is_none() && check.real_server == RealServer::Auto => {
-                self.notes.push(format!(
+                self.note(format!(
                     "The simulator ran in place of a server, and confirms no finding: {error}"
                 ));
                 Ok(None)
@@ -350,369 +234,295 @@ impl<'a> Racer<'a> {
         }
     }
 
-    /// Returns the case of a race, without its setup.
-    fn case(&mut self, job: &Job) -> Result<Case, Failure> {
-        let database = job.state.database;
-        let version = crate::input::default_versions()?.resolve(DatabaseName::Product(database));
-        let mut case = Case::new(version, default_isolation(database));
-        case.guarantees = Guarantee::DEFAULT.to_vec();
-        case.needs_contention = false;
-        case.bounds.delays = Some(0);
-        case.ignore = self.options.all_ignored();
-        let (Some(first), Some(last)) = (job.requests.first(), job.requests.last()) else {
-            return Err(supervise::internal_error(&"a race has no request"));
+    /// Returns `fitting` with further changes, if the server needs some for the initial database of a race.
+    fn fit(&mut self, job: &Job, mut fitting: Fitting) -> Result<Option<Fitting>, Failure> {
+        let case = self.prepare(job)?;
+        let state = &job.state;
+        let Some(Some(proxy)) = self.servers.get_mut(state.database.name()) else {
+            return Ok(None);
         };
-        let is_pair = job.requests.len() > 1;
-        // A rival shares the group of its original, so the search omits the mirror image of each order.
-        let may_differ = is_pair || job.race.basis.has_rival();
-        for (captured, number) in [first, last].into_iter().zip(1..) {
-            let (launch, mut request) = handler(captured, &mut self.forks)?;
-            // Requests with the same title count as identical.
-            if may_differ && (&first.method, &first.path) == (&last.method, &last.path) {
-                request.title = format!("{} #{number}", request.title).into();
-            }
-            let label: Arc<str> = format!("request-{number}").into();
-            case.processes.push(Process {
-                group: if is_pair {
-                    Arc::clone(&label)
-                } else {
-                    "request".into()
-                },
-                label,
-                sessions: 1,
-                isolation: case.isolation,
-                connect: None,
-                skew_micros: 0,
-                body: Body::External(External {
-                    launch,
-                    may_fail: false,
-                    supervision: Supervision::default(),
-                    services: self.options.services.clone(),
-                    requests: vec![request],
-                }),
-                events: Arc::from([]),
-            });
+        let proxy = proxy.get_mut();
+        let mut probe = |schema: &[&str], rows: &[&str]| proxy.refusals(&case, schema, rows);
+        // The race has been skipped, and its reason stands if the server fails now.
+        if !fitting.learn(state, &mut probe).unwrap_or(false) {
+            return Ok(None);
         }
-        Ok(case)
-    }
-}
-
-/// Returns the server that handles a request, and the request to send to it.
-fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Request), Failure> {
-    let replay = captured
-        .replay
-        .as_ref()
-        .map_err(|reason| supervise::internal_error(&reason.as_str()))?;
-    let mut request = Request {
-        title: format!("{} {}", captured.method, captured.path).into(),
-        method: "GET".to_owned(),
-        path: "/".to_owned(),
-        headers: Vec::new(),
-        body: String::new(),
-    };
-    let launch = match &replay.handler {
-        Handler::Fork(fork) => Launch::Fork {
-            socket: forks.socket(fork),
-            function: PausedFork::FUNCTION.to_owned(),
-            span: 0..0,
-        },
-        Handler::Command(argv, recording) => {
-            request = recording.own.request.clone();
-            Launch::Command(CommandLine {
-                argv: argv.to_vec(),
-                directory: None,
-                span: 0..0,
-            })
-        }
-    };
-    Ok((launch, request))
-}
-
-/// Returns a script that creates the tables and their rows. The simulated PostgreSQL cannot turn off
-/// foreign keys, so those that are added to a table follow the rows, as do the triggers. The others
-/// refer to tables that were created earlier, which are filled earlier too.
-fn script_for_simulator(state: &State) -> String {
-    let State {
-        database, schema, ..
-    } = state;
-    let rows = &state.all_rows();
-    if *database != Dialect::Postgres {
-        let settings = "foreign_key_checks = 0, sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
-        return format!("{schema}\nSET {settings};\n{rows}");
-    }
-    let head = |sql: &str| Vec::from_iter(names(head(sql, *database), *database));
-    let is_late = |sql: &&str| {
-        let head = head(sql);
-        let has = |word: &str| head.iter().take(4).any(|other| other == word);
-        (has("create") && has("trigger"))
-            || head.ends_with(&["foreign".into(), "key".into()]) && has("alter")
-    };
-    let (late, early): (Vec<&str>, Vec<&str>) =
-        statements(schema, *database).into_iter().partition(is_late);
-    let created = Vec::from_iter(early.iter().map(|sql| head(sql).pop()));
-    let mut inserts = statements(rows, *database);
-    inserts.sort_by_cached_key(|sql| {
-        let table = head(sql).pop();
-        created
-            .iter()
-            .position(|name| *name == table)
-            .unwrap_or(usize::MAX)
-    });
-    [early, vec!["BEGIN"], inserts, vec!["COMMIT"], late]
-        .concat()
-        .join(";\n")
-}
-
-impl Job {
-    /// Returns the scenario of a case whose setup is `script`.
-    fn scenario(&self, mut case: Case, script: &str) -> Scenario {
-        case.setup = Setup::from_files(&[Source::new("the schema", script)], case.database);
-        let race = &self.race;
-        Scenario {
-            source: Source::new(race.routes.join(" and ").as_str(), ""),
-            title: race.test.as_str().into(),
-            description: "".into(),
-            sources: Vec::new(),
-            cases: vec![case],
-        }
+        let notes = fitting.notes(state.database);
+        lock(self.results).notes.extend(notes);
+        let mut lasting = fitting.clone();
+        lasting.forget_rows();
+        self.fittings.insert(Arc::clone(&state.schema), lasting);
+        Ok(Some(fitting))
     }
 
-    /// Returns whether a violation is reported. A body that shows the row of a rival, as a list of members
-    /// does, differs from every serial one without being wrong.
-    fn counts(&self, violation: &Violation) -> bool {
-        let is_only_body = |finding: &Finding| {
-            let mut subjects = finding.subjects.iter();
-            finding.kind == FindingKind::Answer
-                && subjects.all(|own| matches!(own, Subject::Body(_)))
-        };
-        !(self.race.basis.has_rival() && violation.finding.iter().any(is_only_body))
-    }
-
-    /// Returns the values that its requests carry, as the database sees them.
-    fn input(&self) -> String {
-        let recorded = self.requests.iter().map(|request| &*request.input);
-        let replacements = self.race.basis.replacements().iter();
-        let substitutes = replacements.map(|replacement| &*replacement.substitute);
-        Vec::from_iter(recorded.chain(substitutes)).join("\n")
-    }
-
-    /// Returns the server, if it is a command.
-    fn command(
+    /// Calls `body` with the backend for a case on a server. Returns its result, and the work that it took.
+    fn on_server<T>(
         &self,
-        profile: &Rc<RefCell<ServerProfile>>,
+        proxy: &RefCell<Proxy>,
+        job: &Job,
+        case: &Case,
         time_slice: Option<Rc<TimeSlice>>,
-    ) -> Option<ServerCommand> {
-        let recording =
-            |captured: Option<&Arc<Captured>>| match &captured?.replay.as_ref().ok()?.handler {
-                Handler::Command(_, recording) => Some(recording.clone()),
-                Handler::Fork(_) => None,
-            };
-        let requests = &self.requests;
-        Some(ServerCommand {
-            recordings: vec![recording(requests.first())?, recording(requests.last())?],
-            profile: Rc::clone(profile),
-            time_slice,
-        })
-    }
-
-    fn recorded_test(
-        &self,
-        profile: &Rc<RefCell<ServerProfile>>,
-        time_slice: Option<Rc<TimeSlice>>,
-    ) -> RecordedTest {
-        RecordedTest {
-            rows: self.state.rows.as_str().into(),
-            lazy_tables: self.state.lazy_tables(),
-            known_turns: self.known_turns.clone(),
-            is_translated: self.state.is_translated(),
-            cache: CACHE_TABLE,
-            command: self.command(profile, time_slice),
-            swaps: vec![Swap::default(), self.swap.clone()],
-            ignored_event: self.race.basis.has_rival().then_some(LOGIN_EVENT),
-        }
-    }
-}
-
-impl<'a> Racing<'a> {
-    /// Records why the search has not been completed.
-    fn stop(&mut self, reason: Reason) {
-        // Stopping a run makes it fail in some way, which is not the cause.
-        let reason = if supervise::is_interrupted() {
-            Reason::Interrupted
-        } else if self.effort.deadline.is_some_and(|at| Instant::now() > at)
-            || self.time_slice.iter().any(|slice| slice.has_yielded())
-        {
-            Reason::OutOfTime
-        } else {
-            reason
-        };
-        let has_raced = self.report.runs > 0 || !self.report.sightings.is_empty();
-        self.report.coverage = if has_raced || reason.is_external() {
-            Coverage::CutShort(reason)
-        } else {
-            Coverage::Skipped(reason)
-        };
-    }
-
-    fn reporter<'b>(
-        &self,
-        checker: &'b Checker<'b>,
-        selected: &'b SelectedCase<'b>,
-        are_confirmed: bool,
-    ) -> Reporter<'b>
-    where
-        'a: 'b,
-    {
-        Reporter {
-            checker,
-            selected,
-            policy: self.policy,
-            empty: self.report.clone(),
-            are_confirmed,
-            on_finding: self.on_finding,
-            start: Instant::now(),
-        }
-    }
-
-    /// Runs the race on `server`, or on the simulator if there is none.
-    fn run(&mut self, case: Case, server: Option<&mut Proxy>) -> Result<(), Failure> {
-        let job = self.job;
-        let checker = Checker::new(self.config, &(), 1);
+        body: impl FnOnce(&mut Server<'_>, &SelectedCase<'_>) -> T,
+    ) -> (T, Cost) {
         let _core = self.config.explore.threads.occupy();
-        let Some(proxy) = server else {
-            let scenario = job.scenario(case, &script_for_simulator(&job.state));
-            // The rows hold the times at which the test ran.
-            let selected = SelectedCase {
-                is_imported: true,
-                ..SelectedCase::new(&scenario, &scenario.cases[0])
-            };
-            let mut backend = Simulator::new(checker.context(&selected), &job.known_turns);
-            self.report.server = Some(backend.name());
-            let reporter = self.reporter(&checker, &selected, false);
-            let result = self.check(&mut backend, &reporter);
-            // Each program runs on its own, against the replies that the simulator has computed.
-            let runs = backend.program_runs();
-            self.report.cost = Cost {
-                all_runs: runs,
-                server_starts: job.command(&self.profile, None).map_or(0, |_| runs),
-                ..Cost::default()
-            };
-            return result;
-        };
-        let scenario = job.scenario(case, &job.state.schema);
+        let proxy = &mut *proxy.borrow_mut();
+        let scenario = job.scenario(case.clone(), &job.state.schema);
         let selected = SelectedCase::new(&scenario, &scenario.cases[0]);
         let searched = ServerCase {
-            test: Some(job.recorded_test(&self.profile, self.time_slice.clone())),
+            test: Some(job.recorded_test(&self.profile, time_slice)),
             ..ServerCase::new(selected.case.clone())
         };
-        let has_command = searched.test.iter().any(|own| own.command.is_some());
-        self.report.server = Some(proxy.version());
-        let reporter = self.reporter(&checker, &selected, true);
-        let on_finding = |found: &Exploration| {
-            let is_finding = |own: &&Violation| job.counts(own) && !is_session_text(own);
-            for violation in found.violations().filter(is_finding) {
-                reporter.report(violation, found, &[]);
-            }
-        };
+        let subject = Checker::new(&self.config, &(), 1).context(&selected);
         let before = proxy.totals();
-        let mut backend = Server::new(proxy, checker.context(&selected), searched);
-        backend.on_finding = &on_finding;
-        let result = self.check(&mut backend, &reporter);
-        if let Some(reason) = backend.cold_reason() {
-            let routes = job.race.routes.join("` with `");
-            self.notes.push(format!(
-                "Slow: the server was started again for every run of `{routes}`, because it seems \
-                 to keep state in memory. When it kept running, it {reason}."
-            ));
-        }
+        let result = body(&mut Server::new(proxy, subject, searched), &selected);
         let after = proxy.totals();
-        self.report.cost = Cost {
-            all_runs: after.runs - before.runs,
-            server_starts: u64::from(has_command) * (after.starts - before.starts),
-            ..Cost::default()
-        };
-        result
+        let work = cost(job, after.runs - before.runs, after.starts - before.starts);
+        (result, work)
     }
 
-    /// Checks the case with a search that goes on after a violation, and reports on each of them.
-    fn check(&mut self, backend: &mut dyn Backend, reporter: &Reporter<'_>) -> Result<(), Failure> {
+    /// Runs a race from one initial database. The report keeps its sightings after any later error or panic.
+    fn race_once(&mut self, job: &Job, terms: Assignment) -> Result<RaceReport, Failure> {
+        let case = self.prepare(job)?;
+        let time_slice = terms.slice_end.map(|end| Rc::new(TimeSlice::until(end)));
+        let mut report = job.skipped(Reason::Interrupted);
+        let ending =
+            supervise::catch(|| self.on_backend(job, case, terms, time_slice.clone(), &mut report));
+        let ending = ending.flatten().unwrap_or_else(|failure| {
+            self.discard_server(job);
+            Err(Reason::Failed(failure.to_string()))
+        });
+        let has_yielded = time_slice.is_some_and(|slice| slice.has_yielded());
+        let timeout =
+            (has_yielded || terms.is_overdue(Instant::now())).then_some(Reason::OutOfTime);
+        let interruption = supervise::is_interrupted().then_some(Reason::Interrupted);
+        report.coverage = coverage(&report, ending, interruption.or(timeout));
+        Ok(report)
+    }
+
+    /// Checks a case on its server, or on the simulator if there is none. Fails if the server is lost.
+    fn on_backend(
+        &self,
+        job: &Job,
+        case: Case,
+        terms: Assignment,
+        time_slice: Option<Rc<TimeSlice>>,
+        report: &mut RaceReport,
+    ) -> Result<Ending, Failure> {
+        let Some(proxy) = self.server(job) else {
+            let _core = self.config.explore.threads.occupy();
+            let scenario = job.scenario(case, &script_for_simulator(&job.state));
+            let mut selected = SelectedCase::new(&scenario, &scenario.cases[0]);
+            // The rows hold the times at which the test ran.
+            selected.is_imported = true;
+            let subject = Checker::new(&self.config, &(), 1).context(&selected);
+            let mut simulator = Simulator::new(subject, &job.known_turns);
+            let ending = self.check(&mut simulator, &selected, job, terms, report);
+            // Each program runs on its own, against the replies that the simulator has computed.
+            report.cost = cost(job, simulator.program_runs(), simulator.program_runs());
+            return ending;
+        };
+        let (ending, work) = self.on_server(proxy, job, &case, time_slice, |server, selected| {
+            let ending = self.check(server, selected, job, terms, report);
+            if let Some(reason) = &server.cold_reason() {
+                let routes = job.race.routes.join("` with `");
+                self.note(format!(
+                    "Slow: the server was started again for every run of `{routes}`, because it \
+                     seems to keep state in memory. When it kept running, it {reason}."
+                ));
+            }
+            ending
+        });
+        report.cost = work;
+        // A search that loses its server still returns its findings.
+        if let Ok(Ok(Verdict::Incomplete(reason))) = &ending
+            && proxy.borrow().query("SELECT 1").is_err()
+        {
+            return Err(Failure::Environment(reason.cause().to_string()));
+        }
+        ending
+    }
+
+    /// Searches a case, adds its violations to `report`, announces them, and then tries their fixes.
+    fn check(
+        &self,
+        backend: &mut dyn Backend,
+        selected: &SelectedCase<'_>,
+        job: &Job,
+        terms: Assignment,
+        report: &mut RaceReport,
+    ) -> Result<Ending, Failure> {
+        report.server = Some(backend.name());
         let mut options = SearchOptions {
-            orders: if self.effort.is_brief {
+            orders: if terms.is_brief {
                 Orders::Promising
             } else {
                 Orders::Preemptions(1)
             },
             goes_on: true,
             time_limit: RACE_TIME,
-            deadline: self.effort.deadline,
+            deadline: terms.deadline,
         };
         let start = Instant::now();
         let (found, notes) = match backend.search(&options)?.outcome {
             CaseOutcome::Done(found, notes) => (found, notes),
             CaseOutcome::Unsupported(problem)
             | CaseOutcome::Invalid(problem)
-            | CaseOutcome::Internal(problem) => {
-                self.stop(backend.reason(&problem));
-                return Ok(());
-            }
+            | CaseOutcome::Internal(problem) => return Ok(Err(backend.reason(&problem))),
         };
         let elapsed = start.elapsed();
-        options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
-        self.report.runs = found.counts.runs();
-        let input = self.job.input();
-        for violation in found.violations().filter(|own| self.job.counts(own)) {
-            if is_session_text(violation) {
-                let routes = self.job.race.routes.join("` with `");
-                self.notes.push(format!(
-                    "Not a finding: the page of `{routes}` can show an outdated session, as when a \
-                     flash message appears twice."
-                ));
-                continue;
+        report.runs = found.counts.runs();
+        let violations = found.violations().filter(|found| job.counts(found));
+        let (harmless, violations): (Vec<_>, Vec<_>) =
+            violations.partition(|found| is_session_text(found));
+        if !harmless.is_empty() {
+            let routes = job.race.routes.join("` with `");
+            self.note(format!(
+                "Not a finding: the page of `{routes}` can show an outdated session, as when a \
+                 flash message appears twice."
+            ));
+        }
+
+        let checker = Checker::new(&self.config, &(), 1);
+        let policy = &self.options.check.policy;
+        for &violation in &violations {
+            let mut sighting = Sighting::new(violation);
+            if !policy.accepts(&sighting.entry(&job.race)) {
+                let mut alone = Exploration::new(violation.clone().into(), found.scope.clone());
+                alone.counts = found.counts.clone();
+                let outcome = CaseOutcome::Done(alone, notes.clone());
+                let mut details = CaseReport::new(selected.named.clone());
+                details.is_explored = true;
+                checker.add_outcome(selected, outcome, None, elapsed, &mut details);
+                checker.add_advice(selected.case, &mut details);
+                if let Some(fixes) = &mut details.fixes {
+                    fixes.is_postponed = terms.is_brief && !violation.is_for_review();
+                }
+                let confirmed = |_| confirmation(selected, backend.name(), violation);
+                details.confirmation = self.server(job).map(confirmed);
+                sighting.report = Some(details);
             }
-            let mut sighting = reporter.report(violation, &found, &notes);
-            if sighting.report.is_some()
-                && !violation.is_for_review()
-                && (self.wants_fixes)(&sighting)
-                && let Some(report) = &mut sighting.report
-            {
+            report.sightings.push(sighting);
+        }
+        for sighting in &report.sightings {
+            if lock(self.results).announce(&job.race, sighting) {
+                self.observer.found(report, sighting);
+            }
+        }
+
+        options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
+        for (sighting, violation) in report.sightings.iter_mut().zip(violations) {
+            let is_fixable = sighting.report.is_some() && !violation.is_for_review();
+            let is_wanted = is_fixable
+                && !terms.is_brief
+                && lock(self.results).wants_fixes(terms.position, job, sighting);
+            if is_wanted && let Some(details) = &mut sighting.report {
                 let others = found.violations().filter(|other| *other != violation);
-                let surroundings = Surroundings {
+                let input = job.input();
+                let context = Surroundings {
                     others: &Vec::from_iter(others.cloned()),
                     recorded_input: Some(&input),
                 };
-                let fixed = reporter.checker.add_fixes(
-                    backend,
-                    reporter.selected,
-                    surroundings,
-                    &options,
-                    Duration::ZERO,
-                    report,
-                );
+                let spent = Duration::ZERO;
+                let fixed = checker.add_fixes(backend, selected, context, &options, spent, details);
                 // The sighting stands without them.
                 if fixed.is_err() {
-                    report.fixes = None;
+                    details.fixes = None;
                 }
             }
-            if let Some(fixes) = sighting.report.as_mut().and_then(|own| own.fixes.as_mut()) {
-                fixes.is_postponed = self.effort.is_brief && !violation.is_for_review();
-            }
-            self.report.sightings.push(sighting);
         }
-        let reason = match found.verdict_without_violations() {
-            Verdict::Holds
-            | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten) => {
-                return Ok(());
-            }
-            Verdict::Incomplete(reason) => match reason.cause() {
-                IncompleteReason::Program(cause) => Reason::Other(cause.clone()),
-                // No limit is so low that it stops a search before its first run.
-                cause if self.report.runs == 0 => Reason::Other(cause.to_string()),
-                limit => Reason::Unfinished(limit.to_string()),
-            },
-            Verdict::Vacuous(reason) => Reason::Other(reason.to_string()),
-            other => Reason::Other(other.to_string()),
-        };
-        self.stop(reason);
-        Ok(())
+        Ok(Ok(found.verdict_without_violations()))
+    }
+}
+
+/// The verdict of a search apart from its violations, or the reason that it has none.
+type Ending = Result<Verdict, Reason>;
+
+/// Returns the confirmation of a violation from a search on a server, which has shown it twice.
+fn confirmation(
+    selected: &SelectedCase<'_>,
+    server: String,
+    found: &Violation,
+) -> ConfirmationReport {
+    ConfirmationReport {
+        case: selected.named.clone(),
+        server,
+        has_programs: true,
+        compares_steps: false,
+        is_for_review: found.is_for_review(),
+        confirmation: Confirmation::Confirmed(Evidence::Property),
+        ignored: Vec::new(),
+        unconfirmable: None,
+    }
+}
+
+fn cost(job: &Job, all_runs: u64, starts: u64) -> Cost {
+    Cost {
+        all_runs,
+        server_starts: if job.holds_process() { 0 } else { starts },
+        ..Cost::default()
+    }
+}
+
+/// Returns how far a race has come. `stop` is the reason for which the scan has stopped it, if any.
+fn coverage(report: &RaceReport, ending: Ending, stop: Option<Reason>) -> Coverage {
+    use VacuousReason::{NoContention, NoRowWritten};
+    let reason = match ending {
+        Ok(Verdict::Holds | Verdict::Vacuous(NoContention | NoRowWritten)) => {
+            return Coverage::Complete;
+        }
+        Ok(Verdict::Incomplete(reason)) => match reason.cause() {
+            IncompleteReason::Program(cause) => Reason::Other(cause.clone()),
+            // No limit is so low that it stops a search before its first run.
+            cause if report.runs == 0 => Reason::Other(cause.to_string()),
+            limit => Reason::Unfinished(limit.to_string()),
+        },
+        Ok(Verdict::Vacuous(reason)) => Reason::Other(reason.to_string()),
+        Ok(other) => Reason::Other(other.to_string()),
+        Err(reason) => reason,
+    };
+    match stop {
+        // Stopping a run makes it fail in some way, which is not the cause.
+        Some(stop) => Coverage::CutShort(stop),
+        None if report.runs > 0 || !report.sightings.is_empty() => Coverage::CutShort(reason),
+        None => Coverage::Skipped(reason),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::finding::FindingKind;
+
+    use super::super::queue::tests::{report, sighting};
+    use super::*;
+
+    #[test]
+    fn a_race_is_skipped_only_if_it_has_failed_by_itself_before_any_result() {
+        let mut report = report(Coverage::Complete);
+        let stop = || Some(Reason::OutOfTime);
+        let limit = || Ok(Verdict::stopped("a limit".to_owned()));
+        assert_eq!(
+            coverage(&report, Ok(Verdict::Holds), stop()),
+            Coverage::Complete
+        );
+        assert_eq!(
+            coverage(&report, limit(), stop()),
+            Coverage::CutShort(Reason::OutOfTime)
+        );
+        assert!(matches!(
+            coverage(&report, limit(), None),
+            Coverage::Skipped(Reason::Other(_))
+        ));
+        report.runs = 1;
+        assert!(matches!(
+            coverage(&report, limit(), None),
+            Coverage::CutShort(Reason::Unfinished(_))
+        ));
+        report.runs = 0;
+        report.sightings.push(sighting(FindingKind::Lost));
+        let failed = Reason::Failed(String::new());
+        assert_eq!(
+            coverage(&report, Err(failed.clone()), None),
+            Coverage::CutShort(failed)
+        );
     }
 }

@@ -15,9 +15,9 @@ use rowlock_reports::scan::ScanReport;
 use self::session::{Recording, Session};
 use self::tracker::Tracker;
 use super::capture::{Origin, Test};
-use super::queue::{self, Pace};
+use super::queue::Pace;
 use super::state::States;
-use super::{ScanObserver, ScanOptions};
+use super::{ScanObserver, ScanOptions, lock, workers};
 use crate::live::Target;
 use crate::run::real::{interruption, target_for, temporary_target};
 use crate::run::{Case, Failure, ProgramScenario, RealServer, Services};
@@ -51,9 +51,9 @@ pub fn record(
     options: &ScanOptions,
     progress: &dyn ScanObserver,
 ) -> Result<ScanReport, Failure> {
-    queue::require_confinement()?;
+    workers::require_confinement()?;
     let (before, after) = command_line(traffic, options);
-    let mut report = queue::run(options, progress, |scan| {
+    let mut report = workers::run(options, progress, |scan| {
         let own = std::env::var("DATABASE_URL").ok();
         scan.protect(own.as_slice())?;
         // The races come later, because other instances of the application could disturb the traffic.
@@ -61,7 +61,7 @@ pub fn record(
         if recording.tests.is_empty() {
             return Err(Failure::Usage(recording.problem.unwrap_or_default()));
         }
-        scan.set_problem(recording.problem);
+        lock(&scan.results).problem = recording.problem;
         let mut last = 0;
         for requests in recording.tests {
             let first = last + 1;

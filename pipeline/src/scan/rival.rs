@@ -7,7 +7,6 @@
 mod values;
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use rowlock_model::{Row, Value, redact};
 use rowlock_oracle::{KnownTurn, TurnPosition, compared_columns};
@@ -18,9 +17,10 @@ use rowlock_reports::scan::{Opponent, Replacement};
 pub(super) use self::values::carried;
 use self::values::{Known, has_string};
 use super::changes::TableChange;
+use super::job::{Job, Probing};
 use super::limit;
-use super::probe::{Probed, Prober, Probing, claim, has_crashed};
-use super::race::Job;
+use super::probe::{Prober, claim, has_crashed};
+use super::race::Probed;
 
 /// Returns the races of a request against its rival. `twice` is the probe of the request and its copy, and
 /// `has_limit` is whether those have led to a limit.
@@ -102,10 +102,7 @@ fn is_refused_by_rows(prober: &mut Prober<'_, '_>, job: &Job, both: &Probed) -> 
     let Some(script) = limit::first_changes(prober, job, both) else {
         return false;
     };
-    let later = Job {
-        state: Arc::new(job.state.with_changes(&script)),
-        ..job.clone()
-    };
+    let later = job.with_state(job.state.with_changes(&script));
     let probed = prober.probe(&later, &[1]);
     probed.is_some_and(|probed| prober.is_refused(original, &probed.turns[0]))
 }

@@ -13,7 +13,8 @@ use crate::Dialect;
 /// The names in a database, in lowercase.
 #[derive(Debug)]
 pub(super) struct Vocabulary {
-    dialect: Dialect,
+    /// The kind of the tests' database.
+    pub(super) dialect: Dialect,
     /// Each table, with those of its columns that are compared.
     tables: BTreeMap<String, BTreeSet<String>>,
     columns: BTreeSet<String>,
@@ -37,11 +38,6 @@ impl Vocabulary {
                 .collect(),
             routines: catalog.routines().map(str::to_lowercase).collect(),
         }
-    }
-
-    /// Returns the kind of the tests' database.
-    pub(super) fn dialect(&self) -> Dialect {
-        self.dialect
     }
 
     /// Returns whether races compare no column of a table, as with that of the sessions.

@@ -47,7 +47,7 @@ impl State {
 
     /// Returns whether the scripts are translations, of which the server may refuse parts.
     pub(super) fn is_translated(&self) -> bool {
-        self.vocabulary.dialect() == Dialect::Sqlite
+        self.vocabulary.dialect == Dialect::Sqlite
     }
 
     /// Returns the state after a script, which runs like that of the rows.

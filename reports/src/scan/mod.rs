@@ -164,6 +164,11 @@ impl RaceReport {
         }
     }
 
+    /// Returns whether it has a sighting that the baseline does not accept.
+    pub fn has_new_finding(&self) -> bool {
+        self.sightings.iter().any(|found| found.report.is_some())
+    }
+
     /// Adds those sightings of an earlier report on the same race that tell more than its own.
     pub fn keep_sightings(&mut self, earlier: Vec<Sighting>) {
         for sighting in earlier {

@@ -51,7 +51,12 @@ pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
 
 /// Renders the notice of a sighting that is printed at once, while the scan goes on.
 pub fn notice(race: &RaceReport, sighting: &Sighting, options: &RenderOptions) -> String {
-    let finding = alone(race, sighting);
+    let finding = Finding {
+        race,
+        sighting,
+        others: Vec::new(),
+        status: FailOn::Error.status(Some(&sighting.finding)),
+    };
     let headline = match finding.status {
         Status::Review => format!("Found, for review: {}", finding.headline()),
         _ => format!("Found: {}", finding.headline()),
@@ -62,22 +67,6 @@ pub fn notice(race: &RaceReport, sighting: &Sighting, options: &RenderOptions) -
         format!("  test: {}", race.race.test),
     ];
     lines.join("\n")
-}
-
-/// Renders the line that takes back a [`notice`].
-pub fn retraction(race: &RaceReport, sighting: &Sighting, options: &RenderOptions) -> String {
-    let headline = alone(race, sighting).headline();
-    let line = format!("Withdrawn, because further runs have explained it: {headline}");
-    paragraph(&line, Style::new(), options)
-}
-
-fn alone<'a>(race: &'a RaceReport, sighting: &'a Sighting) -> Finding<'a> {
-    Finding {
-        race,
-        sighting,
-        others: Vec::new(),
-        status: FailOn::Error.status(Some(&sighting.finding)),
-    }
 }
 
 /// Renders the counts and the verdict. Each line ends with a newline.

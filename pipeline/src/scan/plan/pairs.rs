@@ -13,7 +13,7 @@ use rowlock_reports::scan::{Opponent, Race};
 
 use super::super::ScanOptions;
 use super::super::capture::Origin;
-use super::super::race::Job;
+use super::super::job::Job;
 use super::super::shape::Usage;
 use super::super::state::State;
 use super::{Candidate, identity, owns, race, start};
@@ -354,9 +354,9 @@ impl<'a> Pairs<'a> {
         })
     }
 
-    /// Returns the remarks on the pairs that have not been raced. `withdrawn` has the tentative races that
+    /// Returns the remarks on the pairs that have not been raced. `unraced` has the tentative races that
     /// were skipped, each with its reason.
-    pub(super) fn notes(&self, withdrawn: &[(Race, String)]) -> Vec<String> {
+    pub(super) fn notes(&self, unraced: &[(Race, String)]) -> Vec<String> {
         let left_out = (!self.left_out.is_empty()).then(|| {
             format!(
                 "Left out to save time: {} from separate tests (see --thorough, or \
@@ -364,7 +364,7 @@ impl<'a> Pairs<'a> {
                 pluralize(self.left_out.len() as u64, "pair")
             )
         });
-        let notes = [self.apart(), left_out, self.failed(withdrawn)];
+        let notes = [self.apart(), left_out, self.failed(unraced)];
         notes.into_iter().flatten().collect()
     }
 
@@ -389,10 +389,10 @@ impl<'a> Pairs<'a> {
         ))
     }
 
-    /// Returns a remark on the routes whose races have all been withdrawn.
-    fn failed(&self, withdrawn: &[(Race, String)]) -> Option<String> {
+    /// Returns a remark on the routes whose races have all been skipped.
+    fn failed(&self, unraced: &[(Race, String)]) -> Option<String> {
         let mut reasons: BTreeMap<Routes, Vec<&String>> = BTreeMap::new();
-        for (race, reason) in withdrawn.iter().filter(|(race, _)| race.routes.len() > 1) {
+        for (race, reason) in unraced.iter().filter(|(race, _)| race.routes.len() > 1) {
             let routes = race.routes.iter().cloned().collect();
             reasons.entry(routes).or_default().push(reason);
         }

@@ -1,0 +1,206 @@
+//! Repeats a race or a probe from another initial database, if the first may have made it fail.
+
+use rowlock_real::proxy::ProxyError;
+use rowlock_reports::scan::{Coverage, RaceReport, Reason};
+
+use super::aging::Delay;
+use super::fitting::Fitting;
+use super::job::Job;
+use crate::run::Failure;
+
+/// A reason to try another initial database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mismatch {
+    /// A request or a constraint may depend on the [times](super::aging) in the rows.
+    Times,
+    /// The server may have [refused](super::fitting) tables that were translated from SQLite.
+    Schema,
+}
+
+impl Mismatch {
+    /// Returns the possible causes of a race's failure. A race with a finding is never repeated, since that
+    /// finding has been announced.
+    pub(super) fn of_race(report: &RaceReport) -> &'static [Mismatch] {
+        use Reason::{Departed, Failed, Other, Simulator};
+        match &report.coverage {
+            _ if !report.sightings.is_empty() => &[],
+            Coverage::Complete => &[],
+            Coverage::Skipped(Other(_)) if report.cost.all_runs == 0 => {
+                &[Self::Times, Self::Schema]
+            }
+            Coverage::Skipped(reason) | Coverage::CutShort(reason) => match reason {
+                Departed(_) | Simulator(_) | Failed(_) | Other(_) => &[Self::Times],
+                _ => &[],
+            },
+        }
+    }
+
+    /// Returns the possible causes of a probe's error. `is_new` is whether this thread has neither loaded nor
+    /// changed the schema. The rows at a limit are extrapolated, so the server may rightly refuse those.
+    pub(super) fn of_probe(error: Option<&ProxyError>, job: &Job, is_new: bool) -> &'static [Self] {
+        match (error, job.race.basis.limit) {
+            (Some(ProxyError::Invalid(_)), None) if is_new => &[Self::Schema],
+            _ => &[],
+        }
+    }
+}
+
+/// Calls `attempt` with one initial database after another, until none is left for the mismatches that it
+/// returns. Returns its last result, or the reason that the requests cannot run on this server.
+///
+/// `fitting` has the known changes to the schema, and `fit` asks the server whether it needs further ones.
+pub(super) fn try_databases<R, T>(
+    racer: &mut R,
+    job: &Job,
+    mut fitting: Option<Fitting>,
+    fit: impl FnOnce(&mut R, &Job, Fitting) -> Result<Option<Fitting>, Failure>,
+    mut attempt: impl FnMut(&mut R, &Job) -> Result<(T, &'static [Mismatch]), Failure>,
+) -> Result<Result<T, Reason>, Failure> {
+    let mut fit = job.state.is_translated().then_some(fit);
+    let mut state = job.state.delayed(Delay::of(job));
+    let mut untried = None;
+    loop {
+        let fitted = match &fitting {
+            Some(fitting) => match fitting.obstacle(&job.requests, state.database) {
+                Some(reason) => return Ok(Err(reason)),
+                None => fitting.apply(&state),
+            },
+            None => state.clone(),
+        };
+        let (result, mismatches) = attempt(racer, &job.with_state(fitted))?;
+        let other_times = || job.state.other_times(&state);
+        if mismatches.contains(&Mismatch::Times)
+            && let Some(next) = untried.get_or_insert_with(other_times).pop_front()
+        {
+            state = next;
+        } else if mismatches.contains(&Mismatch::Schema)
+            && let Some(fit) = fit.take()
+            && let Some(changed) = fit(racer, job, fitting.unwrap_or_default())?
+        {
+            fitting = Some(changed);
+            state = job.state.delayed(Delay::of(job));
+            untried = None;
+        } else {
+            return Ok(Ok(result));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use rowlock_model::finding::FindingKind;
+    use rowlock_model::{DbError, Dialect};
+
+    use super::super::plan::tests::test;
+    use super::super::queue::tests::{job, report, sighting};
+    use super::super::shape::Vocabulary;
+    use super::Mismatch::{Schema, Times};
+    use super::*;
+
+    #[test]
+    fn only_a_failure_that_the_database_may_have_caused_repeats_a_race() {
+        use Coverage::{Complete, CutShort, Skipped};
+        let text = String::new;
+        for (coverage, runs, expected) in [
+            (Skipped(Reason::Other(text())), 0, &[Times, Schema][..]),
+            (Skipped(Reason::Other(text())), 1, &[Times]),
+            (CutShort(Reason::Other(text())), 0, &[Times]),
+            (Skipped(Reason::Departed(text())), 0, &[Times]),
+            (Skipped(Reason::Simulator(text())), 0, &[Times]),
+            (CutShort(Reason::Failed(text())), 1, &[Times]),
+            (CutShort(Reason::Unfinished(text())), 1, &[]),
+            (CutShort(Reason::OutOfTime), 0, &[]),
+            (CutShort(Reason::Interrupted), 0, &[]),
+            (Complete, 1, &[]),
+        ] {
+            let mut report = report(coverage);
+            report.cost.all_runs = runs;
+            assert_eq!(Mismatch::of_race(&report), expected, "{report:?}");
+            report.sightings.push(sighting(FindingKind::Lost));
+            assert_eq!(Mismatch::of_race(&report), []);
+        }
+    }
+
+    #[test]
+    fn only_recorded_rows_of_a_new_schema_that_do_not_load_repeat_a_probe() {
+        let invalid = ProxyError::Invalid(String::new());
+        let lost = ProxyError::Server(String::new());
+        assert_eq!(
+            Mismatch::of_probe(Some(&invalid), &job("a"), true),
+            [Schema]
+        );
+        assert_eq!(Mismatch::of_probe(Some(&invalid), &job("a"), false), []);
+        assert_eq!(Mismatch::of_probe(Some(&invalid), &job("limit"), true), []);
+        assert_eq!(Mismatch::of_probe(Some(&lost), &job("a"), true), []);
+        assert_eq!(Mismatch::of_probe(None, &job("a"), true), []);
+    }
+
+    /// Two Unix times near the recording, of which the request names the first.
+    const TIMES: [&str; 2] = ["1600000001", "1600000002"];
+
+    /// Describes each database that is tried by the number of its unmoved `times`, followed by `-` if it
+    /// lacks a table. The server refuses the table `refused`, and the request uses `seat`.
+    fn attempts(
+        dialect: Dialect,
+        times: &[&str],
+        refused: &str,
+        mismatches: &'static [Mismatch],
+    ) -> String {
+        let mut job = job("a");
+        let sql = format!("UPDATE seat SET owner = {}", TIMES[0]);
+        job.requests[0] = test(&[("POST", "/", &sql)]).requests.remove(0).into();
+        let mut vocabulary = Vocabulary::of_tables(&[], &[]);
+        vocabulary.dialect = dialect;
+        let state = Arc::make_mut(&mut job.state);
+        state.vocabulary = vocabulary.into();
+        state.schema = "CREATE TABLE seat (); CREATE TABLE note ();".into();
+        state.rows = format!("INSERT INTO seat VALUES ({});", times.join(", "));
+        state.read_at = UNIX_EPOCH + Duration::from_secs(1_600_000_000);
+        let fit = |_: &mut Vec<String>, job: &Job, mut fitting: Fitting| {
+            let error = |sql: &&str| {
+                sql.contains(refused)
+                    .then(|| DbError::postgres("42704", "no"))
+            };
+            let mut load =
+                |schema: &[&str], _: &[&str]| Ok::<_, Failure>(schema.iter().map(error).collect());
+            Ok(fitting.learn(&job.state, &mut load)?.then_some(fitting))
+        };
+        let mut log = Vec::new();
+        let result = try_databases(&mut log, &job, None, fit, |log, Job { state, .. }| {
+            assert!(log.len() < 10);
+            let unmoved = times.iter().filter(|time| state.rows.contains(**time));
+            let mark = if state.schema.contains("note") {
+                ""
+            } else {
+                "-"
+            };
+            log.push(format!("{}{mark}", unmoved.count()));
+            Ok(((), mismatches))
+        });
+        log.extend(result.unwrap().err().map(|_| "obstacle".to_owned()));
+        log.join(" ")
+    }
+
+    #[test]
+    fn each_distinct_version_of_the_times_is_tried_once() {
+        let tried = |times| attempts(Dialect::Sqlite, times, "note", &[Times]);
+        assert_eq!(tried(&TIMES), "1 0 2");
+        assert_eq!(tried(&TIMES[..1]), "1 0");
+        assert_eq!(tried(&TIMES[1..]), "0 1");
+        assert_eq!(tried(&[]), "0");
+    }
+
+    #[test]
+    fn a_translated_schema_is_changed_once_after_all_times_have_failed() {
+        let tried = |refused, mismatches| attempts(Dialect::Sqlite, &TIMES, refused, mismatches);
+        assert_eq!(tried("note", &[]), "1");
+        assert_eq!(tried("note", &[Schema]), "1 1-");
+        assert_eq!(tried("note", &[Times, Schema]), "1 0 2 1- 0- 2-");
+        assert_eq!(tried("none", &[Schema]), "1");
+        assert_eq!(tried("seat", &[Schema]), "1 obstacle");
+        assert_eq!(attempts(Dialect::Postgres, &TIMES, "note", &[Schema]), "1");
+    }
+}

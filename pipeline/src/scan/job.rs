@@ -1,0 +1,264 @@
+//! Describes a race that is ready to run, and turns it into a case for a backend.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rowlock_model::finding::{Finding, FindingKind, Subject};
+use rowlock_model::http::Request;
+use rowlock_model::{DatabaseName, Dialect, Guarantee};
+use rowlock_oracle::KnownTurn;
+use rowlock_real::proxy::Swap;
+use rowlock_real::search::{RecordedTest, Recording, ServerCommand, ServerProfile, TimeSlice};
+use rowlock_reports::scan::{Race, RaceReport, Reason};
+use rowlock_scenarios::scenario::{
+    Body, CommandLine, External, Launch, Process, default_isolation,
+};
+
+use super::ScanOptions;
+use super::capture::{Captured, Handler, PausedFork};
+use super::shape::{head, names, statements};
+use super::state::State;
+use super::warm::WarmForks;
+use crate::fixes::CACHE_TABLE;
+use crate::run::{Case, Failure, Scenario, Setup, Source, Supervision};
+use crate::{Violation, supervise};
+
+/// The event with which the pytest plugin reports a login. A rival stands for another person, who may log
+/// in too.
+const LOGIN_EVENT: &str = "user logged in";
+
+/// A race that is ready to run.
+#[derive(Clone, Debug)]
+pub(crate) struct Job {
+    pub(crate) race: Race,
+    /// One request, which is sent twice, or two in the order of their test. Each has a `replay`.
+    pub(crate) requests: Vec<Arc<Captured>>,
+    /// The initial database.
+    pub(crate) state: Arc<State>,
+    /// The start of a serial order from `state`, as the test has run it. If a request now behaves
+    /// differently, the race is skipped.
+    pub(crate) known_turns: Vec<KnownTurn>,
+    /// Whether the requests may well be unable to race, so that a skip is worth only a remark.
+    pub(crate) is_tentative: bool,
+    /// The values that the database sees in place of those of the second request, if that is a
+    /// [rival](super::rival).
+    pub(crate) swap: Swap,
+}
+
+/// A request that is to be probed.
+#[derive(Clone, Debug)]
+pub(crate) struct Probing {
+    /// Its race against a copy of itself.
+    pub(crate) job: Job,
+    /// Whether that race is planned. It is not if an earlier request is like this one.
+    pub(crate) is_raced: bool,
+    /// The values that it and the earlier requests of its test have carried. A form of several pages keeps
+    /// those in a session until its last request.
+    pub(crate) values: Vec<String>,
+}
+
+impl Job {
+    pub(super) fn is_pair(&self) -> bool {
+        self.requests.len() > 1
+    }
+
+    /// Returns the request of each of the two processes.
+    fn both(&self) -> [&Captured; 2] {
+        [0, self.requests.len() - 1].map(|at| &*self.requests[at])
+    }
+
+    /// Returns the recording of each process's request, if the application's server is a command.
+    fn recordings(&self) -> Option<Vec<&Recording>> {
+        let recordings = self
+            .both()
+            .map(|request| match &request.replay.as_ref().ok()?.handler {
+                Handler::Command(_, recording) => Some(recording),
+                Handler::Fork(_) => None,
+            });
+        recordings.into_iter().collect()
+    }
+
+    /// Returns whether paused forks of a test handle the requests, instead of a command.
+    pub(super) fn holds_process(&self) -> bool {
+        self.recordings().is_none()
+    }
+
+    pub(super) fn with_state(&self, state: State) -> Job {
+        Job {
+            state: Arc::new(state),
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn skipped(&self, reason: Reason) -> RaceReport {
+        RaceReport::skipped(self.race.clone(), reason)
+    }
+
+    /// Returns the case of a race, without its setup.
+    pub(super) fn case(
+        &self,
+        options: &ScanOptions,
+        forks: &mut WarmForks,
+    ) -> Result<Case, Failure> {
+        let database = self.state.database;
+        let version = crate::input::default_versions()?.resolve(DatabaseName::Product(database));
+        let mut case = Case::new(version, default_isolation(database));
+        case.guarantees = Guarantee::DEFAULT.to_vec();
+        case.needs_contention = false;
+        case.bounds.delays = Some(0);
+        case.ignore = options.all_ignored();
+        let [first, last] = self.both();
+        let is_pair = self.is_pair();
+        // A rival shares the group of its original, so the search omits the mirror image of each order.
+        let may_differ = is_pair || self.race.basis.has_rival();
+        for (captured, number) in [first, last].into_iter().zip(1..) {
+            let (launch, mut request) = handler(captured, forks)?;
+            // Requests with the same title count as identical.
+            if may_differ && (&first.method, &first.path) == (&last.method, &last.path) {
+                request.title = format!("{} #{number}", request.title).into();
+            }
+            let label: Arc<str> = format!("request-{number}").into();
+            case.processes.push(Process {
+                group: if is_pair {
+                    Arc::clone(&label)
+                } else {
+                    "request".into()
+                },
+                label,
+                sessions: 1,
+                isolation: case.isolation,
+                connect: None,
+                skew_micros: 0,
+                body: Body::External(External {
+                    launch,
+                    may_fail: false,
+                    supervision: Supervision::default(),
+                    services: options.services.clone(),
+                    requests: vec![request],
+                }),
+                events: Arc::from([]),
+            });
+        }
+        Ok(case)
+    }
+
+    /// Returns the scenario of a case whose setup is `script`.
+    pub(super) fn scenario(&self, mut case: Case, script: &str) -> Scenario {
+        case.setup = Setup::from_files(&[Source::new("the schema", script)], case.database);
+        let race = &self.race;
+        Scenario {
+            source: Source::new(race.routes.join(" and ").as_str(), ""),
+            title: race.test.as_str().into(),
+            description: "".into(),
+            sources: Vec::new(),
+            cases: vec![case],
+        }
+    }
+
+    /// Returns whether a violation is reported. A body that shows the row of a rival, as a list of members
+    /// does, differs from every serial one without being wrong.
+    pub(super) fn counts(&self, violation: &Violation) -> bool {
+        let is_only_body = |finding: &Finding| {
+            let mut subjects = finding.subjects.iter();
+            finding.kind == FindingKind::Answer
+                && subjects.all(|own| matches!(own, Subject::Body(_)))
+        };
+        !(self.race.basis.has_rival() && violation.finding.iter().any(is_only_body))
+    }
+
+    /// Returns the values that its requests carry, as the database sees them.
+    pub(super) fn input(&self) -> String {
+        let recorded = self.requests.iter().map(|request| &*request.input);
+        let replacements = self.race.basis.replacements().iter();
+        let substitutes = replacements.map(|replacement| &*replacement.substitute);
+        Vec::from_iter(recorded.chain(substitutes)).join("\n")
+    }
+
+    pub(super) fn recorded_test(
+        &self,
+        profile: &Rc<RefCell<ServerProfile>>,
+        time_slice: Option<Rc<TimeSlice>>,
+    ) -> RecordedTest {
+        RecordedTest {
+            rows: self.state.rows.as_str().into(),
+            lazy_tables: self.state.lazy_tables(),
+            known_turns: self.known_turns.clone(),
+            is_translated: self.state.is_translated(),
+            cache: CACHE_TABLE,
+            command: self.recordings().map(|recordings| ServerCommand {
+                recordings: recordings.into_iter().cloned().collect(),
+                profile: Rc::clone(profile),
+                time_slice,
+            }),
+            swaps: vec![Swap::default(), self.swap.clone()],
+            ignored_event: self.race.basis.has_rival().then_some(LOGIN_EVENT),
+        }
+    }
+}
+
+/// Returns the server that handles a request, and the request to send to it.
+fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Request), Failure> {
+    let replay = captured
+        .replay
+        .as_ref()
+        .map_err(|reason| supervise::internal_error(&reason.as_str()))?;
+    let mut request = Request {
+        title: format!("{} {}", captured.method, captured.path).into(),
+        method: "GET".to_owned(),
+        path: "/".to_owned(),
+        headers: Vec::new(),
+        body: String::new(),
+    };
+    let launch = match &replay.handler {
+        Handler::Fork(fork) => Launch::Fork {
+            socket: forks.socket(fork),
+            function: PausedFork::FUNCTION.to_owned(),
+            span: 0..0,
+        },
+        Handler::Command(argv, recording) => {
+            request = recording.own.request.clone();
+            Launch::Command(CommandLine {
+                argv: argv.to_vec(),
+                directory: None,
+                span: 0..0,
+            })
+        }
+    };
+    Ok((launch, request))
+}
+
+/// Returns a script that creates the tables and their rows. The simulated PostgreSQL cannot turn off
+/// foreign keys, so those that are added to a table follow the rows, as do the triggers. The others
+/// refer to tables that were created earlier, which are filled earlier too.
+pub(super) fn script_for_simulator(state: &State) -> String {
+    let State {
+        database, schema, ..
+    } = state;
+    let rows = &state.all_rows();
+    if *database != Dialect::Postgres {
+        let settings = "foreign_key_checks = 0, sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
+        return format!("{schema}\nSET {settings};\n{rows}");
+    }
+    let head = |sql: &str| Vec::from_iter(names(head(sql, *database), *database));
+    let is_late = |sql: &&str| {
+        let head = head(sql);
+        let has = |word: &str| head.iter().take(4).any(|other| other == word);
+        (has("create") && has("trigger"))
+            || head.ends_with(&["foreign".into(), "key".into()]) && has("alter")
+    };
+    let (late, early): (Vec<&str>, Vec<&str>) =
+        statements(schema, *database).into_iter().partition(is_late);
+    let created = Vec::from_iter(early.iter().map(|sql| head(sql).pop()));
+    let mut inserts = statements(rows, *database);
+    inserts.sort_by_cached_key(|sql| {
+        let table = head(sql).pop();
+        created
+            .iter()
+            .position(|name| *name == table)
+            .unwrap_or(usize::MAX)
+    });
+    [early, vec!["BEGIN"], inserts, vec!["COMMIT"], late]
+        .concat()
+        .join(";\n")
+}

@@ -1,0 +1,318 @@
+//! The decisions of the queue, on a clock that the tests move.
+
+use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_real::search::{RecordedRequest, Recording};
+use rowlock_reports::check::CaseReport;
+use rowlock_reports::scan::Sighting;
+
+use super::super::ScanOptions;
+use super::super::capture::Handler;
+use super::super::plan::Planner;
+use super::super::plan::tests::{BUY, test};
+use super::*;
+use crate::run::suite::SelectedCase;
+
+const MINUTE: Duration = Duration::from_secs(60);
+const BUDGET: Option<Duration> = Some(Duration::from_secs(8 * 60));
+
+/// Returns a race whose name says what it is: `pair…`, `limit…`, or else a request against its copy.
+/// If the name ends with `command`, it holds no process.
+pub(crate) fn job(name: &str) -> Job {
+    let mut test = test(&[("POST", name, BUY)]);
+    if name.ends_with("command") {
+        let request = RecordedRequest {
+            number: 0,
+            request: rowlock_model::http::Request {
+                title: name.into(),
+                method: "POST".to_owned(),
+                path: "/".to_owned(),
+                headers: Vec::new(),
+                body: String::new(),
+            },
+            rows: "".into(),
+            lazy_tables: Vec::new(),
+            issued: Vec::new(),
+        };
+        let recording = Recording {
+            own: request.into(),
+            status: 200,
+            statements: Vec::new(),
+            logins: Vec::new(),
+        };
+        test.requests[0].replay.as_mut().unwrap().handler = Handler::Command([].into(), recording);
+    }
+    let mut job = Planner::new(&ScanOptions::default()).plan(test).remove(0);
+    if name.starts_with("pair") {
+        job.requests.extend_from_within(..);
+    }
+    job.race.basis.limit = name.starts_with("limit").then_some(4);
+    job
+}
+
+/// Returns a probe if the name starts with `probe`, and otherwise a [race](job).
+pub(crate) fn work(name: &str) -> Work {
+    let job = job(name);
+    if !name.starts_with("probe") {
+        return Work::Race(job);
+    }
+    Work::Probe(Probing {
+        job,
+        is_raced: true,
+        values: Vec::new(),
+    })
+}
+
+/// Returns a sighting that the baseline does not accept.
+pub(crate) fn sighting(kind: FindingKind) -> Sighting {
+    let job = job("command");
+    let case = job.case(&ScanOptions::default(), &mut Default::default());
+    let scenario = job.scenario(case.unwrap(), "");
+    let case = SelectedCase::new(&scenario, &scenario.cases[0]).named;
+    Sighting {
+        finding: Finding::of(kind),
+        blame: Vec::new(),
+        detail: String::new(),
+        answers: Vec::new(),
+        report: Some(CaseReport::new(case)),
+    }
+}
+
+pub(crate) fn report(coverage: Coverage) -> RaceReport {
+    RaceReport {
+        coverage,
+        ..job("a").skipped(Reason::Interrupted)
+    }
+}
+
+fn unfinished() -> RaceReport {
+    report(Coverage::CutShort(Reason::Unfinished(String::new())))
+}
+
+fn name(work: &Work) -> String {
+    let (Work::Race(job) | Work::Probe(Probing { job, .. })) = work;
+    job.requests[0].route.clone()
+}
+
+fn queue(budget: Option<Duration>, pace: Pace, names: &str) -> Queue {
+    let mut queue = Queue::new(budget);
+    queue.add(names.split_whitespace().map(work), pace);
+    queue
+}
+
+fn cancelled(queue: &Queue, reason: Reason) -> Vec<String> {
+    assert!(queue.cancelled.iter().all(|entry| entry.2 == reason));
+    Vec::from_iter(queue.cancelled.iter().map(|entry| name(&entry.1)))
+}
+
+/// Runs all work, and returns its names in order, with `?` after a brief search. Each probe leads to two
+/// races. A race is cut short unless its name says otherwise.
+fn order(mut queue: Queue) -> String {
+    let now = Instant::now();
+    let mut names = Vec::new();
+    while let Some((work, terms)) = queue.start(now) {
+        assert!(names.len() < 50, "{names:?}");
+        let name = name(&work);
+        let Work::Race(race) = work else {
+            queue.end_probe(terms, vec![job("limit-done"), job("done")], now);
+            names.push(name);
+            continue;
+        };
+        let mut report = unfinished();
+        match name.rsplit('-').next().unwrap() {
+            "done" => report.coverage = Coverage::Complete,
+            "skipped" => report.coverage = Coverage::Skipped(Reason::OutOfTime),
+            "slow" => report.coverage = Coverage::CutShort(Reason::OutOfTime),
+            "racy" => report.sightings.push(sighting(FindingKind::Lost)),
+            "accepted" => report.sightings.push(Sighting {
+                report: None,
+                ..sighting(FindingKind::Lost)
+            }),
+            _ => {}
+        }
+        queue.end_race(terms, race, &report, now);
+        names.push(name + if terms.is_brief { "?" } else { "" });
+    }
+    let progress = queue.progress(1, now);
+    assert_eq!(progress.done, progress.planned);
+    names.join(" ")
+}
+
+#[test]
+fn without_a_budget_work_runs_once_in_the_order_of_planning() {
+    let queue = queue(None, Pace::Later, "limit pair slow probe racy");
+    assert_eq!(order(queue), "limit pair slow probe limit-done done racy");
+}
+
+#[test]
+fn with_a_budget_the_most_useful_work_runs_first() {
+    for (planned, expected) in [
+        ("limit pair1 a pair2 b", "a? b? a b pair1 pair2 limit"),
+        ("done skipped", "done? skipped?"),
+        ("slow a racy", "slow? a? racy? slow? racy a slow"),
+        (
+            "a-slow b-slow done",
+            "a-slow? b-slow? done? a-slow? b-slow? a-slow b-slow",
+        ),
+        (
+            "a-racy b-racy accepted",
+            "a-racy? b-racy? accepted? b-racy a-racy accepted",
+        ),
+        (
+            "probe1 probe2 limit a",
+            "a? a limit probe1 limit-done done probe2 limit-done done",
+        ),
+    ] {
+        assert_eq!(order(queue(BUDGET, Pace::Soon, planned)), expected);
+    }
+}
+
+#[test]
+fn all_work_of_a_test_that_cannot_wait_is_urgent() {
+    let mut queue = queue(BUDGET, Pace::Later, "pair1");
+    queue.add(["pair2", "probe", "a"].map(work).into_iter(), Pace::Now);
+    assert_eq!(
+        order(queue),
+        "pair2? probe limit-done? done? a? a pair2 pair1"
+    );
+}
+
+#[test]
+fn only_so_many_deferred_races_may_hold_a_process() {
+    let names = "pair ".repeat(MAX_DEFERRED) + "pair-last pair-command limit a";
+    let mut queue = queue(BUDGET, Pace::Later, &names);
+    let now = Instant::now();
+    let (first, terms) = queue.start(now).unwrap();
+    assert_eq!(name(&first), "a");
+    queue.end_race(terms, job("a"), &unfinished(), now);
+    assert_eq!(name(&queue.start(now).unwrap().0), "pair");
+    assert_eq!(cancelled(&queue, Reason::CrowdedOut), ["pair-last"]);
+}
+
+#[test]
+fn an_extra_race_displaces_the_last_probe_but_no_race() {
+    let names = "limit ".repeat(MAX_EXTRAS - 2) + "pair probe1 probe2 probe3 limit1 limit2 limit3";
+    let queue = queue(BUDGET, Pace::Later, &names);
+    assert_eq!(
+        cancelled(&queue, Reason::CrowdedOut),
+        ["probe3", "probe2", "probe1", "limit3"]
+    );
+}
+
+#[test]
+fn the_budget_counts_parallel_work_once_and_idle_time_not_at_all() {
+    let start = Instant::now();
+    let at = |minutes| start + minutes * MINUTE;
+    let mut queue = queue(BUDGET, Pace::Now, "probe probe probe");
+    let [first, second] = [0, 1].map(|minute| queue.start(at(minute)).unwrap().1);
+    queue.end_probe(first, Vec::new(), at(2));
+    queue.end_probe(second, Vec::new(), at(3));
+    queue.start(at(10));
+    assert_eq!(queue.budget_left(at(11)), Some(4 * MINUTE));
+    assert_eq!(queue.budget_left(at(30)), Some(Duration::ZERO));
+}
+
+#[test]
+fn urgent_work_leaves_a_part_of_the_budget_to_other_requests() {
+    let now = Instant::now();
+    for (pace, names, expected) in [
+        (Pace::Now, "probe", (60, None)),
+        (Pace::Later, "probe", (420, None)),
+        (Pace::Later, "a b", (420, Some(210))),
+        (Pace::Later, "a pair", (420, None)),
+        (Pace::Now, "a probe", (420, None)),
+    ] {
+        let mut queue = queue(BUDGET, pace, names);
+        queue.spent = MINUTE;
+        let terms = queue.start(now).unwrap().1;
+        let seconds = |end: Instant| (end - now).as_secs();
+        assert_eq!(
+            (
+                seconds(terms.deadline.unwrap()),
+                terms.slice_end.map(seconds)
+            ),
+            expected,
+            "{names}"
+        );
+    }
+}
+
+#[test]
+fn a_race_that_reaches_the_deadline_has_not_yielded() {
+    let now = Instant::now();
+    for (minutes, begun) in [(7, 0), (8, 1)] {
+        let mut queue = queue(BUDGET, Pace::Later, "a b pair");
+        let terms = queue.start(now).unwrap().1;
+        let report = report(Coverage::CutShort(Reason::OutOfTime));
+        queue.end_race(terms, job("a"), &report, now + minutes * MINUTE);
+        assert_eq!(queue.progress(1, now).begun, begun);
+    }
+}
+
+#[test]
+fn the_remaining_time_is_that_of_the_races_left_within_the_budget() {
+    let now = Instant::now();
+    for (budget, workers, minutes) in [(None, 1, 5), (None, 2, 3), (Some(3 * MINUTE), 1, 2)] {
+        let mut queue = queue(budget, Pace::Now, "probe a b c d");
+        let terms = queue.start(now).unwrap().1;
+        queue.end_probe(terms, vec![job("e")], now + MINUTE);
+        let progress = queue.progress(workers, now);
+        assert_eq!(
+            (progress.done, progress.planned, progress.remaining),
+            (1, 6, None)
+        );
+        queue.tests_time = Some(MINUTE);
+        assert_eq!(
+            queue.progress(workers, now).remaining,
+            Some((minutes + 1) * MINUTE)
+        );
+        queue.is_closed = true;
+        assert_eq!(
+            queue.progress(workers, now).remaining,
+            Some(minutes * MINUTE)
+        );
+    }
+}
+
+#[test]
+fn a_test_waits_for_its_work_and_for_the_races_that_follow_from_it() {
+    let now = Instant::now();
+    let mut queue = queue(BUDGET, Pace::Later, "a pair");
+    let added = queue.add([work("probe")].into_iter(), Pace::Now);
+    let blocks = |pace, workers| queue.blocks_test(&added, pace, workers);
+    assert!(blocks(Pace::Soon, 1) && !blocks(Pace::Soon, 2) && !blocks(Pace::Later, 1));
+    queue.start(now);
+    for follow_ups in [vec![job("limit")], Vec::new()] {
+        assert!(queue.blocks_test(&added, Pace::Now, 1));
+        let terms = queue.start(now).unwrap().1;
+        assert!(queue.blocks_test(&added, Pace::Now, 1));
+        queue.end_probe(terms, follow_ups, now);
+    }
+    assert!(!queue.blocks_test(&added, Pace::Now, 1));
+}
+
+#[test]
+fn a_worker_waits_for_the_end_of_the_tests_and_for_work_that_may_lead_to_more() {
+    let now = Instant::now();
+    let mut queue = queue(BUDGET, Pace::Later, "a probe");
+    assert!(!queue.blocks_worker());
+    let race = queue.start(now).unwrap().1;
+    assert!(queue.blocks_worker());
+    queue.is_closed = true;
+    assert!(!queue.blocks_worker());
+    let probe = queue.start(now).unwrap().1;
+    queue.end_race(race, job("a"), &report(Coverage::Complete), now);
+    assert!(queue.blocks_worker());
+    queue.end_probe(probe, Vec::new(), now);
+    assert!(!queue.blocks_worker() && queue.start(now).is_none());
+}
+
+#[test]
+fn the_first_failure_cancels_the_waiting_work_and_all_later_work() {
+    let mut queue = queue(BUDGET, Pace::Later, "a pair");
+    queue.fail(Failure::BrokenPipe);
+    queue.fail(Failure::Usage(String::new()));
+    queue.add([work("b")].into_iter(), Pace::Now);
+    assert!(matches!(queue.failure, Some(Failure::BrokenPipe)));
+    assert_eq!(cancelled(&queue, Reason::Interrupted), ["a", "pair", "b"]);
+    assert_eq!(order(queue), "");
+}

@@ -1,0 +1,252 @@
+//! Collects the results of the races and the probes, which end in any order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowlock_reports::layout::pluralize;
+use rowlock_reports::scan::{
+    Cost, Coverage, FindingKind, Identity, Race, RaceReport, Reason, ScanReport, Sighting,
+};
+
+use super::job::Job;
+use super::queue::{Position, Work};
+
+/// Why a request may have races that were not looked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Gap {
+    OutOfTime,
+    CrowdedOut,
+    Unrepeatable,
+    Bulk,
+    /// The states that were made for it do not load, or real requests have refuted them.
+    Unconfirmed,
+}
+
+impl Gap {
+    /// Returns the remark on the requests to these routes, of which there is at least one.
+    fn note(self, routes: &BTreeSet<String>) -> String {
+        let cause = match self {
+            Gap::OutOfTime => "the time limit of the scan left no time for that",
+            Gap::CrowdedOut => "under a time limit, only so many can wait for the other races",
+            Gap::Unrepeatable => "a repeated request failed or did not end",
+            Gap::Bulk => "a request changes too many rows",
+            Gap::Unconfirmed => "the rows after many such requests could not be computed",
+        };
+        format!(
+            "Not raced at a limit or with other values: {}, such as `{}`, because {cause}",
+            pluralize(routes.len() as u64, "route"),
+            routes.first().map_or("", String::as_str)
+        )
+    }
+}
+
+/// Orders the sightings of a finding, the most useful first: by kind, then a plain race before any other,
+/// then a request against itself before a pair, and then by position.
+type Rank = (FindingKind, bool, bool, Position);
+
+/// The results so far.
+#[derive(Default)]
+pub(super) struct Results {
+    reports: BTreeMap<Position, RaceReport>,
+    /// The tentative races that were skipped, each with its reason. They have no reports.
+    pub(super) unraced: Vec<(Race, String)>,
+    /// The routes whose probes have left something out, by the cause.
+    gaps: BTreeMap<Gap, BTreeSet<String>>,
+    /// The best rank at which fixes were tried for each finding. The races against a rival count apart,
+    /// since their sighting may be shown although it is not the worst.
+    fixed: BTreeMap<(Identity, bool), Rank>,
+    announced: BTreeSet<Identity>,
+    pub(super) cost: Cost,
+    runs_by_basis: BTreeMap<&'static str, u64>,
+    /// The number of tests that were not recorded.
+    pub(super) unrecorded: usize,
+    /// See [`ScanReport::problem`].
+    pub(super) problem: Option<String>,
+    pub(super) notes: BTreeSet<String>,
+}
+
+impl Results {
+    /// Returns whether a sighting is the first of its finding that the user should be told of at once.
+    /// The race of a direct call may still be [removed](super::nesting), so it waits for the report.
+    pub(super) fn announce(&mut self, race: &Race, sighting: &Sighting) -> bool {
+        let is_reported = sighting.report.is_some() && !race.basis.has_call();
+        is_reported && self.announced.insert(sighting.identity(race))
+    }
+
+    /// Returns whether a sighting may be the one that is shown for its finding. Whichever thread is
+    /// faster, the one with the best rank gets fixes.
+    pub(super) fn wants_fixes(&mut self, at: Position, job: &Job, sighting: &Sighting) -> bool {
+        let basis = &job.race.basis;
+        let rank = (sighting.finding.kind, !basis.is_plain(), job.is_pair(), at);
+        let key = (sighting.identity(&job.race), basis.has_rival());
+        let best = self.fixed.entry(key).or_insert(rank);
+        *best = rank.min(*best);
+        *best == rank
+    }
+
+    /// Adds the report of a race, and keeps the sightings of an earlier search of it.
+    pub(super) fn add(&mut self, at: Position, job: &Job, report: RaceReport) {
+        self.cost += report.cost;
+        *self.runs_by_basis.entry(job.race.basis.name()).or_default() += report.cost.all_runs;
+        self.store(at, job, report);
+    }
+
+    fn store(&mut self, at: Position, job: &Job, mut report: RaceReport) {
+        match (self.reports.remove(&at), report.coverage.clone()) {
+            // By now the budget may be used up, or the tokens of the test may have expired.
+            (Some(earlier), Coverage::Skipped(reason)) => {
+                report = earlier;
+                report.coverage = Coverage::CutShort(reason);
+            }
+            (Some(earlier), _) => {
+                report.keep_sightings(earlier.sightings);
+                // A search that has only just begun again does not undo the earlier runs.
+                report.runs = report.runs.max(earlier.runs);
+            }
+            (None, Coverage::Skipped(reason)) if !reason.is_external() => {
+                // Rows that Rowlock has made are no reason to complain about a request.
+                if job.race.basis.limit.is_some() {
+                    return self.skip_limit(job, reason.as_str());
+                } else if job.is_tentative {
+                    return self.unraced.push((report.race, reason.as_str().to_owned()));
+                }
+            }
+            (None, _) => {}
+        }
+        self.reports.insert(at, report);
+    }
+
+    /// Accounts for work that the queue has cancelled.
+    pub(super) fn cancel(&mut self, at: Position, work: Work, reason: Reason) {
+        match (work, reason) {
+            (Work::Race(job), reason) => self.store(at, &job, job.skipped(reason)),
+            (Work::Probe(probe), Reason::CrowdedOut) => self.add_gap(Gap::CrowdedOut, &probe.job),
+            (Work::Probe(_), _) => {}
+        }
+    }
+
+    pub(super) fn skip_limit(&mut self, job: &Job, reason: &str) {
+        let route = job.race.routes.join("`, `");
+        let note = format!("Not raced: `{route}` at its limit: {reason}");
+        self.notes.insert(note);
+    }
+
+    pub(super) fn add_gap(&mut self, gap: Gap, job: &Job) {
+        let routes = job.race.routes.iter().cloned();
+        self.gaps.entry(gap).or_default().extend(routes);
+    }
+
+    /// Adds the results to the report of the planner.
+    pub(super) fn complete(self, report: &mut ScanReport) {
+        report.races.splice(..0, self.reports.into_values());
+        let gaps = self.gaps.iter().map(|(gap, routes)| gap.note(routes));
+        report.notes.extend(gaps.chain(self.notes));
+        report.cost = self.cost;
+        report.runs_by_basis = self.runs_by_basis;
+        report.unrecorded = self.unrecorded;
+        report.problem = self.problem;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::queue::tests::{job, report, sighting, work};
+    use super::*;
+
+    #[test]
+    fn a_second_search_loses_neither_the_findings_nor_the_runs_of_the_first() {
+        let failed = || Reason::Failed(String::new());
+        for (second, expected) in [
+            (Coverage::Complete, Coverage::Complete),
+            (Coverage::Skipped(failed()), Coverage::CutShort(failed())),
+        ] {
+            let mut first = report(Coverage::CutShort(Reason::OutOfTime));
+            first.sightings.push(sighting(FindingKind::Lost));
+            first.runs = 3;
+            let mut results = Results::default();
+            for mut report in [first, report(second)] {
+                report.cost.all_runs = 5;
+                results.add((0, 0), &job("limit"), report);
+            }
+            let last = &results.reports[&(0, 0)];
+            assert_eq!(
+                (last.sightings.len(), last.runs, &last.coverage),
+                (1, 3, &expected)
+            );
+            assert_eq!(
+                [results.cost.all_runs, results.runs_by_basis["limit"]],
+                [10; 2]
+            );
+        }
+    }
+
+    #[test]
+    fn a_skipped_race_that_no_test_vouches_for_is_only_a_remark() {
+        let departed = || Reason::Departed(String::new());
+        for (name, is_tentative, reason, expected) in [
+            ("a", false, departed(), [1, 0, 0]),
+            ("limit", false, departed(), [0, 1, 0]),
+            ("pair", true, departed(), [0, 0, 1]),
+            ("limit", true, Reason::OutOfTime, [1, 0, 0]),
+        ] {
+            let mut job = job(name);
+            job.is_tentative = is_tentative;
+            let mut results = Results::default();
+            results.add((0, 0), &job, job.skipped(reason));
+            assert_eq!(
+                [
+                    results.reports.len(),
+                    results.notes.len(),
+                    results.unraced.len()
+                ],
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn cancelled_work_is_still_counted() {
+        for (reason, notes) in [(Reason::CrowdedOut, 1), (Reason::Interrupted, 0)] {
+            let mut results = Results::default();
+            results.cancel((0, 0), work("a"), reason.clone());
+            results.cancel((1, 0), work("probe"), reason.clone());
+            let mut report = ScanReport::default();
+            results.complete(&mut report);
+            assert_eq!((report.races.len(), report.notes.len()), (1, notes));
+            assert_eq!(report.races[0].coverage, Coverage::Skipped(reason));
+        }
+    }
+
+    #[test]
+    fn a_finding_is_announced_once_and_only_if_the_report_will_show_it() {
+        let mut results = Results::default();
+        let [race, mut call] = ["a"; 2].map(|name| job(name).race);
+        call.basis.is_call[0] = true;
+        let [new, mut accepted] = [FindingKind::Lost; 2].map(sighting);
+        accepted.report = None;
+        assert!(!results.announce(&race, &accepted) && !results.announce(&call, &new));
+        assert!(results.announce(&race, &new));
+        assert!(!results.announce(&race, &new));
+    }
+
+    #[test]
+    fn fixes_are_tried_unless_a_simpler_or_earlier_race_has_tried_them() {
+        let mut results = Results::default();
+        let lost = sighting(FindingKind::Lost);
+        for (name, at, expected) in [
+            ("limit", 1, true),
+            ("pair", 2, true),
+            ("a", 5, true),
+            ("a", 6, false),
+            ("a", 4, true),
+            ("pair", 0, false),
+            ("rival", 9, true),
+        ] {
+            let mut job = job(name);
+            job.race.routes.clear();
+            if name == "rival" {
+                job.race.basis.opponent = rowlock_reports::scan::Opponent::Rival(Vec::new());
+            }
+            assert_eq!(results.wants_fixes((at, 0), &job, &lost), expected, "{at}");
+        }
+    }
+}
