@@ -20,7 +20,7 @@ use self::forward::{Delta, Observation};
 use self::script::Script;
 use super::changes::TableChange;
 use super::job::{Job, Probing};
-use super::probe::{Prober, claim, has_crashed};
+use super::probe::{Prober, has_crashed, race_key};
 use super::race::Probed;
 use super::results::Gap;
 
@@ -117,7 +117,7 @@ fn last_holding(mut low: u64, mut high: u64, mut holds: impl FnMut(u64) -> bool)
 pub(super) fn in_test(prober: &Prober<'_, '_>, probing: &Probing, twice: &Probed) -> Option<Job> {
     let job = &probing.job;
     let is_at_limit = prober.is_refused(&twice.turns[0], &twice.turns[1]);
-    let is_first = is_at_limit && prober.claims.insert(job.race.identity);
+    let is_first = is_at_limit && prober.reserve(job.race.identity);
     (is_first && !probing.is_raced).then(|| job.clone())
 }
 
@@ -167,8 +167,8 @@ pub(super) fn find(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed) -> Op
             return None;
         }
     };
-    let claim = claim("limit", job, &distant?.turns[0]);
-    search.prober.claims.insert(claim).then_some(found)
+    let key = race_key("limit", job, &distant?.turns[0]);
+    search.prober.reserve(key).then_some(found)
 }
 
 /// Returns the script that repeats what the first request in a probe of `job` has done to the compared tables.
@@ -253,11 +253,8 @@ impl Search<'_, '_, '_> {
     /// Returns false if a request from a distant state shows that there is no limit, or only a known one.
     fn may_be_new_limit(&self, distant: Option<&Probed>) -> bool {
         distant.is_none_or(|probed| {
-            !self.is_usual(probed, 0)
-                && !self
-                    .prober
-                    .claims
-                    .contains(claim("limit", self.job, &probed.turns[0]))
+            let key = race_key("limit", self.job, &probed.turns[0]);
+            !self.is_usual(probed, 0) && !self.prober.is_reserved(key)
         })
     }
 

@@ -1,7 +1,5 @@
 //! Runs a request alone or after another, in order to find the races that no test comes near.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use rowlock_model::sql_text::is_named;
@@ -29,7 +27,7 @@ const PATIENCE: (Duration, u32) = (Duration::from_secs(20), 5);
 
 /// Returns the hash that the races of one `kind` share if their requests are similar, and the second of them
 /// fares as in `turn`.
-pub(super) fn claim(kind: &str, job: &Job, turn: &ProbedTurn) -> u64 {
+pub(super) fn race_key(kind: &str, job: &Job, turn: &ProbedTurn) -> u64 {
     let statements = turn.statements.iter().map(|statement| &*statement.sql);
     let outline = outline(statements, &job.state.vocabulary);
     let text = format!("{kind} {:?} {outline:?}", turn.status());
@@ -44,39 +42,12 @@ pub(super) fn has_crashed(turn: &ProbedTurn, may_raise: bool) -> bool {
     answer.is_none_or(|answer| answer.kind == AnswerKind::Unhandled && !is_refusal)
 }
 
-/// The hash of each race that a probe has led to, with the least position of such a probe in the queue.
-pub(super) type Claimed = Mutex<BTreeMap<u64, usize>>;
-
-/// Keeps the probes of similar requests from leading to the same race. Whichever thread is faster, the
-/// first of them gets it.
-pub(super) struct Claims<'a> {
-    pub(super) claimed: &'a Claimed,
-    /// The position of this probe.
-    pub(super) at: usize,
-}
-
-impl Claims<'_> {
-    pub(super) fn contains(&self, hash: u64) -> bool {
-        let claimed = lock(self.claimed);
-        claimed.get(&hash).is_some_and(|first| *first <= self.at)
-    }
-
-    /// Returns whether this probe gets the race.
-    pub(super) fn insert(&self, hash: u64) -> bool {
-        let mut claimed = lock(self.claimed);
-        let first = claimed.entry(hash).or_insert(usize::MAX);
-        self.at < std::mem::replace(first, self.at.min(*first))
-    }
-}
-
 /// Runs the probes of one request.
 pub(super) struct Prober<'a, 'b> {
     racer: &'a mut Racer<'b>,
-    pub(super) claims: Claims<'a>,
+    terms: Assignment,
     /// The tables and columns that are not compared.
     pub(super) ignore: Vec<String>,
-    /// The end of the time budget of the scan.
-    deadline: Option<Instant>,
     /// The time limit of a probe, once the first has shown what is normal.
     patience: Option<Duration>,
     /// Whether a probe has been stopped. The next would be too, and a search must not draw conclusions.
@@ -93,7 +64,7 @@ impl Prober<'_, '_> {
     /// the two and 1 for the second, and is empty in order to only load the state. Returns `None` if
     /// the probe has failed.
     pub(super) fn probe(&mut self, job: &Job, processes: &[usize]) -> Option<Probed> {
-        let is_late = || self.deadline.is_some_and(|end| end <= Instant::now());
+        let is_late = || self.terms.is_overdue(Instant::now());
         if self.is_stopped || self.failure.is_some() || supervise::is_interrupted() {
             return None;
         }
@@ -103,7 +74,7 @@ impl Prober<'_, '_> {
         }
         let start = Instant::now();
         let timeout = self.patience.map(|patience| start + patience);
-        let end = timeout.into_iter().chain(self.deadline).min();
+        let end = timeout.into_iter().chain(self.terms.deadline).min();
         let result = self.racer.probe(job, processes, end, &mut self.cost);
         match result.transpose()? {
             Ok(Ok(probed)) => {
@@ -120,6 +91,16 @@ impl Prober<'_, '_> {
             Err(failure) => self.failure = Some(failure),
         }
         None
+    }
+
+    /// Returns whether an earlier probe has led to the race with this [key](race_key).
+    pub(super) fn is_reserved(&self, key: u64) -> bool {
+        lock(self.racer.results).is_reserved(key, self.terms.position)
+    }
+
+    /// Returns whether this probe gets a race. In a thorough scan, every probe does.
+    pub(super) fn reserve(&self, key: u64) -> bool {
+        self.racer.options.is_thorough || lock(self.racer.results).reserve(key, self.terms.position)
     }
 
     /// Returns the changes that the request at a position in a probe has made to the compared tables.
@@ -149,18 +130,11 @@ pub(super) fn run(
     racer: &mut Racer<'_>,
     probing: &Probing,
     terms: Assignment,
-    claimed: &Claimed,
 ) -> Result<Vec<Job>, Failure> {
-    let unshared = Claimed::default();
-    let is_thorough = racer.options.is_thorough;
     let mut prober = Prober {
-        claims: Claims {
-            claimed: if is_thorough { &unshared } else { claimed },
-            at: terms.position.0,
-        },
         ignore: racer.options.all_ignored(),
         racer,
-        deadline: terms.deadline,
+        terms,
         patience: None,
         is_stopped: false,
         gap: None,
@@ -205,18 +179,4 @@ fn follow_ups(prober: &mut Prober<'_, '_>, probing: &Probing) -> Vec<Job> {
     jobs.extend(rival::races(prober, probing, &twice, has_limit));
     prober.cost.rival_probe_runs = prober.cost.all_runs - runs;
     jobs
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_first_probe_gets_a_race_even_if_it_is_slower() {
-        let claimed = &Claimed::default();
-        let gets = [8, 4, 4, 6].map(|at| Claims { claimed, at }.insert(1));
-        assert_eq!(gets, [true, true, false, false]);
-        let is_taken = [3, 4].map(|at| Claims { claimed, at }.contains(1));
-        assert_eq!(is_taken, [false, true]);
-    }
 }

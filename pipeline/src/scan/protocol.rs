@@ -11,8 +11,8 @@ use std::net::Shutdown;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
-use super::nesting::{Nesting, skip_inner_calls};
+use super::nesting::Nesting;
 use super::queue::Pace;
 use super::state::{Additions, Models, Source, State};
 use super::workers::{Scan, require_confinement, run};
@@ -204,13 +204,8 @@ impl Client {
     }
 
     /// Serves the connection until it is closed. Returns whether the tests have ended.
-    fn serve(
-        &mut self,
-        scan: &Scan<'_>,
-        database: Option<Dialect>,
-        nestings: &mpsc::Sender<Nesting>,
-    ) -> io::Result<bool> {
-        self.send(&Greeting::new(database)?)?;
+    fn serve(&mut self, scan: &Scan<'_>) -> io::Result<bool> {
+        self.send(&Greeting::new(scan.states.target)?)?;
         let mut states = Vec::new();
         while let Some(message) = self.receive()? {
             match message {
@@ -266,7 +261,7 @@ impl Client {
                     self.send(&Reply::Ok(()))?;
                 }
                 Message::Nesting(nesting) => {
-                    nestings.send(nesting).map_err(io::Error::other)?;
+                    lock(&scan.results).nestings.push(nesting);
                     self.send(&Reply::Ok(()))?;
                 }
                 Message::Sanitize { lines } => {
@@ -358,31 +353,23 @@ pub fn capture(
                 thread::sleep(POLL_INTERVAL);
             }
         });
-        let (nestings, received) = mpsc::channel();
         // The tests wait for the socket, so they do not start if the scan refuses its services.
         let recorder = |scan: &Scan<'_>| {
             let listener = UnixListener::bind(socket).map_err(failed)?;
             listener.set_nonblocking(true).map_err(failed)?;
-            accept(&listener, scan, options.database, &nestings).map_err(failed)
+            accept(&listener, scan).map_err(failed)
         };
         let report = supervise::catch(|| run(options, progress, recorder));
         is_done.store(true, Relaxed);
-        let mut report = report??;
-        skip_inner_calls(&Vec::from_iter(received.try_iter()), &mut report);
         Ok(ScanReport {
             option_prefix: "rowlock-",
-            ..report
+            ..report??
         })
     })
 }
 
 /// Serves each connection on a thread, until the tests have ended.
-fn accept(
-    listener: &UnixListener,
-    scan: &Scan<'_>,
-    database: Option<Dialect>,
-    nestings: &mpsc::Sender<Nesting>,
-) -> io::Result<()> {
+fn accept(listener: &UnixListener, scan: &Scan<'_>) -> io::Result<()> {
     thread::scope(|scope| {
         let mut clients = Vec::new();
         let mut streams = Vec::new();
@@ -392,7 +379,7 @@ fn accept(
                     stream.set_nonblocking(false)?;
                     streams.push(stream.try_clone()?);
                     let mut client = Client(BufReader::new(stream));
-                    clients.push(scope.spawn(move || client.serve(scan, database, nestings)));
+                    clients.push(scope.spawn(move || client.serve(scan)));
                 }
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) => thread::sleep(POLL_INTERVAL),

@@ -8,6 +8,7 @@ use rowlock_reports::scan::{
 };
 
 use super::job::Job;
+use super::nesting::{Nesting, skip_inner_calls};
 use super::queue::{Position, Work};
 
 /// Why a request may have races that were not looked for.
@@ -54,6 +55,8 @@ pub(super) struct Results {
     /// The best rank at which fixes were tried for each finding. The races against a rival count apart,
     /// since their sighting may be shown although it is not the worst.
     fixed: BTreeMap<(Identity, bool), Rank>,
+    /// The key of each race that probes have led to, with the position of the first such probe.
+    reserved: BTreeMap<u64, Position>,
     announced: BTreeSet<Identity>,
     pub(super) cost: Cost,
     runs_by_basis: BTreeMap<&'static str, u64>,
@@ -61,6 +64,7 @@ pub(super) struct Results {
     pub(super) unrecorded: usize,
     /// See [`ScanReport::problem`].
     pub(super) problem: Option<String>,
+    pub(super) nestings: Vec<Nesting>,
     pub(super) notes: BTreeSet<String>,
 }
 
@@ -81,6 +85,18 @@ impl Results {
         let best = self.fixed.entry(key).or_insert(rank);
         *best = rank.min(*best);
         *best == rank
+    }
+
+    pub(super) fn is_reserved(&self, key: u64, at: Position) -> bool {
+        self.reserved.get(&key).is_some_and(|first| *first <= at)
+    }
+
+    /// Returns whether the probe at a position gets a race that the probes of similar requests lead to as
+    /// well. Whichever thread is faster, the first of them gets it.
+    pub(super) fn reserve(&mut self, key: u64, at: Position) -> bool {
+        let is_first = !self.is_reserved(key, at);
+        self.reserved.extend(is_first.then_some((key, at)));
+        is_first
     }
 
     /// Adds the report of a race, and keeps the sightings of an earlier search of it.
@@ -138,6 +154,7 @@ impl Results {
     /// Adds the results to the report of the planner.
     pub(super) fn complete(self, report: &mut ScanReport) {
         report.races.splice(..0, self.reports.into_values());
+        skip_inner_calls(&self.nestings, report);
         let gaps = self.gaps.iter().map(|(gap, routes)| gap.note(routes));
         report.notes.extend(gaps.chain(self.notes));
         report.cost = self.cost;
@@ -201,6 +218,15 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn the_first_probe_gets_a_race_even_if_it_is_slower() {
+        let mut results = Results::default();
+        let gets = [8, 4, 4, 6].map(|at| results.reserve(1, (at, 0)));
+        assert_eq!(gets, [true, true, false, false]);
+        let is_taken = [3, 4].map(|at| results.is_reserved(1, (at, 0)));
+        assert_eq!(is_taken, [false, true]);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use self::values::{Known, has_string};
 use super::changes::TableChange;
 use super::job::{Job, Probing};
 use super::limit;
-use super::probe::{Prober, claim, has_crashed};
+use super::probe::{Prober, has_crashed, race_key};
 use super::race::Probed;
 
 /// Returns the races of a request against its rival. `twice` is the probe of the request and its copy, and
@@ -46,12 +46,12 @@ pub(super) fn races(
     let is_contested = is_refused
         || rows_of_both(&first, &rival).any(|row| does_more || has_substitute(row, &job.swap));
     let mut jobs = Vec::new();
-    let claim = claim("rival", &job, &both.turns[1]);
+    let key = race_key("rival", &job, &both.turns[1]);
     if is_contested
-        && !prober.claims.contains(claim)
+        && !prober.is_reserved(key)
         && (!is_refused || is_refused_by_rows(prober, &job, &both))
         && is_like_original(prober, &job, twice, &both)
-        && prober.claims.insert(claim)
+        && prober.reserve(key)
     {
         jobs.push(job.clone());
     }

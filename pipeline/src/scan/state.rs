@@ -160,7 +160,7 @@ type Known = (Catalog, Option<String>, Result<Arc<Schema>, String>);
 #[derive(Debug)]
 pub(crate) struct States {
     /// The database that the user has named.
-    target: Option<Dialect>,
+    pub(super) target: Option<Dialect>,
     ignore: Vec<String>,
     known: Mutex<Vec<Known>>,
     /// The latest versions of the large tables, most recently used first.

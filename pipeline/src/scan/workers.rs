@@ -11,12 +11,11 @@ use rowlock_reports::scan::{RaceReport, Reason, ScanReport};
 use super::capture::Test;
 use super::job::Job;
 use super::plan::Planner;
-use super::probe::{self, Claimed};
 use super::queue::{Assignment, Pace, Queue, Work};
 use super::race::Racer;
 use super::results::Results;
 use super::state::States;
-use super::{ScanObserver, ScanOptions, lock};
+use super::{ScanObserver, ScanOptions, lock, probe};
 use crate::run::Failure;
 use crate::{Threads, supervise};
 
@@ -33,7 +32,6 @@ pub(crate) struct Scan<'a> {
     progress: &'a dyn ScanObserver,
     workers: usize,
     planner: Mutex<Planner<'a>>,
-    claimed: Claimed,
     queue: Mutex<Queue>,
     changed: Condvar,
     /// A thread that holds this lock must not lock the queue.
@@ -67,7 +65,6 @@ pub(crate) fn run(
         progress,
         workers: workers.max(1),
         planner: Mutex::new(Planner::new(options)),
-        claimed: Claimed::default(),
         queue: Mutex::new(Queue::new(Some(budget).filter(|budget| !budget.is_zero()))),
         results: Mutex::default(),
         first_test: OnceLock::new(),
@@ -204,7 +201,7 @@ impl Scan<'_> {
             match work {
                 Work::Race(job) => self.race(&mut racer, job, assignment),
                 Work::Probe(probing) => {
-                    let jobs = probe::run(&mut racer, &probing, assignment, &self.claimed);
+                    let jobs = probe::run(&mut racer, &probing, assignment);
                     let jobs = self.unless_failed(jobs).unwrap_or_default();
                     self.update(|queue| queue.end_probe(assignment, jobs, Instant::now()));
                 }
