@@ -54,6 +54,12 @@ impl TableChange {
         cells.map(|(_, value)| value.clone()).collect()
     }
 
+    /// Returns the inserted rows, and the new versions of the updated ones.
+    pub(super) fn new_rows(&self) -> impl Iterator<Item = &Row> {
+        let updated = self.updated.iter().map(|[_, new]| new);
+        self.inserted.iter().chain(updated)
+    }
+
     /// Returns the number of changed rows.
     pub(super) fn rows(&self) -> usize {
         self.inserted.len() + self.deleted.len() + self.updated.len()

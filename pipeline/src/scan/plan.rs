@@ -17,6 +17,7 @@ use super::capture::{Captured, Origin, Test};
 use super::job::{Job, Probing};
 use super::rival;
 use super::shape::{Shape, Usage, Vocabulary, outline};
+use crate::shard::Shard;
 use pairs::Pairs;
 
 /// Remembers what has been raced.
@@ -42,7 +43,7 @@ pub(super) struct Planner<'a> {
     successes: BTreeMap<String, bool>,
     /// The routes of the pages that have made each write.
     page_writes: BTreeMap<Shape, BTreeSet<String>>,
-    pairs: Pairs<'a>,
+    pairs: Pairs,
 }
 
 /// A request that can be sent again.
@@ -104,9 +105,9 @@ fn identity(request: &Captured, usage: &Usage) -> String {
 }
 
 /// Returns whether the race with an identity belongs to this shard.
-fn owns(options: &ScanOptions, identity: &str) -> bool {
+fn owns(shard: Option<Shard>, identity: &str) -> bool {
     let hash = xxh3_64(identity.as_bytes());
-    options.shard.is_none_or(|shard| shard.owns(hash))
+    shard.is_none_or(|shard| shard.owns(hash))
 }
 
 fn race(test: &Origin, requests: &[&Arc<Captured>], opponent: Opponent, identity: &str) -> Race {
@@ -154,7 +155,7 @@ impl<'a> Planner<'a> {
             let identity = identity(request, &usage);
             if let Err(reason) = &request.replay
                 && distinct.insert((identity.clone(), request.is_call()))
-                && owns(self.options, &identity)
+                && owns(self.options.shard, &identity)
             {
                 let race = race(test, &[request], Opponent::Copy, &identity);
                 races.push(RaceReport::skipped(race, reason.clone()));
@@ -230,14 +231,11 @@ impl<'a> Planner<'a> {
             |shape: &Shape| self.page_writes.get(shape).is_some_and(|r| r.len() > 1);
         let usage = Usage::of(&request.statements, known, is_bookkeeping);
         let candidate = Candidate { request, usage };
-        for shape in candidate
-            .usage
-            .writes
-            .iter()
-            .filter(|_| candidate.is_page())
-        {
-            let routes = self.page_writes.entry(shape.clone()).or_default();
-            routes.insert(candidate.request.route.clone());
+        if candidate.is_page() {
+            for shape in &candidate.usage.writes {
+                let routes = self.page_writes.entry(shape.clone()).or_default();
+                routes.insert(candidate.request.route.clone());
+            }
         }
         candidate
     }
@@ -260,7 +258,7 @@ impl<'a> Planner<'a> {
         let is_wanted =
             self.distinct.insert((identity.clone(), request.is_call())) || self.options.is_thorough;
         self.report.alike += usize::from(!is_wanted);
-        let job = owns(self.options, &identity).then(|| Job {
+        let job = owns(self.options.shard, &identity).then(|| Job {
             race: race(test, &[request], Opponent::Copy, &identity),
             requests: vec![Arc::clone(request)],
             state: Arc::clone(&replay.state),

@@ -82,10 +82,9 @@ pub fn record(
     })?;
     // The recording has started the server once.
     report.cost.server_starts += 1;
-    report
-        .races
-        .iter_mut()
-        .for_each(|raced| raced.race.command += &after);
+    for raced in &mut report.races {
+        raced.race.command += &after;
+    }
     Ok(report)
 }
 
@@ -174,42 +173,30 @@ fn command_line(traffic: &Traffic, options: &ScanOptions) -> (String, String) {
     let mut add = |option: &str, value: &dyn std::fmt::Display| {
         line += &format!(" --{option} {}", shell_word(&value.to_string()));
     };
-    traffic
-        .setup_command
-        .iter()
-        .for_each(|command| add("setup-command", command));
-    traffic
-        .setup
-        .iter()
-        .for_each(|path| add("setup", &path.display()));
+    if let Some(command) = &traffic.setup_command {
+        add("setup-command", command);
+    }
+    for path in &traffic.setup {
+        add("setup", &path.display());
+    }
     traffic.port.iter().for_each(|port| add("port", port));
     if let Some(database) = options.database {
         let prefix = if options.is_simulated { "sim:" } else { "" };
-        let version = options
-            .check
-            .filter
-            .databases
-            .iter()
-            .find_map(|name| name.version());
+        let named = &options.check.filter.databases;
+        let version = named.iter().find_map(|name| name.version());
         let version = version.map_or(String::new(), |version| format!(":{}", version.number()));
         add("on", &format!("{prefix}{}{version}", database.name()));
     }
     options.ignore.iter().for_each(|name| add("ignore", name));
-    options
-        .services
-        .allowed
-        .iter()
-        .for_each(|address| add("allow-service", address));
-    options
-        .services
-        .ignored
-        .iter()
-        .for_each(|address| add("ignore-service", address));
-    line += if options.is_thorough {
-        " --thorough"
-    } else {
-        ""
-    };
+    for address in &options.services.allowed {
+        add("allow-service", address);
+    }
+    for address in &options.services.ignored {
+        add("ignore-service", address);
+    }
+    if options.is_thorough {
+        line += " --thorough";
+    }
     let words = Vec::from_iter(traffic.command.iter().map(|word| shell_word(word)));
     (line, format!(" -- {}", words.join(" ")))
 }

@@ -114,7 +114,7 @@ fn is_like_original(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed, both
         return false;
     };
     let [original, alone] = [twice, &reversed].map(|run| prober.changes(run, 0));
-    let mut stored = alone.iter().flat_map(new_rows);
+    let mut stored = alone.iter().flat_map(TableChange::new_rows);
     let statuses = |run: &Probed| Vec::from_iter(run.turns.iter().map(ProbedTurn::status));
     statuses(&reversed) == statuses(both)
         && written_rows(&alone) == written_rows(&original)
@@ -124,12 +124,6 @@ fn is_like_original(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed, both
 fn has_substitute(row: &[Value], swap: &Swap) -> bool {
     let is_substitute = |text: &str| swap.has_substitute_in(text);
     row.iter().any(|cell| has_string(cell, &is_substitute))
-}
-
-/// Returns the inserted rows, and the new versions of the updated ones.
-fn new_rows(change: &TableChange) -> impl Iterator<Item = &Row> {
-    let updated = change.updated.iter().map(|[_, new]| new);
-    change.inserted.iter().chain(updated)
 }
 
 /// Returns the numbers of the inserted, the deleted and the updated rows of each table.
@@ -145,7 +139,7 @@ fn rows_of_both<'a>(
     second: &'a [TableChange],
 ) -> impl Iterator<Item = &'a Row> {
     let written = first.iter();
-    let written = written.flat_map(|change| new_rows(change).map(|row| (&change.table, row)));
+    let written = written.flat_map(|change| change.new_rows().map(|row| (&change.table, row)));
     let written = HashSet::<_>::from_iter(written);
     let changed = second.iter().flat_map(|change| {
         let updated = change.updated.iter().map(|[old, new]| (old, new));

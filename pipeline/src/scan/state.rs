@@ -157,7 +157,7 @@ struct Schema {
 type Known = (Catalog, Option<String>, Result<Arc<Schema>, String>);
 
 /// Reads states, and each schema only once.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct States {
     /// The database that the user has named.
     pub(super) target: Option<Dialect>,
@@ -175,10 +175,7 @@ impl States {
         States {
             target,
             ignore,
-            known: Mutex::default(),
-            large: Mutex::default(),
-            log: Mutex::default(),
-            filtered: Mutex::default(),
+            ..States::default()
         }
     }
 

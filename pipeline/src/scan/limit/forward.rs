@@ -360,10 +360,7 @@ impl Delta {
         self.rows.iter().all(|row| {
             let name = &self.tables[row.table].table;
             let changes = changes.iter().filter(|change| change.table == *name);
-            let mut written = changes.flat_map(|change| {
-                let updated = change.updated.iter().map(|[_, new]| new);
-                change.inserted.iter().chain(updated)
-            });
+            let mut written = changes.flat_map(TableChange::new_rows);
             let is_predicted = |real: &Row| {
                 let mut cells = row.cells.iter().zip(&**real);
                 cells.all(|(cell, value)| !cell.is_exact || cell.trend.predicts(count + 1, value))

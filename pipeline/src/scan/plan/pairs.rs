@@ -17,6 +17,7 @@ use super::super::job::Job;
 use super::super::shape::Usage;
 use super::super::state::State;
 use super::{Candidate, identity, owns, race, start};
+use crate::shard::Shard;
 
 /// The number of earlier requests of its test with which a request is paired, at most.
 const WINDOW: usize = 8;
@@ -54,9 +55,10 @@ struct Kept {
 }
 
 /// Remembers which pairs have been raced, and the requests that later tests may pair.
-#[derive(Debug)]
-pub(super) struct Pairs<'a> {
-    options: &'a ScanOptions,
+#[derive(Debug, Default)]
+pub(super) struct Pairs {
+    is_thorough: bool,
+    shard: Option<Shard>,
     /// The requests of the current test.
     current: Vec<Arc<Candidate>>,
     /// Those of them that will be kept.
@@ -146,19 +148,12 @@ struct Proposal<'a> {
     is_tentative: bool,
 }
 
-impl<'a> Pairs<'a> {
-    pub(super) fn new(options: &'a ScanOptions) -> Pairs<'a> {
+impl Pairs {
+    pub(super) fn new(options: &ScanOptions) -> Pairs {
         Pairs {
-            options,
-            current: Vec::new(),
-            fresh: Vec::new(),
-            kept: Vec::new(),
-            fingerprints: BTreeMap::new(),
-            identities: BTreeSet::new(),
-            actions: BTreeMap::new(),
-            planned: BTreeMap::new(),
-            across_tests: 0,
-            left_out: BTreeSet::new(),
+            is_thorough: options.is_thorough,
+            shard: options.shard,
+            ..Pairs::default()
         }
     }
 
@@ -211,7 +206,7 @@ impl<'a> Pairs<'a> {
     }
 
     fn within_test(&mut self, test: &Origin, second: &Candidate) -> Vec<Job> {
-        let is_thorough = self.options.is_thorough;
+        let is_thorough = self.is_thorough;
         let earlier = self.current.iter();
         let partners = earlier.filter(|first| first.may_race(second, is_thorough));
         let partners = Vec::from_iter(partners.cloned());
@@ -260,7 +255,7 @@ impl<'a> Pairs<'a> {
     /// Returns the races of a request with those of earlier tests. Their number could grow with the square
     /// of the routes, so a scan that is not thorough has at most one for each distinct request.
     fn with_other_tests(&mut self, own: &Kept) -> Vec<Job> {
-        let is_thorough = self.options.is_thorough;
+        let is_thorough = self.is_thorough;
         let second = &*own.candidate;
         let partners = self.kept.iter().rev().filter(|other| {
             other.rows == own.rows
@@ -279,22 +274,16 @@ impl<'a> Pairs<'a> {
         let mut jobs = Vec::new();
         for (other, first) in &partners {
             let routes = first.routes(second);
-            let parts = [first.describe(second), second.describe(first)];
-            let is_alike = |(others, start): &Kind| {
-                *start != Start::BeforeSecond
-                    && BTreeSet::from_iter(others) == BTreeSet::from_iter(&parts)
+            let mut parts = [first.describe(second), second.describe(first)];
+            parts.sort();
+            let is_alike = |([a, b], start): &Kind| {
+                *start != Start::BeforeSecond && [a.min(b), a.max(b)] == parts.each_ref()
             };
-            let mut kinds = self
-                .planned
-                .get(&routes)
-                .into_iter()
-                .flat_map(BTreeMap::keys);
-            if !is_thorough && kinds.any(is_alike) {
+            let planned = self.planned.get(&routes);
+            if !is_thorough && planned.is_some_and(|kinds| kinds.keys().any(is_alike)) {
                 continue;
             }
-            let mut sorted = parts;
-            sorted.sort();
-            let key = (routes, (sorted, Start::Shared));
+            let key = (routes, (parts, Start::Shared));
             if !is_thorough && self.across_tests >= self.identities.len() {
                 self.left_out.insert(key);
                 continue;
@@ -331,11 +320,11 @@ impl<'a> Pairs<'a> {
         let identity = format!("{kind:?}");
         let kinds = self.planned.entry(first.routes(second)).or_default();
         let count = kinds.entry(kind).or_default();
-        if *count >= limit && !self.options.is_thorough {
+        if *count >= limit && !self.is_thorough {
             return None;
         }
         *count += 1;
-        if !owns(self.options, &identity) {
+        if !owns(self.shard, &identity) {
             return None;
         }
         let (state, opponent) = match proposal.start {

@@ -11,7 +11,7 @@ use rowlock_oracle::tokens::{Token, replace_in_text};
 use rowlock_real::proxy::{Phrase, Substitution, Swap};
 use rowlock_reports::scan::Replacement;
 
-use super::{TableChange, new_rows};
+use super::TableChange;
 
 /// The number of values in a swap, at most. Each costs a pass over every string of every run.
 const VALUES_MAX: usize = 16;
@@ -78,7 +78,8 @@ pub(super) fn has_string(cell: &Value, is_wanted: &dyn Fn(&str) -> bool) -> bool
 fn column_with(changes: &[TableChange], phrase: &Phrase) -> Option<String> {
     let find = |is_wanted: &dyn Fn(&str) -> bool| {
         changes.iter().find_map(|change| {
-            let mut cells = new_rows(change).flat_map(|row| change.columns.iter().zip(&**row));
+            let rows = change.new_rows();
+            let mut cells = rows.flat_map(|row| change.columns.iter().zip(&**row));
             let (column, _) = cells.find(|(_, cell)| has_string(cell, is_wanted))?;
             Some(format!("{}.{column}", change.table))
         })
