@@ -253,9 +253,7 @@ fn each_check_is_one_finding_of_its_worst_kind_and_is_accepted_alone() {
     ]);
     let new = |entries| {
         let findings = Findings::new(&scan, &policy(entries)).new.into_iter();
-        Vec::from_iter(
-            findings.map(|finding| finding.sighting.entry(&finding.race.race).to_string()),
-        )
+        Vec::from_iter(findings.map(|found| found.sighting.entry(&found.race.race).to_string()))
     };
     let all = new(Vec::new());
     assert_eq!(
@@ -753,8 +751,7 @@ fn a_race_that_is_cut_short_does_not_repeat_a_finding_without_its_lines() {
         let explained = sighting(FindingKind::Lost, "account", Some((12, "withdraw")));
         let scan = scan_of(vec![unexplained, race(&["POST /a"], vec![explained])]);
         let findings = Findings::new(&scan, &Policy::default()).new;
-        let mut checks =
-            Vec::from_iter(findings.iter().map(|finding| finding.sighting.blame.len()));
+        let mut checks = Vec::from_iter(findings.iter().map(|found| found.sighting.blame.len()));
         checks.sort_unstable();
         checks
     };

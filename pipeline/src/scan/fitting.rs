@@ -151,7 +151,8 @@ impl Fitting {
         dialect: Dialect,
         was_widened: &BTreeSet<String>,
     ) -> bool {
-        let Some(table) = Statement::parse(sql, dialect).and_then(|own| table_of(&own)) else {
+        let Some(table) = Statement::parse(sql, dialect).and_then(|parsed| table_of(&parsed))
+        else {
             return false;
         };
         if DOES_NOT_FIT.contains(&&*error.code) && !was_widened.contains(&table) {
@@ -166,7 +167,7 @@ impl Fitting {
     }
 
     fn omits(&self, table: &str) -> bool {
-        self.omitted().any(|(own, _)| own == table)
+        self.omitted().any(|(omitted, _)| omitted == table)
     }
 
     /// Returns a state without the statements that the server has refused.

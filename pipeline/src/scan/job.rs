@@ -162,7 +162,7 @@ impl Job {
         let is_only_body = |finding: &Finding| {
             let mut subjects = finding.subjects.iter();
             finding.kind == FindingKind::Answer
-                && subjects.all(|own| matches!(own, Subject::Body(_)))
+                && subjects.all(|subject| matches!(subject, Subject::Body(_)))
         };
         !(self.race.basis.has_rival() && violation.finding.iter().any(is_only_body))
     }

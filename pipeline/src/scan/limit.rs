@@ -48,8 +48,8 @@ impl Behavior {
         let now_micros = probed.delay.now_micros();
         let mut effects = BTreeSet::new();
         for change in prober.changes(probed, turn) {
-            let own = effects_of(&change, now_micros).into_iter();
-            effects.extend(own.map(|effect| (Arc::clone(&change.table), effect)));
+            let kinds = effects_of(&change, now_micros).into_iter();
+            effects.extend(kinds.map(|effect| (Arc::clone(&change.table), effect)));
         }
         Behavior {
             status: probed.turns[turn].status(),
@@ -234,7 +234,7 @@ impl Search<'_, '_, '_> {
         // A comparison with `== 0`, after the subtraction or before it, lets a negative number pass.
         let exhaustion = self.delta.exhaustion().into_iter();
         for next in exhaustion.flat_map(|at| [at - 1, at]).filter(|at| *at > 1) {
-            if probed.as_ref().is_some_and(|own| self.is_usual(own, 0)) {
+            if probed.as_ref().is_some_and(|last| self.is_usual(last, 0)) {
                 (count, probed) = (next, self.send(next));
             }
         }

@@ -73,8 +73,8 @@ impl ScanOptions {
     /// Returns what is not compared, which includes the table that stands in for caches and the time of
     /// a user's last login. With its question mark, an entry need not name anything.
     fn all_ignored(&self) -> Vec<String> {
-        let own = self.ignore.iter().map(String::as_str);
-        let all = own.chain([CACHE_TABLE, "*.last_login"]);
+        let named = self.ignore.iter().map(String::as_str);
+        let all = named.chain([CACHE_TABLE, "*.last_login"]);
         all.map(|name| format!("{name}?")).collect()
     }
 }

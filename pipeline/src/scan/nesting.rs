@@ -23,9 +23,9 @@ pub(super) struct Nesting {
 
 /// Returns the reason to skip the call with this endpoint, if it is that of an inner function.
 fn obstacle(nestings: &[Nesting], endpoint: &str) -> Option<Reason> {
-    let places = nestings.iter().filter_map(|own| own.places.get(endpoint));
+    let places = nestings.iter().filter_map(|seen| seen.places.get(endpoint));
     let places: Vec<&String> = places.map(Option::as_ref).collect::<Option<_>>()?;
-    let has_run_it = |own: &&Nesting| places.iter().any(|place| own.inner.contains(*place));
+    let has_run_it = |seen: &&Nesting| places.iter().any(|place| seen.inner.contains(*place));
     let (cause, remedy) = nestings.iter().find(has_run_it)?.reason.clone();
     Some(Reason::Obstacle {
         cause,

@@ -215,15 +215,15 @@ impl<'a> Planner<'a> {
 
     /// Returns the names that the statements of a request most likely use.
     fn vocabulary(&self, request: &Captured) -> &Vocabulary {
-        let own = self.vocabularies.get(&request.endpoint());
-        own.unwrap_or(&self.last_vocabulary)
+        let vocabulary = self.vocabularies.get(&request.endpoint());
+        vocabulary.unwrap_or(&self.last_vocabulary)
     }
 
     fn examine(&mut self, request: Arc<Captured>) -> Candidate {
         if let Ok(replay) = &request.replay {
             self.last_vocabulary = Arc::clone(&replay.state.vocabulary);
-            let own = Arc::clone(&self.last_vocabulary);
-            self.vocabularies.insert(request.endpoint(), own);
+            let vocabulary = Arc::clone(&self.last_vocabulary);
+            self.vocabularies.insert(request.endpoint(), vocabulary);
         }
         let known = self.vocabulary(&request);
         // A write that several pages make, such as the time of the last visit, is no reason for a pair.

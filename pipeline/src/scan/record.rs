@@ -54,8 +54,8 @@ pub fn record(
     workers::require_confinement()?;
     let (before, after) = command_line(traffic, options);
     let mut report = workers::run(options, progress, |scan| {
-        let own = std::env::var("DATABASE_URL").ok();
-        scan.protect(own.as_slice())?;
+        let database_url = std::env::var("DATABASE_URL").ok();
+        scan.protect(database_url.as_slice())?;
         // The races come later, because other instances of the application could disturb the traffic.
         let recording = run(traffic, options, &scan.states)?;
         if recording.tests.is_empty() {

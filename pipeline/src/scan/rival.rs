@@ -128,8 +128,14 @@ fn has_substitute(row: &[Value], swap: &Swap) -> bool {
 
 /// Returns the numbers of the inserted, the deleted and the updated rows of each table.
 fn written_rows(changes: &[TableChange]) -> Vec<(&str, [usize; 3])> {
-    let counts = |own: &TableChange| [own.inserted.len(), own.deleted.len(), own.updated.len()];
-    Vec::from_iter(changes.iter().map(|own| (&*own.table, counts(own))))
+    let counts = |table: &TableChange| {
+        [
+            table.inserted.len(),
+            table.deleted.len(),
+            table.updated.len(),
+        ]
+    };
+    Vec::from_iter(changes.iter().map(|table| (&*table.table, counts(table))))
 }
 
 /// Returns the rows that the `second` request has updated or deleted after the `first` has written them,

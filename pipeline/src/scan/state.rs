@@ -198,12 +198,14 @@ impl States {
         let catalog = source.catalog(dialect).map_err(unreadable)?;
         let database = match (catalog.dialect(), self.target) {
             (Dialect::Sqlite, target) => target.unwrap_or(Dialect::Postgres),
-            (own, None) => own,
-            (own, Some(target)) if (own == Dialect::Postgres) == (target == Dialect::Postgres) => {
+            (used, None) => used,
+            (used, Some(target))
+                if (used == Dialect::Postgres) == (target == Dialect::Postgres) =>
+            {
                 target
             }
-            (own, Some(target)) => {
-                return Err(format!("the tests use {own}, but --on names {target}"));
+            (used, Some(target)) => {
+                return Err(format!("the tests use {used}, but --on names {target}"));
             }
         };
         let schema = self.schema(&catalog, database, source, additions.setup)?;

@@ -71,10 +71,14 @@ impl TableLog {
             for write in writes.filter(|write| write.verb == Verb::Insert) {
                 let table = write.table.name;
                 let earlier = all[..=at].iter();
-                let own = earlier
-                    .filter_map(|own| searched_columns(own, &table))
+                let lookups = earlier
+                    .filter_map(|sent| searched_columns(sent, &table))
                     .collect();
-                self.tables.entry(table).or_default().lookups.insert(own);
+                self.tables
+                    .entry(table)
+                    .or_default()
+                    .lookups
+                    .insert(lookups);
             }
         }
     }

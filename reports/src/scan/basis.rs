@@ -48,7 +48,7 @@ pub struct Replacement {
 impl Replacement {
     fn describe(&self) -> String {
         // A secret that has been cut off would not be recognized.
-        let [value, substitute] = [&self.value, &self.substitute].map(|own| redact::mask(own));
+        let [value, substitute] = [&self.value, &self.substitute].map(|text| redact::mask(text));
         let short = truncate(&value, VALUE_WIDTH_MAX);
         if short == value {
             format!("`{substitute}` for `{value}` in `{}`", self.column)

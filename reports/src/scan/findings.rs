@@ -124,9 +124,9 @@ impl<'a> Finding<'a> {
     pub(super) fn entries(&self) -> Vec<Entry> {
         let mut entries = vec![self.sighting.entry(&self.race.race)];
         for (race, sighting) in &self.others {
-            let own = sighting.entry(&race.race);
-            if !entries.iter().any(|entry| entry.accepts(&own)) {
-                entries.push(own);
+            let line = sighting.entry(&race.race);
+            if !entries.iter().any(|entry| entry.accepts(&line)) {
+                entries.push(line);
             }
         }
         entries
@@ -142,20 +142,20 @@ impl<'a> Finding<'a> {
 
     /// Returns the names of the races with another route that show it, in alphabetical order.
     pub(super) fn other_races(&self) -> Vec<String> {
-        let own = &self.race.race.routes;
+        let shown = &self.race.race.routes;
         let races = self.others.iter().map(|(other, _)| &other.race);
-        let races = races.filter(|race| !race.routes.iter().all(|route| own.contains(route)));
+        let races = races.filter(|race| !race.routes.iter().all(|route| shown.contains(route)));
         Vec::from_iter(BTreeSet::from_iter(races.map(Race::name)))
     }
 
     /// Returns the subjects that only the other sightings have.
     pub(super) fn other_subjects(&self) -> Vec<String> {
-        let own = &self.sighting.finding.subjects;
+        let shown = &self.sighting.finding.subjects;
         let others = self
             .others
             .iter()
             .flat_map(|(_, other)| &other.finding.subjects);
-        let others = BTreeSet::from_iter(others.filter(|subject| !own.contains(subject)));
+        let others = BTreeSet::from_iter(others.filter(|subject| !shown.contains(subject)));
         others.into_iter().map(ToString::to_string).collect()
     }
 
@@ -189,10 +189,12 @@ impl Harm {
         let mut tables = subjects.iter().filter_map(Subject::table).peekable();
         let has_rows = tables.peek().is_some();
         let is_checked = |table: &str| {
-            let mut checked = sighting.blame.iter().flat_map(|own| &own.check.table);
-            checked.any(|own| own == table)
+            let mut checked = sighting.blame.iter().flat_map(|blame| &blame.check.table);
+            checked.any(|name| name == table)
         };
-        if subjects.iter().any(|own| matches!(own, Subject::Effect(_)))
+        if subjects
+            .iter()
+            .any(|subject| matches!(subject, Subject::Effect(_)))
             || tables.any(|table| is_checked(table))
             || (has_rows && subjects.contains(&Subject::Status))
         {
@@ -210,15 +212,15 @@ impl Harm {
 fn explanation<'a>(
     scan: &'a ScanReport,
     race: &RaceReport,
-    own: &Sighting,
+    unexplained: &Sighting,
 ) -> Option<&'a Sighting> {
-    if !own.blame.is_empty() || cut(race).is_none() {
+    if !unexplained.blame.is_empty() || cut(race).is_none() {
         return None;
     }
     let races = scan.races.iter();
     let alike = races.filter(|other| other.race.routes == race.race.routes);
     let mut sightings = alike.flat_map(|other| &other.sightings);
-    sightings.find(|other| !other.blame.is_empty() && other.finding.covers(&own.finding))
+    sightings.find(|other| !other.blame.is_empty() && other.finding.covers(&unexplained.finding))
 }
 
 /// A scan as it is reported. Each list is ordered by kind, then by what is affected, and then by place or
@@ -261,7 +263,7 @@ impl<'a> Findings<'a> {
         new.sort_by_key(Finding::rank);
         accepted.sort_by_key(Finding::rank);
         let found = Vec::from_iter(scan.entries());
-        let is_unmatched = |entry: &&Entry| !found.iter().any(|own| entry.accepts(own));
+        let is_unmatched = |entry: &&Entry| !found.iter().any(|line| entry.accepts(line));
         Findings {
             scan,
             new,

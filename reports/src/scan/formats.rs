@@ -137,7 +137,7 @@ impl<'a> BasisKeys<'a> {
             basis: basis.name(),
             after: basis.limit,
             replaced: match &basis.opponent {
-                Opponent::Rival(all) => Some(Vec::from_iter(all.iter().map(|own| &own.column))),
+                Opponent::Rival(all) => Some(Vec::from_iter(all.iter().map(|value| &value.column))),
                 _ => None,
             },
         }

@@ -173,8 +173,8 @@ impl RaceReport {
     pub fn keep_sightings(&mut self, earlier: Vec<Sighting>) {
         for sighting in earlier {
             let identity = sighting.identity(&self.race);
-            let replaces = |own: &Sighting| {
-                own.finding.covers(&sighting.finding) && own.identity(&self.race) == identity
+            let replaces = |later: &Sighting| {
+                later.finding.covers(&sighting.finding) && later.identity(&self.race) == identity
             };
             if !self.sightings.iter().any(replaces) {
                 self.sightings.push(sighting);
@@ -235,7 +235,7 @@ impl Sighting {
 
     /// Returns the identity of the finding to which it belongs.
     pub fn identity(&self, race: &Race) -> Identity {
-        let mut missed = self.blame.iter().flat_map(|own| &own.interference);
+        let mut missed = self.blame.iter().flat_map(|blame| &blame.interference);
         let is_phantom = missed.any(|change| change.kind == ChangeKind::Insert);
         match blame::Identity::of(&self.blame) {
             Some(identity) => Identity::Blamed(identity, is_phantom),

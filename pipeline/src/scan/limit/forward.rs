@@ -152,7 +152,8 @@ fn table_samples(table: usize, first: &TableChange, second: &TableChange) -> Opt
 impl Observation {
     fn samples(&self) -> Option<Vec<Sample>> {
         let [first, second] = &self.changes;
-        let is_in_first = |later: &TableChange| first.iter().any(|own| own.table == later.table);
+        let is_in_first =
+            |later: &TableChange| first.iter().any(|change| change.table == later.table);
         second.iter().all(is_in_first).then_some(())?;
         let unchanged = TableChange::default();
         let mut samples = Vec::new();
@@ -202,13 +203,17 @@ impl Delta {
     pub(super) fn new(observed: &Observation, again: Option<&Observation>) -> Option<Delta> {
         let samples = observed.samples()?;
         let repeated = match again {
-            Some(again) => Some(again.samples().filter(|own| own.len() == samples.len())?),
+            Some(again) => Some(
+                again
+                    .samples()
+                    .filter(|again| again.len() == samples.len())?,
+            ),
             None => None,
         };
         let mut rows = Vec::new();
         for (position, sample) in samples.iter().enumerate() {
             let [first, second] = &sample.versions;
-            let repeated = repeated.as_ref().map(|own| &own[position].versions[1]);
+            let repeated = repeated.as_ref().map(|again| &again[position].versions[1]);
             let cell = |at: usize| {
                 if first[at] == second[at] {
                     return Cell {

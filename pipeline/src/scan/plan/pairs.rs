@@ -127,7 +127,7 @@ impl Candidate {
 
     /// Returns the rows before it, with the sessions that another request needs.
     fn state_for(&self, other: &Candidate) -> Option<Arc<State>> {
-        let own = &self.request.replay.as_ref().ok()?.state;
+        let base = &self.request.replay.as_ref().ok()?.state;
         let theirs = &other.request.replay.as_ref().ok()?.state;
         // A row that one of the two creates must not be there beforehand.
         let is_needed = |table: &str| {
@@ -135,7 +135,7 @@ impl Candidate {
                 && !self.usage.inserts_into(table)
                 && !other.usage.inserts_into(table)
         };
-        Some(start::with_sessions(own, theirs, is_needed))
+        Some(start::with_sessions(base, theirs, is_needed))
     }
 }
 
@@ -167,19 +167,19 @@ impl Pairs {
         // Had it been refused, it would also be refused beside a request of another test.
         if candidate.has_changed_rows() {
             let known = self.fingerprints.entry(replay.state.fingerprint);
-            let own = Kept {
+            let latest = Kept {
                 test: test.clone(),
                 identity: identity(&candidate.request, &candidate.usage),
                 rows: *known.or_insert_with(|| start::fingerprint(&replay.state)),
                 candidate: Arc::clone(&candidate),
             };
-            self.identities.insert(own.identity.clone());
+            self.identities.insert(latest.identity.clone());
             if !candidate.is_page() && !candidate.request.is_call() {
                 let usage = candidate.usage.clone();
                 self.actions.insert(candidate.request.endpoint(), usage);
             }
-            jobs.extend(self.with_other_tests(&own));
-            self.fresh.push(own);
+            jobs.extend(self.with_other_tests(&latest));
+            self.fresh.push(latest);
         }
         self.current.push(candidate);
         jobs
@@ -254,12 +254,12 @@ impl Pairs {
 
     /// Returns the races of a request with those of earlier tests. Their number could grow with the square
     /// of the routes, so a scan that is not thorough has at most one for each distinct request.
-    fn with_other_tests(&mut self, own: &Kept) -> Vec<Job> {
+    fn with_other_tests(&mut self, latest: &Kept) -> Vec<Job> {
         let is_thorough = self.is_thorough;
-        let second = &*own.candidate;
+        let second = &*latest.candidate;
         let partners = self.kept.iter().rev().filter(|other| {
-            other.rows == own.rows
-                && (other.identity != own.identity || !other.candidate.is_copy(second))
+            other.rows == latest.rows
+                && (other.identity != latest.identity || !other.candidate.is_copy(second))
                 && other.candidate.may_race(second, is_thorough)
         });
         let partners = partners.map(|other| (other.test.clone(), Arc::clone(&other.candidate)));
@@ -290,7 +290,7 @@ impl Pairs {
             }
             self.left_out.remove(&key);
             self.across_tests += 1;
-            let mut test = own.test.clone();
+            let mut test = latest.test.clone();
             test.name = format!("{} and {}", other.name, test.name);
             let selector = other.selector.iter();
             test.command
@@ -367,7 +367,10 @@ impl Pairs {
                 && ours.affects(theirs)
                 && theirs.affects(ours)
                 && !self.planned.contains_key(&routes())
-                && !self.left_out.iter().any(|(own, _)| *own == routes())
+                && !self
+                    .left_out
+                    .iter()
+                    .any(|(omitted, _)| *omitted == routes())
         });
         let ((a, _), (b, _)) = pairs.next()?;
         Some(format!(

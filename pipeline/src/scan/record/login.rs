@@ -56,7 +56,7 @@ impl History {
         let logins = sets.into_iter().map(requests).collect();
 
         let issued = recorded.issued.iter();
-        for credential in issued.filter(|own| !recorded.carries(&own.value)) {
+        for credential in issued.filter(|issued| !recorded.carries(&issued.value)) {
             let issuer = self.issuers.entry(credential.value.clone());
             issuer.or_insert(recorded.number);
         }
@@ -92,7 +92,7 @@ mod tests {
             lazy_tables: Vec::new(),
             issued: issued.into_iter().map(credential).collect(),
         }));
-        let numbers = |set: Vec<Arc<RecordedRequest>>| set.iter().map(|own| own.number).collect();
+        let numbers = |set: Vec<Arc<RecordedRequest>>| set.iter().map(|sent| sent.number).collect();
         logins.into_iter().map(numbers).collect()
     }
 

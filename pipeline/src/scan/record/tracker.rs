@@ -218,7 +218,7 @@ impl<'a> Tracker<'a> {
 
     /// Returns whether the traffic command has handled a request itself.
     pub(super) fn has_worker(&self) -> bool {
-        self.latest_tests.keys().any(|own| *own != Instance::Server)
+        self.latest_tests.keys().any(|key| *key != Instance::Server)
     }
 
     /// Notes that a request is about to reach the application.
@@ -322,7 +322,7 @@ impl<'a> Tracker<'a> {
             .place(sent.session)
             .or_else(earlier)
             .unwrap_or_default();
-        place.transaction = Some(sent.session).filter(|own| watch.transactions.contains(own));
+        place.transaction = Some(sent.session).filter(|id| watch.transactions.contains(id));
         match (instance, &self.setup) {
             (Instance::InProcess(_), Some(setup)) if self.dialect == Dialect::Postgres => {
                 let tables = Vec::from_iter(setup.tables().iter().map(|table| table.name()));
@@ -415,7 +415,7 @@ impl<'a> Tracker<'a> {
         } = ending.reply;
         let statements = Vec::from_iter(watch.statements.iter().map(ToString::to_string));
         let replay = ending.denial.map_or(rows, Err).map(|state| {
-            let own = Arc::new(RecordedRequest {
+            let recorded = Arc::new(RecordedRequest {
                 number: self.history.next_number(),
                 request: Request {
                     title: format!("{} {}", request.method, without_tokens(path)).into(),
@@ -429,8 +429,8 @@ impl<'a> Tracker<'a> {
                 issued: credentials,
             });
             let recording = Recording {
-                logins: self.history.add(&own),
-                own,
+                logins: self.history.add(&recorded),
+                own: recorded,
                 status,
                 statements: statements.clone(),
             };

@@ -98,7 +98,7 @@ pub(super) struct Known<'a> {
 impl<'a> Known<'a> {
     pub(super) fn new(tables: &'a [Table], schema: &'a str, dialect: Dialect) -> Known<'a> {
         let tokens = sql_text::tokens(schema, dialect);
-        let constants = tokens.filter(|own| own.contains(['\'', '$'])).collect();
+        let constants = tokens.filter(|token| token.contains(['\'', '$'])).collect();
         Known { tables, constants }
     }
 
@@ -106,7 +106,7 @@ impl<'a> Known<'a> {
         let is_in = |text: &str| phrase.is_in(text);
         let rows = self.tables.iter().flat_map(|table| &table.rows);
         let mut cells = rows.flat_map(|row| row.iter());
-        cells.any(|cell| has_string(cell, &is_in)) || self.constants.iter().any(|own| is_in(own))
+        cells.any(|cell| has_string(cell, &is_in)) || self.constants.iter().any(|text| is_in(text))
     }
 }
 
@@ -121,10 +121,10 @@ pub(super) fn choose(
     let mut seen = BTreeSet::new();
     let texts = carried.iter().rev().filter(|value| is_text(value));
     let chosen = texts.filter_map(|value| {
-        let phrase = Some(Phrase::of(value)).filter(|own| seen.insert(own.clone()))?;
+        let phrase = Some(Phrase::of(value)).filter(|phrase| seen.insert(phrase.clone()))?;
         let column = column_with(changes, &phrase).filter(|_| !known.contains(&phrase))?;
-        let is_unused = |own: &Substitution| {
-            let substitute = own.substitute();
+        let is_unused = |candidate: &Substitution| {
+            let substitute = candidate.substitute();
             column_with(changes, substitute).is_none()
                 && !known.contains(substitute)
                 && taken.insert(substitute.clone())
@@ -134,7 +134,7 @@ pub(super) fn choose(
     });
     let mut chosen = Vec::from_iter(chosen.take(VALUES_MAX));
     chosen.reverse();
-    let swap = Swap::from_iter(chosen.iter().map(|(own, ..)| own.clone()));
+    let swap = Swap::from_iter(chosen.iter().map(|(choice, ..)| choice.clone()));
     let replacements = chosen.into_iter().map(|(_, value, column)| Replacement {
         column,
         value: value.clone(),
