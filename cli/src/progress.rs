@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressDrawTarget, ProgressStyle};
 use rowlock_pipeline::Progress;
-use rowlock_pipeline::report::scan::{RaceReport, Sighting, text};
+use rowlock_pipeline::report::scan::{Occurrence, RaceReport, text};
 use rowlock_pipeline::report::text::{pluralize, with_separators};
 use rowlock_pipeline::report::{Case, Palette, RenderOptions};
 use rowlock_pipeline::run::Observer;
@@ -257,8 +257,8 @@ impl ScanObserver for ScanDisplay {
         }
     }
 
-    fn found(&self, race: &RaceReport, sighting: &Sighting) {
-        self.print(&text::notice(race, sighting, &self.plain()));
+    fn found(&self, race: &RaceReport, occurrence: &Occurrence) {
+        self.print(&text::notice(race, occurrence, &self.plain()));
     }
 
     fn recorded(&self) {

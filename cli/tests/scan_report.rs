@@ -13,8 +13,8 @@ use rowlock_model::finding::{Finding, Subject};
 use rowlock_pipeline::baseline::Baseline;
 use rowlock_pipeline::report::policy::{Entry, FailOn, Policy};
 use rowlock_pipeline::report::scan::{
-    Basis, Cost, Coverage, FindingKind, Findings, Opponent, Race, RaceReport, Reason, Replacement,
-    ScanReport, Sighting, formats, text,
+    Basis, Cost, Coverage, FindingKind, Findings, Occurrence, Opponent, Race, RaceReport, Reason,
+    Replacement, ScanReport, formats, text,
 };
 use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions, Status};
 use rowlock_pipeline::run::{CheckOptions, RealServer, TryFixes, check};
@@ -62,7 +62,7 @@ fn lost_update() -> CaseReport {
     report
 }
 
-fn sighting(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Sighting {
+fn occurrence(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Occurrence {
     let statement = |line, function: &str| BlamedStatement {
         place: Some(StackFrame {
             path: "bank.py".to_owned(),
@@ -82,7 +82,7 @@ fn sighting(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Sight
         act: statement(line + 1, function),
         interference: None,
     };
-    Sighting {
+    Occurrence {
         finding: Finding {
             kind,
             subjects: [Subject::Table(table.into())].into(),
@@ -94,7 +94,7 @@ fn sighting(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Sight
     }
 }
 
-fn race(routes: &[&str], sightings: Vec<Sighting>) -> RaceReport {
+fn race(routes: &[&str], occurrences: Vec<Occurrence>) -> RaceReport {
     let race = Race {
         basis: Basis::default(),
         routes: routes.iter().map(ToString::to_string).collect(),
@@ -103,7 +103,7 @@ fn race(routes: &[&str], sightings: Vec<Sighting>) -> RaceReport {
         command: format!("pytest --rowlock-scan --rowlock-only '{}'", routes[0]),
     };
     RaceReport {
-        sightings,
+        occurrences,
         coverage: Coverage::Complete,
         server: Some("PostgreSQL 18.1".to_owned()),
         runs: 5,
@@ -130,8 +130,8 @@ fn scan_of(races: Vec<RaceReport>) -> ScanReport {
 
 /// Returns a scan with several kinds of findings and every kind of coverage. `shift` is added to the line numbers.
 fn bank(shift: u32) -> ScanReport {
-    let wrong = |table| sighting(FindingKind::Lost, table, Some((12 + shift, "withdraw")));
-    let explained = Sighting {
+    let wrong = |table| occurrence(FindingKind::Lost, table, Some((12 + shift, "withdraw")));
+    let explained = Occurrence {
         report: Some(lost_update()),
         ..wrong("account")
     };
@@ -142,7 +142,7 @@ fn bank(shift: u32) -> ScanReport {
     scan_of(vec![
         race(
             &["POST /users"],
-            vec![sighting(
+            vec![occurrence(
                 FindingKind::Error,
                 "users",
                 Some((3 + shift, "join")),
@@ -152,7 +152,7 @@ fn bank(shift: u32) -> ScanReport {
         race(&["POST /withdraw"], vec![explained]),
         race(
             &["DELETE /cards/{id}"],
-            vec![sighting(FindingKind::Answer, "card", None)],
+            vec![occurrence(FindingKind::Answer, "card", None)],
         ),
         with(
             Coverage::Skipped("it hangs".to_owned().into()),
@@ -239,21 +239,21 @@ fn each_check_is_one_finding_of_its_worst_kind_and_is_accepted_alone() {
         race(
             &["POST /a"],
             vec![
-                sighting(FindingKind::Error, "account", Some((12, "withdraw"))),
-                sighting(FindingKind::Lost, "audit", Some((3, "log"))),
+                occurrence(FindingKind::Error, "account", Some((12, "withdraw"))),
+                occurrence(FindingKind::Lost, "audit", Some((3, "log"))),
             ],
         ),
         race(
             &["POST /b"],
             vec![
-                sighting(FindingKind::Lost, "account", Some((12, "withdraw"))),
-                sighting(FindingKind::Lost, "account", Some((20, "charge"))),
+                occurrence(FindingKind::Lost, "account", Some((12, "withdraw"))),
+                occurrence(FindingKind::Lost, "account", Some((20, "charge"))),
             ],
         ),
     ]);
     let new = |entries| {
         let findings = Findings::new(&scan, &policy(entries)).new.into_iter();
-        Vec::from_iter(findings.map(|found| found.sighting.entry(&found.race.race).to_string()))
+        Vec::from_iter(findings.map(|found| found.occurrence.entry(&found.race.race).to_string()))
     };
     let all = new(Vec::new());
     assert_eq!(
@@ -270,29 +270,29 @@ fn each_check_is_one_finding_of_its_worst_kind_and_is_accepted_alone() {
 #[test]
 fn a_check_that_misses_a_new_row_is_another_race_than_one_whose_row_changes() {
     let missing = |kind| {
-        let mut sighting = sighting(FindingKind::Lost, "account", Some((12, "save")));
-        sighting.blame[0].interference = Some(Change {
+        let mut occurrence = occurrence(FindingKind::Lost, "account", Some((12, "save")));
+        occurrence.blame[0].interference = Some(Change {
             step: 1,
             kind,
             table: "account".to_owned(),
             key: Vec::new(),
         });
-        race(&["POST /a"], vec![sighting])
+        race(&["POST /a"], vec![occurrence])
     };
     let kinds = [ChangeKind::Insert, ChangeKind::Update, ChangeKind::Delete];
     let scan = scan_of(kinds.map(missing).into());
     assert_eq!(Findings::new(&scan, &policy(Vec::new())).new.len(), 2);
 }
 
-fn race_with(basis: Basis, route: &str, sightings: Vec<Sighting>) -> RaceReport {
-    let mut report = race(&[route], sightings);
+fn race_with(basis: Basis, route: &str, occurrences: Vec<Occurrence>) -> RaceReport {
+    let mut report = race(&[route], occurrences);
     report.race.basis = basis;
     report
 }
 
 #[test]
 fn a_finding_says_how_its_race_came_about() {
-    let seen = |kind, table, line, function| vec![sighting(kind, table, Some((line, function)))];
+    let seen = |kind, table, line, function| vec![occurrence(kind, table, Some((line, function)))];
     let at_limit = Basis {
         limit: Some(19),
         ..Basis::default()
@@ -529,7 +529,7 @@ fn the_worst_finding_that_fails_decides_the_status() {
         (FindingKind::Error, FailOn::Review, Status::Pass),
         (FindingKind::Error, FailOn::Error, Status::Review),
     ] {
-        let scan = scan_of(vec![race(&["POST /a"], vec![sighting(kind, "a", None)])]);
+        let scan = scan_of(vec![race(&["POST /a"], vec![occurrence(kind, "a", None)])]);
         let policy = Policy {
             fail_on,
             ..Policy::default()
@@ -651,9 +651,9 @@ fn a_baseline_survives_new_lines_and_partial_updates() {
     let partial = scan_of(vec![race(
         &["POST /a#b"],
         vec![
-            sighting(FindingKind::Lost, "audit", Some((12, "withdraw"))),
-            sighting(FindingKind::Error, "users", Some((40, "join"))),
-            sighting(FindingKind::Twice, "mail", Some((50, "send"))),
+            occurrence(FindingKind::Lost, "audit", Some((12, "withdraw"))),
+            occurrence(FindingKind::Error, "users", Some((40, "join"))),
+            occurrence(FindingKind::Twice, "mail", Some((50, "send"))),
         ],
     )]);
     assert_eq!(Findings::new(&partial, &accepted).new.len(), 3);
@@ -746,12 +746,15 @@ fn a_race_that_is_cut_short_does_not_repeat_a_finding_without_its_lines() {
     let findings_with = |coverage, table| {
         let unexplained = RaceReport {
             coverage,
-            ..race(&["POST /a"], vec![sighting(FindingKind::Lost, table, None)])
+            ..race(
+                &["POST /a"],
+                vec![occurrence(FindingKind::Lost, table, None)],
+            )
         };
-        let explained = sighting(FindingKind::Lost, "account", Some((12, "withdraw")));
+        let explained = occurrence(FindingKind::Lost, "account", Some((12, "withdraw")));
         let scan = scan_of(vec![unexplained, race(&["POST /a"], vec![explained])]);
         let findings = Findings::new(&scan, &Policy::default()).new;
-        let mut checks = Vec::from_iter(findings.iter().map(|found| found.sighting.blame.len()));
+        let mut checks = Vec::from_iter(findings.iter().map(|found| found.occurrence.blame.len()));
         checks.sort_unstable();
         checks
     };

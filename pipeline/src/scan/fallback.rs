@@ -23,7 +23,7 @@ impl Mismatch {
     pub(super) fn of_race(report: &RaceReport) -> &'static [Mismatch] {
         use Reason::{Departed, Failed, Other, Simulator};
         match &report.coverage {
-            _ if !report.sightings.is_empty() => &[],
+            _ if !report.occurrences.is_empty() => &[],
             Coverage::Complete => &[],
             Coverage::Skipped(Other(_)) if report.cost.all_runs == 0 => {
                 &[Self::Times, Self::Schema]
@@ -95,7 +95,7 @@ mod tests {
     use rowlock_model::{DbError, Dialect};
 
     use super::super::plan::tests::test;
-    use super::super::queue::tests::{job, report, sighting};
+    use super::super::queue::tests::{job, occurrence, report};
     use super::super::shape::Vocabulary;
     use super::Mismatch::{Schema, Times};
     use super::*;
@@ -119,7 +119,7 @@ mod tests {
             let mut report = report(coverage);
             report.cost.all_runs = runs;
             assert_eq!(Mismatch::of_race(&report), expected, "{report:?}");
-            report.sightings.push(sighting(FindingKind::Lost));
+            report.occurrences.push(occurrence(FindingKind::Lost));
             assert_eq!(Mismatch::of_race(&report), []);
         }
     }

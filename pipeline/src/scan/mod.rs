@@ -34,7 +34,7 @@ mod workers;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rowlock_reports::scan::{RaceReport, Sighting};
+use rowlock_reports::scan::{Occurrence, RaceReport};
 
 pub use protocol::capture;
 pub use record::{Traffic, record};
@@ -105,7 +105,7 @@ pub trait ScanObserver: Sync {
 
     /// Is called once for each new finding between requests, when the search of its race has returned and
     /// before fixes are tried. The report of the scan will contain it too.
-    fn found(&self, _race: &RaceReport, _sighting: &Sighting) {}
+    fn found(&self, _race: &RaceReport, _occurrence: &Occurrence) {}
 
     /// Is called when the tests have ended, after which nothing else writes to the terminal.
     fn recorded(&self) {}

@@ -12,7 +12,7 @@ use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_real::search::{Layouts, Probe, ServerProfile, TimeSlice};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::real::ConfirmationReport;
-use rowlock_reports::scan::{Cost, Coverage, RaceReport, Reason, Sighting};
+use rowlock_reports::scan::{Cost, Coverage, Occurrence, RaceReport, Reason};
 use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::replay::free::Evidence;
 
@@ -40,7 +40,7 @@ const RACE_TIME: Duration = Duration::from_secs(300);
 /// The number of states after which a race is cut short. Unlike a time, it does not depend on the load.
 const STATES_MAX: u64 = 100_000;
 
-/// The time limit for the fixes of one sighting: a constant, and a multiple of the time of its race.
+/// The time limit for the fixes of one occurrence: a constant, and a multiple of the time of its race.
 const FIX_TIME: (Duration, u32) = (Duration::from_secs(10), 3);
 
 /// A probe of a job.
@@ -280,7 +280,7 @@ impl<'a> Racer<'a> {
         (result, work)
     }
 
-    /// Runs a race from one initial database. The report keeps its sightings after any later error or panic.
+    /// Runs a race from one initial database. The report keeps its occurrences after any later error or panic.
     fn race_once(&mut self, job: &Job, terms: Assignment) -> Result<RaceReport, Failure> {
         let case = self.prepare(job)?;
         let time_slice = terms.slice_end.map(|end| Rc::new(TimeSlice::until(end)));
@@ -385,8 +385,8 @@ impl<'a> Racer<'a> {
         let checker = Checker::new(&self.config, &(), 1);
         let policy = &self.options.check.policy;
         for &violation in &violations {
-            let mut sighting = Sighting::new(violation);
-            if !policy.accepts(&sighting.entry(&job.race)) {
+            let mut occurrence = Occurrence::new(violation);
+            if !policy.accepts(&occurrence.entry(&job.race)) {
                 let mut alone = Exploration::new(violation.clone().into(), found.scope.clone());
                 alone.counts = found.counts.clone();
                 let outcome = CaseOutcome::Done(alone, notes.clone());
@@ -399,23 +399,23 @@ impl<'a> Racer<'a> {
                 }
                 let confirmed = |_| confirmation(selected, backend.name(), violation);
                 details.confirmation = self.server(job).map(confirmed);
-                sighting.report = Some(details);
+                occurrence.report = Some(details);
             }
-            report.sightings.push(sighting);
+            report.occurrences.push(occurrence);
         }
-        for sighting in &report.sightings {
-            if lock(self.results).announce(&job.race, sighting) {
-                self.observer.found(report, sighting);
+        for occurrence in &report.occurrences {
+            if lock(self.results).announce(&job.race, occurrence) {
+                self.observer.found(report, occurrence);
             }
         }
 
         options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
-        for (sighting, violation) in report.sightings.iter_mut().zip(violations) {
-            let is_fixable = sighting.report.is_some() && !violation.is_for_review();
+        for (occurrence, violation) in report.occurrences.iter_mut().zip(violations) {
+            let is_fixable = occurrence.report.is_some() && !violation.is_for_review();
             let is_wanted = is_fixable
                 && !terms.is_brief
-                && lock(self.results).wants_fixes(terms.position, job, sighting);
-            if is_wanted && let Some(details) = &mut sighting.report {
+                && lock(self.results).wants_fixes(terms.position, job, occurrence);
+            if is_wanted && let Some(details) = &mut occurrence.report {
                 let others = found.violations().filter(|other| *other != violation);
                 let input = job.input();
                 let context = Surroundings {
@@ -424,7 +424,7 @@ impl<'a> Racer<'a> {
                 };
                 let spent = Duration::ZERO;
                 let fixed = checker.add_fixes(backend, selected, context, &options, spent, details);
-                // The sighting stands without them.
+                // The occurrence stands without them.
                 if fixed.is_err() {
                     details.fixes = None;
                 }
@@ -483,7 +483,7 @@ fn coverage(report: &RaceReport, ending: Ending, stop: Option<Reason>) -> Covera
     match stop {
         // Stopping a run makes it fail in some way, which is not the cause.
         Some(stop) => Coverage::CutShort(stop),
-        None if report.runs > 0 || !report.sightings.is_empty() => Coverage::CutShort(reason),
+        None if report.runs > 0 || !report.occurrences.is_empty() => Coverage::CutShort(reason),
         None => Coverage::Skipped(reason),
     }
 }
@@ -492,7 +492,7 @@ fn coverage(report: &RaceReport, ending: Ending, stop: Option<Reason>) -> Covera
 mod tests {
     use rowlock_model::finding::FindingKind;
 
-    use super::super::queue::tests::{report, sighting};
+    use super::super::queue::tests::{occurrence, report};
     use super::*;
 
     #[test]
@@ -518,7 +518,7 @@ mod tests {
             Coverage::CutShort(Reason::Unfinished(_))
         ));
         report.runs = 0;
-        report.sightings.push(sighting(FindingKind::Lost));
+        report.occurrences.push(occurrence(FindingKind::Lost));
         let failed = Reason::Failed(String::new());
         assert_eq!(
             coverage(&report, Err(failed.clone()), None),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{
-    Cost, Coverage, FindingKind, Identity, Race, RaceReport, Reason, ScanReport, Sighting,
+    Cost, Coverage, FindingKind, Identity, Occurrence, Race, RaceReport, Reason, ScanReport,
 };
 
 use super::job::Job;
@@ -40,7 +40,7 @@ impl Gap {
     }
 }
 
-/// Orders the sightings of a finding, the most useful first: by kind, then a plain race before any other,
+/// Orders the occurrences of a finding, the most useful first: by kind, then a plain race before any other,
 /// then a request against itself before a pair, and then by position.
 type Rank = (FindingKind, bool, bool, Position);
 
@@ -53,7 +53,7 @@ pub(super) struct Results {
     /// The routes whose probes have left something out, by the cause.
     gaps: BTreeMap<Gap, BTreeSet<String>>,
     /// The best rank at which fixes were tried for each finding. The races against a rival count apart,
-    /// since their sighting may be shown although it is not the worst.
+    /// since their occurrence may be shown although it is not the worst.
     fixed: BTreeMap<(Identity, bool), Rank>,
     /// The key of each race that probes have led to, with the position of the first such probe.
     reserved: BTreeMap<u64, Position>,
@@ -69,19 +69,24 @@ pub(super) struct Results {
 }
 
 impl Results {
-    /// Returns whether a sighting is the first of its finding that the user should be told of at once.
+    /// Returns whether an occurrence is the first of its finding that the user should be told of at once.
     /// The race of a direct call may still be [removed](super::nesting), so it waits for the report.
-    pub(super) fn announce(&mut self, race: &Race, sighting: &Sighting) -> bool {
-        let is_reported = sighting.report.is_some() && !race.basis.has_call();
-        is_reported && self.announced.insert(sighting.identity(race))
+    pub(super) fn announce(&mut self, race: &Race, occurrence: &Occurrence) -> bool {
+        let is_reported = occurrence.report.is_some() && !race.basis.has_call();
+        is_reported && self.announced.insert(occurrence.identity(race))
     }
 
-    /// Returns whether a sighting may be the one that is shown for its finding. Whichever thread is
+    /// Returns whether an occurrence may be the one that is shown for its finding. Whichever thread is
     /// faster, the one with the best rank gets fixes.
-    pub(super) fn wants_fixes(&mut self, at: Position, job: &Job, sighting: &Sighting) -> bool {
+    pub(super) fn wants_fixes(&mut self, at: Position, job: &Job, occurrence: &Occurrence) -> bool {
         let basis = &job.race.basis;
-        let rank = (sighting.finding.kind, !basis.is_plain(), job.is_pair(), at);
-        let key = (sighting.identity(&job.race), basis.has_rival());
+        let rank = (
+            occurrence.finding.kind,
+            !basis.is_plain(),
+            job.is_pair(),
+            at,
+        );
+        let key = (occurrence.identity(&job.race), basis.has_rival());
         let best = self.fixed.entry(key).or_insert(rank);
         *best = rank.min(*best);
         *best == rank
@@ -99,7 +104,7 @@ impl Results {
         is_first
     }
 
-    /// Adds the report of a race, and keeps the sightings of an earlier search of it.
+    /// Adds the report of a race, and keeps the occurrences of an earlier search of it.
     pub(super) fn add(&mut self, at: Position, job: &Job, report: RaceReport) {
         self.cost += report.cost;
         *self.runs_by_basis.entry(job.race.basis.name()).or_default() += report.cost.all_runs;
@@ -114,7 +119,7 @@ impl Results {
                 report.coverage = Coverage::CutShort(reason);
             }
             (Some(earlier), _) => {
-                report.keep_sightings(earlier.sightings);
+                report.keep_occurrences(earlier.occurrences);
                 // A search that has only just begun again does not undo the earlier runs.
                 report.runs = report.runs.max(earlier.runs);
             }
@@ -166,7 +171,7 @@ impl Results {
 
 #[cfg(test)]
 mod tests {
-    use super::super::queue::tests::{job, report, sighting, work};
+    use super::super::queue::tests::{job, occurrence, report, work};
     use super::*;
 
     #[test]
@@ -177,7 +182,7 @@ mod tests {
             (Coverage::Skipped(failed()), Coverage::CutShort(failed())),
         ] {
             let mut first = report(Coverage::CutShort(Reason::OutOfTime));
-            first.sightings.push(sighting(FindingKind::Lost));
+            first.occurrences.push(occurrence(FindingKind::Lost));
             first.runs = 3;
             let mut results = Results::default();
             for mut report in [first, report(second)] {
@@ -186,7 +191,7 @@ mod tests {
             }
             let last = &results.reports[&(0, 0)];
             assert_eq!(
-                (last.sightings.len(), last.runs, &last.coverage),
+                (last.occurrences.len(), last.runs, &last.coverage),
                 (1, 3, &expected)
             );
             assert_eq!(
@@ -247,7 +252,7 @@ mod tests {
         let mut results = Results::default();
         let [race, mut call] = ["a"; 2].map(|name| job(name).race);
         call.basis.is_call[0] = true;
-        let [new, mut accepted] = [FindingKind::Lost; 2].map(sighting);
+        let [new, mut accepted] = [FindingKind::Lost; 2].map(occurrence);
         accepted.report = None;
         assert!(!results.announce(&race, &accepted) && !results.announce(&call, &new));
         assert!(results.announce(&race, &new));
@@ -257,7 +262,7 @@ mod tests {
     #[test]
     fn fixes_are_tried_unless_a_simpler_or_earlier_race_has_tried_them() {
         let mut results = Results::default();
-        let lost = sighting(FindingKind::Lost);
+        let lost = occurrence(FindingKind::Lost);
         for (name, at, expected) in [
             ("limit", 1, true),
             ("pair", 2, true),

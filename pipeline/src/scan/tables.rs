@@ -101,8 +101,12 @@ impl TableLog {
 
     /// Withdraws each unique index in a report that a test may violate.
     pub(super) fn withdraw_indexes(&self, report: &mut ScanReport, has_all_tests: bool) {
-        let sightings = report.races.iter_mut().flat_map(|race| &mut race.sightings);
-        for fixes in sightings.filter_map(|sighting| sighting.report.as_mut()?.fixes.as_mut()) {
+        let occurrences = report
+            .races
+            .iter_mut()
+            .flat_map(|race| &mut race.occurrences);
+        for fixes in occurrences.filter_map(|occurrence| occurrence.report.as_mut()?.fixes.as_mut())
+        {
             self.review(fixes, has_all_tests);
         }
     }

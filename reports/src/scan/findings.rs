@@ -1,4 +1,4 @@
-//! Groups the sightings of a scan into findings, and ranks them.
+//! Groups the occurrences of a scan into findings, and ranks them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -7,7 +7,7 @@ use rowlock_model::call_stack::StackFrame;
 use rowlock_model::finding::Subject;
 use rowlock_model::verdict::Violation;
 
-use super::{Coverage, FindingKind, Identity, Race, RaceReport, Reason, ScanReport, Sighting};
+use super::{Coverage, FindingKind, Identity, Occurrence, Race, RaceReport, Reason, ScanReport};
 use crate::explain::Explanation;
 use crate::policy::{Entry, FailOn, Policy};
 use crate::status::Status;
@@ -25,37 +25,41 @@ impl Race {
     }
 }
 
-/// The sightings with one [`Identity`].
+/// The occurrences with one [`Identity`].
 #[derive(Clone, Debug)]
 pub struct Finding<'a> {
-    /// The race of `sighting`.
+    /// The race of `occurrence`.
     pub race: &'a RaceReport,
-    /// The sighting that is shown.
-    pub sighting: &'a Sighting,
+    /// The occurrence that is shown.
+    pub occurrence: &'a Occurrence,
     /// The remaining ones, each with its race.
-    pub others: Vec<(&'a RaceReport, &'a Sighting)>,
+    pub others: Vec<(&'a RaceReport, &'a Occurrence)>,
     /// The status that it gives the scan unless it is accepted. It is `Pass` if it is only listed.
     pub status: Status,
 }
 
 impl<'a> Finding<'a> {
-    /// Chooses the sighting of the worst kind that a reader learns most from, and among equals the first.
+    /// Chooses the occurrence of the worst kind that a reader learns most from, and among equals the first.
     /// A violation with a rival leads if it has wrong rows that the others lack: two different values that
     /// both get through matter more than a repetition.
-    fn new(mut all: Vec<(&'a RaceReport, &'a Sighting)>, fail_on: FailOn) -> Option<Finding<'a>> {
+    fn new(mut all: Vec<(&'a RaceReport, &'a Occurrence)>, fail_on: FailOn) -> Option<Finding<'a>> {
         let without_rival = all.iter().filter(|(race, _)| !race.race.basis.has_rival());
-        let subjects = without_rival.flat_map(|(_, sighting)| &sighting.finding.subjects);
+        let subjects = without_rival.flat_map(|(_, occurrence)| &occurrence.finding.subjects);
         let known = BTreeSet::from_iter(subjects.filter_map(Subject::table));
-        all.sort_by_key(|(race, sighting)| {
-            let mut tables = sighting.finding.subjects.iter().filter_map(Subject::table);
+        all.sort_by_key(|(race, occurrence)| {
+            let mut tables = occurrence
+                .finding
+                .subjects
+                .iter()
+                .filter_map(Subject::table);
             let adds_rows = tables.any(|table| !known.contains(table));
-            let report = sighting.report.as_ref();
+            let report = occurrence.report.as_ref();
             let confirmation = report.and_then(|report| report.confirmation.as_ref());
             let fixes = report.and_then(|report| report.fixes.as_ref());
             (
-                !(adds_rows && sighting.finding.kind.is_violation()),
-                sighting.finding.kind,
-                sighting.blame.is_empty(),
+                !(adds_rows && occurrence.finding.kind.is_violation()),
+                occurrence.finding.kind,
+                occurrence.blame.is_empty(),
                 confirmation.is_none_or(|c| c.status() != Status::Pass),
                 fixes.is_none_or(|fixes| fixes.found.is_empty()),
                 !race.race.basis.is_plain(),
@@ -64,22 +68,22 @@ impl<'a> Finding<'a> {
             )
         });
         let mut all = all.into_iter();
-        let (race, sighting) = all.next()?;
+        let (race, occurrence) = all.next()?;
         Some(Finding {
             race,
-            sighting,
+            occurrence,
             others: all.collect(),
-            status: fail_on.status(Some(&sighting.finding)),
+            status: fail_on.status(Some(&occurrence.finding)),
         })
     }
 
     pub(super) fn violation(&self) -> Option<&'a Violation> {
-        self.sighting.report.as_ref()?.violation()
+        self.occurrence.report.as_ref()?.violation()
     }
 
     /// Returns the place of its check, or else of its act.
     pub(super) fn place(&self) -> Option<&'a StackFrame> {
-        let blame = self.sighting.blame.first()?;
+        let blame = self.occurrence.blame.first()?;
         let nearest = || {
             let location = blame::location(self.violation()?)?;
             // The view of an installed package is no file of the project.
@@ -92,8 +96,8 @@ impl<'a> Finding<'a> {
     /// Returns its position in a report: by its kind, and within one by what it affects.
     fn rank(&self) -> (FindingKind, Harm) {
         let others = self.others.iter().map(|(_, other)| Harm::of(other));
-        let harm = others.fold(Harm::of(self.sighting), Harm::min);
-        (self.sighting.finding.kind, harm)
+        let harm = others.fold(Harm::of(self.occurrence), Harm::min);
+        (self.occurrence.finding.kind, harm)
     }
 
     /// Returns the file and the line at which a CI service shows it: its place, or else the file with
@@ -107,7 +111,7 @@ impl<'a> Finding<'a> {
 
     /// Returns its headline and the pattern of a violation, such as `Done twice (check then act)`.
     pub(super) fn kind(&self) -> String {
-        let mut outcome = self.sighting.finding.clone();
+        let mut outcome = self.occurrence.finding.clone();
         // A call has no page.
         if self.race.race.basis.has_call() {
             outcome.subjects.remove(&Subject::Status);
@@ -120,11 +124,11 @@ impl<'a> Finding<'a> {
         }
     }
 
-    /// Returns the lines of a baseline that together accept all its sightings.
+    /// Returns the lines of a baseline that together accept all its occurrences.
     pub(super) fn entries(&self) -> Vec<Entry> {
-        let mut entries = vec![self.sighting.entry(&self.race.race)];
-        for (race, sighting) in &self.others {
-            let line = sighting.entry(&race.race);
+        let mut entries = vec![self.occurrence.entry(&self.race.race)];
+        for (race, occurrence) in &self.others {
+            let line = occurrence.entry(&race.race);
             if !entries.iter().any(|entry| entry.accepts(&line)) {
                 entries.push(line);
             }
@@ -148,9 +152,9 @@ impl<'a> Finding<'a> {
         Vec::from_iter(BTreeSet::from_iter(races.map(Race::name)))
     }
 
-    /// Returns the subjects that only the other sightings have.
+    /// Returns the subjects that only the other occurrences have.
     pub(super) fn other_subjects(&self) -> Vec<String> {
-        let shown = &self.sighting.finding.subjects;
+        let shown = &self.occurrence.finding.subjects;
         let others = self
             .others
             .iter()
@@ -161,7 +165,7 @@ impl<'a> Finding<'a> {
 
     /// Says whether a real server has shown it.
     pub(super) fn confirmation(&self) -> Option<(String, Status)> {
-        match &self.sighting.report.as_ref()?.confirmation {
+        match &self.occurrence.report.as_ref()?.confirmation {
             Some(confirmation) => Some((confirmation.message(), confirmation.status())),
             None => {
                 let server = self.race.server.as_ref()?;
@@ -184,12 +188,12 @@ enum Harm {
 }
 
 impl Harm {
-    fn of(sighting: &Sighting) -> Harm {
-        let subjects = &sighting.finding.subjects;
+    fn of(occurrence: &Occurrence) -> Harm {
+        let subjects = &occurrence.finding.subjects;
         let mut tables = subjects.iter().filter_map(Subject::table).peekable();
         let has_rows = tables.peek().is_some();
         let is_checked = |table: &str| {
-            let mut checked = sighting.blame.iter().flat_map(|blame| &blame.check.table);
+            let mut checked = occurrence.blame.iter().flat_map(|blame| &blame.check.table);
             checked.any(|name| name == table)
         };
         if subjects
@@ -207,20 +211,20 @@ impl Harm {
     }
 }
 
-/// Returns a sighting with a check that accounts for one without, as [`Violation::supersedes`] does
+/// Returns an occurrence with a check that accounts for one without, as [`Violation::supersedes`] does
 /// within one race. A race that is cut short may not have come to look for the check.
 fn explanation<'a>(
     scan: &'a ScanReport,
     race: &RaceReport,
-    unexplained: &Sighting,
-) -> Option<&'a Sighting> {
+    unexplained: &Occurrence,
+) -> Option<&'a Occurrence> {
     if !unexplained.blame.is_empty() || cut(race).is_none() {
         return None;
     }
     let races = scan.races.iter();
     let alike = races.filter(|other| other.race.routes == race.race.routes);
-    let mut sightings = alike.flat_map(|other| &other.sightings);
-    sightings.find(|other| !other.blame.is_empty() && other.finding.covers(&unexplained.finding))
+    let mut occurrences = alike.flat_map(|other| &other.occurrences);
+    occurrences.find(|other| !other.blame.is_empty() && other.finding.covers(&unexplained.finding))
 }
 
 /// A scan as it is reported. Each list is ordered by kind, then by what is affected, and then by place or
@@ -231,24 +235,24 @@ pub struct Findings<'a> {
     pub scan: &'a ScanReport,
     /// The findings that the baseline does not accept. Those that do not fail the scan come last.
     pub new: Vec<Finding<'a>>,
-    /// The findings whose sightings are all in the baseline.
+    /// The findings whose occurrences are all in the baseline.
     pub accepted: Vec<Finding<'a>>,
-    /// The number of entries of the baseline that match no sighting.
+    /// The number of entries of the baseline that match no occurrence.
     pub unmatched: usize,
     /// Whether the user has stopped the scan.
     pub is_interrupted: bool,
 }
 
 impl<'a> Findings<'a> {
-    /// Groups the sightings.
+    /// Groups the occurrences.
     pub fn new(scan: &'a ScanReport, policy: &Policy) -> Findings<'a> {
         let mut groups: BTreeMap<Identity, [Vec<_>; 2]> = BTreeMap::new();
         for race in &scan.races {
-            for sighting in &race.sightings {
-                let explained = explanation(scan, race, sighting).unwrap_or(sighting);
+            for occurrence in &race.occurrences {
+                let explained = explanation(scan, race, occurrence).unwrap_or(occurrence);
                 let group = groups.entry(explained.identity(&race.race)).or_default();
-                let is_accepted = policy.accepts(&sighting.entry(&race.race));
-                group[usize::from(is_accepted)].push((race, sighting));
+                let is_accepted = policy.accepts(&occurrence.entry(&race.race));
+                group[usize::from(is_accepted)].push((race, occurrence));
             }
         }
         let mut new = Vec::new();
@@ -355,7 +359,7 @@ impl<'a> Findings<'a> {
 pub(super) fn skip(race: &RaceReport) -> Option<&Reason> {
     match &race.coverage {
         Coverage::Skipped(reason) => Some(reason),
-        Coverage::CutShort(reason) if race.runs == 0 && race.sightings.is_empty() => Some(reason),
+        Coverage::CutShort(reason) if race.runs == 0 && race.occurrences.is_empty() => Some(reason),
         _ => None,
     }
 }

@@ -67,7 +67,7 @@ pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
 pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> String {
     let results = findings.new.iter().map(|finding| {
         let mut result = sarif::result(&annotation(finding), finding.violation(), resolve);
-        result["ruleId"] = format!("scan/{}", finding.sighting.finding.kind.name()).into();
+        result["ruleId"] = format!("scan/{}", finding.occurrence.finding.kind.name()).into();
         result
     });
     let is_complete = findings.is_whole() && findings.status() != Status::Inconclusive;
@@ -174,31 +174,31 @@ struct FindingObject<'a> {
 }
 
 fn confirmation<'a>(finding: &Finding<'a>) -> Option<&'a ConfirmationReport> {
-    finding.sighting.report.as_ref()?.confirmation.as_ref()
+    finding.occurrence.report.as_ref()?.confirmation.as_ref()
 }
 
 fn fixes<'a>(finding: &Finding<'a>) -> Option<&'a Fixes> {
-    finding.sighting.report.as_ref()?.fixes.as_ref()
+    finding.occurrence.report.as_ref()?.fixes.as_ref()
 }
 
 fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
     let race = &finding.race.race;
-    let sighting = finding.sighting;
+    let occurrence = finding.occurrence;
     let others = finding.others.iter();
     let bases = others.map(|(other, _)| other.race.basis.name());
     line(&FindingObject {
         schema: SCHEMA,
         r#type: "finding",
         status: if is_accepted { "accepted" } else { "new" },
-        verdict: verdict(sighting.finding.kind),
-        keys: FindingKeys::new(&sighting.finding, &sighting.blame, &race.routes),
+        verdict: verdict(occurrence.finding.kind),
+        keys: FindingKeys::new(&occurrence.finding, &occurrence.blame, &race.routes),
         fails: !is_accepted && !finding.status.is_success(),
         routes: &race.routes,
         basis: BasisKeys::new(&race.basis),
         test: &race.test,
         location: finding.place().map(FrameObject::new),
         detail: text::detail(finding),
-        answers: &sighting.answers,
+        answers: &occurrence.answers,
         explanation: finding.violation().map(ExplanationKeys::new),
         server: finding.race.server.as_deref(),
         confirmation: confirmation(finding).map(ConfirmationReport::verdict),
@@ -295,7 +295,7 @@ pub fn page(findings: &Findings<'_>) -> html::Report {
 
 fn case(finding: &Finding<'_>) -> html::Case {
     let race = &finding.race.race;
-    let sighting = finding.sighting;
+    let occurrence = finding.occurrence;
     let run = finding.violation().map(|violation| html::Run {
         title: text::title(finding),
         blame: BlameView::all(violation),
@@ -312,7 +312,7 @@ fn case(finding: &Finding<'_>) -> html::Case {
     html::Case {
         file: format!("Test: {}", race.test),
         database: finding.race.server.clone().unwrap_or_default(),
-        status: FailOn::Error.status(Some(&sighting.finding)),
+        status: FailOn::Error.status(Some(&occurrence.finding)),
         finding: Some(html::ScanFinding {
             status: finding.status,
             title: text::title(finding),

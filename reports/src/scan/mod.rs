@@ -67,11 +67,11 @@ pub struct ScanReport {
 }
 
 impl ScanReport {
-    /// Returns the line of a baseline for each sighting.
+    /// Returns the line of a baseline for each occurrence.
     pub fn entries(&self) -> impl Iterator<Item = Entry> {
         self.races.iter().flat_map(|race| {
-            let sightings = race.sightings.iter();
-            sightings.map(|sighting| sighting.entry(&race.race))
+            let occurrences = race.occurrences.iter();
+            occurrences.map(|occurrence| occurrence.entry(&race.race))
         })
     }
 }
@@ -140,7 +140,7 @@ pub struct RaceReport {
     /// The requests.
     pub race: Race,
     /// The violations that differ in their kind, their subjects or their blame.
-    pub sightings: Vec<Sighting>,
+    pub occurrences: Vec<Occurrence>,
     /// How far the search has come.
     pub coverage: Coverage,
     /// The server, such as `PostgreSQL 18.1` or `simulated PostgreSQL 18`, unless none was used.
@@ -156,7 +156,7 @@ impl RaceReport {
     pub fn skipped(race: Race, reason: impl Into<Reason>) -> RaceReport {
         RaceReport {
             race,
-            sightings: Vec::new(),
+            occurrences: Vec::new(),
             coverage: Coverage::Skipped(reason.into()),
             server: None,
             runs: 0,
@@ -164,20 +164,20 @@ impl RaceReport {
         }
     }
 
-    /// Returns whether it has a sighting that the baseline does not accept.
+    /// Returns whether it has an occurrence that the baseline does not accept.
     pub fn has_new_finding(&self) -> bool {
-        self.sightings.iter().any(|found| found.report.is_some())
+        self.occurrences.iter().any(|found| found.report.is_some())
     }
 
-    /// Adds those sightings of an earlier report on the same race that tell more than its own.
-    pub fn keep_sightings(&mut self, earlier: Vec<Sighting>) {
-        for sighting in earlier {
-            let identity = sighting.identity(&self.race);
-            let replaces = |later: &Sighting| {
-                later.finding.covers(&sighting.finding) && later.identity(&self.race) == identity
+    /// Adds those occurrences of an earlier report on the same race that tell more than its own.
+    pub fn keep_occurrences(&mut self, earlier: Vec<Occurrence>) {
+        for occurrence in earlier {
+            let identity = occurrence.identity(&self.race);
+            let replaces = |later: &Occurrence| {
+                later.finding.covers(&occurrence.finding) && later.identity(&self.race) == identity
             };
-            if !self.sightings.iter().any(replaces) {
-                self.sightings.push(sighting);
+            if !self.occurrences.iter().any(replaces) {
+                self.occurrences.push(occurrence);
             }
         }
     }
@@ -196,7 +196,7 @@ pub enum Coverage {
 
 /// A violation in one race.
 #[derive(Clone, Debug)]
-pub struct Sighting {
+pub struct Occurrence {
     /// What distinguishes it from the other violations.
     pub finding: finding::Finding,
     /// Its checks and acts, if they are known.
@@ -210,7 +210,7 @@ pub struct Sighting {
     pub report: Option<CaseReport>,
 }
 
-/// The key that the sightings of one finding share.
+/// The key that the occurrences of one finding share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Identity {
     /// The checks, their tables and the acts, and whether a check has missed a new row. Code that creates
@@ -220,11 +220,11 @@ pub enum Identity {
     Unexplained(Vec<String>, finding::Finding),
 }
 
-impl Sighting {
+impl Occurrence {
     /// Describes a violation. The result has no report yet.
-    pub fn new(violation: &Violation) -> Sighting {
+    pub fn new(violation: &Violation) -> Occurrence {
         let finding = violation.finding.clone();
-        Sighting {
+        Occurrence {
             finding: finding.unwrap_or_else(|| finding::Finding::of(FindingKind::Failed)),
             blame: violation.blame.clone(),
             detail: violation.detail.clone(),

@@ -7,7 +7,7 @@ use anstyle::Style;
 use rowlock_model::finding::{FindingKind, Subject};
 
 use super::findings::{cut, skip};
-use super::{Finding, Findings, RaceReport, Reason, ScanReport, Sighting, calls};
+use super::{Finding, Findings, Occurrence, RaceReport, Reason, ScanReport, calls};
 use crate::blame::{self, BlameView};
 use crate::brief;
 use crate::check::detail::{embedded, paragraph};
@@ -29,7 +29,7 @@ const CHECK_TRAFFIC: &str =
 pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
     let mut out = String::new();
     for (number, finding) in (1..).zip(&findings.new) {
-        let status = FailOn::Error.status(Some(&finding.sighting.finding));
+        let status = FailOn::Error.status(Some(&finding.occurrence.finding));
         let title = title(finding);
         let headline = match status {
             Status::Review => format!("{number}. [{}] {title}", status.word()),
@@ -49,13 +49,13 @@ pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
     out + &summary(findings, options)
 }
 
-/// Renders the notice of a sighting that is printed at once, while the scan goes on.
-pub fn notice(race: &RaceReport, sighting: &Sighting, options: &RenderOptions) -> String {
+/// Renders the notice of an occurrence that is printed at once, while the scan goes on.
+pub fn notice(race: &RaceReport, occurrence: &Occurrence, options: &RenderOptions) -> String {
     let finding = Finding {
         race,
-        sighting,
+        occurrence,
         others: Vec::new(),
-        status: FailOn::Error.status(Some(&sighting.finding)),
+        status: FailOn::Error.status(Some(&occurrence.finding)),
     };
     let headline = match finding.status {
         Status::Review => format!("Found, for review: {}", finding.headline()),
@@ -89,7 +89,7 @@ pub(super) fn title(finding: &Finding<'_>) -> String {
 
 fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
     let race = &finding.race.race;
-    let sighting = finding.sighting;
+    let occurrence = finding.occurrence;
     let palette = &options.palette;
     let line = |text: &str, style: Style| paragraph(&format!("  {text}"), style, options) + "\n";
     let mut out = line(&answers(finding), Style::new());
@@ -103,11 +103,11 @@ fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
             out += &format!("\n{steps}");
         }
     }
-    if sighting.blame.is_empty() && cut(finding.race).is_some() {
+    if occurrence.blame.is_empty() && cut(finding.race).is_some() {
         let text = "Its lines are unknown. The race was cut short, so repeating it may find them.";
         out += &line(text, Style::new());
     }
-    if let Some(fixes) = sighting.report.as_ref().and_then(|r| r.fixes.as_ref()) {
+    if let Some(fixes) = occurrence.report.as_ref().and_then(|r| r.fixes.as_ref()) {
         let width = options.width.saturating_sub(2);
         let text = fixes.text(&RenderOptions { width, ..*options });
         out.extend(text.lines().map(|line| format!("  {line}\n")));
@@ -153,7 +153,7 @@ pub(super) fn tolerance(finding: &Finding<'_>) -> Option<&'static str> {
 /// counterexample, and what they get in the closest serial run.
 pub(super) fn answers(finding: &Finding<'_>) -> String {
     let race = &finding.race.race;
-    let answers = &finding.sighting.answers;
+    let answers = &finding.occurrence.answers;
     let serial = finding.violation().map_or(&[][..], |v| &v.serial_answers);
     let is_success = |answer: &String| answer.starts_with(['2', '3']);
     let have_succeeded = answers.len() == 2 && answers.iter().all(is_success);
@@ -172,7 +172,7 @@ pub(super) fn answers(finding: &Finding<'_>) -> String {
 
 /// Returns whether only a status differs, which for a call is Rowlock's own code for its result.
 fn is_result_of_call(finding: &Finding<'_>) -> bool {
-    let subjects = &finding.sighting.finding.subjects;
+    let subjects = &finding.occurrence.finding.subjects;
     finding.race.race.basis.has_call() && subjects.iter().eq([&Subject::Status])
 }
 
@@ -181,18 +181,18 @@ pub(super) fn detail(finding: &Finding<'_>) -> String {
     if is_result_of_call(finding) {
         answers(finding)
     } else {
-        finding.sighting.detail.clone()
+        finding.occurrence.detail.clone()
     }
 }
 
 /// Says how the outcome differs from that of a serial run, unless the [`answers`] say everything.
 pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
-    let sighting = finding.sighting;
-    let has_status = sighting.finding.subjects.contains(&Subject::Status);
-    let mut text = sighting.detail.clone() + ".";
-    match sighting.finding.kind {
+    let occurrence = finding.occurrence;
+    let has_status = occurrence.finding.subjects.contains(&Subject::Status);
+    let mut text = occurrence.detail.clone() + ".";
+    match occurrence.finding.kind {
         _ if is_result_of_call(finding) => return None,
-        FindingKind::Error if has_status && sighting.answers.len() == 2 => return None,
+        FindingKind::Error if has_status && occurrence.answers.len() == 2 => return None,
         // The answers have named the request that failed, and its route follows the label.
         FindingKind::Error | FindingKind::Failed => {
             let mut labels = ["request-1: ", "request-2: "].into_iter();
@@ -209,7 +209,7 @@ pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
     Some(text)
 }
 
-/// Describes what the other sightings of a finding add.
+/// Describes what the other occurrences of a finding add.
 pub(super) fn others(finding: &Finding<'_>, is_verbose: bool) -> Vec<String> {
     let races = finding.other_races();
     let subjects = finding.other_subjects();

@@ -3,7 +3,7 @@
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_real::search::{RecordedRequest, Recording};
 use rowlock_reports::check::CaseReport;
-use rowlock_reports::scan::Sighting;
+use rowlock_reports::scan::Occurrence;
 
 use super::super::ScanOptions;
 use super::super::capture::Handler;
@@ -62,13 +62,13 @@ pub(crate) fn work(name: &str) -> Work {
     })
 }
 
-/// Returns a sighting that the baseline does not accept.
-pub(crate) fn sighting(kind: FindingKind) -> Sighting {
+/// Returns an occurrence that the baseline does not accept.
+pub(crate) fn occurrence(kind: FindingKind) -> Occurrence {
     let job = job("command");
     let case = job.case(&ScanOptions::default(), &mut Default::default());
     let scenario = job.scenario(case.unwrap(), "");
     let case = SelectedCase::new(&scenario, &scenario.cases[0]).named;
-    Sighting {
+    Occurrence {
         finding: Finding::of(kind),
         blame: Vec::new(),
         detail: String::new(),
@@ -122,10 +122,10 @@ fn order(mut queue: Queue) -> String {
             "done" => report.coverage = Coverage::Complete,
             "skipped" => report.coverage = Coverage::Skipped(Reason::OutOfTime),
             "slow" => report.coverage = Coverage::CutShort(Reason::OutOfTime),
-            "racy" => report.sightings.push(sighting(FindingKind::Lost)),
-            "accepted" => report.sightings.push(Sighting {
+            "racy" => report.occurrences.push(occurrence(FindingKind::Lost)),
+            "accepted" => report.occurrences.push(Occurrence {
                 report: None,
-                ..sighting(FindingKind::Lost)
+                ..occurrence(FindingKind::Lost)
             }),
             _ => {}
         }
