@@ -3,17 +3,17 @@
 use rowlock_real::proxy::ProxyError;
 use rowlock_reports::scan::{Coverage, RaceReport, Reason};
 
-use super::aging::Delay;
-use super::fitting::Fitting;
-use super::job::Job;
+use super::adaptation::Adaptation;
+use super::spec::RaceSpec;
+use super::time_shift::TimeShift;
 use crate::run::Failure;
 
 /// A reason to try another initial database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mismatch {
-    /// A request or a constraint may depend on the [times](super::aging) in the rows.
+    /// A request or a constraint may depend on the [times](super::time_shift) in the rows.
     Times,
-    /// The server may have [refused](super::fitting) tables that were translated from SQLite.
+    /// The server may have [refused](super::adaptation) tables that were translated from SQLite.
     Schema,
 }
 
@@ -37,8 +37,12 @@ impl Mismatch {
 
     /// Returns the possible causes of a probe's error. `is_new` is whether this thread has neither loaded nor
     /// changed the schema. The rows at a limit are extrapolated, so the server may rightly refuse those.
-    pub(super) fn of_probe(error: Option<&ProxyError>, job: &Job, is_new: bool) -> &'static [Self] {
-        match (error, job.race.basis.limit) {
+    pub(super) fn of_probe(
+        error: Option<&ProxyError>,
+        spec: &RaceSpec,
+        is_new: bool,
+    ) -> &'static [Self] {
+        match (error, spec.race.basis.limit) {
             (Some(ProxyError::Invalid(_)), None) if is_new => &[Self::Schema],
             _ => &[],
         }
@@ -48,37 +52,37 @@ impl Mismatch {
 /// Calls `attempt` with one initial database after another, until none is left for the mismatches that it
 /// returns. Returns its last result, or the reason that the requests cannot run on this server.
 ///
-/// `fitting` has the known changes to the schema, and `fit` asks the server whether it needs further ones.
+/// `adaptation` has the known changes to the schema, and `adapt` asks the server whether it needs further ones.
 pub(super) fn try_databases<R, T>(
     racer: &mut R,
-    job: &Job,
-    mut fitting: Option<Fitting>,
-    fit: impl FnOnce(&mut R, &Job, Fitting) -> Result<Option<Fitting>, Failure>,
-    mut attempt: impl FnMut(&mut R, &Job) -> Result<(T, &'static [Mismatch]), Failure>,
+    spec: &RaceSpec,
+    mut adaptation: Option<Adaptation>,
+    adapt: impl FnOnce(&mut R, &RaceSpec, Adaptation) -> Result<Option<Adaptation>, Failure>,
+    mut attempt: impl FnMut(&mut R, &RaceSpec) -> Result<(T, &'static [Mismatch]), Failure>,
 ) -> Result<Result<T, Reason>, Failure> {
-    let mut fit = job.state.is_translated().then_some(fit);
-    let mut state = job.state.delayed(Delay::of(job));
+    let mut adapt = spec.state.is_translated().then_some(adapt);
+    let mut state = spec.state.shifted(TimeShift::of(spec));
     let mut untried = None;
     loop {
-        let fitted = match &fitting {
-            Some(fitting) => match fitting.obstacle(&job.requests, state.database) {
+        let adapted = match &adaptation {
+            Some(adaptation) => match adaptation.obstacle(&spec.requests, state.database) {
                 Some(reason) => return Ok(Err(reason)),
-                None => fitting.apply(&state),
+                None => adaptation.apply(&state),
             },
             None => state.clone(),
         };
-        let (result, mismatches) = attempt(racer, &job.with_state(fitted))?;
-        let other_times = || job.state.other_times(&state);
+        let (result, mismatches) = attempt(racer, &spec.with_state(adapted))?;
+        let other_times = || spec.state.other_times(&state);
         if mismatches.contains(&Mismatch::Times)
             && let Some(next) = untried.get_or_insert_with(other_times).pop_front()
         {
             state = next;
         } else if mismatches.contains(&Mismatch::Schema)
-            && let Some(fit) = fit.take()
-            && let Some(changed) = fit(racer, job, fitting.unwrap_or_default())?
+            && let Some(adapt) = adapt.take()
+            && let Some(changed) = adapt(racer, spec, adaptation.unwrap_or_default())?
         {
-            fitting = Some(changed);
-            state = job.state.delayed(Delay::of(job));
+            adaptation = Some(changed);
+            state = spec.state.shifted(TimeShift::of(spec));
             untried = None;
         } else {
             return Ok(Ok(result));
@@ -95,7 +99,7 @@ mod tests {
     use rowlock_model::{DbError, Dialect};
 
     use super::super::plan::tests::test;
-    use super::super::queue::tests::{job, occurrence, report};
+    use super::super::queue::tests::{occurrence, report, spec};
     use super::super::shape::Vocabulary;
     use super::Mismatch::{Schema, Times};
     use super::*;
@@ -129,13 +133,13 @@ mod tests {
         let invalid = ProxyError::Invalid(String::new());
         let lost = ProxyError::Server(String::new());
         assert_eq!(
-            Mismatch::of_probe(Some(&invalid), &job("a"), true),
+            Mismatch::of_probe(Some(&invalid), &spec("a"), true),
             [Schema]
         );
-        assert_eq!(Mismatch::of_probe(Some(&invalid), &job("a"), false), []);
-        assert_eq!(Mismatch::of_probe(Some(&invalid), &job("limit"), true), []);
-        assert_eq!(Mismatch::of_probe(Some(&lost), &job("a"), true), []);
-        assert_eq!(Mismatch::of_probe(None, &job("a"), true), []);
+        assert_eq!(Mismatch::of_probe(Some(&invalid), &spec("a"), false), []);
+        assert_eq!(Mismatch::of_probe(Some(&invalid), &spec("limit"), true), []);
+        assert_eq!(Mismatch::of_probe(Some(&lost), &spec("a"), true), []);
+        assert_eq!(Mismatch::of_probe(None, &spec("a"), true), []);
     }
 
     /// Two Unix times near the recording, of which the request names the first.
@@ -149,37 +153,45 @@ mod tests {
         refused: &str,
         mismatches: &'static [Mismatch],
     ) -> String {
-        let mut job = job("a");
+        let mut spec = spec("a");
         let sql = format!("UPDATE seat SET owner = {}", TIMES[0]);
-        job.requests[0] = test(&[("POST", "/", &sql)]).requests.remove(0).into();
+        spec.requests[0] = test(&[("POST", "/", &sql)]).requests.remove(0).into();
         let mut vocabulary = Vocabulary::of_tables(&[], &[]);
         vocabulary.dialect = dialect;
-        let state = Arc::make_mut(&mut job.state);
+        let state = Arc::make_mut(&mut spec.state);
         state.vocabulary = vocabulary.into();
         state.schema = "CREATE TABLE seat (); CREATE TABLE note ();".into();
         state.rows = format!("INSERT INTO seat VALUES ({});", times.join(", "));
         state.read_at = UNIX_EPOCH + Duration::from_secs(1_600_000_000);
-        let fit = |_: &mut Vec<String>, job: &Job, mut fitting: Fitting| {
+        let adapt = |_: &mut Vec<String>, spec: &RaceSpec, mut adaptation: Adaptation| {
             let error = |sql: &&str| {
                 sql.contains(refused)
                     .then(|| DbError::postgres("42704", "no"))
             };
             let mut load =
                 |schema: &[&str], _: &[&str]| Ok::<_, Failure>(schema.iter().map(error).collect());
-            Ok(fitting.learn(&job.state, &mut load)?.then_some(fitting))
+            Ok(adaptation
+                .learn(&spec.state, &mut load)?
+                .then_some(adaptation))
         };
         let mut log = Vec::new();
-        let result = try_databases(&mut log, &job, None, fit, |log, Job { state, .. }| {
-            assert!(log.len() < 10);
-            let unmoved = times.iter().filter(|time| state.rows.contains(**time));
-            let mark = if state.schema.contains("note") {
-                ""
-            } else {
-                "-"
-            };
-            log.push(format!("{}{mark}", unmoved.count()));
-            Ok(((), mismatches))
-        });
+        let result = try_databases(
+            &mut log,
+            &spec,
+            None,
+            adapt,
+            |log, RaceSpec { state, .. }| {
+                assert!(log.len() < 10);
+                let unmoved = times.iter().filter(|time| state.rows.contains(**time));
+                let mark = if state.schema.contains("note") {
+                    ""
+                } else {
+                    "-"
+                };
+                log.push(format!("{}{mark}", unmoved.count()));
+                Ok(((), mismatches))
+            },
+        );
         log.extend(result.unwrap().err().map(|_| "obstacle".to_owned()));
         log.join(" ")
     }

@@ -19,10 +19,10 @@ use rowlock_oracle::{KnownTurn, TurnPosition};
 use self::forward::{Delta, Observation};
 use self::script::Script;
 use super::changes::TableChange;
-use super::job::{Job, Probing};
 use super::probe::{Prober, has_crashed, race_key};
 use super::race::Probed;
 use super::results::Gap;
+use super::spec::{ProbeSpec, RaceSpec};
 
 /// The greatest number of real requests that make a state whose extrapolation has been refuted.
 const REPETITIONS_MAX: u64 = 20;
@@ -45,7 +45,7 @@ struct Behavior {
 
 impl Behavior {
     fn of(prober: &Prober<'_, '_>, probed: &Probed, turn: usize) -> Behavior {
-        let now_micros = probed.delay.now_micros();
+        let now_micros = probed.shift.now_micros();
         let mut effects = BTreeSet::new();
         for change in prober.changes(probed, turn) {
             let kinds = effects_of(&change, now_micros).into_iter();
@@ -68,8 +68,8 @@ fn changed_columns([old, new]: [&Row; 2], now_micros: i64) -> impl Iterator<Item
 }
 
 /// Returns what the two requests of a probe have done, without the updates that only set a time.
-fn observe(prober: &Prober<'_, '_>, job: &Job, probed: &Probed) -> Observation {
-    let now_micros = probed.delay.now_micros();
+fn observe(prober: &Prober<'_, '_>, spec: &RaceSpec, probed: &Probed) -> Observation {
+    let now_micros = probed.shift.now_micros();
     let changes = [0, 1].map(|turn| {
         let mut changes = prober.changes(probed, turn);
         for change in &mut changes {
@@ -83,7 +83,7 @@ fn observe(prober: &Prober<'_, '_>, job: &Job, probed: &Probed) -> Observation {
     Observation {
         changes,
         sequences: [0, 1].map(|turn| probed.turns[turn].sequences.clone()),
-        has_rival: job.race.basis.has_rival(),
+        has_rival: spec.race.basis.has_rival(),
         now_micros,
     }
 }
@@ -114,22 +114,30 @@ fn last_holding(mut low: u64, mut high: u64, mut holds: impl FnMut(u64) -> bool)
 
 /// Returns the race of a request whose test is just before a limit, if it has been left out as being like
 /// one that is not.
-pub(super) fn in_test(prober: &Prober<'_, '_>, probing: &Probing, twice: &Probed) -> Option<Job> {
-    let job = &probing.job;
+pub(super) fn in_test(
+    prober: &Prober<'_, '_>,
+    probe: &ProbeSpec,
+    twice: &Probed,
+) -> Option<RaceSpec> {
+    let spec = &probe.spec;
     let is_at_limit = prober.is_refused(&twice.turns[0], &twice.turns[1]);
-    let is_first = is_at_limit && prober.reserve(job.race.identity);
-    (is_first && !probing.is_raced).then(|| job.clone())
+    let is_first = is_at_limit && prober.reserve(spec.race.identity);
+    (is_first && !probe.is_raced).then(|| spec.clone())
 }
 
-/// Returns a job with its rows moved to just before a limit, unless it has none or an earlier job has been
+/// Returns a race with its rows moved to just before a limit, unless it has none or an earlier race has been
 /// moved to it. `twice` is the probe of both its requests.
-pub(super) fn find(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed) -> Option<Job> {
-    let observed = observe(prober, job, twice);
+pub(super) fn find(
+    prober: &mut Prober<'_, '_>,
+    spec: &RaceSpec,
+    twice: &Probed,
+) -> Option<RaceSpec> {
+    let observed = observe(prober, spec, twice);
     let mut search = Search {
         delta: Delta::new(&observed, None)?,
         usual: Behavior::of(prober, twice, 1),
         prober,
-        job,
+        spec,
         twice,
     };
     let (mut beyond, mut distant) = search.send_from_afar();
@@ -137,8 +145,8 @@ pub(super) fn find(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed) -> Op
         return None;
     }
     // Only a repetition tells random values from computed ones, which is worth its run now.
-    let again = search.prober.probe(job, &[0, 1])?;
-    let delta = Delta::new(&observed, Some(&observe(search.prober, job, &again)))?;
+    let again = search.prober.probe(spec, &[0, 1])?;
+    let delta = Delta::new(&observed, Some(&observe(search.prober, spec, &again)))?;
     if std::mem::replace(&mut search.delta, delta) != search.delta {
         (beyond, distant) = search.send_from_afar();
     }
@@ -167,38 +175,38 @@ pub(super) fn find(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed) -> Op
             return None;
         }
     };
-    let key = race_key("limit", job, &distant?.turns[0]);
+    let key = race_key("limit", spec, &distant?.turns[0]);
     search.prober.reserve(key).then_some(found)
 }
 
-/// Returns the script that repeats what the first request in a probe of `job` has done to the compared tables.
+/// Returns the script that repeats what the first request in a probe of `spec` has done to the compared tables.
 pub(super) fn first_changes(
     prober: &Prober<'_, '_>,
-    job: &Job,
+    spec: &RaceSpec,
     probed: &Probed,
 ) -> Option<Arc<str>> {
-    let mut script = Script::new(job.state.database);
+    let mut script = Script::new(spec.state.database);
     for change in prober.changes(probed, 0) {
         script.apply(&change)?;
     }
     for (name, last) in &probed.turns[0].sequences {
         script.set_sequence(name, &(*last).into());
     }
-    Some(probed.delay.undo(&script.text.into()))
+    Some(probed.shift.undo(&script.text.into()))
 }
 
 /// Why a request stops behaving as usual.
 enum Boundary {
-    /// From the rows of this job, one more request gets through and a second does not.
-    Limit(Box<Job>),
+    /// From the rows of this race, one more request gets through and a second does not.
+    Limit(Box<RaceSpec>),
     /// It crashes, as when a column overflows, or it only does more.
     Other,
 }
 
-/// The search for the limit of one job.
+/// The search for the limit of one race.
 struct Search<'a, 'b, 'c> {
     prober: &'a mut Prober<'b, 'c>,
-    job: &'a Job,
+    spec: &'a RaceSpec,
     twice: &'a Probed,
     delta: Delta,
     /// The behavior of the second real request, since the first may also create rows that later ones update.
@@ -206,14 +214,14 @@ struct Search<'a, 'b, 'c> {
 }
 
 impl Search<'_, '_, '_> {
-    /// Returns the job after `count` requests, of which only `copies` have left their new rows.
-    fn moved(&self, count: u64, copies: u64) -> Job {
-        let script = self.delta.script(count, copies, self.job.state.database);
-        changed(self.job, count, &self.twice.delay.undo(&script.into()))
+    /// Returns the race after `count` requests, of which only `copies` have left their new rows.
+    fn moved(&self, count: u64, copies: u64) -> RaceSpec {
+        let script = self.delta.script(count, copies, self.spec.state.database);
+        changed(self.spec, count, &self.twice.shift.undo(&script.into()))
     }
 
-    /// Returns the job after `count` requests, with no more new rows than load quickly.
-    fn sketched(&self, count: u64) -> Job {
+    /// Returns the race after `count` requests, with no more new rows than load quickly.
+    fn sketched(&self, count: u64) -> RaceSpec {
         self.moved(count, count.min(self.delta.copies_in_search()))
     }
 
@@ -253,19 +261,19 @@ impl Search<'_, '_, '_> {
     /// Returns false if a request from a distant state shows that there is no limit, or only a known one.
     fn may_be_new_limit(&self, distant: Option<&Probed>) -> bool {
         distant.is_none_or(|probed| {
-            let key = race_key("limit", self.job, &probed.turns[0]);
+            let key = race_key("limit", self.spec, &probed.turns[0]);
             !self.is_usual(probed, 0) && !self.prober.is_reserved(key)
         })
     }
 
-    /// Returns the job after real requests, each of which starts from the rows that the previous one has left.
-    fn repeated(&mut self, count: u64) -> Option<Job> {
-        let mut job = self.job.clone();
+    /// Returns the race after real requests, each of which starts from the rows that the previous one has left.
+    fn repeated(&mut self, count: u64) -> Option<RaceSpec> {
+        let mut spec = self.spec.clone();
         for done in 1..=count {
-            let probed = self.prober.probe(&job, &[0])?;
-            job = changed(&job, done, &first_changes(self.prober, &job, &probed)?);
+            let probed = self.prober.probe(&spec, &[0])?;
+            spec = changed(&spec, done, &first_changes(self.prober, &spec, &probed)?);
         }
-        Some(job)
+        Some(spec)
     }
 
     /// Sends two real requests from `last`, the last state in which one behaves as usual. Returns `None` if
@@ -274,33 +282,33 @@ impl Search<'_, '_, '_> {
         let mut is_extrapolated = true;
         // The first unusual request may be the one that locks an account, or marks a coupon as used up.
         for count in last..=self.delta.copies_in_race().min(last + 1) {
-            let mut job = if is_extrapolated {
+            let mut spec = if is_extrapolated {
                 self.moved(count, count)
             } else {
                 self.repeated(count)?
             };
-            let mut probed = self.prober.probe(&job, &[0, 1])?;
+            let mut probed = self.prober.probe(&spec, &[0, 1])?;
             if count == last && !self.delta.predicts(count, &self.prober.changes(&probed, 0)) {
                 // Repeating a request would use up the values that its rival needs.
-                if count > REPETITIONS_MAX || job.race.basis.has_rival() {
+                if count > REPETITIONS_MAX || spec.race.basis.has_rival() {
                     return None;
                 }
                 is_extrapolated = false;
-                job = self.repeated(count)?;
-                probed = self.prober.probe(&job, &[0, 1])?;
+                spec = self.repeated(count)?;
+                probed = self.prober.probe(&spec, &[0, 1])?;
             }
-            if has_crashed(&probed.turns[1], job.race.basis.has_call()) {
+            if has_crashed(&probed.turns[1], spec.race.basis.has_call()) {
                 break;
             }
             if self.is_at_limit(&probed) {
-                job.known_turns = vec![KnownTurn {
+                spec.known_turns = vec![KnownTurn {
                     process: 0,
                     status: probed.turns[0].status()?,
                     writes: true,
                     targets: Vec::new(),
                     position: TurnPosition::AsListed,
                 }];
-                return Some(Boundary::Limit(Box::new(job)));
+                return Some(Boundary::Limit(Box::new(spec)));
             }
         }
         Some(Boundary::Other)
@@ -317,11 +325,11 @@ impl Search<'_, '_, '_> {
     }
 }
 
-/// Returns a job whose rows a script has brought to the state after `count` requests.
-fn changed(job: &Job, count: u64, script: &str) -> Job {
-    let mut job = job.with_state(job.state.with_changes(script));
-    job.race.basis.limit = Some(count);
-    job
+/// Returns a race whose rows a script has brought to the state after `count` requests.
+fn changed(spec: &RaceSpec, count: u64, script: &str) -> RaceSpec {
+    let mut spec = spec.with_state(spec.state.with_changes(script));
+    spec.race.basis.limit = Some(count);
+    spec
 }
 
 #[cfg(test)]

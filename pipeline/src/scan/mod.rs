@@ -5,14 +5,12 @@
 //! of itself, and against other requests that use a table which it writes. `docs/how-to/scan.md` describes
 //! this for users.
 
-mod aging;
+mod adaptation;
 mod capture;
 mod changes;
 mod dump;
 mod extensions;
 mod fallback;
-mod fitting;
-mod job;
 mod limit;
 mod nesting;
 mod plan;
@@ -26,8 +24,10 @@ mod rival;
 mod row_security;
 mod session;
 mod shape;
+mod spec;
 mod state;
 mod tables;
+mod time_shift;
 mod warm;
 mod workers;
 

@@ -14,9 +14,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::ScanOptions;
 use super::capture::{Captured, Origin, Test};
-use super::job::{Job, Probing};
 use super::rival;
 use super::shape::{Shape, Usage, Vocabulary, outline};
+use super::spec::{ProbeSpec, RaceSpec};
 use crate::shard::Shard;
 use pairs::Pairs;
 
@@ -31,7 +31,7 @@ pub(super) struct Planner<'a> {
     /// A hash of each request that has been probed, with its reads and its settings.
     probed: BTreeSet<u64>,
     /// The probes that have been planned, until they are taken.
-    probes: Vec<Probing>,
+    probes: Vec<ProbeSpec>,
     /// The requests that write but cannot be sent again, by their endpoints and statements. Their
     /// identities depend on names that a later request may reveal.
     unrepeatable: BTreeMap<(String, Vec<String>), (Origin, Arc<Captured>)>,
@@ -178,11 +178,11 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the races of a test that are not like an earlier one.
-    pub(super) fn plan(&mut self, test: Test) -> Vec<Job> {
+    pub(super) fn plan(&mut self, test: Test) -> Vec<RaceSpec> {
         let options = self.options;
         let origin = test.origin;
         self.report.tests += 1;
-        let mut jobs = Vec::new();
+        let mut specs = Vec::new();
         let mut values = Vec::new();
         for request in test.requests.into_iter().map(Arc::new) {
             let candidate = self.examine(request);
@@ -206,11 +206,11 @@ impl<'a> Planner<'a> {
             if !candidate.is_page() && !request.is_call() {
                 *self.successes.entry(request.endpoint()).or_default() |= !has_failed;
             }
-            jobs.extend(self.against_itself(&origin, &candidate, &values));
-            jobs.extend(self.pairs.add(&origin, candidate));
+            specs.extend(self.against_itself(&origin, &candidate, &values));
+            specs.extend(self.pairs.add(&origin, candidate));
         }
         self.pairs.end_test();
-        jobs
+        specs
     }
 
     /// Returns the names that the statements of a request most likely use.
@@ -246,7 +246,7 @@ impl<'a> Planner<'a> {
         test: &Origin,
         candidate: &Candidate,
         values: &[String],
-    ) -> Option<Job> {
+    ) -> Option<RaceSpec> {
         let Candidate { request, usage } = Some(candidate).filter(|c| c.writes())?;
         let Ok(replay) = &request.replay else {
             let key = (request.endpoint(), request.statements.clone());
@@ -258,7 +258,7 @@ impl<'a> Planner<'a> {
         let is_wanted =
             self.distinct.insert((identity.clone(), request.is_call())) || self.options.is_thorough;
         self.report.alike += usize::from(!is_wanted);
-        let job = owns(self.options.shard, &identity).then(|| Job {
+        let spec = owns(self.options.shard, &identity).then(|| RaceSpec {
             race: race(test, &[request], Opponent::Copy, &identity),
             requests: vec![Arc::clone(request)],
             state: Arc::clone(&replay.state),
@@ -272,17 +272,17 @@ impl<'a> Planner<'a> {
         let details = format!("{identity} {outline:?} {}", request.environment);
         let is_new = self.probed.insert(xxh3_64(details.as_bytes())) || self.options.is_thorough;
         if is_new && !usage.written.is_empty() {
-            self.probes.push(Probing {
-                job: job.clone(),
+            self.probes.push(ProbeSpec {
+                spec: spec.clone(),
                 is_raced: is_wanted,
                 values: values.to_vec(),
             });
         }
-        is_wanted.then_some(job)
+        is_wanted.then_some(spec)
     }
 
     /// Returns the probes of the tests that have been planned since the last call.
-    pub(super) fn take_probes(&mut self) -> Vec<Probing> {
+    pub(super) fn take_probes(&mut self) -> Vec<ProbeSpec> {
         std::mem::take(&mut self.probes)
     }
 }
@@ -305,7 +305,7 @@ pub(super) mod tests {
             rows: rows.to_owned(),
             large: Vec::new(),
             read_at: std::time::SystemTime::now(),
-            delay: Default::default(),
+            shift: Default::default(),
             fingerprint: xxh3_64(rows.as_bytes()),
             vocabulary: Arc::new(vocabulary.ignoring("session")),
         })
@@ -341,9 +341,9 @@ pub(super) mod tests {
     }
 
     fn plan(planner: &mut Planner<'_>, test: Test) -> Vec<String> {
-        let describe = |job: Job| {
-            let order = Vec::from_iter(job.known_turns.iter().map(|turn| turn.process));
-            format!("{} {order:?}", job.race.routes.join(", "))
+        let describe = |spec: RaceSpec| {
+            let order = Vec::from_iter(spec.known_turns.iter().map(|turn| turn.process));
+            format!("{} {order:?}", spec.race.routes.join(", "))
         };
         planner.plan(test).into_iter().map(describe).collect()
     }
@@ -452,8 +452,8 @@ pub(super) mod tests {
             other.requests[0].replay.as_mut().unwrap().state = state(&rows);
             planner.plan(other);
         }
-        let jobs = planner.plan(test(&[("POST", "/refund", refund)]));
-        let race = &jobs.last().unwrap().race;
+        let specs = planner.plan(test(&[("POST", "/refund", refund)]));
+        let race = &specs.last().unwrap().race;
         assert_eq!(race.routes, ["POST /ship", "POST /refund"]);
         assert_eq!(race.basis.opponent, Opponent::OtherTest);
     }
@@ -482,8 +482,8 @@ pub(super) mod tests {
             };
             let mut planner = Planner::new(&options);
             let routes = ["/a", "/b", "/c", "/d", "/e"];
-            let jobs = routes.map(|route| planner.plan(test(&[("POST", route, BUY)])).len());
-            assert_eq!(jobs.iter().sum::<usize>(), routes.len() + expected);
+            let specs = routes.map(|route| planner.plan(test(&[("POST", route, BUY)])).len());
+            assert_eq!(specs.iter().sum::<usize>(), routes.len() + expected);
             let notes = planner.report(&[]).notes.concat();
             assert_eq!(
                 notes.contains("save time: 5 pairs"),
@@ -516,8 +516,8 @@ pub(super) mod tests {
         let options = ScanOptions::default();
         let mut planner = Planner::new(&options);
         let requests = [("POST", "/a", BUY), ("POST", "/b", BUY)];
-        let jobs = planner.plan(test(&requests));
-        let [.., earlier_start, later_start] = &jobs[..] else {
+        let specs = planner.plan(test(&requests));
+        let [.., earlier_start, later_start] = &specs[..] else {
             panic!("too few races");
         };
         let mut unraced = vec![(earlier_start.race.clone(), "it got status 404".to_owned())];

@@ -10,11 +10,11 @@ use rowlock_reports::scan::Cost;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::changes::{self, TableChange};
-use super::job::{Job, Probing};
 use super::queue::Assignment;
 use super::race::{Probed, Racer};
 use super::results::Gap;
 use super::shape::outline;
+use super::spec::{ProbeSpec, RaceSpec};
 use super::{limit, lock, rival};
 use crate::run::Failure;
 use crate::supervise;
@@ -27,11 +27,11 @@ const PATIENCE: (Duration, u32) = (Duration::from_secs(20), 5);
 
 /// Returns the hash that the races of one `kind` share if their requests are similar, and the second of them
 /// fares as in `turn`.
-pub(super) fn race_key(kind: &str, job: &Job, turn: &ProbedTurn) -> u64 {
+pub(super) fn race_key(kind: &str, spec: &RaceSpec, turn: &ProbedTurn) -> u64 {
     let statements = turn.statements.iter().map(|statement| &*statement.sql);
-    let outline = outline(statements, &job.state.vocabulary);
+    let outline = outline(statements, &spec.state.vocabulary);
     let text = format!("{kind} {:?} {outline:?}", turn.status());
-    xxh3_64_with_seed(text.as_bytes(), job.race.identity)
+    xxh3_64_with_seed(text.as_bytes(), spec.race.identity)
 }
 
 /// Returns whether a request has failed, rather than been refused. If `may_raise` is set, an exception that
@@ -60,10 +60,10 @@ pub(super) struct Prober<'a, 'b> {
 }
 
 impl Prober<'_, '_> {
-    /// Sends the requests of a job one after another from its state. `processes` has 0 for the first of
+    /// Sends the requests of a race one after another from its state. `processes` has 0 for the first of
     /// the two and 1 for the second, and is empty in order to only load the state. Returns `None` if
     /// the probe has failed.
-    pub(super) fn probe(&mut self, job: &Job, processes: &[usize]) -> Option<Probed> {
+    pub(super) fn probe(&mut self, spec: &RaceSpec, processes: &[usize]) -> Option<Probed> {
         let is_late = || self.terms.is_overdue(Instant::now());
         if self.is_stopped || self.failure.is_some() || supervise::is_interrupted() {
             return None;
@@ -75,14 +75,14 @@ impl Prober<'_, '_> {
         let start = Instant::now();
         let timeout = self.patience.map(|patience| start + patience);
         let end = timeout.into_iter().chain(self.terms.deadline).min();
-        let result = self.racer.probe(job, processes, end, &mut self.cost);
+        let result = self.racer.probe(spec, processes, end, &mut self.cost);
         match result.transpose()? {
             Ok(Ok(probed)) => {
                 let patience = PATIENCE.0 + PATIENCE.1 * start.elapsed();
                 self.patience.get_or_insert(patience);
                 return Some(probed);
             }
-            Ok(Err(ProxyError::Invalid(_))) if job.race.basis.limit.is_some() => {}
+            Ok(Err(ProxyError::Invalid(_))) if spec.race.basis.limit.is_some() => {}
             Ok(Err(_)) if is_late() => self.gap = Some(Gap::OutOfTime),
             Ok(Err(_)) => {
                 self.is_stopped = true;
@@ -131,9 +131,9 @@ impl Prober<'_, '_> {
 /// Probes a request, and returns the further races that it calls for. Fails only if no race can run.
 pub(super) fn run(
     racer: &mut Racer<'_>,
-    probing: &Probing,
+    probe: &ProbeSpec,
     terms: Assignment,
-) -> Result<Vec<Job>, Failure> {
+) -> Result<Vec<RaceSpec>, Failure> {
     let mut prober = Prober {
         ignore: racer.options.all_ignored(),
         racer,
@@ -144,27 +144,27 @@ pub(super) fn run(
         cost: Cost::default(),
         failure: None,
     };
-    let jobs = supervise::catch(|| follow_ups(&mut prober, probing)).unwrap_or_else(|panic| {
-        prober.racer.discard_server(&probing.job);
-        lock(prober.racer.results).skip_limit(&probing.job, &panic.to_string());
+    let specs = supervise::catch(|| follow_ups(&mut prober, probe)).unwrap_or_else(|panic| {
+        prober.racer.discard_server(&probe.spec);
+        lock(prober.racer.results).skip_limit(&probe.spec, &panic.to_string());
         Vec::new()
     });
     prober.cost.probe_runs = prober.cost.all_runs - prober.cost.rival_probe_runs;
     let mut results = lock(prober.racer.results);
     results.cost += prober.cost;
     if let Some(gap) = prober.gap {
-        results.add_gap(gap, &probing.job);
+        results.add_gap(gap, &probe.spec);
     }
-    prober.failure.map_or(Ok(jobs), Err)
+    prober.failure.map_or(Ok(specs), Err)
 }
 
-fn follow_ups(prober: &mut Prober<'_, '_>, probing: &Probing) -> Vec<Job> {
-    let job = &probing.job;
-    let Some(twice) = prober.probe(job, &[0, 1]) else {
+fn follow_ups(prober: &mut Prober<'_, '_>, probe: &ProbeSpec) -> Vec<RaceSpec> {
+    let spec = &probe.spec;
+    let Some(twice) = prober.probe(spec, &[0, 1]) else {
         return Vec::new();
     };
     let changes = prober.changes(&twice, 0);
-    if twice.turns[0].status() != Some(job.requests[0].status) {
+    if twice.turns[0].status() != Some(spec.requests[0].status) {
         prober.gap = Some(Gap::Unrepeatable);
     } else if changes.iter().map(TableChange::rows).sum::<usize>() > CHANGED_ROWS_MAX {
         prober.gap = Some(Gap::Bulk);
@@ -172,14 +172,14 @@ fn follow_ups(prober: &mut Prober<'_, '_>, probing: &Probing) -> Vec<Job> {
     if prober.gap.is_some() {
         return Vec::new();
     }
-    let mut jobs = Vec::from_iter(limit::in_test(prober, probing, &twice));
-    let at_limit = limit::find(prober, job, &twice);
+    let mut specs = Vec::from_iter(limit::in_test(prober, probe, &twice));
+    let at_limit = limit::find(prober, spec, &twice);
     let has_limit = at_limit.is_some();
-    jobs.extend(at_limit);
+    specs.extend(at_limit);
     // A request that is slow with many rows can still have a rival.
     prober.is_stopped = false;
     let runs = prober.cost.all_runs;
-    jobs.extend(rival::races(prober, probing, &twice, has_limit));
+    specs.extend(rival::races(prober, probe, &twice, has_limit));
     prober.cost.rival_probe_runs = prober.cost.all_runs - runs;
-    jobs
+    specs
 }

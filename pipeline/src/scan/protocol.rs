@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
 use super::nesting::Nesting;
-use super::queue::Pace;
+use super::queue::Wait;
 use super::state::{Additions, Models, Source, State};
 use super::workers::{Scan, require_confinement, run};
 use super::{ScanObserver, ScanOptions, dump, lock};
@@ -253,7 +253,14 @@ impl Client {
                         },
                         requests: requests.into_iter().map(|r| r.capture(&states)).collect(),
                     };
-                    scan.add(test, if waits { Pace::Now } else { Pace::Soon });
+                    scan.add(
+                        test,
+                        if waits {
+                            Wait::UntilDone
+                        } else {
+                            Wait::UntilNext
+                        },
+                    );
                     self.send(&Reply::Ok(scan.is_spent()))?;
                 }
                 Message::Unrecorded { tests } => {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rowlock_reports::scan::{Coverage, RaceReport, Reason};
 
 use super::ScanProgress;
-use super::job::{Job, Probing};
+use super::spec::{ProbeSpec, RaceSpec};
 use crate::run::Failure;
 
 /// The maximum number of [deferred](Priority::is_deferred) races, if they hold a paused process.
@@ -24,13 +24,13 @@ const EARLY_PROBES_DIVISOR: u32 = 4;
 
 /// How long the test suite waits after it has added the races of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pace {
+pub(crate) enum Wait {
     /// Until the races of the test are over.
-    Now,
+    UntilDone,
     /// Until they are about to start, so that the tokens of the test do not expire.
-    Soon,
+    UntilNext,
     /// Not at all.
-    Later,
+    Never,
 }
 
 /// Identifies a race or a probe, in the order of planning. The probe at `(7, 0)` leads to the races at
@@ -39,8 +39,8 @@ pub(super) type Position = (usize, usize);
 
 /// An entry of the queue.
 pub(super) enum Work {
-    Race(Job),
-    Probe(Probing),
+    Race(RaceSpec),
+    Probe(ProbeSpec),
 }
 
 /// The order of work, from first to last. Work of equal priority runs in the order of its positions.
@@ -124,20 +124,21 @@ impl Queue {
     }
 
     /// Adds the work of a test, and returns the positions of that work and of the races that it may lead to.
-    pub(super) fn add(&mut self, all: impl Iterator<Item = Work>, pace: Pace) -> Range<Position> {
+    pub(super) fn add(&mut self, all: impl Iterator<Item = Work>, wait: Wait) -> Range<Position> {
         let first = (self.planned, 0);
         for work in all {
             let position = (self.planned, 0);
             self.planned += 1;
-            let (Work::Race(job) | Work::Probe(Probing { job, .. })) = &work;
+            let (Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })) = &work;
             let priority = match work {
-                _ if self.budget.is_none() || pace == Pace::Now => Priority::Urgent,
+                _ if self.budget.is_none() || wait == Wait::UntilDone => Priority::Urgent,
                 Work::Probe(_) => Priority::LateProbe,
-                Work::Race(_) if !job.race.basis.is_plain() => Priority::Extra,
-                Work::Race(_) if job.is_pair() => Priority::Pair(Reverse(0)),
+                Work::Race(_) if !spec.race.basis.is_plain() => Priority::Extra,
+                Work::Race(_) if spec.is_pair() => Priority::Pair(Reverse(0)),
                 Work::Race(_) => Priority::Urgent,
             };
-            if self.has_room(priority, job) || (priority == Priority::Extra && self.evict_probe()) {
+            if self.has_room(priority, spec) || (priority == Priority::Extra && self.evict_probe())
+            {
                 self.insert(priority, position, work);
             } else {
                 self.cancelled.push((position, work, Reason::CrowdedOut));
@@ -163,9 +164,9 @@ impl Queue {
         entries.map_while(|(key, work)| (key.0 == Priority::Urgent).then_some((key.1, work)))
     }
 
-    fn has_room(&self, priority: Priority, job: &Job) -> bool {
+    fn has_room(&self, priority: Priority, spec: &RaceSpec) -> bool {
         match priority {
-            _ if !job.holds_process() => true,
+            _ if !spec.holds_process() => true,
             Priority::Urgent | Priority::Yielded(_) => true,
             _ if priority.is_deferred() => self.count(Priority::is_deferred) < MAX_DEFERRED,
             _ => self.count(|other| other >= Priority::Extra) < MAX_EXTRAS,
@@ -184,13 +185,13 @@ impl Queue {
     }
 
     /// Returns whether the test that has `added` some work must still wait.
-    pub(super) fn blocks_test(&self, added: &Range<Position>, pace: Pace, workers: usize) -> bool {
+    pub(super) fn blocks_test(&self, added: &Range<Position>, wait: Wait, workers: usize) -> bool {
         let urgent = self.urgent().map(|(position, _)| position);
         let running = self.running.iter().copied();
-        match pace {
-            Pace::Now => urgent.chain(running).any(|at| added.contains(&at)),
-            Pace::Soon => urgent.count() > workers,
-            Pace::Later => false,
+        match wait {
+            Wait::UntilDone => urgent.chain(running).any(|at| added.contains(&at)),
+            Wait::UntilNext => urgent.count() > workers,
+            Wait::Never => false,
         }
     }
 
@@ -240,12 +241,12 @@ impl Queue {
     }
 
     /// Ends a probe, and adds the races that it has led to. They precede the later probes.
-    pub(super) fn end_probe(&mut self, ended: Assignment, jobs: Vec<Job>, now: Instant) {
+    pub(super) fn end_probe(&mut self, ended: Assignment, specs: Vec<RaceSpec>, now: Instant) {
         self.end(ended, now);
-        self.planned += jobs.len();
+        self.planned += specs.len();
         let priority = ended.priority.min(Priority::Extra);
-        for (job, number) in jobs.into_iter().zip(1..) {
-            self.insert(priority, (ended.position.0, number), Work::Race(job));
+        for (spec, number) in specs.into_iter().zip(1..) {
+            self.insert(priority, (ended.position.0, number), Work::Race(spec));
         }
     }
 
@@ -253,7 +254,7 @@ impl Queue {
     pub(super) fn end_race(
         &mut self,
         ended: Assignment,
-        job: Job,
+        spec: RaceSpec,
         report: &RaceReport,
         now: Instant,
     ) {
@@ -265,11 +266,11 @@ impl Queue {
                 Priority::Yielded(self.finished)
             }
             _ if report.has_new_finding() => Priority::Fixes(Reverse(self.finished)),
-            _ if job.is_pair() => Priority::Pair(Reverse(self.finished)),
+            _ if spec.is_pair() => Priority::Pair(Reverse(self.finished)),
             _ => Priority::Resumed(self.finished),
         };
-        if ended.is_brief && self.has_room(priority, &job) {
-            self.insert(priority, ended.position, Work::Race(job));
+        if ended.is_brief && self.has_room(priority, &spec) {
+            self.insert(priority, ended.position, Work::Race(spec));
         }
     }
 

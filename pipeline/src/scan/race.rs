@@ -16,13 +16,13 @@ use rowlock_reports::scan::{Cost, Coverage, Occurrence, RaceReport, Reason};
 use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::replay::free::Evidence;
 
-use super::aging::Delay;
+use super::adaptation::Adaptation;
 use super::fallback::{Mismatch, try_databases};
-use super::fitting::Fitting;
-use super::job::{Job, script_for_simulator};
 use super::queue::Assignment;
 use super::results::Results;
 use super::session::is_session_text;
+use super::spec::{RaceSpec, script_for_simulator};
+use super::time_shift::TimeShift;
 use super::warm::WarmForks;
 use super::{ScanObserver, ScanOptions, lock};
 use crate::backend::{Backend, Orders, SearchOptions, Server, ServerCase, Simulator};
@@ -43,13 +43,13 @@ const STATES_MAX: u64 = 100_000;
 /// The time limit for the fixes of one occurrence: a constant, and a multiple of the time of its race.
 const FIX_TIME: (Duration, u32) = (Duration::from_secs(10), 3);
 
-/// A probe of a job.
+/// A probe of a race.
 #[derive(Debug)]
 pub(super) struct Probed {
     pub(super) probe: Probe,
     pub(super) layouts: Arc<Layouts>,
-    /// How far the times in its rows are ahead of those in the state of the job.
-    pub(super) delay: Delay,
+    /// How far the times in its rows are ahead of those in the state of the race.
+    pub(super) shift: TimeShift,
 }
 
 impl Deref for Probed {
@@ -70,7 +70,7 @@ pub(super) struct Racer<'a> {
     servers: BTreeMap<&'static str, Option<RefCell<Proxy>>>,
     forks: WarmForks,
     /// The changes to each translated schema of which a server has refused a part.
-    fittings: BTreeMap<Arc<str>, Fitting>,
+    adaptations: BTreeMap<Arc<str>, Adaptation>,
     /// The layouts of the tables of each schema that has been probed.
     layouts: BTreeMap<Arc<str>, Arc<Layouts>>,
     profile: Rc<RefCell<ServerProfile>>,
@@ -99,7 +99,7 @@ impl<'a> Racer<'a> {
             },
             servers: BTreeMap::new(),
             forks: WarmForks::default(),
-            fittings: BTreeMap::new(),
+            adaptations: BTreeMap::new(),
             layouts: BTreeMap::new(),
             profile: Rc::default(),
         }
@@ -109,61 +109,65 @@ impl<'a> Racer<'a> {
     ///
     /// # Errors
     /// Fails only if no race can run, as when the server that the user has named cannot start.
-    pub(super) fn race(&mut self, job: &Job, terms: Assignment) -> Result<RaceReport, Failure> {
+    pub(super) fn race(
+        &mut self,
+        spec: &RaceSpec,
+        terms: Assignment,
+    ) -> Result<RaceReport, Failure> {
         // The rows must not age while the server starts.
-        self.prepare(job)?;
-        let fitting = self.fittings.get(&job.state.schema).cloned();
+        self.prepare(spec)?;
+        let adaptation = self.adaptations.get(&spec.state.schema).cloned();
         let known = self.profile.borrow().clone();
         let mut learned: Option<(Arc<str>, ServerProfile)> = None;
         let mut cost = Cost::default();
-        let report = try_databases(self, job, fitting, Self::fit, |racer, job| {
-            let mut report = racer.race_once(job, terms)?;
+        let report = try_databases(self, spec, adaptation, Self::adapt, |racer, spec| {
+            let mut report = racer.race_once(spec, terms)?;
             cost += report.cost;
             report.cost = cost;
             // A departure that one set of rows has caused must not count against a request, now or later.
             let latest = racer.profile.replace(known.clone());
             match &mut learned {
-                Some((schema, first)) if *schema == job.state.schema => {
+                Some((schema, first)) if *schema == spec.state.schema => {
                     first.retain_confirmed(&latest)
                 }
-                _ => learned = Some((Arc::clone(&job.state.schema), latest)),
+                _ => learned = Some((Arc::clone(&spec.state.schema), latest)),
             }
             let mismatches = Mismatch::of_race(&report);
             Ok((report, mismatches))
         })?;
         // Nor must one from rows that no test has had.
-        let has_recorded_rows = job.race.basis.is_repetition() || job.is_pair();
+        let has_recorded_rows = spec.race.basis.is_repetition() || spec.is_pair();
         if has_recorded_rows && let Some((_, profile)) = learned {
             self.profile.replace(profile);
         }
-        Ok(report.unwrap_or_else(|reason| job.skipped(reason)))
+        Ok(report.unwrap_or_else(|reason| spec.skipped(reason)))
     }
 
     /// Sends the requests of `processes` one after another, and adds the work to `cost`. Returns `None` if
     /// they cannot be probed, for a reason that the report gives anyway. Fails only if no race can run.
     pub(super) fn probe(
         &mut self,
-        job: &Job,
+        spec: &RaceSpec,
         processes: &[usize],
         deadline: Option<Instant>,
         cost: &mut Cost,
     ) -> Result<Option<Result<Probed, ProxyError>>, Failure> {
-        let case = self.prepare(job)?;
-        let schema = &job.state.schema;
-        let fitting = self.fittings.get(schema).cloned();
-        let is_new = fitting.is_none() && !self.layouts.contains_key(schema);
+        let case = self.prepare(spec)?;
+        let schema = &spec.state.schema;
+        let adaptation = self.adaptations.get(schema).cloned();
+        let is_new = adaptation.is_none() && !self.layouts.contains_key(schema);
         let options = SearchOptions {
             orders: Orders::default(),
             goes_on: false,
             time_limit: RACE_TIME,
             deadline,
         };
-        let probed = try_databases(self, job, fitting, Self::fit, |racer, job| {
-            let Some(proxy) = racer.server(job) else {
+        let probed = try_databases(self, spec, adaptation, Self::adapt, |racer, spec| {
+            let Some(proxy) = racer.server(spec) else {
                 racer.note("Not raced at a limit or with other values: that needs a real server");
                 return Ok((None, &[]));
             };
-            let (probe, work) = racer.on_server(proxy, job, &case, None, |server, _| {
+            let (probe, work) = racer.on_server(proxy, spec, &case, None, |server, _| {
                 server.probe(processes, &options)
             });
             *cost += work;
@@ -175,15 +179,15 @@ impl<'a> Racer<'a> {
                 Ok(Probed {
                     probe,
                     layouts,
-                    delay: job.state.delay.clone(),
+                    shift: spec.state.shift.clone(),
                 })
             });
             if let Ok(Probed { layouts, .. }) = &probed {
                 racer.layouts.insert(schema.clone(), layouts.clone());
             } else if let Err(ProxyError::Server(_)) = probed {
-                racer.discard_server(job);
+                racer.discard_server(spec);
             }
-            let mismatches = Mismatch::of_probe(probed.as_ref().err(), job, is_new);
+            let mismatches = Mismatch::of_probe(probed.as_ref().err(), spec, is_new);
             Ok((Some(probed), mismatches))
         })?;
         Ok(probed.unwrap_or(None))
@@ -193,19 +197,19 @@ impl<'a> Racer<'a> {
         lock(self.results).notes.insert(note.into());
     }
 
-    fn server(&self, job: &Job) -> Option<&RefCell<Proxy>> {
-        self.servers.get(job.state.database.name())?.as_ref()
+    fn server(&self, spec: &RaceSpec) -> Option<&RefCell<Proxy>> {
+        self.servers.get(spec.state.database.name())?.as_ref()
     }
 
     /// Gives the next race a server in a known state.
-    pub(super) fn discard_server(&mut self, job: &Job) {
-        self.servers.remove(job.state.database.name());
+    pub(super) fn discard_server(&mut self, spec: &RaceSpec) {
+        self.servers.remove(spec.state.database.name());
     }
 
     /// Returns the case of a race, and starts its database server unless that is running.
-    fn prepare(&mut self, job: &Job) -> Result<Case, Failure> {
-        let case = job.case(self.options, &mut self.forks)?;
-        let name = job.state.database.name();
+    fn prepare(&mut self, spec: &RaceSpec) -> Result<Case, Failure> {
+        let case = spec.case(self.options, &mut self.forks)?;
+        let name = spec.state.database.name();
         if !self.servers.contains_key(name) {
             let server = self.open(&case)?;
             self.servers.insert(name, server.map(RefCell::new));
@@ -234,61 +238,66 @@ impl<'a> Racer<'a> {
         }
     }
 
-    /// Returns `fitting` with further changes, if the server needs some for the initial database of a race.
-    fn fit(&mut self, job: &Job, mut fitting: Fitting) -> Result<Option<Fitting>, Failure> {
-        let case = self.prepare(job)?;
-        let state = &job.state;
+    /// Returns `adaptation` with further changes, if the server needs some for the initial database of a race.
+    fn adapt(
+        &mut self,
+        spec: &RaceSpec,
+        mut adaptation: Adaptation,
+    ) -> Result<Option<Adaptation>, Failure> {
+        let case = self.prepare(spec)?;
+        let state = &spec.state;
         let Some(Some(proxy)) = self.servers.get_mut(state.database.name()) else {
             return Ok(None);
         };
         let proxy = proxy.get_mut();
-        let mut probe = |schema: &[&str], rows: &[&str]| proxy.refusals(&case, schema, rows);
+        let mut load = |schema: &[&str], rows: &[&str]| proxy.refusals(&case, schema, rows);
         // The race has been skipped, and its reason stands if the server fails now.
-        if !fitting.learn(state, &mut probe).unwrap_or(false) {
+        if !adaptation.learn(state, &mut load).unwrap_or(false) {
             return Ok(None);
         }
-        let notes = fitting.notes(state.database);
+        let notes = adaptation.notes(state.database);
         lock(self.results).notes.extend(notes);
-        let mut lasting = fitting.clone();
+        let mut lasting = adaptation.clone();
         lasting.forget_rows();
-        self.fittings.insert(Arc::clone(&state.schema), lasting);
-        Ok(Some(fitting))
+        self.adaptations.insert(Arc::clone(&state.schema), lasting);
+        Ok(Some(adaptation))
     }
 
     /// Calls `body` with the backend for a case on a server. Returns its result, and the work that it took.
     fn on_server<T>(
         &self,
         proxy: &RefCell<Proxy>,
-        job: &Job,
+        spec: &RaceSpec,
         case: &Case,
         time_slice: Option<Rc<TimeSlice>>,
         body: impl FnOnce(&mut Server<'_>, &SelectedCase<'_>) -> T,
     ) -> (T, Cost) {
         let _core = self.config.explore.threads.occupy();
         let proxy = &mut *proxy.borrow_mut();
-        let scenario = job.scenario(case.clone(), &job.state.schema);
+        let scenario = spec.scenario(case.clone(), &spec.state.schema);
         let selected = SelectedCase::new(&scenario, &scenario.cases[0]);
         let searched = ServerCase {
-            test: Some(job.recorded_test(&self.profile, time_slice)),
+            test: Some(spec.recorded_test(&self.profile, time_slice)),
             ..ServerCase::new(selected.case.clone())
         };
         let subject = Checker::new(&self.config, &(), 1).context(&selected);
         let before = proxy.totals();
         let result = body(&mut Server::new(proxy, subject, searched), &selected);
         let after = proxy.totals();
-        let work = cost(job, after.runs - before.runs, after.starts - before.starts);
+        let work = cost(spec, after.runs - before.runs, after.starts - before.starts);
         (result, work)
     }
 
     /// Runs a race from one initial database. The report keeps its occurrences after any later error or panic.
-    fn race_once(&mut self, job: &Job, terms: Assignment) -> Result<RaceReport, Failure> {
-        let case = self.prepare(job)?;
+    fn race_once(&mut self, spec: &RaceSpec, terms: Assignment) -> Result<RaceReport, Failure> {
+        let case = self.prepare(spec)?;
         let time_slice = terms.slice_end.map(|end| Rc::new(TimeSlice::until(end)));
-        let mut report = job.skipped(Reason::Interrupted);
-        let ending =
-            supervise::catch(|| self.on_backend(job, case, terms, time_slice.clone(), &mut report));
+        let mut report = spec.skipped(Reason::Interrupted);
+        let ending = supervise::catch(|| {
+            self.on_backend(spec, case, terms, time_slice.clone(), &mut report)
+        });
         let ending = ending.flatten().unwrap_or_else(|failure| {
-            self.discard_server(job);
+            self.discard_server(spec);
             Err(Reason::Failed(failure.to_string()))
         });
         let has_yielded = time_slice.is_some_and(|slice| slice.has_yielded());
@@ -302,29 +311,29 @@ impl<'a> Racer<'a> {
     /// Checks a case on its server, or on the simulator if there is none. Fails if the server is lost.
     fn on_backend(
         &self,
-        job: &Job,
+        spec: &RaceSpec,
         case: Case,
         terms: Assignment,
         time_slice: Option<Rc<TimeSlice>>,
         report: &mut RaceReport,
     ) -> Result<Ending, Failure> {
-        let Some(proxy) = self.server(job) else {
+        let Some(proxy) = self.server(spec) else {
             let _core = self.config.explore.threads.occupy();
-            let scenario = job.scenario(case, &script_for_simulator(&job.state));
+            let scenario = spec.scenario(case, &script_for_simulator(&spec.state));
             let mut selected = SelectedCase::new(&scenario, &scenario.cases[0]);
             // The rows hold the times at which the test ran.
             selected.is_imported = true;
             let subject = Checker::new(&self.config, &(), 1).context(&selected);
-            let mut simulator = Simulator::new(subject, &job.known_turns);
-            let ending = self.check(&mut simulator, &selected, job, terms, report);
+            let mut simulator = Simulator::new(subject, &spec.known_turns);
+            let ending = self.check(&mut simulator, &selected, spec, terms, report);
             // Each program runs on its own, against the replies that the simulator has computed.
-            report.cost = cost(job, simulator.program_runs(), simulator.program_runs());
+            report.cost = cost(spec, simulator.program_runs(), simulator.program_runs());
             return ending;
         };
-        let (ending, work) = self.on_server(proxy, job, &case, time_slice, |server, selected| {
-            let ending = self.check(server, selected, job, terms, report);
+        let (ending, work) = self.on_server(proxy, spec, &case, time_slice, |server, selected| {
+            let ending = self.check(server, selected, spec, terms, report);
             if let Some(reason) = &server.cold_reason() {
-                let routes = job.race.routes.join("` with `");
+                let routes = spec.race.routes.join("` with `");
                 self.note(format!(
                     "Slow: the server was started again for every run of `{routes}`, because it \
                      seems to keep state in memory. When it kept running, it {reason}."
@@ -347,7 +356,7 @@ impl<'a> Racer<'a> {
         &self,
         backend: &mut dyn Backend,
         selected: &SelectedCase<'_>,
-        job: &Job,
+        spec: &RaceSpec,
         terms: Assignment,
         report: &mut RaceReport,
     ) -> Result<Ending, Failure> {
@@ -371,11 +380,11 @@ impl<'a> Racer<'a> {
         };
         let elapsed = start.elapsed();
         report.runs = found.counts.runs();
-        let violations = found.violations().filter(|found| job.counts(found));
+        let violations = found.violations().filter(|found| spec.counts(found));
         let (harmless, violations): (Vec<_>, Vec<_>) =
             violations.partition(|found| is_session_text(found));
         if !harmless.is_empty() {
-            let routes = job.race.routes.join("` with `");
+            let routes = spec.race.routes.join("` with `");
             self.note(format!(
                 "Not a finding: the page of `{routes}` can show an outdated session, as when a \
                  flash message appears twice."
@@ -386,7 +395,7 @@ impl<'a> Racer<'a> {
         let policy = &self.options.check.policy;
         for &violation in &violations {
             let mut occurrence = Occurrence::new(violation);
-            if !policy.accepts(&occurrence.entry(&job.race)) {
+            if !policy.accepts(&occurrence.entry(&spec.race)) {
                 let mut alone = Exploration::new(violation.clone().into(), found.scope.clone());
                 alone.counts = found.counts.clone();
                 let outcome = CaseOutcome::Done(alone, notes.clone());
@@ -398,13 +407,13 @@ impl<'a> Racer<'a> {
                     fixes.is_postponed = terms.is_brief && !violation.is_for_review();
                 }
                 let confirmed = |_| confirmation(selected, backend.name(), violation);
-                details.confirmation = self.server(job).map(confirmed);
+                details.confirmation = self.server(spec).map(confirmed);
                 occurrence.report = Some(details);
             }
             report.occurrences.push(occurrence);
         }
         for occurrence in &report.occurrences {
-            if lock(self.results).announce(&job.race, occurrence) {
+            if lock(self.results).announce(&spec.race, occurrence) {
                 self.observer.found(report, occurrence);
             }
         }
@@ -414,10 +423,10 @@ impl<'a> Racer<'a> {
             let is_fixable = occurrence.report.is_some() && !violation.is_for_review();
             let is_wanted = is_fixable
                 && !terms.is_brief
-                && lock(self.results).wants_fixes(terms.position, job, occurrence);
+                && lock(self.results).wants_fixes(terms.position, spec, occurrence);
             if is_wanted && let Some(details) = &mut occurrence.report {
                 let others = found.violations().filter(|other| *other != violation);
-                let input = job.input();
+                let input = spec.input();
                 let context = Surroundings {
                     others: &Vec::from_iter(others.cloned()),
                     recorded_input: Some(&input),
@@ -455,10 +464,10 @@ fn confirmation(
     }
 }
 
-fn cost(job: &Job, all_runs: u64, starts: u64) -> Cost {
+fn cost(spec: &RaceSpec, all_runs: u64, starts: u64) -> Cost {
     Cost {
         all_runs,
-        server_starts: if job.holds_process() { 0 } else { starts },
+        server_starts: if spec.holds_process() { 0 } else { starts },
         ..Cost::default()
     }
 }

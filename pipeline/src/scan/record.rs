@@ -15,7 +15,7 @@ use rowlock_reports::scan::ScanReport;
 use self::session::{Recording, Session};
 use self::tracker::Tracker;
 use super::capture::{Origin, Test};
-use super::queue::Pace;
+use super::queue::Wait;
 use super::state::States;
 use super::{ScanObserver, ScanOptions, lock, workers};
 use crate::live::Target;
@@ -76,7 +76,7 @@ pub fn record(
                 selector: None,
                 route_option: "--only",
             };
-            scan.add(Test { origin, requests }, Pace::Later);
+            scan.add(Test { origin, requests }, Wait::Never);
         }
         Ok(())
     })?;

@@ -7,9 +7,9 @@ use rowlock_reports::scan::{
     Cost, Coverage, FindingKind, Identity, Occurrence, Race, RaceReport, Reason, ScanReport,
 };
 
-use super::job::Job;
 use super::nesting::{Nesting, skip_inner_calls};
 use super::queue::{Position, Work};
+use super::spec::RaceSpec;
 
 /// Why a request may have races that were not looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,15 +78,20 @@ impl Results {
 
     /// Returns whether an occurrence may be the one that is shown for its finding. Whichever thread is
     /// faster, the one with the best rank gets fixes.
-    pub(super) fn wants_fixes(&mut self, at: Position, job: &Job, occurrence: &Occurrence) -> bool {
-        let basis = &job.race.basis;
+    pub(super) fn wants_fixes(
+        &mut self,
+        at: Position,
+        spec: &RaceSpec,
+        occurrence: &Occurrence,
+    ) -> bool {
+        let basis = &spec.race.basis;
         let rank = (
             occurrence.finding.kind,
             !basis.is_plain(),
-            job.is_pair(),
+            spec.is_pair(),
             at,
         );
-        let key = (occurrence.identity(&job.race), basis.has_rival());
+        let key = (occurrence.identity(&spec.race), basis.has_rival());
         let best = self.fixed.entry(key).or_insert(rank);
         *best = rank.min(*best);
         *best == rank
@@ -105,13 +110,16 @@ impl Results {
     }
 
     /// Adds the report of a race, and keeps the occurrences of an earlier search of it.
-    pub(super) fn add(&mut self, at: Position, job: &Job, report: RaceReport) {
+    pub(super) fn add(&mut self, at: Position, spec: &RaceSpec, report: RaceReport) {
         self.cost += report.cost;
-        *self.runs_by_basis.entry(job.race.basis.name()).or_default() += report.cost.all_runs;
-        self.store(at, job, report);
+        *self
+            .runs_by_basis
+            .entry(spec.race.basis.name())
+            .or_default() += report.cost.all_runs;
+        self.store(at, spec, report);
     }
 
-    fn store(&mut self, at: Position, job: &Job, mut report: RaceReport) {
+    fn store(&mut self, at: Position, spec: &RaceSpec, mut report: RaceReport) {
         match (self.reports.remove(&at), report.coverage.clone()) {
             // By now the budget may be used up, or the tokens of the test may have expired.
             (Some(earlier), Coverage::Skipped(reason)) => {
@@ -125,9 +133,9 @@ impl Results {
             }
             (None, Coverage::Skipped(reason)) if !reason.is_external() => {
                 // Rows that Rowlock has made are no reason to complain about a request.
-                if job.race.basis.limit.is_some() {
-                    return self.skip_limit(job, reason.as_str());
-                } else if job.is_tentative {
+                if spec.race.basis.limit.is_some() {
+                    return self.skip_limit(spec, reason.as_str());
+                } else if spec.is_tentative {
                     return self.unraced.push((report.race, reason.as_str().to_owned()));
                 }
             }
@@ -139,20 +147,20 @@ impl Results {
     /// Accounts for work that the queue has cancelled.
     pub(super) fn cancel(&mut self, at: Position, work: Work, reason: Reason) {
         match (work, reason) {
-            (Work::Race(job), reason) => self.store(at, &job, job.skipped(reason)),
-            (Work::Probe(probe), Reason::CrowdedOut) => self.add_gap(Gap::CrowdedOut, &probe.job),
+            (Work::Race(spec), reason) => self.store(at, &spec, spec.skipped(reason)),
+            (Work::Probe(probe), Reason::CrowdedOut) => self.add_gap(Gap::CrowdedOut, &probe.spec),
             (Work::Probe(_), _) => {}
         }
     }
 
-    pub(super) fn skip_limit(&mut self, job: &Job, reason: &str) {
-        let route = job.race.routes.join("`, `");
+    pub(super) fn skip_limit(&mut self, spec: &RaceSpec, reason: &str) {
+        let route = spec.race.routes.join("`, `");
         let note = format!("Not raced: `{route}` at its limit: {reason}");
         self.notes.insert(note);
     }
 
-    pub(super) fn add_gap(&mut self, gap: Gap, job: &Job) {
-        let routes = job.race.routes.iter().cloned();
+    pub(super) fn add_gap(&mut self, gap: Gap, spec: &RaceSpec) {
+        let routes = spec.race.routes.iter().cloned();
         self.gaps.entry(gap).or_default().extend(routes);
     }
 
@@ -171,7 +179,7 @@ impl Results {
 
 #[cfg(test)]
 mod tests {
-    use super::super::queue::tests::{job, occurrence, report, work};
+    use super::super::queue::tests::{occurrence, report, spec, work};
     use super::*;
 
     #[test]
@@ -187,7 +195,7 @@ mod tests {
             let mut results = Results::default();
             for mut report in [first, report(second)] {
                 report.cost.all_runs = 5;
-                results.add((0, 0), &job("limit"), report);
+                results.add((0, 0), &spec("limit"), report);
             }
             let last = &results.reports[&(0, 0)];
             assert_eq!(
@@ -210,10 +218,10 @@ mod tests {
             ("pair", true, departed(), [0, 0, 1]),
             ("limit", true, Reason::OutOfTime, [1, 0, 0]),
         ] {
-            let mut job = job(name);
-            job.is_tentative = is_tentative;
+            let mut spec = spec(name);
+            spec.is_tentative = is_tentative;
             let mut results = Results::default();
-            results.add((0, 0), &job, job.skipped(reason));
+            results.add((0, 0), &spec, spec.skipped(reason));
             assert_eq!(
                 [
                     results.reports.len(),
@@ -250,7 +258,7 @@ mod tests {
     #[test]
     fn a_finding_is_announced_once_and_only_if_the_report_will_show_it() {
         let mut results = Results::default();
-        let [race, mut call] = ["a"; 2].map(|name| job(name).race);
+        let [race, mut call] = ["a"; 2].map(|name| spec(name).race);
         call.basis.is_call[0] = true;
         let [new, mut accepted] = [FindingKind::Lost; 2].map(occurrence);
         accepted.report = None;
@@ -272,12 +280,12 @@ mod tests {
             ("pair", 0, false),
             ("rival", 9, true),
         ] {
-            let mut job = job(name);
-            job.race.routes.clear();
+            let mut spec = spec(name);
+            spec.race.routes.clear();
             if name == "rival" {
-                job.race.basis.opponent = rowlock_reports::scan::Opponent::Rival(Vec::new());
+                spec.race.basis.opponent = rowlock_reports::scan::Opponent::Rival(Vec::new());
             }
-            assert_eq!(results.wants_fixes((at, 0), &job, &lost), expected, "{at}");
+            assert_eq!(results.wants_fixes((at, 0), &spec, &lost), expected, "{at}");
         }
     }
 }

@@ -17,23 +17,23 @@ use rowlock_reports::scan::{Opponent, Replacement};
 pub(super) use self::values::carried;
 use self::values::{Known, has_string};
 use super::changes::TableChange;
-use super::job::{Job, Probing};
 use super::limit;
 use super::probe::{Prober, has_crashed, race_key};
 use super::race::Probed;
+use super::spec::{ProbeSpec, RaceSpec};
 
 /// Returns the races of a request against its rival. `twice` is the probe of the request and its copy, and
 /// `has_limit` is whether those have led to a limit.
 pub(super) fn races(
     prober: &mut Prober<'_, '_>,
-    probing: &Probing,
+    probe: &ProbeSpec,
     twice: &Probed,
     has_limit: bool,
-) -> Vec<Job> {
-    let Some(job) = with_rival(probing, twice, &prober.changes(twice, 0)) else {
+) -> Vec<RaceSpec> {
+    let Some(spec) = with_rival(probe, twice, &prober.changes(twice, 0)) else {
         return Vec::new();
     };
-    let both = prober.probe(&job, &[0, 1]);
+    let both = prober.probe(&spec, &[0, 1]);
     let second_crashes = |probed: &Probed| has_crashed(&probed.turns[1], false);
     let Some(both) = both.filter(|both| !second_crashes(both) || second_crashes(twice)) else {
         return Vec::new();
@@ -44,44 +44,44 @@ pub(super) fn races(
     // Otherwise the copy has done the same work, and its races have covered that.
     let does_more = written_rows(&rival) != written_rows(&copy);
     let is_contested = is_refused
-        || rows_of_both(&first, &rival).any(|row| does_more || has_substitute(row, &job.swap));
-    let mut jobs = Vec::new();
-    let key = race_key("rival", &job, &both.turns[1]);
+        || rows_of_both(&first, &rival).any(|row| does_more || has_substitute(row, &spec.swap));
+    let mut specs = Vec::new();
+    let key = race_key("rival", &spec, &both.turns[1]);
     if is_contested
         && !prober.is_reserved(key)
-        && (!is_refused || is_refused_by_rows(prober, &job, &both))
-        && is_like_original(prober, &job, twice, &both)
+        && (!is_refused || is_refused_by_rows(prober, &spec, &both))
+        && is_like_original(prober, &spec, twice, &both)
         && prober.reserve(key)
     {
-        jobs.push(job.clone());
+        specs.push(spec.clone());
     }
     if does_more && !is_refused && !has_limit {
-        jobs.extend(limit::find(prober, &job, &both));
+        specs.extend(limit::find(prober, &spec, &both));
     }
-    for job in &mut jobs {
+    for spec in &mut specs {
         // From the same rows, the rival must have the status and the writes of the original.
-        let alone = job.known_turns.first().map(|original| KnownTurn {
+        let alone = spec.known_turns.first().map(|original| KnownTurn {
             process: 1,
             position: TurnPosition::First,
             ..original.clone()
         });
-        job.known_turns.extend(alone);
+        spec.known_turns.extend(alone);
     }
-    jobs
+    specs
 }
 
-/// Returns the job of a request with a rival in place of its copy, if it stores values that can be swapped.
-fn with_rival(probing: &Probing, twice: &Probed, changes: &[TableChange]) -> Option<Job> {
-    let state = &probing.job.state;
+/// Returns the race of a request with a rival in place of its copy, if it stores values that can be swapped.
+fn with_rival(probe: &ProbeSpec, twice: &Probed, changes: &[TableChange]) -> Option<RaceSpec> {
+    let state = &probe.spec.state;
     let known = Known::new(&twice.initial, &state.schema, state.database);
-    let (swap, replacements) = values::choose(&probing.values, changes, &known);
+    let (swap, replacements) = values::choose(&probe.values, changes, &known);
     replacements.iter().for_each(keep_secret);
-    let mut job = Job {
+    let mut spec = RaceSpec {
         swap,
-        ..probing.job.clone()
+        ..probe.spec.clone()
     };
-    job.race.basis.opponent = Opponent::Rival(replacements);
-    (!job.swap.is_empty()).then_some(job)
+    spec.race.basis.opponent = Opponent::Rival(replacements);
+    (!spec.swap.is_empty()).then_some(spec)
 }
 
 /// Has the substitute of a secret masked too, since it reveals all of that but one character.
@@ -93,24 +93,29 @@ fn keep_secret(replacement: &Replacement) {
 
 /// Returns whether the compared rows suffice to refuse the rival. Otherwise the original has only used up
 /// something in their session, such as a completed form, and another person would have a session of their own.
-fn is_refused_by_rows(prober: &mut Prober<'_, '_>, job: &Job, both: &Probed) -> bool {
+fn is_refused_by_rows(prober: &mut Prober<'_, '_>, spec: &RaceSpec, both: &Probed) -> bool {
     let original = &both.turns[0];
     let mut tables = both.initial.iter().zip(&original.tables);
     if !tables.any(|(old, new)| old != new && compared_columns(new, &prober.ignore).is_empty()) {
         return true;
     }
-    let Some(script) = limit::first_changes(prober, job, both) else {
+    let Some(script) = limit::first_changes(prober, spec, both) else {
         return false;
     };
-    let later = job.with_state(job.state.with_changes(&script));
+    let later = spec.with_state(spec.state.with_changes(&script));
     let probed = prober.probe(&later, &[1]);
     probed.is_some_and(|probed| prober.is_refused(original, &probed.turns[0]))
 }
 
 /// Returns whether the two can change places. They cannot if a substitute is not valid, either for the
 /// database or for the program that reads it from the rival's row.
-fn is_like_original(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed, both: &Probed) -> bool {
-    let Some(reversed) = prober.probe(job, &[1, 0]) else {
+fn is_like_original(
+    prober: &mut Prober<'_, '_>,
+    spec: &RaceSpec,
+    twice: &Probed,
+    both: &Probed,
+) -> bool {
+    let Some(reversed) = prober.probe(spec, &[1, 0]) else {
         return false;
     };
     let [original, alone] = [twice, &reversed].map(|run| prober.changes(run, 0));
@@ -118,7 +123,7 @@ fn is_like_original(prober: &mut Prober<'_, '_>, job: &Job, twice: &Probed, both
     let statuses = |run: &Probed| Vec::from_iter(run.turns.iter().map(ProbedTurn::status));
     statuses(&reversed) == statuses(both)
         && written_rows(&alone) == written_rows(&original)
-        && stored.any(|row| has_substitute(row, &job.swap))
+        && stored.any(|row| has_substitute(row, &spec.swap))
 }
 
 fn has_substitute(row: &[Value], swap: &Swap) -> bool {

@@ -9,10 +9,10 @@ use rowlock_real::proxy::{Catalog, CatalogTable, Conversion};
 use rowlock_real::search::LazyTable;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::aging::Delay;
 use super::row_security::RowSecurity;
 use super::shape::{Vocabulary, names};
 use super::tables::TableLog;
+use super::time_shift::TimeShift;
 use super::{extensions, lock};
 use crate::Dialect;
 
@@ -33,7 +33,7 @@ pub(crate) struct State {
     pub(super) large: Vec<Arc<LargeTable>>,
     pub(super) read_at: SystemTime,
     /// How far the times in `rows` have been moved, and those in `large` have yet to be.
-    pub(super) delay: Delay,
+    pub(super) shift: TimeShift,
     /// A hash of the schema and the rows. It omits the sequences, which a rollback does not restore.
     pub(super) fingerprint: u64,
     pub(super) vocabulary: Arc<Vocabulary>,
@@ -63,8 +63,8 @@ impl State {
     pub(crate) fn lazy_tables(&self) -> Vec<Arc<LazyTable>> {
         let lazy = |large: &Arc<LargeTable>| {
             let script = Arc::clone(&large.script);
-            let delay = self.delay.clone();
-            Arc::new(LazyTable::new(large.name(), move || delay.apply(&script)))
+            let shift = self.shift.clone();
+            Arc::new(LazyTable::new(large.name(), move || shift.apply(&script)))
         };
         self.large.iter().map(lazy).collect()
     }
@@ -235,7 +235,7 @@ impl States {
             rows: rows + &read.sequences,
             large,
             read_at: SystemTime::now(),
-            delay: Delay::default(),
+            shift: TimeShift::default(),
             vocabulary: Arc::clone(&schema.vocabulary),
         }))
     }

@@ -9,11 +9,11 @@ use rowlock_program::Scanning;
 use rowlock_reports::scan::{RaceReport, Reason, ScanReport};
 
 use super::capture::Test;
-use super::job::Job;
 use super::plan::Planner;
-use super::queue::{Assignment, Pace, Queue, Work};
+use super::queue::{Assignment, Queue, Wait, Work};
 use super::race::Racer;
 use super::results::Results;
+use super::spec::RaceSpec;
 use super::state::States;
 use super::{ScanObserver, ScanOptions, lock, probe};
 use crate::run::Failure;
@@ -141,7 +141,7 @@ impl Scan<'_> {
     }
 
     /// Plans the races of a test.
-    pub(crate) fn add(&self, mut test: Test, pace: Pace) {
+    pub(crate) fn add(&self, mut test: Test, wait: Wait) {
         for request in &mut test.requests {
             request.hide_secrets(&redact::known());
             let dialect = request.replay.as_ref().map(|replay| replay.state.database);
@@ -153,8 +153,8 @@ impl Scan<'_> {
             let races = planner.plan(test).into_iter().map(Work::Race);
             races.chain(planner.take_probes().into_iter().map(Work::Probe))
         };
-        let added = self.update(|queue| queue.add(work, pace));
-        drop(self.wait_while(|queue| queue.blocks_test(&added, pace, self.workers)));
+        let added = self.update(|queue| queue.add(work, wait));
+        drop(self.wait_while(|queue| queue.blocks_test(&added, wait, self.workers)));
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
@@ -199,27 +199,27 @@ impl Scan<'_> {
         let mut racer = Racer::new(options, &self.results, self.progress);
         while let Some((work, assignment)) = self.next() {
             match work {
-                Work::Race(job) => self.race(&mut racer, job, assignment),
-                Work::Probe(probing) => {
-                    let jobs = probe::run(&mut racer, &probing, assignment);
-                    let jobs = self.unless_failed(jobs).unwrap_or_default();
-                    self.update(|queue| queue.end_probe(assignment, jobs, Instant::now()));
+                Work::Race(spec) => self.race(&mut racer, spec, assignment),
+                Work::Probe(probe) => {
+                    let specs = probe::run(&mut racer, &probe, assignment);
+                    let specs = self.unless_failed(specs).unwrap_or_default();
+                    self.update(|queue| queue.end_probe(assignment, specs, Instant::now()));
                 }
             }
         }
     }
 
-    fn race(&self, racer: &mut Racer<'_>, job: Job, assignment: Assignment) {
+    fn race(&self, racer: &mut Racer<'_>, spec: RaceSpec, assignment: Assignment) {
         let report = if supervise::is_interrupted() {
             None
         } else if assignment.is_overdue(Instant::now()) {
-            Some(job.skipped(Reason::OutOfTime))
+            Some(spec.skipped(Reason::OutOfTime))
         } else {
-            self.unless_failed(supervise::catch(|| racer.race(&job, assignment)).flatten())
+            self.unless_failed(supervise::catch(|| racer.race(&spec, assignment)).flatten())
         };
-        let report = report.unwrap_or_else(|| job.skipped(Reason::Interrupted));
-        lock(&self.results).add(assignment.position, &job, report.clone());
-        self.update(|queue| queue.end_race(assignment, job, &report, Instant::now()));
+        let report = report.unwrap_or_else(|| spec.skipped(Reason::Interrupted));
+        lock(&self.results).add(assignment.position, &spec, report.clone());
+        self.update(|queue| queue.end_race(assignment, spec, &report, Instant::now()));
     }
 
     /// Returns the value of a result, or ends the scan if it is an error or a service has been refused.

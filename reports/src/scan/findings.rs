@@ -175,10 +175,10 @@ impl<'a> Finding<'a> {
     }
 }
 
-/// What a race affects, from the most likely to matter to the least.
+/// The data that a race affects, from the most likely to matter to the least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Harm {
-    /// What the check was there to protect: an effect, its own table, or the rows of a request that
+    /// The data that the check was there to protect: an effect, its own table, or the rows of a request that
     /// should have been refused.
     Guarded,
     /// Only other rows, such as those of a log.

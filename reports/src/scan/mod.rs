@@ -62,7 +62,7 @@ pub struct ScanReport {
     /// Why requests may be missing, such as a failure of the traffic command, followed by its output.
     /// Such a scan does not pass.
     pub problem: Option<String>,
-    /// What follows the two dashes of each option for the user, which is `rowlock-` in a test runner.
+    /// The text that follows the two dashes of each option for the user, which is `rowlock-` in a test runner.
     pub option_prefix: &'static str,
 }
 
@@ -197,7 +197,7 @@ pub enum Coverage {
 /// A violation in one race.
 #[derive(Clone, Debug)]
 pub struct Occurrence {
-    /// What distinguishes it from the other violations.
+    /// The kind and the subjects that distinguish it from the other violations.
     pub finding: finding::Finding,
     /// Its checks and acts, if they are known.
     pub blame: Vec<Blame>,

@@ -12,9 +12,9 @@ pub enum Reason {
     Interrupted,
     /// The recording could not capture a request in a form that can be sent again.
     Obstacle {
-        /// What prevented it.
+        /// The circumstance that prevented the recording.
         cause: String,
-        /// What would remove the obstacle, if anything.
+        /// The action that would remove the obstacle, if there is one.
         remedy: Option<String>,
     },
     /// A request behaved differently when it was sent again, as described.

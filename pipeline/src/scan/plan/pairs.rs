@@ -13,8 +13,8 @@ use rowlock_reports::scan::{Opponent, Race};
 
 use super::super::ScanOptions;
 use super::super::capture::Origin;
-use super::super::job::Job;
 use super::super::shape::Usage;
+use super::super::spec::RaceSpec;
 use super::super::state::State;
 use super::{Candidate, identity, owns, race, start};
 use crate::shard::Shard;
@@ -41,7 +41,7 @@ enum Start {
     Shared,
 }
 
-/// What a pair shares with those that are like it: a description of each request, and its start.
+/// The key that a pair shares with those that are like it: a description of each request, and its start.
 type Kind = ([String; 2], Start);
 
 /// A request that has changed rows, as a later test may pair it.
@@ -70,7 +70,7 @@ pub(super) struct Pairs {
     fingerprints: BTreeMap<u64, u64>,
     /// The identities of all requests that have been kept.
     identities: BTreeSet<String>,
-    /// What the latest such action on each route has read and written.
+    /// The reads and writes of the latest such action on each route.
     actions: BTreeMap<String, Usage>,
     /// The number of races of each kind, in all shards.
     planned: BTreeMap<Routes, BTreeMap<Kind, usize>>,
@@ -158,12 +158,12 @@ impl Pairs {
     }
 
     /// Returns the races of a request with earlier ones, except those that are like an earlier race.
-    pub(super) fn add(&mut self, test: &Origin, candidate: Candidate) -> Vec<Job> {
+    pub(super) fn add(&mut self, test: &Origin, candidate: Candidate) -> Vec<RaceSpec> {
         let candidate = Arc::new(candidate);
         let Ok(replay) = &candidate.request.replay else {
             return Vec::new();
         };
-        let mut jobs = self.within_test(test, &candidate);
+        let mut specs = self.within_test(test, &candidate);
         // Had it been refused, it would also be refused beside a request of another test.
         if candidate.has_changed_rows() {
             let known = self.fingerprints.entry(replay.state.fingerprint);
@@ -178,11 +178,11 @@ impl Pairs {
                 let usage = candidate.usage.clone();
                 self.actions.insert(candidate.request.endpoint(), usage);
             }
-            jobs.extend(self.with_other_tests(&latest));
+            specs.extend(self.with_other_tests(&latest));
             self.fresh.push(latest);
         }
         self.current.push(candidate);
-        jobs
+        specs
     }
 
     /// Ends a test. Of the requests that are too many to keep, those that are like a later one go first.
@@ -205,12 +205,12 @@ impl Pairs {
         }
     }
 
-    fn within_test(&mut self, test: &Origin, second: &Candidate) -> Vec<Job> {
+    fn within_test(&mut self, test: &Origin, second: &Candidate) -> Vec<RaceSpec> {
         let is_thorough = self.is_thorough;
         let earlier = self.current.iter();
         let partners = earlier.filter(|first| first.may_race(second, is_thorough));
         let partners = Vec::from_iter(partners.cloned());
-        let mut jobs = Vec::new();
+        let mut specs = Vec::new();
         for (distance, first) in partners.iter().rev().take(WINDOW).enumerate() {
             let has_one_route = first.routes(second).len() == 1;
             let limit = if has_one_route { PAIRS_OF_ONE_ROUTE } else { 1 };
@@ -234,7 +234,7 @@ impl Pairs {
                 // A request between the two may have affected the second.
                 is_tentative: distance > 0 || may_depend,
             };
-            jobs.extend(self.admit(from_first, limit));
+            specs.extend(self.admit(from_first, limit));
             let has_one_state = matches!((&first.request.replay, &second.request.replay),
                 (Ok(earlier), Ok(later)) if earlier.state.is_same(&later.state));
             // From the later state, the first request has been done already.
@@ -246,15 +246,15 @@ impl Pairs {
                     known_turns: vec![second.first_turn(1)],
                     is_tentative: false,
                 };
-                jobs.extend(self.admit(from_second, limit));
+                specs.extend(self.admit(from_second, limit));
             }
         }
-        jobs
+        specs
     }
 
     /// Returns the races of a request with those of earlier tests. Their number could grow with the square
     /// of the routes, so a scan that is not thorough has at most one for each distinct request.
-    fn with_other_tests(&mut self, latest: &Kept) -> Vec<Job> {
+    fn with_other_tests(&mut self, latest: &Kept) -> Vec<RaceSpec> {
         let is_thorough = self.is_thorough;
         let second = &*latest.candidate;
         let partners = self.kept.iter().rev().filter(|other| {
@@ -271,7 +271,7 @@ impl Pairs {
                 first.usage.affects(&second.usage) && second.usage.affects(&first.usage);
             (!is_mutual, first.routes(second).len() == 1)
         });
-        let mut jobs = Vec::new();
+        let mut specs = Vec::new();
         for (other, first) in &partners {
             let routes = first.routes(second);
             let mut parts = [first.describe(second), second.describe(first)];
@@ -306,14 +306,14 @@ impl Pairs {
                 known_turns: vec![first.first_turn(0), second_turn],
                 is_tentative: true,
             };
-            jobs.extend(self.admit(proposal, 1));
+            specs.extend(self.admit(proposal, 1));
         }
-        jobs
+        specs
     }
 
     /// Counts a race, and returns it if it belongs to this shard. Unless the scan is thorough, only `limit`
     /// races of one kind are run.
-    fn admit(&mut self, proposal: Proposal<'_>, limit: usize) -> Option<Job> {
+    fn admit(&mut self, proposal: Proposal<'_>, limit: usize) -> Option<RaceSpec> {
         let [first, second] = proposal.requests;
         let parts = [first.describe(second), second.describe(first)];
         let kind = (parts, proposal.start);
@@ -333,7 +333,7 @@ impl Pairs {
             Start::Shared => (second.state_for(first)?, Opponent::OtherTest),
         };
         let requests = [&first.request, &second.request];
-        Some(Job {
+        Some(RaceSpec {
             race: race(&proposal.test, &requests, opponent, &identity),
             requests: requests.map(Arc::clone).to_vec(),
             state,

@@ -17,7 +17,7 @@ const BUDGET: Option<Duration> = Some(Duration::from_secs(8 * 60));
 
 /// Returns a race whose name says what it is: `pair…`, `limit…`, or else a request against its copy.
 /// If the name ends with `command`, it holds no process.
-pub(crate) fn job(name: &str) -> Job {
+pub(crate) fn spec(name: &str) -> RaceSpec {
     let mut test = test(&[("POST", name, BUY)]);
     if name.ends_with("command") {
         let request = RecordedRequest {
@@ -41,22 +41,22 @@ pub(crate) fn job(name: &str) -> Job {
         };
         test.requests[0].replay.as_mut().unwrap().handler = Handler::Command([].into(), recording);
     }
-    let mut job = Planner::new(&ScanOptions::default()).plan(test).remove(0);
+    let mut spec = Planner::new(&ScanOptions::default()).plan(test).remove(0);
     if name.starts_with("pair") {
-        job.requests.extend_from_within(..);
+        spec.requests.extend_from_within(..);
     }
-    job.race.basis.limit = name.starts_with("limit").then_some(4);
-    job
+    spec.race.basis.limit = name.starts_with("limit").then_some(4);
+    spec
 }
 
-/// Returns a probe if the name starts with `probe`, and otherwise a [race](job).
+/// Returns a probe if the name starts with `probe`, and otherwise a [race](spec).
 pub(crate) fn work(name: &str) -> Work {
-    let job = job(name);
+    let spec = spec(name);
     if !name.starts_with("probe") {
-        return Work::Race(job);
+        return Work::Race(spec);
     }
-    Work::Probe(Probing {
-        job,
+    Work::Probe(ProbeSpec {
+        spec,
         is_raced: true,
         values: Vec::new(),
     })
@@ -64,9 +64,9 @@ pub(crate) fn work(name: &str) -> Work {
 
 /// Returns an occurrence that the baseline does not accept.
 pub(crate) fn occurrence(kind: FindingKind) -> Occurrence {
-    let job = job("command");
-    let case = job.case(&ScanOptions::default(), &mut Default::default());
-    let scenario = job.scenario(case.unwrap(), "");
+    let spec = spec("command");
+    let case = spec.case(&ScanOptions::default(), &mut Default::default());
+    let scenario = spec.scenario(case.unwrap(), "");
     let case = SelectedCase::new(&scenario, &scenario.cases[0]).named;
     Occurrence {
         finding: Finding::of(kind),
@@ -80,7 +80,7 @@ pub(crate) fn occurrence(kind: FindingKind) -> Occurrence {
 pub(crate) fn report(coverage: Coverage) -> RaceReport {
     RaceReport {
         coverage,
-        ..job("a").skipped(Reason::Interrupted)
+        ..spec("a").skipped(Reason::Interrupted)
     }
 }
 
@@ -89,13 +89,13 @@ fn unfinished() -> RaceReport {
 }
 
 fn name(work: &Work) -> String {
-    let (Work::Race(job) | Work::Probe(Probing { job, .. })) = work;
-    job.requests[0].route.clone()
+    let (Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })) = work;
+    spec.requests[0].route.clone()
 }
 
-fn queue(budget: Option<Duration>, pace: Pace, names: &str) -> Queue {
+fn queue(budget: Option<Duration>, wait: Wait, names: &str) -> Queue {
     let mut queue = Queue::new(budget);
-    queue.add(names.split_whitespace().map(work), pace);
+    queue.add(names.split_whitespace().map(work), wait);
     queue
 }
 
@@ -113,7 +113,7 @@ fn order(mut queue: Queue) -> String {
         assert!(names.len() < 50, "{names:?}");
         let name = name(&work);
         let Work::Race(race) = work else {
-            queue.end_probe(terms, vec![job("limit-done"), job("done")], now);
+            queue.end_probe(terms, vec![spec("limit-done"), spec("done")], now);
             names.push(name);
             continue;
         };
@@ -139,7 +139,7 @@ fn order(mut queue: Queue) -> String {
 
 #[test]
 fn without_a_budget_work_runs_once_in_the_order_of_planning() {
-    let queue = queue(None, Pace::Later, "limit pair slow probe racy");
+    let queue = queue(None, Wait::Never, "limit pair slow probe racy");
     assert_eq!(order(queue), "limit pair slow probe limit-done done racy");
 }
 
@@ -162,14 +162,17 @@ fn with_a_budget_the_most_useful_work_runs_first() {
             "a? a limit probe1 limit-done done probe2 limit-done done",
         ),
     ] {
-        assert_eq!(order(queue(BUDGET, Pace::Soon, planned)), expected);
+        assert_eq!(order(queue(BUDGET, Wait::UntilNext, planned)), expected);
     }
 }
 
 #[test]
 fn all_work_of_a_test_that_cannot_wait_is_urgent() {
-    let mut queue = queue(BUDGET, Pace::Later, "pair1");
-    queue.add(["pair2", "probe", "a"].map(work).into_iter(), Pace::Now);
+    let mut queue = queue(BUDGET, Wait::Never, "pair1");
+    queue.add(
+        ["pair2", "probe", "a"].map(work).into_iter(),
+        Wait::UntilDone,
+    );
     assert_eq!(
         order(queue),
         "pair2? probe limit-done? done? a? a pair2 pair1"
@@ -179,11 +182,11 @@ fn all_work_of_a_test_that_cannot_wait_is_urgent() {
 #[test]
 fn only_so_many_deferred_races_may_hold_a_process() {
     let names = "pair ".repeat(MAX_DEFERRED) + "pair-last pair-command limit a";
-    let mut queue = queue(BUDGET, Pace::Later, &names);
+    let mut queue = queue(BUDGET, Wait::Never, &names);
     let now = Instant::now();
     let (first, terms) = queue.start(now).unwrap();
     assert_eq!(name(&first), "a");
-    queue.end_race(terms, job("a"), &unfinished(), now);
+    queue.end_race(terms, spec("a"), &unfinished(), now);
     assert_eq!(name(&queue.start(now).unwrap().0), "pair");
     assert_eq!(cancelled(&queue, Reason::CrowdedOut), ["pair-last"]);
 }
@@ -191,7 +194,7 @@ fn only_so_many_deferred_races_may_hold_a_process() {
 #[test]
 fn an_extra_race_displaces_the_last_probe_but_no_race() {
     let names = "limit ".repeat(MAX_EXTRAS - 2) + "pair probe1 probe2 probe3 limit1 limit2 limit3";
-    let queue = queue(BUDGET, Pace::Later, &names);
+    let queue = queue(BUDGET, Wait::Never, &names);
     assert_eq!(
         cancelled(&queue, Reason::CrowdedOut),
         ["probe3", "probe2", "probe1", "limit3"]
@@ -202,7 +205,7 @@ fn an_extra_race_displaces_the_last_probe_but_no_race() {
 fn the_budget_counts_parallel_work_once_and_idle_time_not_at_all() {
     let start = Instant::now();
     let at = |minutes| start + minutes * MINUTE;
-    let mut queue = queue(BUDGET, Pace::Now, "probe probe probe");
+    let mut queue = queue(BUDGET, Wait::UntilDone, "probe probe probe");
     let [first, second] = [0, 1].map(|minute| queue.start(at(minute)).unwrap().1);
     queue.end_probe(first, Vec::new(), at(2));
     queue.end_probe(second, Vec::new(), at(3));
@@ -214,14 +217,14 @@ fn the_budget_counts_parallel_work_once_and_idle_time_not_at_all() {
 #[test]
 fn urgent_work_leaves_a_part_of_the_budget_to_other_requests() {
     let now = Instant::now();
-    for (pace, names, expected) in [
-        (Pace::Now, "probe", (60, None)),
-        (Pace::Later, "probe", (420, None)),
-        (Pace::Later, "a b", (420, Some(210))),
-        (Pace::Later, "a pair", (420, None)),
-        (Pace::Now, "a probe", (420, None)),
+    for (wait, names, expected) in [
+        (Wait::UntilDone, "probe", (60, None)),
+        (Wait::Never, "probe", (420, None)),
+        (Wait::Never, "a b", (420, Some(210))),
+        (Wait::Never, "a pair", (420, None)),
+        (Wait::UntilDone, "a probe", (420, None)),
     ] {
-        let mut queue = queue(BUDGET, pace, names);
+        let mut queue = queue(BUDGET, wait, names);
         queue.spent = MINUTE;
         let terms = queue.start(now).unwrap().1;
         let seconds = |end: Instant| (end - now).as_secs();
@@ -240,10 +243,10 @@ fn urgent_work_leaves_a_part_of_the_budget_to_other_requests() {
 fn a_race_that_reaches_the_deadline_has_not_yielded() {
     let now = Instant::now();
     for (minutes, begun) in [(7, 0), (8, 1)] {
-        let mut queue = queue(BUDGET, Pace::Later, "a b pair");
+        let mut queue = queue(BUDGET, Wait::Never, "a b pair");
         let terms = queue.start(now).unwrap().1;
         let report = report(Coverage::CutShort(Reason::OutOfTime));
-        queue.end_race(terms, job("a"), &report, now + minutes * MINUTE);
+        queue.end_race(terms, spec("a"), &report, now + minutes * MINUTE);
         assert_eq!(queue.progress(1, now).begun, begun);
     }
 }
@@ -252,9 +255,9 @@ fn a_race_that_reaches_the_deadline_has_not_yielded() {
 fn the_remaining_time_is_that_of_the_races_left_within_the_budget() {
     let now = Instant::now();
     for (budget, workers, minutes) in [(None, 1, 5), (None, 2, 3), (Some(3 * MINUTE), 1, 2)] {
-        let mut queue = queue(budget, Pace::Now, "probe a b c d");
+        let mut queue = queue(budget, Wait::UntilDone, "probe a b c d");
         let terms = queue.start(now).unwrap().1;
-        queue.end_probe(terms, vec![job("e")], now + MINUTE);
+        queue.end_probe(terms, vec![spec("e")], now + MINUTE);
         let progress = queue.progress(workers, now);
         assert_eq!(
             (progress.done, progress.planned, progress.remaining),
@@ -276,31 +279,31 @@ fn the_remaining_time_is_that_of_the_races_left_within_the_budget() {
 #[test]
 fn a_test_waits_for_its_work_and_for_the_races_that_follow_from_it() {
     let now = Instant::now();
-    let mut queue = queue(BUDGET, Pace::Later, "a pair");
-    let added = queue.add([work("probe")].into_iter(), Pace::Now);
-    let blocks = |pace, workers| queue.blocks_test(&added, pace, workers);
-    assert!(blocks(Pace::Soon, 1) && !blocks(Pace::Soon, 2) && !blocks(Pace::Later, 1));
+    let mut queue = queue(BUDGET, Wait::Never, "a pair");
+    let added = queue.add([work("probe")].into_iter(), Wait::UntilDone);
+    let blocks = |wait, workers| queue.blocks_test(&added, wait, workers);
+    assert!(blocks(Wait::UntilNext, 1) && !blocks(Wait::UntilNext, 2) && !blocks(Wait::Never, 1));
     queue.start(now);
-    for follow_ups in [vec![job("limit")], Vec::new()] {
-        assert!(queue.blocks_test(&added, Pace::Now, 1));
+    for follow_ups in [vec![spec("limit")], Vec::new()] {
+        assert!(queue.blocks_test(&added, Wait::UntilDone, 1));
         let terms = queue.start(now).unwrap().1;
-        assert!(queue.blocks_test(&added, Pace::Now, 1));
+        assert!(queue.blocks_test(&added, Wait::UntilDone, 1));
         queue.end_probe(terms, follow_ups, now);
     }
-    assert!(!queue.blocks_test(&added, Pace::Now, 1));
+    assert!(!queue.blocks_test(&added, Wait::UntilDone, 1));
 }
 
 #[test]
 fn a_worker_waits_for_the_end_of_the_tests_and_for_work_that_may_lead_to_more() {
     let now = Instant::now();
-    let mut queue = queue(BUDGET, Pace::Later, "a probe");
+    let mut queue = queue(BUDGET, Wait::Never, "a probe");
     assert!(!queue.blocks_worker());
     let race = queue.start(now).unwrap().1;
     assert!(queue.blocks_worker());
     queue.is_closed = true;
     assert!(!queue.blocks_worker());
     let probe = queue.start(now).unwrap().1;
-    queue.end_race(race, job("a"), &report(Coverage::Complete), now);
+    queue.end_race(race, spec("a"), &report(Coverage::Complete), now);
     assert!(queue.blocks_worker());
     queue.end_probe(probe, Vec::new(), now);
     assert!(!queue.blocks_worker() && queue.start(now).is_none());
@@ -308,10 +311,10 @@ fn a_worker_waits_for_the_end_of_the_tests_and_for_work_that_may_lead_to_more() 
 
 #[test]
 fn the_first_failure_cancels_the_waiting_work_and_all_later_work() {
-    let mut queue = queue(BUDGET, Pace::Later, "a pair");
+    let mut queue = queue(BUDGET, Wait::Never, "a pair");
     queue.fail(Failure::BrokenPipe);
     queue.fail(Failure::Usage(String::new()));
-    queue.add([work("b")].into_iter(), Pace::Now);
+    queue.add([work("b")].into_iter(), Wait::UntilDone);
     assert!(matches!(queue.failure, Some(Failure::BrokenPipe)));
     assert_eq!(cancelled(&queue, Reason::Interrupted), ["a", "pair", "b"]);
     assert_eq!(order(queue), "");

@@ -48,11 +48,11 @@ pub(super) struct Ending<'a> {
     pub(super) reply: Reply,
     /// Why it cannot be sent again, if that is so.
     pub(super) obstacle: Option<String>,
-    /// What the server was denied while it handled it, which is an obstacle too.
+    /// An operation that the server was denied during the request, which is an obstacle too.
     pub(super) denial: Option<Reason>,
 }
 
-/// What is known about a request in progress.
+/// The observations of a request in progress.
 struct Watch {
     /// The transactions that were open when it began, and so belong to the test.
     transactions: Vec<SessionId>,

@@ -1,4 +1,4 @@
-//! Fits the tables of tests on SQLite to the server of the races.
+//! Adapts the tables of tests on SQLite to the server of the races.
 //!
 //! SQLite accepts definitions and values that other servers refuse ("Quirks, Caveats, and Gotchas In
 //! SQLite" in its manual). Only the server knows which, so it gets the statements one by one after a
@@ -21,7 +21,7 @@ use super::state::State;
 
 /// Runs the statements of a schema and then those of its rows in an empty database, and returns the
 /// error of each.
-pub(super) type Probe<'a, E> =
+pub(super) type Load<'a, E> =
     &'a mut dyn FnMut(&[&str], &[&str]) -> Result<Vec<Option<DbError>>, E>;
 
 /// The SQLSTATEs `string_data_right_truncation` and `numeric_value_out_of_range`.
@@ -46,13 +46,13 @@ END $$";
 
 /// The changes that make a server accept one schema. Tables have their folded names.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Fitting {
+pub(super) struct Adaptation {
     /// The statements that the races can do without, each with its error.
     dispensable: BTreeMap<String, String>,
     widened: BTreeSet<String>,
     /// The tables that cannot be created, each with the first error.
     undefined: BTreeMap<String, String>,
-    /// Those that cannot hold the rows of the state that was probed last.
+    /// Those that cannot hold the rows of the state that was loaded last.
     unfilled: BTreeMap<String, String>,
     /// The statements that the races can do without, and that were refused once those had been left out.
     dependent: BTreeMap<String, String>,
@@ -87,21 +87,21 @@ fn add_first_error(errors: &mut BTreeMap<String, String>, key: String, error: &D
     !errors.contains_key(&key) && errors.insert(key, error.message.to_string()).is_none()
 }
 
-impl Fitting {
+impl Adaptation {
     /// Forgets the tables that were left out only because of the rows of one state.
     pub(super) fn forget_rows(&mut self) {
         self.unfilled.clear();
         self.dependent.clear();
     }
 
-    /// Probes until the server accepts a state. Returns whether that has needed a further change.
-    pub(super) fn learn<E>(&mut self, state: &State, probe: Probe<'_, E>) -> Result<bool, E> {
+    /// Loads a state until the server accepts it. Returns whether that has needed a further change.
+    pub(super) fn learn<E>(&mut self, state: &State, load: Load<'_, E>) -> Result<bool, E> {
         let mut has_changed = false;
         loop {
-            let fitted = self.apply(state);
-            let schema = statements(&fitted.schema, state.database);
-            let rows = statements(&fitted.rows, state.database);
-            let errors = probe(&schema, &rows)?;
+            let adapted = self.apply(state);
+            let schema = statements(&adapted.schema, state.database);
+            let rows = statements(&adapted.rows, state.database);
+            let errors = load(&schema, &rows)?;
             let mut errors = errors.iter();
             let mut has_learned = false;
             for (sql, error) in schema.iter().zip(&mut errors) {
@@ -193,13 +193,13 @@ impl Fitting {
             let name = format!("'{}'", table.replace('\'', "''"));
             schema += &format!(";{};", WIDENING.replace("{table}", &name));
         }
-        let mut fitted = state.clone();
-        fitted.schema = keep(&schema).into();
-        fitted.rows = keep(&state.rows);
-        fitted
+        let mut adapted = state.clone();
+        adapted.schema = keep(&schema).into();
+        adapted.rows = keep(&state.rows);
+        adapted
             .large
             .retain(|large| !self.omits(&fold(large.name())));
-        fitted
+        adapted
     }
 
     /// Returns the reason that requests cannot be raced, if one has used a table that is left out.
@@ -257,11 +257,11 @@ mod tests {
         }
     }
 
-    /// Fits the tables to a server that answers the statements with this text by an error. Returns the
+    /// Adapts the tables to a server that answers the statements with this text by an error. Returns the
     /// scripts too.
-    fn fit(text: &str, code: &str) -> (Fitting, String) {
+    fn adapt(text: &str, code: &str) -> (Adaptation, String) {
         let state = state();
-        let mut probe = |schema: &[&str], rows: &[&str]| {
+        let mut load = |schema: &[&str], rows: &[&str]| {
             let is_wide = schema.concat().contains("int8");
             let has_notes = schema.concat().contains(r#"TABLE "Note""#);
             let error = |sql: &&str| {
@@ -271,49 +271,49 @@ mod tests {
             };
             Ok::<_, ()>(schema.iter().chain(rows).map(error).collect())
         };
-        let mut fitting = Fitting::default();
-        assert_eq!(fitting.learn(&state, &mut probe), Ok(true));
-        let fitted = fitting.apply(&state);
-        (fitting, format!("{}{}", fitted.schema, fitted.rows))
+        let mut adaptation = Adaptation::default();
+        assert_eq!(adaptation.learn(&state, &mut load), Ok(true));
+        let adapted = adaptation.apply(&state);
+        (adaptation, format!("{}{}", adapted.schema, adapted.rows))
     }
 
-    fn stops(fitting: &Fitting, sql: &str) -> bool {
+    fn stops(adaptation: &Adaptation, sql: &str) -> bool {
         let request = test(&[("POST", "/", sql)]).requests.remove(0);
-        let reason = fitting.obstacle(&[Arc::new(request)], Dialect::Postgres);
+        let reason = adaptation.obstacle(&[Arc::new(request)], Dialect::Postgres);
         reason.is_some()
     }
 
     #[test]
     fn a_refused_foreign_key_or_plain_index_costs_no_table() {
         for (text, notes) in [("FOREIGN KEY", 1), ("by_n", 0)] {
-            let (fitting, script) = fit(text, "42830");
+            let (adaptation, script) = adapt(text, "42830");
             assert!(!script.contains(text) && script.contains("one_note"));
-            assert!(!stops(&fitting, BUY));
-            assert_eq!(fitting.notes(Dialect::Postgres).count(), notes);
+            assert!(!stops(&adaptation, BUY));
+            assert_eq!(adaptation.notes(Dialect::Postgres).count(), notes);
         }
     }
 
     #[test]
     fn a_refused_unique_index_or_row_costs_only_its_table() {
         for text in ["one_note", r#"INTO "Note""#] {
-            let (fitting, script) = fit(text, "22P02");
+            let (adaptation, script) = adapt(text, "22P02");
             assert!(!script.contains("setval") && !script.contains(r#"TABLE "Note""#));
             assert!(script.contains(r#"INTO "seat""#));
-            assert!(stops(&fitting, r#"DELETE FROM "Note""#) && !stops(&fitting, BUY));
+            assert!(stops(&adaptation, r#"DELETE FROM "Note""#) && !stops(&adaptation, BUY));
         }
     }
 
     #[test]
     fn the_rows_of_one_test_cost_later_ones_no_foreign_key() {
-        let (mut fitting, script) = fit(r#"INTO "Note""#, "22P02");
+        let (mut adaptation, script) = adapt(r#"INTO "Note""#, "22P02");
         assert!(!script.contains("FOREIGN KEY"));
-        fitting.forget_rows();
-        assert!(fitting.apply(&state()).schema.contains("FOREIGN KEY"));
+        adaptation.forget_rows();
+        assert!(adaptation.apply(&state()).schema.contains("FOREIGN KEY"));
     }
 
     #[test]
     fn a_value_that_does_not_fit_widens_its_table() {
-        let (fitting, script) = fit(r#"INTO "seat""#, "22003");
-        assert!(script.contains("= 'seat'") && !stops(&fitting, BUY));
+        let (adaptation, script) = adapt(r#"INTO "seat""#, "22003");
+        assert!(script.contains("= 'seat'") && !stops(&adaptation, BUY));
     }
 }

@@ -30,7 +30,7 @@ const LOGIN_EVENT: &str = "user logged in";
 
 /// A race that is ready to run.
 #[derive(Clone, Debug)]
-pub(crate) struct Job {
+pub(crate) struct RaceSpec {
     pub(crate) race: Race,
     /// One request, which is sent twice, or two in the order of their test. Each has a `replay`.
     pub(crate) requests: Vec<Arc<Captured>>,
@@ -48,9 +48,9 @@ pub(crate) struct Job {
 
 /// A request that is to be probed.
 #[derive(Clone, Debug)]
-pub(crate) struct Probing {
+pub(crate) struct ProbeSpec {
     /// Its race against a copy of itself.
-    pub(crate) job: Job,
+    pub(crate) spec: RaceSpec,
     /// Whether that race is planned. It is not if an earlier request is like this one.
     pub(crate) is_raced: bool,
     /// The values that it and the earlier requests of its test have carried. A form of several pages keeps
@@ -58,7 +58,7 @@ pub(crate) struct Probing {
     pub(crate) values: Vec<String>,
 }
 
-impl Job {
+impl RaceSpec {
     pub(super) fn is_pair(&self) -> bool {
         self.requests.len() > 1
     }
@@ -84,8 +84,8 @@ impl Job {
         self.recordings().is_none()
     }
 
-    pub(super) fn with_state(&self, state: State) -> Job {
-        Job {
+    pub(super) fn with_state(&self, state: State) -> RaceSpec {
+        RaceSpec {
             state: Arc::new(state),
             ..self.clone()
         }

@@ -11,7 +11,7 @@ use regex::{Captures, Regex};
 use rowlock_oracle::tokens::{SECOND, Token, replace_in_text};
 use rowlock_program::unix_time::{MAX_DISTANCE_MICROS, UnixTime};
 
-use super::job::Job;
+use super::spec::RaceSpec;
 use super::state::State;
 
 /// A time that is a multiple of this was chosen, as that of an appointment is, or names a period, as
@@ -26,7 +26,7 @@ static LONG_NUMBER: LazyLock<Regex> = LazyLock::new(|| {
 
 /// How far the times of some rows move.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Delay {
+pub(super) struct TimeShift {
     /// When the rows were read, in microseconds since 1970-01-01 UTC.
     origin_micros: i64,
     seconds: i64,
@@ -50,14 +50,14 @@ fn times_in(text: &str, origin_micros: i64) -> Vec<i64> {
     times
 }
 
-impl Delay {
-    pub(super) fn of(job: &Job) -> Delay {
-        let origin = job.state.read_at;
-        let requests = job.requests.iter();
+impl TimeShift {
+    pub(super) fn of(spec: &RaceSpec) -> TimeShift {
+        let origin = spec.state.read_at;
+        let requests = spec.requests.iter();
         let texts = requests.flat_map(|request| request.statements.iter().chain([&request.input]));
         let since_epoch = origin.duration_since(UNIX_EPOCH).unwrap_or_default();
         let origin_micros = since_epoch.as_micros() as i64;
-        Delay {
+        TimeShift {
             origin_micros,
             seconds: origin.elapsed().unwrap_or_default().as_secs() as i64,
             quoted: Arc::new(
@@ -95,7 +95,7 @@ impl Delay {
 
     /// Moves the times in a script back, so that it can be added to the rows as they were recorded.
     pub(super) fn undo(&self, script: &Arc<str>) -> Arc<str> {
-        let back = Delay {
+        let back = TimeShift {
             seconds: -self.seconds,
             ..self.clone()
         };
@@ -121,10 +121,10 @@ impl Delay {
 }
 
 impl State {
-    pub(super) fn delayed(&self, delay: Delay) -> State {
+    pub(super) fn shifted(&self, shift: TimeShift) -> State {
         State {
-            rows: delay.apply(&self.rows.as_str().into()).to_string(),
-            delay,
+            rows: shift.apply(&self.rows.as_str().into()).to_string(),
+            shift,
             ..self.clone()
         }
     }
@@ -133,11 +133,11 @@ impl State {
     /// times moved. First the times that they name move too, since a request may only repeat a deadline that it
     /// depends on. The last resort is the recorded rows, as for a request with a signature of such a time.
     pub(super) fn other_times(&self, moved: &State) -> VecDeque<State> {
-        let all_moved = self.delayed(Delay {
+        let all_moved = self.shifted(TimeShift {
             quoted: Arc::default(),
-            ..moved.delay.clone()
+            ..moved.shift.clone()
         });
-        let moves_large_tables = moved.delay.seconds > 0 && !self.large.is_empty();
+        let moves_large_tables = moved.shift.seconds > 0 && !self.large.is_empty();
         let recorded = (moved.rows != self.rows || moves_large_tables).then(|| self.clone());
         let all_moved = Some(all_moved).filter(|state| state.rows != moved.rows);
         all_moved.into_iter().chain(recorded).collect()
@@ -151,7 +151,7 @@ mod tests {
     fn moved(script: &str) -> String {
         // 2026-03-01 12:00:07 UTC
         let origin_micros = 1_772_366_407 * SECOND;
-        let delay = Delay {
+        let shift = TimeShift {
             origin_micros,
             seconds: 90,
             quoted: Arc::new(
@@ -160,7 +160,7 @@ mod tests {
                     .collect(),
             ),
         };
-        delay.apply(&script.into()).to_string()
+        shift.apply(&script.into()).to_string()
     }
 
     #[test]
