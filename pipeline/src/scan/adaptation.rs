@@ -151,8 +151,7 @@ impl Adaptation {
         dialect: Dialect,
         was_widened: &BTreeSet<String>,
     ) -> bool {
-        let Some(table) = Statement::parse(sql, dialect).and_then(|parsed| table_of(&parsed))
-        else {
+        let Some(table) = Statement::parse(sql, dialect).as_ref().and_then(table_of) else {
             return false;
         };
         if DOES_NOT_FIT.contains(&&*error.code) && !was_widened.contains(&table) {

@@ -117,10 +117,8 @@ impl Prober<'_, '_> {
     /// compared table. An earlier write may well be needed only once, as that of a row of settings is.
     pub(super) fn is_refused(&self, usual: &ProbedTurn, turn: &ProbedTurn) -> bool {
         let is_compared = |name: &str| {
-            let mut named = usual
-                .tables
-                .iter()
-                .filter(|table| is_named(&table.name, name));
+            let tables = usual.tables.iter();
+            let mut named = tables.filter(|table| is_named(&table.name, name));
             named.all(|table| !compared_columns(table, &self.ignore).is_empty())
         };
         let last_write = usual.writes.iter().rfind(|(_, table)| is_compared(table));

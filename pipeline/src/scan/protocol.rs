@@ -253,14 +253,8 @@ impl Client {
                         },
                         requests: requests.into_iter().map(|r| r.capture(&states)).collect(),
                     };
-                    scan.add(
-                        test,
-                        if waits {
-                            Wait::UntilDone
-                        } else {
-                            Wait::UntilNext
-                        },
-                    );
+                    let wait = if waits { Wait::ForEnd } else { Wait::ForStart };
+                    scan.add(test, wait);
                     self.send(&Reply::Ok(scan.is_spent()))?;
                 }
                 Message::Unrecorded { tests } => {

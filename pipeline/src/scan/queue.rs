@@ -26,9 +26,9 @@ const EARLY_PROBES_DIVISOR: u32 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
     /// Until the races of the test are over.
-    UntilDone,
+    ForEnd,
     /// Until they are about to start, so that the tokens of the test do not expire.
-    UntilNext,
+    ForStart,
     /// Not at all.
     Never,
 }
@@ -131,7 +131,7 @@ impl Queue {
             self.planned += 1;
             let (Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })) = &work;
             let priority = match work {
-                _ if self.budget.is_none() || wait == Wait::UntilDone => Priority::Urgent,
+                _ if self.budget.is_none() || wait == Wait::ForEnd => Priority::Urgent,
                 Work::Probe(_) => Priority::LateProbe,
                 Work::Race(_) if !spec.race.basis.is_plain() => Priority::Extra,
                 Work::Race(_) if spec.is_pair() => Priority::Pair(Reverse(0)),
@@ -189,8 +189,8 @@ impl Queue {
         let urgent = self.urgent().map(|(position, _)| position);
         let running = self.running.iter().copied();
         match wait {
-            Wait::UntilDone => urgent.chain(running).any(|at| added.contains(&at)),
-            Wait::UntilNext => urgent.count() > workers,
+            Wait::ForEnd => urgent.chain(running).any(|at| added.contains(&at)),
+            Wait::ForStart => urgent.count() > workers,
             Wait::Never => false,
         }
     }

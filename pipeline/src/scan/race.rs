@@ -238,7 +238,7 @@ impl<'a> Racer<'a> {
         }
     }
 
-    /// Returns `adaptation` with further changes, if the server needs some for the initial database of a race.
+    /// Returns `adaptation` with further changes, if the server needs some for the initial database.
     fn adapt(
         &mut self,
         spec: &RaceSpec,

@@ -82,16 +82,11 @@ impl Results {
         &mut self,
         at: Position,
         spec: &RaceSpec,
-        occurrence: &Occurrence,
+        found: &Occurrence,
     ) -> bool {
         let basis = &spec.race.basis;
-        let rank = (
-            occurrence.finding.kind,
-            !basis.is_plain(),
-            spec.is_pair(),
-            at,
-        );
-        let key = (occurrence.identity(&spec.race), basis.has_rival());
+        let rank = (found.finding.kind, !basis.is_plain(), spec.is_pair(), at);
+        let key = (found.identity(&spec.race), basis.has_rival());
         let best = self.fixed.entry(key).or_insert(rank);
         *best = rank.min(*best);
         *best == rank
@@ -112,10 +107,8 @@ impl Results {
     /// Adds the report of a race, and keeps the occurrences of an earlier search of it.
     pub(super) fn add(&mut self, at: Position, spec: &RaceSpec, report: RaceReport) {
         self.cost += report.cost;
-        *self
-            .runs_by_basis
-            .entry(spec.race.basis.name())
-            .or_default() += report.cost.all_runs;
+        let basis = spec.race.basis.name();
+        *self.runs_by_basis.entry(basis).or_default() += report.cost.all_runs;
         self.store(at, spec, report);
     }
 

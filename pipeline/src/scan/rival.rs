@@ -133,13 +133,7 @@ fn has_substitute(row: &[Value], swap: &Swap) -> bool {
 
 /// Returns the numbers of the inserted, the deleted and the updated rows of each table.
 fn written_rows(changes: &[TableChange]) -> Vec<(&str, [usize; 3])> {
-    let counts = |table: &TableChange| {
-        [
-            table.inserted.len(),
-            table.deleted.len(),
-            table.updated.len(),
-        ]
-    };
+    let counts = |of: &TableChange| [of.inserted.len(), of.deleted.len(), of.updated.len()];
     Vec::from_iter(changes.iter().map(|table| (&*table.table, counts(table))))
 }
 

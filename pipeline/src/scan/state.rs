@@ -198,15 +198,10 @@ impl States {
         let catalog = source.catalog(dialect).map_err(unreadable)?;
         let database = match (catalog.dialect(), self.target) {
             (Dialect::Sqlite, target) => target.unwrap_or(Dialect::Postgres),
-            (used, None) => used,
-            (used, Some(target))
-                if (used == Dialect::Postgres) == (target == Dialect::Postgres) =>
-            {
-                target
+            (used, Some(on)) if (used == Dialect::Postgres) != (on == Dialect::Postgres) => {
+                return Err(format!("the tests use {used}, but --on names {on}"));
             }
-            (used, Some(target)) => {
-                return Err(format!("the tests use {used}, but --on names {target}"));
-            }
+            (used, target) => target.unwrap_or(used),
         };
         let schema = self.schema(&catalog, database, source, additions.setup)?;
         let catalog = catalog.with_conversions(schema.conversions.clone());

@@ -71,14 +71,9 @@ impl TableLog {
             for write in writes.filter(|write| write.verb == Verb::Insert) {
                 let table = write.table.name;
                 let earlier = all[..=at].iter();
-                let lookups = earlier
-                    .filter_map(|sent| searched_columns(sent, &table))
-                    .collect();
-                self.tables
-                    .entry(table)
-                    .or_default()
-                    .lookups
-                    .insert(lookups);
+                let lookups = earlier.filter_map(|sent| searched_columns(sent, &table));
+                let contents = self.tables.entry(table.clone()).or_default();
+                contents.lookups.insert(lookups.collect());
             }
         }
     }
@@ -101,12 +96,9 @@ impl TableLog {
 
     /// Withdraws each unique index in a report that a test may violate.
     pub(super) fn withdraw_indexes(&self, report: &mut ScanReport, has_all_tests: bool) {
-        let occurrences = report
-            .races
-            .iter_mut()
-            .flat_map(|race| &mut race.occurrences);
-        for fixes in occurrences.filter_map(|occurrence| occurrence.report.as_mut()?.fixes.as_mut())
-        {
+        let races = report.races.iter_mut();
+        let occurrences = races.flat_map(|race| &mut race.occurrences);
+        for fixes in occurrences.filter_map(|found| found.report.as_mut()?.fixes.as_mut()) {
             self.review(fixes, has_all_tests);
         }
     }

@@ -152,8 +152,7 @@ fn table_samples(table: usize, first: &TableChange, second: &TableChange) -> Opt
 impl Observation {
     fn samples(&self) -> Option<Vec<Sample>> {
         let [first, second] = &self.changes;
-        let is_in_first =
-            |later: &TableChange| first.iter().any(|change| change.table == later.table);
+        let is_in_first = |later: &TableChange| first.iter().any(|old| old.table == later.table);
         second.iter().all(is_in_first).then_some(())?;
         let unchanged = TableChange::default();
         let mut samples = Vec::new();
@@ -203,11 +202,7 @@ impl Delta {
     pub(super) fn new(observed: &Observation, again: Option<&Observation>) -> Option<Delta> {
         let samples = observed.samples()?;
         let repeated = match again {
-            Some(again) => Some(
-                again
-                    .samples()
-                    .filter(|again| again.len() == samples.len())?,
-            ),
+            Some(again) => Some(again.samples().filter(|all| all.len() == samples.len())?),
             None => None,
         };
         let mut rows = Vec::new();

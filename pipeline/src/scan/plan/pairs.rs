@@ -367,10 +367,7 @@ impl Pairs {
                 && ours.affects(theirs)
                 && theirs.affects(ours)
                 && !self.planned.contains_key(&routes())
-                && !self
-                    .left_out
-                    .iter()
-                    .any(|(omitted, _)| *omitted == routes())
+                && !self.left_out.iter().any(|(pair, _)| *pair == routes())
         });
         let ((a, _), (b, _)) = pairs.next()?;
         Some(format!(

@@ -162,17 +162,14 @@ fn with_a_budget_the_most_useful_work_runs_first() {
             "a? a limit probe1 limit-done done probe2 limit-done done",
         ),
     ] {
-        assert_eq!(order(queue(BUDGET, Wait::UntilNext, planned)), expected);
+        assert_eq!(order(queue(BUDGET, Wait::ForStart, planned)), expected);
     }
 }
 
 #[test]
 fn all_work_of_a_test_that_cannot_wait_is_urgent() {
     let mut queue = queue(BUDGET, Wait::Never, "pair1");
-    queue.add(
-        ["pair2", "probe", "a"].map(work).into_iter(),
-        Wait::UntilDone,
-    );
+    queue.add(["pair2", "probe", "a"].map(work).into_iter(), Wait::ForEnd);
     assert_eq!(
         order(queue),
         "pair2? probe limit-done? done? a? a pair2 pair1"
@@ -205,7 +202,7 @@ fn an_extra_race_displaces_the_last_probe_but_no_race() {
 fn the_budget_counts_parallel_work_once_and_idle_time_not_at_all() {
     let start = Instant::now();
     let at = |minutes| start + minutes * MINUTE;
-    let mut queue = queue(BUDGET, Wait::UntilDone, "probe probe probe");
+    let mut queue = queue(BUDGET, Wait::ForEnd, "probe probe probe");
     let [first, second] = [0, 1].map(|minute| queue.start(at(minute)).unwrap().1);
     queue.end_probe(first, Vec::new(), at(2));
     queue.end_probe(second, Vec::new(), at(3));
@@ -218,11 +215,11 @@ fn the_budget_counts_parallel_work_once_and_idle_time_not_at_all() {
 fn urgent_work_leaves_a_part_of_the_budget_to_other_requests() {
     let now = Instant::now();
     for (wait, names, expected) in [
-        (Wait::UntilDone, "probe", (60, None)),
+        (Wait::ForEnd, "probe", (60, None)),
         (Wait::Never, "probe", (420, None)),
         (Wait::Never, "a b", (420, Some(210))),
         (Wait::Never, "a pair", (420, None)),
-        (Wait::UntilDone, "a probe", (420, None)),
+        (Wait::ForEnd, "a probe", (420, None)),
     ] {
         let mut queue = queue(BUDGET, wait, names);
         queue.spent = MINUTE;
@@ -255,7 +252,7 @@ fn a_race_that_reaches_the_deadline_has_not_yielded() {
 fn the_remaining_time_is_that_of_the_races_left_within_the_budget() {
     let now = Instant::now();
     for (budget, workers, minutes) in [(None, 1, 5), (None, 2, 3), (Some(3 * MINUTE), 1, 2)] {
-        let mut queue = queue(budget, Wait::UntilDone, "probe a b c d");
+        let mut queue = queue(budget, Wait::ForEnd, "probe a b c d");
         let terms = queue.start(now).unwrap().1;
         queue.end_probe(terms, vec![spec("e")], now + MINUTE);
         let progress = queue.progress(workers, now);
@@ -280,17 +277,17 @@ fn the_remaining_time_is_that_of_the_races_left_within_the_budget() {
 fn a_test_waits_for_its_work_and_for_the_races_that_follow_from_it() {
     let now = Instant::now();
     let mut queue = queue(BUDGET, Wait::Never, "a pair");
-    let added = queue.add([work("probe")].into_iter(), Wait::UntilDone);
+    let added = queue.add([work("probe")].into_iter(), Wait::ForEnd);
     let blocks = |wait, workers| queue.blocks_test(&added, wait, workers);
-    assert!(blocks(Wait::UntilNext, 1) && !blocks(Wait::UntilNext, 2) && !blocks(Wait::Never, 1));
+    assert!(blocks(Wait::ForStart, 1) && !blocks(Wait::ForStart, 2) && !blocks(Wait::Never, 1));
     queue.start(now);
     for follow_ups in [vec![spec("limit")], Vec::new()] {
-        assert!(queue.blocks_test(&added, Wait::UntilDone, 1));
+        assert!(queue.blocks_test(&added, Wait::ForEnd, 1));
         let terms = queue.start(now).unwrap().1;
-        assert!(queue.blocks_test(&added, Wait::UntilDone, 1));
+        assert!(queue.blocks_test(&added, Wait::ForEnd, 1));
         queue.end_probe(terms, follow_ups, now);
     }
-    assert!(!queue.blocks_test(&added, Wait::UntilDone, 1));
+    assert!(!queue.blocks_test(&added, Wait::ForEnd, 1));
 }
 
 #[test]
@@ -314,7 +311,7 @@ fn the_first_failure_cancels_the_waiting_work_and_all_later_work() {
     let mut queue = queue(BUDGET, Wait::Never, "a pair");
     queue.fail(Failure::BrokenPipe);
     queue.fail(Failure::Usage(String::new()));
-    queue.add([work("b")].into_iter(), Wait::UntilDone);
+    queue.add([work("b")].into_iter(), Wait::ForEnd);
     assert!(matches!(queue.failure, Some(Failure::BrokenPipe)));
     assert_eq!(cancelled(&queue, Reason::Interrupted), ["a", "pair", "b"]);
     assert_eq!(order(queue), "");
