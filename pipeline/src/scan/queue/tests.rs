@@ -316,3 +316,24 @@ fn the_first_failure_cancels_the_waiting_work_and_all_later_work() {
     assert_eq!(cancelled(&queue, Reason::Interrupted), ["a", "pair", "b"]);
     assert_eq!(order(queue), "");
 }
+
+#[test]
+fn slow_races_resume_in_the_order_in_which_they_have_yielded() {
+    let now = Instant::now();
+    let mut queue = queue(BUDGET, Wait::Never, "a b done");
+    let [a, b] = [now; 2].map(|now| queue.start(now).unwrap().1);
+    let report = report(Coverage::CutShort(Reason::OutOfTime));
+    queue.end_race(b, spec("b"), &report, now);
+    queue.end_race(a, spec("a"), &report, now);
+    assert_eq!(order(queue), "done? b? a? b a");
+}
+
+#[test]
+fn the_races_of_a_late_probe_rank_among_the_extra_races() {
+    let now = Instant::now();
+    let mut queue = queue(BUDGET, Wait::Never, "probe");
+    let terms = queue.start(now).unwrap().1;
+    queue.add([work("limit2")].into_iter(), Wait::Never);
+    queue.end_probe(terms, vec![spec("limit1")], now);
+    assert_eq!(order(queue), "limit1 limit2");
+}
