@@ -1,4 +1,6 @@
-//! The tables and columns that are not part of an outcome.
+//! The tables, columns and other differences that the judge is told to ignore.
+
+use rowlock_model::finding::{Finding, FindingKind, Subject};
 
 use crate::Table;
 
@@ -45,8 +47,28 @@ const SESSION_TABLES: [(&str, &str); 11] = [
 const SESSION_CONTENTS: &str =
     "session_data data payload sess_data sess primary_id attribute_bytes";
 
+/// A difference, other than in a table or a column, that the author of a case knows to be harmless.
+#[derive(Clone, Copy, Debug)]
+pub enum Exemption<'a> {
+    /// The events with exactly this text are not part of an outcome.
+    Event(&'a str),
+    /// A run holds if only the bodies of its responses differ. They still count as evidence for any
+    /// other finding.
+    BodiesAlone,
+}
+
+impl Exemption<'_> {
+    /// Returns the entry that grants it in the `ignore` list of an [`Oracle`](crate::Oracle).
+    pub fn entry(self) -> String {
+        match self {
+            Exemption::Event(text) => format!("<event {text}>?"),
+            Exemption::BodiesAlone => "<bodies alone>?".to_owned(),
+        }
+    }
+}
+
 /// The names that the user gave, each `TABLE` or `TABLE.COLUMN`, where `*` stands for any table. One
-/// that ends with `?` need not exist.
+/// that ends with `?` need not exist. The list may also have [exemptions](Exemption::entry).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ignored(pub(crate) Vec<String>);
 
@@ -74,6 +96,17 @@ pub fn compared_columns(table: &Table, ignore: &[String]) -> Vec<std::sync::Arc<
 }
 
 impl Ignored {
+    pub(crate) fn has(&self, exemption: Exemption<'_>) -> bool {
+        !self.0.is_empty() && self.0.contains(&exemption.entry())
+    }
+
+    pub(crate) fn has_finding(&self, finding: &Finding) -> bool {
+        let is_body = |subject: &Subject| matches!(subject, Subject::Body(_));
+        finding.kind == FindingKind::Answer
+            && finding.subjects.iter().all(is_body)
+            && self.has(Exemption::BodiesAlone)
+    }
+
     pub(crate) fn has_table(&self, table: &Table) -> bool {
         let lists = |list: &str, column: &str| {
             let mut words = list.split_whitespace();

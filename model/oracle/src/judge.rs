@@ -2,7 +2,8 @@
 //!
 //! Only [`Comparison::is_serial`] lets a run pass, and not if a migration has [broken](Oracle::breakage) an
 //! actor. The other rules choose the words for a run that does not pass, and whatever they do not recognize
-//! is for the author to review. They have no exceptions.
+//! is for the author to review. They have no exceptions, unless the case itself grants an
+//! [`Exemption`](crate::Exemption).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,7 +62,7 @@ pub fn judge(
         Some(broken) if is_violation(&broken) => Some(broken),
         // A refusal is only for review, so it must not hide a violation in the same run.
         Some(refused) => race().filter(is_violation).or(Some(refused)),
-        None => race(),
+        None => race().filter(|judgment| !oracle.ignored.has_finding(&judgment.finding)),
     }
 }
 

@@ -10,7 +10,7 @@ use rowlock_model::value::civil::DAY_MICROS;
 use rowlock_model::{Row, Value};
 
 use crate::answer::route;
-use crate::ignore::Ignored;
+use crate::ignore::{Exemption, Ignored};
 use crate::tokens::{self, Token};
 use crate::{Answer, AnswerKind, Event, Run, Table};
 
@@ -219,7 +219,9 @@ impl Splitter<'_> {
         }
         let mut keys = BTreeSet::new();
         let is_first = |e: &&Event| e.idempotency_key.clone().is_none_or(|key| keys.insert(key));
-        lines.extend(run.events.iter().filter(is_first).map(|e| self.event(e)));
+        let is_compared = |event: &&Event| !self.ignored.has(Exemption::Event(&event.text));
+        let events = run.events.iter().filter(is_compared).filter(is_first);
+        lines.extend(events.map(|e| self.event(e)));
         let of_answers = Splitter {
             is_answer: true,
             ..*self

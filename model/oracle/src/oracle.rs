@@ -42,7 +42,7 @@ const VALUE_REPETITIONS: usize = 4;
 /// The serial runs of some processes, with which [`judge`](crate::judge) compares a concurrent run.
 #[derive(Clone, Debug)]
 pub struct Oracle {
-    ignored: Ignored,
+    pub(crate) ignored: Ignored,
     pub(crate) samples: Vec<Sample>,
     /// The number of samples, from the first on, in which the clock has not jumped.
     undisturbed_samples: usize,

@@ -7,8 +7,8 @@ use rowlock_model::{DbError, Dialect, QueryResult, Value};
 
 use super::{START, tables};
 use crate::{
-    Access, Answer, Event, Exchange, Oracle, Participant, Run, SerialRun, StatementSummary, Table,
-    judge,
+    Access, Answer, Conduct, Event, Exchange, Exemption, Oracle, Participant, Run, SerialRun,
+    Table, judge,
 };
 
 /// Records one statement, which is followed by `?` and an SQLSTATE if it fails, by `?none` if it finds no
@@ -162,6 +162,38 @@ fn result(oracle: &Oracle, run: &Run, accesses: &[Access]) -> String {
     };
     let subjects = Vec::from_iter(judgment.finding.subjects.iter().map(ToString::to_string));
     format!("{} {}", judgment.finding.kind, subjects.join(","))
+}
+
+#[test]
+fn an_exemption_hides_only_the_difference_that_it_names() {
+    const ROWS: &str = "t(id,n): 1,1";
+    const FIRST: &str = "UPDATE t; !login; !mail => POST /a 200 first";
+    let program = Program::new(
+        "t(id,n): 1,0",
+        [(ROWS, FIRST), (ROWS, "SELECT t => POST /a 200 second")],
+    );
+    let exemptions = [Exemption::BodiesAlone, Exemption::Event("login")];
+    let oracles = exemptions
+        .map(|exemption| Oracle::new(&program.serial, &[], &[exemption.entry()]).unwrap());
+    for (rows, second, holds) in [
+        (ROWS, "SELECT t => POST /a 200 other", [true, false]),
+        (
+            ROWS,
+            "SELECT t; !login => POST /a 200 second",
+            [false, true],
+        ),
+        (ROWS, "SELECT t; !mail => POST /a 200 second", [false; 2]),
+        (ROWS, "SELECT t => POST /a 201 other", [false; 2]),
+        ("t(id,n): 1,2", "UPDATE t => POST /a 200 other", [false; 2]),
+    ] {
+        let run = program.run(rows, &[FIRST, second]);
+        let usual = result(&program.oracle(), &run, &[]);
+        assert_ne!(usual, "holds", "{second}");
+        for (oracle, holds) in oracles.iter().zip(holds) {
+            let expected = if holds { "holds" } else { &usual };
+            assert_eq!(result(oracle, &run, &[]), expected, "{second}");
+        }
+    }
 }
 
 /// The processes of a run, each with its group.
