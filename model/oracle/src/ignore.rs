@@ -48,7 +48,7 @@ const SESSION_CONTENTS: &str =
     "session_data data payload sess_data sess primary_id attribute_bytes";
 
 /// A difference, other than in a table or a column, that the author of a case knows to be harmless.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exemption<'a> {
     /// The events with exactly this text are not part of an outcome.
     Event(&'a str),
@@ -57,20 +57,13 @@ pub enum Exemption<'a> {
     BodiesAlone,
 }
 
-impl Exemption<'_> {
-    /// Returns the entry that grants it in the `ignore` list of an [`Oracle`](crate::Oracle).
-    pub fn entry(self) -> String {
-        match self {
-            Exemption::Event(text) => format!("<event {text}>?"),
-            Exemption::BodiesAlone => "<bodies alone>?".to_owned(),
-        }
-    }
-}
-
-/// The names that the user gave, each `TABLE` or `TABLE.COLUMN`, where `*` stands for any table. One
-/// that ends with `?` need not exist. The list may also have [exemptions](Exemption::entry).
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ignored(pub(crate) Vec<String>);
+pub(crate) struct Ignored {
+    /// The names that the user gave, each `TABLE` or `TABLE.COLUMN`, where `*` stands for any table. One
+    /// that ends with `?` need not exist.
+    pub(crate) entries: Vec<String>,
+    pub(crate) exemptions: Vec<Exemption<'static>>,
+}
 
 fn names(entry: &str, table: &Table, column: Option<&str>) -> bool {
     let bare = table.name.rsplit('.').next().unwrap_or_default();
@@ -90,14 +83,17 @@ fn names(entry: &str, table: &Table, column: Option<&str>) -> bool {
 /// Returns the columns of a table that are part of an outcome. There are none if it holds the sessions
 /// of a web framework, or if `ignore` names it. Its rows do not matter.
 pub fn compared_columns(table: &Table, ignore: &[String]) -> Vec<std::sync::Arc<str>> {
-    let ignored = Ignored(ignore.to_vec());
+    let ignored = Ignored {
+        entries: ignore.to_vec(),
+        exemptions: Vec::new(),
+    };
     let columns = table.columns.iter().filter(|_| !ignored.has_table(table));
     Vec::from_iter(columns.filter(|c| !ignored.has_column(table, c)).cloned())
 }
 
 impl Ignored {
     pub(crate) fn has(&self, exemption: Exemption<'_>) -> bool {
-        !self.0.is_empty() && self.0.contains(&exemption.entry())
+        self.exemptions.contains(&exemption)
     }
 
     pub(crate) fn has_finding(&self, finding: &Finding) -> bool {
@@ -120,11 +116,13 @@ impl Ignored {
                     .iter()
                     .any(|column| lists(SESSION_CONTENTS, column))
         };
-        SESSION_TABLES.iter().any(is_session) || self.0.iter().any(|e| names(e, table, None))
+        SESSION_TABLES.iter().any(is_session) || self.entries.iter().any(|e| names(e, table, None))
     }
 
     pub(crate) fn has_column(&self, table: &Table, column: &str) -> bool {
-        self.0.iter().any(|entry| names(entry, table, Some(column)))
+        self.entries
+            .iter()
+            .any(|entry| names(entry, table, Some(column)))
     }
 
     /// Returns an entry that names none of `tables` and none of their columns.
@@ -132,7 +130,7 @@ impl Ignored {
         &self,
         tables: impl Iterator<Item = &'a Table> + Clone,
     ) -> Option<&String> {
-        self.0
+        self.entries
             .iter()
             .filter(|entry| !entry.ends_with('?'))
             .find(|entry| {

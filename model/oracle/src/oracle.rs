@@ -9,7 +9,7 @@ use rowlock_model::sql_text::Statement;
 
 use crate::draws::Drawn;
 use crate::form::{Anchors, Canonicalizer, Form, count};
-use crate::ignore::Ignored;
+use crate::ignore::{Exemption, Ignored};
 use crate::lines::{Atom, Cell, Line, Source, Splitter};
 use crate::masks::Masks;
 use crate::migration::Migrations;
@@ -116,7 +116,23 @@ impl Oracle {
         repetitions: &[Run],
         ignore: &[String],
     ) -> Result<Oracle, String> {
-        let ignored = Ignored(ignore.to_vec());
+        Oracle::with_exemptions(serial, repetitions, ignore, &[])
+    }
+
+    /// Like [`new`](Self::new), for a case in which some further differences are known to be harmless.
+    ///
+    /// # Errors
+    /// As for `new`.
+    pub fn with_exemptions(
+        serial: &[SerialRun],
+        repetitions: &[Run],
+        ignore: &[String],
+        exemptions: &[Exemption<'static>],
+    ) -> Result<Oracle, String> {
+        let ignored = Ignored {
+            entries: ignore.to_vec(),
+            exemptions: exemptions.to_vec(),
+        };
         let perturbed = repetitions.first();
         let runs = || serial.iter().map(|serial| &serial.run).chain(perturbed);
         if let Some(entry) = ignored.unknown(runs().flat_map(|run| &run.tables)) {

@@ -380,9 +380,8 @@ impl<'a> Racer<'a> {
         };
         let elapsed = start.elapsed();
         report.runs = found.counts.runs();
-        let violations = found.violations().filter(|found| spec.counts(found));
         let (harmless, violations): (Vec<_>, Vec<_>) =
-            violations.partition(|found| is_session_text(found));
+            found.violations().partition(|found| is_session_text(found));
         if !harmless.is_empty() {
             let routes = spec.race.routes.join("` with `");
             self.note(format!(

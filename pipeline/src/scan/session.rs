@@ -2,6 +2,8 @@
 //!
 //! Sessions are not compared, since every framework lets concurrent requests overwrite them. A page that
 //! shows a flash message would bring that race back, in any test that follows a redirect.
+//!
+//! The judge cannot decide this: only the blame shows that no read of another table has gone stale too.
 
 use rowlock_model::blame::Blame;
 use rowlock_model::finding::{Finding, FindingKind, Subject};

@@ -4,10 +4,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::http::Request;
 use rowlock_model::{DatabaseName, Dialect, Guarantee};
-use rowlock_oracle::KnownTurn;
+use rowlock_oracle::{Exemption, KnownTurn};
 use rowlock_real::proxy::Swap;
 use rowlock_real::search::{RecordedTest, Recording, ServerCommand, ServerProfile, TimeSlice};
 use rowlock_reports::scan::{Race, RaceReport, Reason};
@@ -22,11 +21,12 @@ use super::state::State;
 use super::warm::WarmForks;
 use crate::fixes::CACHE_TABLE;
 use crate::run::{Case, Failure, Scenario, Setup, Source, Supervision};
-use crate::{Violation, supervise};
+use crate::supervise;
 
-/// The event with which the pytest plugin reports a login. A rival stands for another person, who may log
-/// in too.
-const LOGIN_EVENT: &str = "user logged in";
+/// A rival stands for another person, who may log in too, which the pytest plugin reports as this event.
+/// A body that shows the row of a rival, as a list of members does, differs from every serial one.
+const RIVAL_EXEMPTIONS: [Exemption<'_>; 2] =
+    [Exemption::Event("user logged in"), Exemption::BodiesAlone];
 
 /// A race that is ready to run.
 #[derive(Clone, Debug)]
@@ -156,17 +156,6 @@ impl RaceSpec {
         }
     }
 
-    /// Returns whether a violation is reported. A body that shows the row of a rival, as a list of members
-    /// does, differs from every serial one without being wrong.
-    pub(super) fn counts(&self, violation: &Violation) -> bool {
-        let is_only_body = |finding: &Finding| {
-            let mut subjects = finding.subjects.iter();
-            finding.kind == FindingKind::Answer
-                && subjects.all(|subject| matches!(subject, Subject::Body(_)))
-        };
-        !(self.race.basis.has_rival() && violation.finding.iter().any(is_only_body))
-    }
-
     /// Returns the values that its requests carry, as the database sees them.
     pub(super) fn input(&self) -> String {
         let recorded = self.requests.iter().map(|request| &*request.input);
@@ -186,13 +175,17 @@ impl RaceSpec {
             known_turns: self.known_turns.clone(),
             is_translated: self.state.is_translated(),
             cache: CACHE_TABLE,
+            exemptions: if self.race.basis.has_rival() {
+                &RIVAL_EXEMPTIONS
+            } else {
+                &[]
+            },
             command: self.recordings().map(|recordings| ServerCommand {
                 recordings: recordings.into_iter().cloned().collect(),
                 profile: Rc::clone(profile),
                 time_slice,
             }),
             swaps: vec![Swap::default(), self.swap.clone()],
-            ignored_event: self.race.basis.has_rival().then_some(LOGIN_EVENT),
         }
     }
 }

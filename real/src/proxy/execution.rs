@@ -144,8 +144,6 @@ pub(crate) struct Policy {
     pub(crate) rewriter: Option<Arc<dyn Rewriter>>,
     /// The swap of each process, as far as they have one.
     pub(crate) swaps: Vec<Swap>,
-    /// The text of an event that is no part of an outcome.
-    pub(crate) ignored_event: Option<&'static str>,
 }
 
 impl Policy {

@@ -40,9 +40,6 @@ impl Execution<'_> {
         let released: Vec<Report> = held.drain(..count.min(held.len())).flatten().collect();
         for report in released {
             let (Report::Line(text) | Report::Call(text, _)) = &report;
-            if self.policy.ignored_event == Some(text) {
-                continue;
-            }
             let effect = rowlock_oracle::Event {
                 text: Arc::clone(text),
                 is_call: matches!(report, Report::Call(..)),

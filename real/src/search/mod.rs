@@ -336,7 +336,6 @@ fn with_runner<T>(
         policy.startup = Startup::Beforehand;
         policy.has_pools = test.command.is_some();
         policy.swaps.clone_from(&test.swaps);
-        policy.ignored_event = test.ignored_event;
     }
     database.searching(|database| {
         let mut runner = ServerRunner::new(database, case, test, policy, options.interrupt);

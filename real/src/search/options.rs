@@ -13,7 +13,7 @@ use rowlock_model::http::Request;
 use rowlock_model::observed::Observed;
 use rowlock_model::sql_text::fold;
 use rowlock_model::verdict::{Counts, Violation};
-use rowlock_oracle::KnownTurn;
+use rowlock_oracle::{Exemption, KnownTurn};
 use rowlock_program::Credential;
 use rowlock_scenarios::Case;
 
@@ -115,8 +115,8 @@ pub struct RecordedTest {
     pub command: Option<ServerCommand>,
     /// The values that the database sees in place of those of each process, as far as they have any.
     pub swaps: Vec<Swap>,
-    /// The text of an event that is no part of an outcome.
-    pub ignored_event: Option<&'static str>,
+    /// The differences that the judge is to accept.
+    pub exemptions: &'static [Exemption<'static>],
 }
 
 type Script = Box<dyn FnOnce() -> Arc<str> + Send>;

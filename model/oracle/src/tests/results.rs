@@ -7,8 +7,8 @@ use rowlock_model::{DbError, Dialect, QueryResult, Value};
 
 use super::{START, tables};
 use crate::{
-    Access, Answer, Conduct, Event, Exchange, Exemption, Oracle, Participant, Run, SerialRun,
-    Table, judge,
+    Access, Answer, Event, Exchange, Exemption, Oracle, Participant, Run, SerialRun,
+    StatementSummary, Table, judge,
 };
 
 /// Records one statement, which is followed by `?` and an SQLSTATE if it fails, by `?none` if it finds no
@@ -174,7 +174,7 @@ fn an_exemption_hides_only_the_difference_that_it_names() {
     );
     let exemptions = [Exemption::BodiesAlone, Exemption::Event("login")];
     let oracles = exemptions
-        .map(|exemption| Oracle::new(&program.serial, &[], &[exemption.entry()]).unwrap());
+        .map(|exemption| Oracle::with_exemptions(&program.serial, &[], &[], &[exemption]).unwrap());
     for (rows, second, holds) in [
         (ROWS, "SELECT t => POST /a 200 other", [true, false]),
         (

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_oracle::{
-    Access, Judgment, KnownTurn, Oracle, Run, SerialOutcomes, SerialRun, TurnPosition, judge,
-    setup_error,
+    Access, Exemption, Judgment, KnownTurn, Oracle, Run, SerialOutcomes, SerialRun, TurnPosition,
+    judge, setup_error,
 };
 use rowlock_scenarios::Case;
 
@@ -32,6 +32,7 @@ pub(crate) struct SerialRuns {
     pub(crate) oracle: Option<Oracle>,
     /// The errors that the processes have received.
     pub(crate) errors: Errors,
+    exemptions: &'static [Exemption<'static>],
     /// The outcome of each prefix of each order.
     prefixes: Vec<SerialRun>,
     /// The orders that have ended.
@@ -72,6 +73,7 @@ pub(crate) fn run_serial_orders(
         serial
             .unperturbed
             .retain(|order| others.remove(&names(case, order)));
+        serial.exemptions = test.map_or(&[], |test| test.exemptions);
         serial.oracle = Some(serial.make_oracle(case, &[])?);
     }
     Ok(serial)
@@ -177,7 +179,8 @@ impl SerialRuns {
     }
 
     fn make_oracle(&self, case: &Case, repetitions: &[Run]) -> Result<Oracle, Halt> {
-        Oracle::new(&self.prefixes, repetitions, &case.ignore).map_err(Halt::invalid)
+        Oracle::with_exemptions(&self.prefixes, repetitions, &case.ignore, self.exemptions)
+            .map_err(Halt::invalid)
     }
 
     /// Returns the outcome of each order that has ended.

@@ -61,14 +61,8 @@ fn a_late_trial_sees_a_lost_interval() -> TestResult {
     let scenario = Scenario::parse(Source::new("lease.toml", SCENARIO))?;
     let case = &scenario.cases[0];
     let test = RecordedTest {
-        is_translated: false,
         rows: "INSERT INTO lease VALUES (1, '2030-01-01')".into(),
-        lazy_tables: Vec::new(),
-        known_turns: Vec::new(),
-        cache: "cache",
-        command: None,
-        swaps: Vec::new(),
-        ignored_event: None,
+        ..RecordedTest::default()
     };
     let limits = SearchLimits {
         states: 10_000,
