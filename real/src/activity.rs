@@ -92,16 +92,16 @@ impl StepResults {
     pub(crate) fn dead_end(&self, processes: &[Process], dialect: Dialect) -> Option<String> {
         processes.iter().find_map(|process| {
             let results = |step: &Step| {
-                let own = self.0.iter().filter(|((at, name), _)| {
+                let all = self.0.iter().filter(|((at, name), _)| {
                     *name == step.name && processes[*at].group == process.group
                 });
-                Vec::from_iter(own.map(|(_, result)| result))
+                Vec::from_iter(all.map(|(_, result)| result))
             };
             let steps = process.steps();
             steps.iter().enumerate().find_map(|(at, step)| {
-                let own = results(step);
-                let error = own.iter().find_map(|result| result.rejection.as_ref())?;
-                if step.continue_on_error || own.iter().any(|result| result.has_succeeded) {
+                let all = results(step);
+                let error = all.iter().find_map(|result| result.rejection.as_ref())?;
+                if step.continue_on_error || all.iter().any(|result| result.has_succeeded) {
                     return None;
                 }
                 let rejected = RejectedStep {

@@ -104,7 +104,7 @@ pub(crate) struct SearchOptions {
     pub(crate) orders: Orders,
     /// Whether to go on after a violation, as every search does after a run that is for review. The
     /// remainder of the result says whether the backend has.
-    pub(crate) goes_on: bool,
+    pub(crate) keeps_going: bool,
     /// Zero means no limit.
     pub(crate) time_limit: Duration,
     /// The end of the time budget of a scan.
@@ -116,7 +116,7 @@ impl SearchOptions {
     pub(crate) fn of_check(config: &CheckOptions, case: &Case) -> SearchOptions {
         SearchOptions {
             orders: Orders::All,
-            goes_on: config.goes_on(case),
+            keeps_going: config.keeps_going(case),
             time_limit: Duration::from_millis(config.explore.limits.time_ms),
             deadline: None,
         }

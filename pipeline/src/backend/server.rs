@@ -195,7 +195,7 @@ fn proxy_options<'a>(
     };
     search::SearchOptions {
         orders: options.orders,
-        keeps_going: options.goes_on,
+        keeps_going: options.keeps_going,
         test: searched.test.as_ref(),
         explain: rowlock_explorer::explain_observed,
         ..search::SearchOptions::new(&searched.case, limits, interrupt)
@@ -279,7 +279,7 @@ impl Backend for Server<'_> {
         let original = self.result.as_ref().expect("a search has returned `found`");
         let mut serial = original.serial_outcomes();
         // A fix need not remove the errors that belong to other violations.
-        if let Some((_, errors)) = serial.as_mut().filter(|_| self.last.goes_on) {
+        if let Some((_, errors)) = serial.as_mut().filter(|_| self.last.keeps_going) {
             errors.extend(original.errors.clone());
         }
         Box::new(ServerTrials {

@@ -140,7 +140,7 @@ impl Backend for Simulator<'_> {
         } = self.context;
         let mut explore = suite::mode(config, selected);
         explore.limits.time_ms = options.time_left_ms(Duration::ZERO);
-        explore.goes_on = options.goes_on;
+        explore.keeps_going = options.keeps_going;
         self.has_departed = false;
         let mut serial = explore.clone();
         serial.programs.deadline = (explore.limits.time_ms > 0)

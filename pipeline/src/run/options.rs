@@ -66,7 +66,7 @@ impl CheckOptions {
     }
 
     /// Returns whether the search of a case must go on after a violation, which may be accepted.
-    pub(crate) fn goes_on(&self, case: &ScenarioCase) -> bool {
+    pub(crate) fn keeps_going(&self, case: &ScenarioCase) -> bool {
         case.expect == Expectation::Holds && self.policy.may_accept_violation(&route::of_case(case))
     }
 

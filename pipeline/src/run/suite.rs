@@ -261,7 +261,7 @@ pub(crate) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> Explor
     let mut options = config.explore.clone();
     // Every report explains its counterexample from the trace.
     options.record_traces = true;
-    options.goes_on = config.goes_on(selected.case);
+    options.keeps_going = config.keeps_going(selected.case);
     options.may_cross_check |= config.real_server != super::RealServer::Never;
     if let Some(seed) = selected.named.seed {
         options.program_seed = seed;

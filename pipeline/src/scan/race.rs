@@ -158,7 +158,7 @@ impl<'a> Racer<'a> {
         let is_new = adaptation.is_none() && !self.layouts.contains_key(schema);
         let options = SearchOptions {
             orders: Orders::default(),
-            goes_on: false,
+            keeps_going: false,
             time_limit: RACE_TIME,
             deadline,
         };
@@ -280,9 +280,9 @@ impl<'a> Racer<'a> {
             test: Some(spec.recorded_test(&self.profile, time_slice)),
             ..ServerCase::new(selected.case.clone())
         };
-        let subject = Checker::new(&self.config, &(), 1).context(&selected);
+        let context = Checker::new(&self.config, &(), 1).context(&selected);
         let before = proxy.totals();
-        let result = body(&mut Server::new(proxy, subject, searched), &selected);
+        let result = body(&mut Server::new(proxy, context, searched), &selected);
         let after = proxy.totals();
         let work = cost(spec, after.runs - before.runs, after.starts - before.starts);
         (result, work)
@@ -323,8 +323,8 @@ impl<'a> Racer<'a> {
             let mut selected = SelectedCase::new(&scenario, &scenario.cases[0]);
             // The rows hold the times at which the test ran.
             selected.is_imported = true;
-            let subject = Checker::new(&self.config, &(), 1).context(&selected);
-            let mut simulator = Simulator::new(subject, &spec.known_turns);
+            let context = Checker::new(&self.config, &(), 1).context(&selected);
+            let mut simulator = Simulator::new(context, &spec.known_turns);
             let ending = self.check(&mut simulator, &selected, spec, terms, report);
             // Each program runs on its own, against the replies that the simulator has computed.
             report.cost = cost(spec, simulator.program_runs(), simulator.program_runs());
@@ -367,7 +367,7 @@ impl<'a> Racer<'a> {
             } else {
                 Orders::Preemptions(1)
             },
-            goes_on: true,
+            keeps_going: true,
             time_limit: RACE_TIME,
             deadline: terms.deadline,
         };

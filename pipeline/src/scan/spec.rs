@@ -210,7 +210,7 @@ fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Reques
             span: 0..0,
         },
         Handler::Command(argv, recording) => {
-            request = recording.own.request.clone();
+            request = recording.raced.request.clone();
             Launch::Command(CommandLine {
                 argv: argv.to_vec(),
                 directory: None,

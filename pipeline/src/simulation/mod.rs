@@ -74,7 +74,7 @@ pub struct ExploreOptions {
     /// Whether a case that holds may be cross-checked, which needs the outlines of its programs.
     pub may_cross_check: bool,
     /// Whether to go on after a violation that has a finding. See [`Explorer::keep_going`].
-    pub goes_on: bool,
+    pub keeps_going: bool,
     /// Whether to record the server's state at each step of a counterexample. See
     /// [`Explorer::record_traces`].
     pub record_traces: bool,
@@ -218,7 +218,7 @@ fn check_on(
     if options.record_traces {
         explorer = explorer.record_traces();
     }
-    if options.goes_on {
+    if options.keeps_going {
         explorer = explorer.keep_going();
     }
     let explorer = explorer

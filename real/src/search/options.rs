@@ -180,7 +180,7 @@ impl RecordedRequest {
 #[derive(Clone, Debug)]
 pub struct Recording {
     /// The request.
-    pub own: Arc<RecordedRequest>,
+    pub raced: Arc<RecordedRequest>,
     /// The status of its response.
     pub status: u16,
     /// The text of its statements.

@@ -34,7 +34,7 @@ pub(crate) fn spec(name: &str) -> RaceSpec {
             issued: Vec::new(),
         };
         let recording = Recording {
-            own: request.into(),
+            raced: request.into(),
             status: 200,
             statements: Vec::new(),
             logins: Vec::new(),

@@ -430,7 +430,7 @@ impl<'a> Tracker<'a> {
             });
             let recording = Recording {
                 logins: self.history.add(&recorded),
-                own: recorded,
+                raced: recorded,
                 status,
                 statements: statements.clone(),
             };

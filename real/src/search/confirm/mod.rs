@@ -391,8 +391,8 @@ fn pacer(counterexample: Counterexample<'_>, policy: &Policy) -> Result<Pacer, H
     }
     let timeouts = |label: &str| {
         let mut processes = counterexample.case.processes.iter().zip(&policy.timeouts);
-        let own = processes.find(|(process, _)| *process.label == *label);
-        own.map_or_else(Timeouts::default, |(_, timeouts)| *timeouts)
+        let found = processes.find(|(process, _)| *process.label == *label);
+        found.map_or_else(Timeouts::default, |(_, timeouts)| *timeouts)
     };
     Pacer::new(&counterexample.violation.schedule.events, timeouts).map_err(Halt::Limit)
 }
@@ -885,10 +885,10 @@ impl Follower<'_, '_> {
     /// Returns whether the statement that this event sends pauses before its commit, now or later.
     fn pauses_before_commit(&self, number: usize) -> bool {
         let actor = &self.events[number].actor;
-        let own = self.events[number..].iter().filter(|e| e.actor == *actor);
+        let later = self.events[number..].iter().filter(|e| e.actor == *actor);
         let unfinished =
             |e: &&Event| matches!(e.outcome, Some(Outcome::Waits(_) | Outcome::Pauses(_)));
-        let mut points = own.take_while(unfinished).filter_map(pause_point);
+        let mut points = later.take_while(unfinished).filter_map(pause_point);
         points.any(|point| point.kind == PointKind::Commit)
     }
 

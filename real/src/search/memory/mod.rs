@@ -67,7 +67,7 @@ impl<'a> MemoryWatch<'a> {
         profile: ServerProfile,
         is_pair_new: bool,
     ) -> MemoryWatch<'a> {
-        let race = RaceKey::from_iter(recordings.iter().map(|each| each.own.number));
+        let race = RaceKey::from_iter(recordings.iter().map(|each| each.raced.number));
         let is_irreproducible = |process: &usize| profile.irreproducible.contains(&race[*process]);
         MemoryWatch {
             case,

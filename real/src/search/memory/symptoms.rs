@@ -59,7 +59,7 @@ pub(super) fn tables_read<'a>(
     accesses: impl IntoIterator<Item = &'a Arc<Access>>,
     written: &BTreeSet<Arc<str>>,
 ) -> BTreeSet<Arc<str>> {
-    let reads = accesses.into_iter().filter(|own| own.target.is_none());
+    let reads = accesses.into_iter().filter(|a| a.target.is_none());
     reads.flat_map(|read| &read.tables & written).collect()
 }
 
@@ -97,7 +97,7 @@ fn stable_parts(table: &Table, column: usize, now_micros: i64) -> Vec<String> {
 ///
 /// The oracle cannot tell: it would take a balance that drifts for a generated value.
 pub(super) fn differences(first: &Run, later: &Run, ignore: &[String]) -> Vec<MemorySymptom> {
-    let answers = |run: &Run| Vec::from_iter(run.answers().map(|(_, own)| Arc::clone(&own.text)));
+    let answers = |run: &Run| Vec::from_iter(run.answers().map(|(_, a)| Arc::clone(&a.text)));
     let mut symptoms = Vec::new();
     if answers(first) != answers(later) {
         symptoms.push(MemorySymptom::Answers(

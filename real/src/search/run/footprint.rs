@@ -88,16 +88,16 @@ impl Footprint {
     pub(crate) fn merge(&mut self, other: &Footprint) {
         self.is_global |= other.is_global;
         for (object, accesses) in &other.accesses {
-            let own = self.accesses.entry(object.clone()).or_default();
-            own.extend(accesses.iter().cloned());
+            let ours = self.accesses.entry(object.clone()).or_default();
+            ours.extend(accesses.iter().cloned());
         }
     }
 
     /// Returns whether the order of two steps can matter.
     pub(crate) fn conflicts(&self, other: &Footprint) -> bool {
-        let overlaps = |(object, own): (&Object, &BTreeSet<Access>)| {
+        let overlaps = |(object, ours): (&Object, &BTreeSet<Access>)| {
             let mut others = other.accesses.get(object).into_iter().flatten();
-            others.any(|access| own.iter().any(|a| a.conflicts(access)))
+            others.any(|access| ours.iter().any(|a| a.conflicts(access)))
         };
         self.is_global
             || other.is_global
@@ -118,7 +118,7 @@ impl Footprint {
     /// Returns whether it uses a table, and apart from the clock nothing else.
     pub(crate) fn is_confined_to(&self, table: &str) -> bool {
         let is_own = |object: &Object| match object {
-            Object::Data(own) | Object::Rows(own) | Object::Keys(own) => **own == *table,
+            Object::Data(name) | Object::Rows(name) | Object::Keys(name) => **name == *table,
             _ => false,
         };
         let mut objects = self
@@ -142,8 +142,8 @@ impl Footprint {
         };
         for (object, accesses) in &other.accesses {
             for access in accesses {
-                let mut own = self.accesses.get(object).into_iter().flatten();
-                if !own.any(|own| own.covers(access)) {
+                let mut ours = self.accesses.get(object).into_iter().flatten();
+                if !ours.any(|known| known.covers(access)) {
                     missing.add(object.clone(), access.is_write, Pattern::new());
                 }
             }

@@ -271,7 +271,7 @@ impl Listener for CommitLog {
 impl CommitLog {
     /// Records the commit before the statements, because one that has waited for it sees its rows.
     fn log_accesses(&mut self, run: &mut Execution<'_>, completed: &[(usize, Running)]) {
-        let is_watched = |name: &str| self.watched.iter().any(|own| **own == *name);
+        let is_watched = |name: &str| self.watched.iter().any(|table| **table == *name);
         if let Some(writer) = self.committed[self.seen..].iter().find(|t| t.has_written)
             && let Ok(tables) = run.tables_named(is_watched)
         {

@@ -84,8 +84,8 @@ impl Execution<'_> {
                         || (member.may_fail() && answer.is_failure());
                 }
                 if let Some(log) = self.commits() {
-                    let own = log.committed.iter().filter(|t| t.process == process);
-                    let writes = own.filter(|t| t.has_written && !t.is_startup);
+                    let commits = log.committed.iter().filter(|t| t.process == process);
+                    let writes = commits.filter(|t| t.has_written && !t.is_startup);
                     participant.writes = writes.count() as u32;
                     participant.summary = log.summaries.get(&process).cloned().unwrap_or_default();
                     participant.summary.close();

@@ -116,8 +116,8 @@ impl Execution<'_> {
             if replies.any(|reply| reply.affected > 0) {
                 let batch =
                     sql_text::Statement::batch(&logged.statement.sql, self.database.dbms.dialect());
-                let own = batch.flat_map(|statement| statement.writes());
-                writes.extend(own.map(|write| (write.verb, write.table.name)));
+                let named = batch.flat_map(|statement| statement.writes());
+                writes.extend(named.map(|write| (write.verb, write.table.name)));
             }
         }
         writes

@@ -305,8 +305,8 @@ impl Unfolding {
 
     fn options(&self, state: &State, process: usize) -> &Options {
         let last = state.histories[process].last();
-        let own = last.and_then(|e| self.step(*e).options.iter().find(|(p, _)| *p == process));
-        own.map_or(&self.paths[0].start[process], |(_, options)| options)
+        let entry = last.and_then(|e| self.step(*e).options.iter().find(|(p, _)| *p == process));
+        entry.map_or(&self.paths[0].start[process], |(_, options)| options)
     }
 
     fn is_visible(&self, event: usize) -> bool {
@@ -460,7 +460,7 @@ impl Unfolding {
         let must_continue = moves.iter().any(|m| continues(m) && uses_cache(m));
         let mut choices = Vec::new();
         let is_needed = |c: &&(usize, Move)| {
-            current.is_some_and(|(own, _)| own == c.0)
+            current.is_some_and(|(process, _)| process == c.0)
                 || !(must_continue || self.has_earlier_twin(state, c.0))
         };
         for choice in moves.iter().filter(is_needed) {

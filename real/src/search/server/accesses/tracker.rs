@@ -165,10 +165,10 @@ impl Tracker {
 
     /// Returns whether two processes may have competed for a row or a lock.
     pub(in crate::search) fn may_have_contention(&self) -> bool {
-        let contends = |(process, own): (&usize, &Footprint)| {
+        let contends = |(process, first): (&usize, &Footprint)| {
             self.totals
                 .iter()
-                .any(|(other, total)| other != process && own.contends_with(total))
+                .any(|(other, total)| other != process && first.contends_with(total))
         };
         self.is_lost || self.totals.iter().any(contends)
     }
@@ -521,12 +521,12 @@ impl Execution<'_> {
 
     fn race_between_rows(&self) -> Option<String> {
         let tracker = self.tracker()?;
-        tracker.autocommits.iter().find_map(|(process, own)| {
+        tracker.autocommits.iter().find_map(|(process, roles)| {
             let member = &self.members[*process];
             // The requests of an HTTP server race with each other.
             let is_rival = |other: usize| other != *process || member.server.responses.len() > 1;
             let mut others = tracker.roles.iter().filter(|(other, _)| is_rival(**other));
-            let table = others.find_map(|(_, other)| own.race_with(other))?;
+            let table = others.find_map(|(_, other)| roles.race_with(other))?;
             Some(format!(
                 "a race inside the statement in which {} reads `{table}` and then writes",
                 member.label

@@ -329,8 +329,8 @@ impl Listener for Tracer {
                 sent.result = running.result.clone();
                 sent.snapshot = if running.has_waited { after } else { before };
             }
-            let mut own = committed.iter().filter(|t| t.connection == *at);
-            let commit = own.find(|transaction| !transaction.statements.is_empty());
+            let mut commits = committed.iter().filter(|t| t.connection == *at);
+            let commit = commits.find(|transaction| !transaction.statements.is_empty());
             let class = running.result.error.as_ref().map(|error| error.class);
             let is_timeout = matches!(class, Some(ErrorClass::Contention | ErrorClass::Cancelled));
             if is_timeout && run.has_timed_cycle {
@@ -413,10 +413,10 @@ impl Tracer {
                 ObservedInput::Tables(tables.map(|t| t.description.name.as_str().into()).collect())
             }
             Test::Event(_) => {
-                let own = self.events.iter().filter(|event| event.0 == at);
-                let per = own.clone().next_back().map(|event| &event.1);
+                let events = self.events.iter().filter(|event| event.0 == at);
+                let per = events.clone().next_back().map(|event| &event.1);
                 ObservedInput::Steps(Vec::from_iter(
-                    own.filter(|e| Some(&e.1) == per).map(|event| event.2),
+                    events.filter(|e| Some(&e.1) == per).map(|event| event.2),
                 ))
             }
         }
@@ -425,10 +425,11 @@ impl Tracer {
     /// Returns whether a statement shares a table with one of another session, and either writes it.
     fn has_conflict(&self, sent: &Sent) -> bool {
         self.sent.iter().any(|other| {
-            let own = &sent.reach;
+            let ours = &sent.reach;
             let theirs = &other.reach;
             other.connection != sent.connection
-                && !(own.read.is_disjoint(&theirs.written) && own.written.is_disjoint(&theirs.read))
+                && !(ours.read.is_disjoint(&theirs.written)
+                    && ours.written.is_disjoint(&theirs.read))
         })
     }
 
