@@ -45,7 +45,7 @@ pub(super) fn has_crashed(turn: &ProbedTurn, may_raise: bool) -> bool {
 /// Runs the probes of one request.
 pub(super) struct Prober<'a, 'b> {
     racer: &'a mut Racer<'b>,
-    terms: Assignment,
+    assignment: Assignment,
     /// The tables and columns that are not compared.
     pub(super) ignore: Vec<String>,
     /// The time limit of a probe, once the first has shown what is normal.
@@ -64,7 +64,7 @@ impl Prober<'_, '_> {
     /// the two and 1 for the second, and is empty in order to only load the state. Returns `None` if
     /// the probe has failed.
     pub(super) fn probe(&mut self, spec: &RaceSpec, processes: &[usize]) -> Option<Probed> {
-        let is_late = || self.terms.is_overdue(Instant::now());
+        let is_late = || self.assignment.is_overdue(Instant::now());
         if self.is_stopped || self.failure.is_some() || supervise::is_interrupted() {
             return None;
         }
@@ -74,7 +74,7 @@ impl Prober<'_, '_> {
         }
         let start = Instant::now();
         let timeout = self.patience.map(|patience| start + patience);
-        let end = timeout.into_iter().chain(self.terms.deadline).min();
+        let end = timeout.into_iter().chain(self.assignment.deadline).min();
         let result = self.racer.probe(spec, processes, end, &mut self.cost);
         match result.transpose()? {
             Ok(Ok(probed)) => {
@@ -95,12 +95,13 @@ impl Prober<'_, '_> {
 
     /// Returns whether an earlier probe has led to the race with this [key](race_key).
     pub(super) fn is_reserved(&self, key: u64) -> bool {
-        lock(self.racer.results).is_reserved(key, self.terms.position)
+        lock(self.racer.results).is_reserved(key, self.assignment.position)
     }
 
     /// Returns whether this probe gets a race. In a thorough scan, every probe does.
     pub(super) fn reserve(&self, key: u64) -> bool {
-        self.racer.options.is_thorough || lock(self.racer.results).reserve(key, self.terms.position)
+        self.racer.options.is_thorough
+            || lock(self.racer.results).reserve(key, self.assignment.position)
     }
 
     /// Returns the changes that the request at a position in a probe has made to the compared tables.
@@ -130,12 +131,12 @@ impl Prober<'_, '_> {
 pub(super) fn run(
     racer: &mut Racer<'_>,
     probe: &ProbeSpec,
-    terms: Assignment,
+    assignment: Assignment,
 ) -> Result<Vec<RaceSpec>, Failure> {
     let mut prober = Prober {
         ignore: racer.options.all_ignored(),
         racer,
-        terms,
+        assignment,
         patience: None,
         is_stopped: false,
         gap: None,

@@ -69,7 +69,7 @@ impl Priority {
     }
 }
 
-/// The terms on which a worker runs a race or a probe.
+/// The position and the limits of a race or a probe that a worker has taken from the queue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Assignment {
     pub(super) position: Position,

@@ -112,7 +112,7 @@ impl<'a> Racer<'a> {
     pub(super) fn race(
         &mut self,
         spec: &RaceSpec,
-        terms: Assignment,
+        assignment: Assignment,
     ) -> Result<RaceReport, Failure> {
         // The rows must not age while the server starts.
         self.prepare(spec)?;
@@ -121,7 +121,7 @@ impl<'a> Racer<'a> {
         let mut learned: Option<(Arc<str>, ServerProfile)> = None;
         let mut cost = Cost::default();
         let report = try_databases(self, spec, adaptation, Self::adapt, |racer, spec| {
-            let mut report = racer.race_once(spec, terms)?;
+            let mut report = racer.race_once(spec, assignment)?;
             cost += report.cost;
             report.cost = cost;
             // A departure that one set of rows has caused must not count against a request, now or later.
@@ -289,12 +289,18 @@ impl<'a> Racer<'a> {
     }
 
     /// Runs a race from one initial database. The report keeps its occurrences after any later error or panic.
-    fn race_once(&mut self, spec: &RaceSpec, terms: Assignment) -> Result<RaceReport, Failure> {
+    fn race_once(
+        &mut self,
+        spec: &RaceSpec,
+        assignment: Assignment,
+    ) -> Result<RaceReport, Failure> {
         let case = self.prepare(spec)?;
-        let time_slice = terms.slice_end.map(|end| Rc::new(TimeSlice::until(end)));
+        let time_slice = assignment
+            .slice_end
+            .map(|end| Rc::new(TimeSlice::until(end)));
         let mut report = spec.skipped(Reason::Interrupted);
         let ending = supervise::catch(|| {
-            self.on_backend(spec, case, terms, time_slice.clone(), &mut report)
+            self.on_backend(spec, case, assignment, time_slice.clone(), &mut report)
         });
         let ending = ending.flatten().unwrap_or_else(|failure| {
             self.discard_server(spec);
@@ -302,7 +308,7 @@ impl<'a> Racer<'a> {
         });
         let has_yielded = time_slice.is_some_and(|slice| slice.has_yielded());
         let timeout =
-            (has_yielded || terms.is_overdue(Instant::now())).then_some(Reason::OutOfTime);
+            (has_yielded || assignment.is_overdue(Instant::now())).then_some(Reason::OutOfTime);
         let interruption = supervise::is_interrupted().then_some(Reason::Interrupted);
         report.coverage = coverage(&report, ending, interruption.or(timeout));
         Ok(report)
@@ -313,7 +319,7 @@ impl<'a> Racer<'a> {
         &self,
         spec: &RaceSpec,
         case: Case,
-        terms: Assignment,
+        assignment: Assignment,
         time_slice: Option<Rc<TimeSlice>>,
         report: &mut RaceReport,
     ) -> Result<Ending, Failure> {
@@ -325,13 +331,13 @@ impl<'a> Racer<'a> {
             selected.is_imported = true;
             let context = Checker::new(&self.config, &(), 1).context(&selected);
             let mut simulator = Simulator::new(context, &spec.known_turns);
-            let ending = self.check(&mut simulator, &selected, spec, terms, report);
+            let ending = self.check(&mut simulator, &selected, spec, assignment, report);
             // Each program runs on its own, against the replies that the simulator has computed.
             report.cost = cost(spec, simulator.program_runs(), simulator.program_runs());
             return ending;
         };
         let (ending, work) = self.on_server(proxy, spec, &case, time_slice, |server, selected| {
-            let ending = self.check(server, selected, spec, terms, report);
+            let ending = self.check(server, selected, spec, assignment, report);
             if let Some(reason) = &server.cold_reason() {
                 let routes = spec.race.routes.join("` with `");
                 self.note(format!(
@@ -357,19 +363,19 @@ impl<'a> Racer<'a> {
         backend: &mut dyn Backend,
         selected: &SelectedCase<'_>,
         spec: &RaceSpec,
-        terms: Assignment,
+        assignment: Assignment,
         report: &mut RaceReport,
     ) -> Result<Ending, Failure> {
         report.server = Some(backend.name());
         let mut options = SearchOptions {
-            orders: if terms.is_brief {
+            orders: if assignment.is_brief {
                 Orders::Promising
             } else {
                 Orders::Preemptions(1)
             },
             keeps_going: true,
             time_limit: RACE_TIME,
-            deadline: terms.deadline,
+            deadline: assignment.deadline,
         };
         let start = Instant::now();
         let (found, notes) = match backend.search(&options)?.outcome {
@@ -403,7 +409,7 @@ impl<'a> Racer<'a> {
                 checker.add_outcome(selected, outcome, None, elapsed, &mut details);
                 checker.add_advice(selected.case, &mut details);
                 if let Some(fixes) = &mut details.fixes {
-                    fixes.is_postponed = terms.is_brief && !violation.is_for_review();
+                    fixes.is_postponed = assignment.is_brief && !violation.is_for_review();
                 }
                 let confirmed = |_| confirmation(selected, backend.name(), violation);
                 details.confirmation = self.server(spec).map(confirmed);
@@ -421,8 +427,8 @@ impl<'a> Racer<'a> {
         for (occurrence, violation) in report.occurrences.iter_mut().zip(violations) {
             let is_fixable = occurrence.report.is_some() && !violation.is_for_review();
             let is_wanted = is_fixable
-                && !terms.is_brief
-                && lock(self.results).wants_fixes(terms.position, spec, occurrence);
+                && !assignment.is_brief
+                && lock(self.results).wants_fixes(assignment.position, spec, occurrence);
             if is_wanted && let Some(details) = &mut occurrence.report {
                 let others = found.violations().filter(|other| *other != violation);
                 let input = spec.input();

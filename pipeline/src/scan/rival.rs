@@ -133,8 +133,8 @@ fn has_substitute(row: &[Value], swap: &Swap) -> bool {
 
 /// Returns the numbers of the inserted, the deleted and the updated rows of each table.
 fn written_rows(changes: &[TableChange]) -> Vec<(&str, [usize; 3])> {
-    let counts = |of: &TableChange| [of.inserted.len(), of.deleted.len(), of.updated.len()];
-    Vec::from_iter(changes.iter().map(|table| (&*table.table, counts(table))))
+    let counts = |rows: &TableChange| [rows.inserted.len(), rows.deleted.len(), rows.updated.len()];
+    Vec::from_iter(changes.iter().map(|rows| (&*rows.table, counts(rows))))
 }
 
 /// Returns the rows that the `second` request has updated or deleted after the `first` has written them,

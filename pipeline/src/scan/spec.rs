@@ -64,18 +64,17 @@ impl RaceSpec {
     }
 
     /// Returns the request of each of the two processes.
-    fn both(&self) -> [&Captured; 2] {
+    fn both_requests(&self) -> [&Captured; 2] {
         [0, self.requests.len() - 1].map(|at| &*self.requests[at])
     }
 
     /// Returns the recording of each process's request, if the application's server is a command.
     fn recordings(&self) -> Option<Vec<&Recording>> {
-        let recordings = self
-            .both()
-            .map(|request| match &request.replay.as_ref().ok()?.handler {
-                Handler::Command(_, recording) => Some(recording),
-                Handler::Fork(_) => None,
-            });
+        let requests = self.both_requests();
+        let recordings = requests.map(|request| match &request.replay.as_ref().ok()?.handler {
+            Handler::Command(_, recording) => Some(recording),
+            Handler::Fork(_) => None,
+        });
         recordings.into_iter().collect()
     }
 
@@ -108,7 +107,7 @@ impl RaceSpec {
         case.needs_contention = false;
         case.bounds.delays = Some(0);
         case.ignore = options.all_ignored();
-        let [first, last] = self.both();
+        let [first, last] = self.both_requests();
         let is_pair = self.is_pair();
         // A rival shares the group of its original, so the search omits the mirror image of each order.
         let may_differ = is_pair || self.race.basis.has_rival();

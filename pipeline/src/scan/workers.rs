@@ -29,7 +29,7 @@ const STACK_BYTES: usize = 8 << 20;
 pub(crate) struct Scan<'a> {
     pub(crate) states: States,
     scanning: Arc<Scanning>,
-    progress: &'a dyn ScanObserver,
+    observer: &'a dyn ScanObserver,
     workers: usize,
     planner: Mutex<Planner<'a>>,
     queue: Mutex<Queue>,
@@ -54,7 +54,7 @@ pub(crate) fn require_confinement() -> Result<(), Failure> {
 /// Fails if `recorder` does, if a service is a database server, or if no race can run.
 pub(crate) fn run(
     options: &ScanOptions,
-    progress: &dyn ScanObserver,
+    observer: &dyn ScanObserver,
     recorder: impl FnOnce(&Scan<'_>) -> Result<(), Failure>,
 ) -> Result<ScanReport, Failure> {
     let budget = Duration::from_millis(options.check.explore.limits.time_ms);
@@ -62,7 +62,7 @@ pub(crate) fn run(
     let scan = Scan {
         states: States::new(options.database, options.all_ignored()),
         scanning: Scanning::begin(&options.services),
-        progress,
+        observer,
         workers: workers.max(1),
         planner: Mutex::new(Planner::new(options)),
         queue: Mutex::new(Queue::new(Some(budget).filter(|budget| !budget.is_zero()))),
@@ -80,7 +80,7 @@ pub(crate) fn run(
             .try_for_each(start)
             .map_err(|error| Failure::Environment(format!("cannot start a thread: {error}")))
             .and_then(|()| supervise::catch(|| recorder(&scan)).flatten());
-        progress.recorded();
+        observer.recorded();
         scan.unless_failed(recorded);
         scan.update(|queue| queue.is_closed = true);
         scan.watch();
@@ -164,7 +164,7 @@ impl Scan<'_> {
             lock(&self.results).cancel(position, work, reason);
         }
         let progress = queue.progress(self.workers, Instant::now());
-        self.progress.update(progress);
+        self.observer.update(progress);
         self.changed.notify_all();
         result
     }
@@ -177,7 +177,7 @@ impl Scan<'_> {
             if progress.done == progress.planned {
                 return;
             }
-            self.progress.update(progress);
+            self.observer.update(progress);
             let woken = self.changed.wait_timeout(queue, PROGRESS_INTERVAL);
             queue = woken.unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -196,7 +196,7 @@ impl Scan<'_> {
     }
 
     fn work(&self, options: &ScanOptions) {
-        let mut racer = Racer::new(options, &self.results, self.progress);
+        let mut racer = Racer::new(options, &self.results, self.observer);
         while let Some((work, assignment)) = self.next() {
             match work {
                 Work::Race(spec) => self.race(&mut racer, spec, assignment),

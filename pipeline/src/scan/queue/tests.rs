@@ -109,11 +109,11 @@ fn cancelled(queue: &Queue, reason: Reason) -> Vec<String> {
 fn order(mut queue: Queue) -> String {
     let now = Instant::now();
     let mut names = Vec::new();
-    while let Some((work, terms)) = queue.start(now) {
+    while let Some((work, assignment)) = queue.start(now) {
         assert!(names.len() < 50, "{names:?}");
         let name = name(&work);
         let Work::Race(race) = work else {
-            queue.end_probe(terms, vec![spec("limit-done"), spec("done")], now);
+            queue.end_probe(assignment, vec![spec("limit-done"), spec("done")], now);
             names.push(name);
             continue;
         };
@@ -129,8 +129,8 @@ fn order(mut queue: Queue) -> String {
             }),
             _ => {}
         }
-        queue.end_race(terms, race, &report, now);
-        names.push(name + if terms.is_brief { "?" } else { "" });
+        queue.end_race(assignment, race, &report, now);
+        names.push(name + if assignment.is_brief { "?" } else { "" });
     }
     let progress = queue.progress(1, now);
     assert_eq!(progress.done, progress.planned);
@@ -181,9 +181,9 @@ fn only_so_many_deferred_races_may_hold_a_process() {
     let names = "pair ".repeat(MAX_DEFERRED) + "pair-last pair-command limit a";
     let mut queue = queue(BUDGET, Wait::Never, &names);
     let now = Instant::now();
-    let (first, terms) = queue.start(now).unwrap();
+    let (first, assignment) = queue.start(now).unwrap();
     assert_eq!(name(&first), "a");
-    queue.end_race(terms, spec("a"), &unfinished(), now);
+    queue.end_race(assignment, spec("a"), &unfinished(), now);
     assert_eq!(name(&queue.start(now).unwrap().0), "pair");
     assert_eq!(cancelled(&queue, Reason::CrowdedOut), ["pair-last"]);
 }
@@ -223,12 +223,12 @@ fn urgent_work_leaves_a_part_of_the_budget_to_other_requests() {
     ] {
         let mut queue = queue(BUDGET, wait, names);
         queue.spent = MINUTE;
-        let terms = queue.start(now).unwrap().1;
+        let assignment = queue.start(now).unwrap().1;
         let seconds = |end: Instant| (end - now).as_secs();
         assert_eq!(
             (
-                seconds(terms.deadline.unwrap()),
-                terms.slice_end.map(seconds)
+                seconds(assignment.deadline.unwrap()),
+                assignment.slice_end.map(seconds)
             ),
             expected,
             "{names}"
@@ -241,9 +241,9 @@ fn a_race_that_reaches_the_deadline_has_not_yielded() {
     let now = Instant::now();
     for (minutes, begun) in [(7, 0), (8, 1)] {
         let mut queue = queue(BUDGET, Wait::Never, "a b pair");
-        let terms = queue.start(now).unwrap().1;
+        let assignment = queue.start(now).unwrap().1;
         let report = report(Coverage::CutShort(Reason::OutOfTime));
-        queue.end_race(terms, spec("a"), &report, now + minutes * MINUTE);
+        queue.end_race(assignment, spec("a"), &report, now + minutes * MINUTE);
         assert_eq!(queue.progress(1, now).begun, begun);
     }
 }
@@ -253,8 +253,8 @@ fn the_remaining_time_is_that_of_the_races_left_within_the_budget() {
     let now = Instant::now();
     for (budget, workers, minutes) in [(None, 1, 5), (None, 2, 3), (Some(3 * MINUTE), 1, 2)] {
         let mut queue = queue(budget, Wait::ForEnd, "probe a b c d");
-        let terms = queue.start(now).unwrap().1;
-        queue.end_probe(terms, vec![spec("e")], now + MINUTE);
+        let assignment = queue.start(now).unwrap().1;
+        queue.end_probe(assignment, vec![spec("e")], now + MINUTE);
         let progress = queue.progress(workers, now);
         assert_eq!(
             (progress.done, progress.planned, progress.remaining),
@@ -283,9 +283,9 @@ fn a_test_waits_for_its_work_and_for_the_races_that_follow_from_it() {
     queue.start(now);
     for follow_ups in [vec![spec("limit")], Vec::new()] {
         assert!(queue.blocks_test(&added, Wait::ForEnd, 1));
-        let terms = queue.start(now).unwrap().1;
+        let assignment = queue.start(now).unwrap().1;
         assert!(queue.blocks_test(&added, Wait::ForEnd, 1));
-        queue.end_probe(terms, follow_ups, now);
+        queue.end_probe(assignment, follow_ups, now);
     }
     assert!(!queue.blocks_test(&added, Wait::ForEnd, 1));
 }
@@ -332,8 +332,8 @@ fn slow_races_resume_in_the_order_in_which_they_have_yielded() {
 fn the_races_of_a_late_probe_rank_among_the_extra_races() {
     let now = Instant::now();
     let mut queue = queue(BUDGET, Wait::Never, "probe");
-    let terms = queue.start(now).unwrap().1;
+    let assignment = queue.start(now).unwrap().1;
     queue.add([work("limit2")].into_iter(), Wait::Never);
-    queue.end_probe(terms, vec![spec("limit1")], now);
+    queue.end_probe(assignment, vec![spec("limit1")], now);
     assert_eq!(order(queue), "limit1 limit2");
 }
