@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::changes::{self, TableChange};
 use super::queue::Assignment;
-use super::race::{Probed, Racer};
+use super::race::{ProbeError, Probed, Racer};
 use super::results::Gap;
 use super::shape::outline;
 use super::spec::{ProbeSpec, RaceSpec};
@@ -75,20 +75,20 @@ impl Prober<'_, '_> {
         let start = Instant::now();
         let timeout = self.patience.map(|patience| start + patience);
         let end = timeout.into_iter().chain(self.assignment.deadline).min();
-        let result = self.racer.probe(spec, processes, end, &mut self.cost);
-        match result.transpose()? {
-            Ok(Ok(probed)) => {
+        match self.racer.probe(spec, processes, end, &mut self.cost) {
+            Ok(probed) => {
                 let patience = PATIENCE.0 + PATIENCE.1 * start.elapsed();
                 self.patience.get_or_insert(patience);
                 return Some(probed);
             }
-            Ok(Err(ProxyError::Invalid(_))) if spec.race.basis.limit.is_some() => {}
-            Ok(Err(_)) if is_late() => self.gap = Some(Gap::OutOfTime),
-            Ok(Err(_)) => {
+            Err(ProbeError::Impossible) => {}
+            Err(ProbeError::Run(ProxyError::Invalid(_))) if spec.race.basis.limit.is_some() => {}
+            Err(ProbeError::Run(_)) if is_late() => self.gap = Some(Gap::OutOfTime),
+            Err(ProbeError::Run(_)) => {
                 self.is_stopped = true;
                 self.gap = Some(Gap::Unrepeatable);
             }
-            Err(failure) => self.failure = Some(failure),
+            Err(ProbeError::Fatal(failure)) => self.failure = Some(failure),
         }
         None
     }

@@ -2,14 +2,14 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
+use rowlock_oracle::Table;
 use rowlock_real::proxy::{Proxy, ProxyError};
-use rowlock_real::search::{Layouts, Probe, ServerProfile, TimeSlice};
+use rowlock_real::search::{Layouts, ProbedTurn, ServerProfile, TimeSlice};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::{Cost, Coverage, Occurrence, RaceReport, Reason};
@@ -43,21 +43,25 @@ const STATES_MAX: u64 = 100_000;
 /// The time limit for the fixes of one occurrence: a constant, and a multiple of the time of its race.
 const FIX_TIME: (Duration, u32) = (Duration::from_secs(10), 3);
 
-/// A probe of a race.
+/// The result of a probe, with the facts that are needed to turn its changes into a script.
 #[derive(Debug)]
 pub(super) struct Probed {
-    pub(super) probe: Probe,
+    /// The tables before the first request.
+    pub(super) initial: Arc<[Table]>,
+    pub(super) turns: Vec<ProbedTurn>,
     pub(super) layouts: Arc<Layouts>,
     /// How far the times in its rows are ahead of those in the state of the race.
     pub(super) shift: TimeShift,
 }
 
-impl Deref for Probed {
-    type Target = Probe;
-
-    fn deref(&self) -> &Probe {
-        &self.probe
-    }
+/// The reason that a probe has no result.
+pub(super) enum ProbeError {
+    /// There is no server, or it lacks a table that the requests use. The report says so already.
+    Impossible,
+    /// The rows do not load, a request has not ended, or the server has failed.
+    Run(ProxyError),
+    /// No race can run, so the scan must end.
+    Fatal(Failure),
 }
 
 /// Runs one race or probe after another on one thread, and keeps its servers between them.
@@ -143,16 +147,15 @@ impl<'a> Racer<'a> {
         Ok(report.unwrap_or_else(|reason| spec.skipped(reason)))
     }
 
-    /// Sends the requests of `processes` one after another, and adds the work to `cost`. Returns `None` if
-    /// they cannot be probed, for a reason that the report gives anyway. Fails only if no race can run.
+    /// Sends the requests of `processes` one after another, and adds the work to `cost`.
     pub(super) fn probe(
         &mut self,
         spec: &RaceSpec,
         processes: &[usize],
         deadline: Option<Instant>,
         cost: &mut Cost,
-    ) -> Result<Option<Result<Probed, ProxyError>>, Failure> {
-        let case = self.prepare(spec)?;
+    ) -> Result<Probed, ProbeError> {
+        let case = self.prepare(spec).map_err(ProbeError::Fatal)?;
         let schema = &spec.state.schema;
         let adaptation = self.adaptations.get(schema).cloned();
         let is_new = adaptation.is_none() && !self.layouts.contains_key(schema);
@@ -165,7 +168,7 @@ impl<'a> Racer<'a> {
         let probed = try_databases(self, spec, adaptation, Self::adapt, |racer, spec| {
             let Some(proxy) = racer.server(spec) else {
                 racer.note("Not raced at a limit or with other values: that needs a real server");
-                return Ok((None, &[]));
+                return Ok((Err(ProbeError::Impossible), &[]));
             };
             let (probe, work) = racer.on_server(proxy, spec, &case, None, |server, _| {
                 server.probe(processes, &options)
@@ -177,7 +180,8 @@ impl<'a> Racer<'a> {
                     None => Arc::new(proxy.borrow().layouts()?),
                 };
                 Ok(Probed {
-                    probe,
+                    initial: probe.initial,
+                    turns: probe.turns,
                     layouts,
                     shift: spec.state.shift.clone(),
                 })
@@ -188,9 +192,10 @@ impl<'a> Racer<'a> {
                 racer.discard_server(spec);
             }
             let mismatches = Mismatch::of_probe(probed.as_ref().err(), spec, is_new);
-            Ok((Some(probed), mismatches))
-        })?;
-        Ok(probed.unwrap_or(None))
+            Ok((probed.map_err(ProbeError::Run), mismatches))
+        });
+        let probed = probed.map_err(ProbeError::Fatal)?;
+        probed.unwrap_or(Err(ProbeError::Impossible))
     }
 
     fn note(&self, note: impl Into<String>) {
