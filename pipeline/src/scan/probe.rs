@@ -95,13 +95,13 @@ impl Prober<'_, '_> {
 
     /// Returns whether an earlier probe has led to the race with this [key](race_key).
     pub(super) fn is_reserved(&self, key: u64) -> bool {
-        lock(self.racer.results).is_reserved(key, self.assignment.position)
+        lock(self.racer.context.results).is_reserved(key, self.assignment.position)
     }
 
     /// Returns whether this probe gets a race. In a thorough scan, every probe does.
     pub(super) fn reserve(&self, key: u64) -> bool {
-        self.racer.options.is_thorough
-            || lock(self.racer.results).reserve(key, self.assignment.position)
+        let context = &self.racer.context;
+        context.options.is_thorough || lock(context.results).reserve(key, self.assignment.position)
     }
 
     /// Returns the changes that the request at a position in a probe has made to the compared tables.
@@ -134,7 +134,7 @@ pub(super) fn run(
     assignment: Assignment,
 ) -> Result<Vec<RaceSpec>, Failure> {
     let mut prober = Prober {
-        ignore: racer.options.all_ignored(),
+        ignore: racer.context.options.all_ignored(),
         racer,
         assignment,
         patience: None,
@@ -145,11 +145,11 @@ pub(super) fn run(
     };
     let specs = supervise::catch(|| follow_ups(&mut prober, probe)).unwrap_or_else(|panic| {
         prober.racer.discard_server(&probe.spec);
-        lock(prober.racer.results).skip_limit(&probe.spec, &panic.to_string());
+        lock(prober.racer.context.results).skip_limit(&probe.spec, &panic.to_string());
         Vec::new()
     });
     prober.cost.probe_runs = prober.cost.all_runs - prober.cost.rival_probe_runs;
-    let mut results = lock(prober.racer.results);
+    let mut results = lock(prober.racer.context.results);
     results.cost += prober.cost;
     if let Some(gap) = prober.gap {
         results.add_gap(gap, &probe.spec);

@@ -31,7 +31,7 @@ use crate::run::check::Checker;
 use crate::run::real::{target_for, temporary_target};
 use crate::run::suite::SelectedCase;
 use crate::run::{Case, CaseOutcome, CheckOptions, Failure, Origin, RealServer};
-use crate::{Exploration, Granularity, Verdict, Violation, supervise};
+use crate::{Exploration, Granularity, Note, Verdict, Violation, supervise};
 
 /// The time limit of a race, as a last resort. A request that hangs is noticed much earlier, and the
 /// number of runs or states has a limit too.
@@ -64,20 +64,59 @@ pub(super) enum ProbeError {
     Fatal(Failure),
 }
 
-/// Runs one race or probe after another on one thread, and keeps its servers between them.
-pub(super) struct Racer<'a> {
+/// The settings and the outputs that all races and probes of one thread share.
+pub(super) struct RaceContext<'a> {
     pub(super) options: &'a ScanOptions,
     pub(super) results: &'a Mutex<Results>,
     observer: &'a dyn ScanObserver,
     config: CheckOptions,
+    profile: Rc<RefCell<ServerProfile>>,
+}
+
+impl RaceContext<'_> {
+    fn note(&self, note: impl Into<String>) {
+        lock(self.results).notes.insert(note.into());
+    }
+
+    fn checker(&self) -> Checker<'_> {
+        Checker::new(&self.config, &(), 1)
+    }
+
+    /// Calls `body` with the backend for a case on a server. Returns its result, and the work that it took.
+    fn with_server<T>(
+        &self,
+        proxy: &mut Proxy,
+        spec: &RaceSpec,
+        case: &Case,
+        time_slice: Option<Rc<TimeSlice>>,
+        body: impl FnOnce(&mut Server<'_>, &SelectedCase<'_>) -> T,
+    ) -> (T, Cost) {
+        let _core = self.config.explore.threads.occupy();
+        let scenario = spec.scenario(case.clone(), &spec.state.schema);
+        let selected = SelectedCase::new(&scenario, &scenario.cases[0]);
+        let searched = ServerCase {
+            test: Some(spec.recorded_test(&self.profile, time_slice)),
+            ..ServerCase::new(selected.case.clone())
+        };
+        let context = self.checker().context(&selected);
+        let before = proxy.totals();
+        let result = body(&mut Server::new(proxy, context, searched), &selected);
+        let after = proxy.totals();
+        let work = cost(spec, after.runs - before.runs, after.starts - before.starts);
+        (result, work)
+    }
+}
+
+/// Runs one race or probe after another on one thread, and keeps its servers between them.
+pub(super) struct Racer<'a> {
+    pub(super) context: RaceContext<'a>,
     /// The server of each database that has been needed, or `None` if the simulator takes its place.
-    servers: BTreeMap<&'static str, Option<RefCell<Proxy>>>,
+    servers: BTreeMap<&'static str, Option<Proxy>>,
     forks: WarmForks,
     /// The changes to each translated schema of which a server has refused a part.
     adaptations: BTreeMap<Arc<str>, Adaptation>,
     /// The layouts of the tables of each schema that has been probed.
     layouts: BTreeMap<Arc<str>, Arc<Layouts>>,
-    profile: Rc<RefCell<ServerProfile>>,
 }
 
 impl<'a> Racer<'a> {
@@ -90,7 +129,7 @@ impl<'a> Racer<'a> {
         explore.allow_programs = true;
         explore.limits.states = STATES_MAX;
         explore.granularity = Some(Granularity::Statement);
-        Racer {
+        let context = RaceContext {
             options,
             results,
             observer,
@@ -101,11 +140,14 @@ impl<'a> Racer<'a> {
                 origin: Origin::CommandLine,
                 ..CheckOptions::default()
             },
+            profile: Rc::default(),
+        };
+        Racer {
+            context,
             servers: BTreeMap::new(),
             forks: WarmForks::default(),
             adaptations: BTreeMap::new(),
             layouts: BTreeMap::new(),
-            profile: Rc::default(),
         }
     }
 
@@ -121,15 +163,15 @@ impl<'a> Racer<'a> {
         // The rows must not age while the server starts.
         self.prepare(spec)?;
         let adaptation = self.adaptations.get(&spec.state.schema).cloned();
-        let known = self.profile.borrow().clone();
+        let known = self.context.profile.borrow().clone();
         let mut learned: Option<(Arc<str>, ServerProfile)> = None;
         let mut cost = Cost::default();
         let report = try_databases(self, spec, adaptation, Self::adapt, |racer, spec| {
-            let mut report = racer.race_once(spec, assignment)?;
+            let mut report = racer.attempt(spec, assignment)?;
             cost += report.cost;
             report.cost = cost;
             // A departure that one set of rows has caused must not count against a request, now or later.
-            let latest = racer.profile.replace(known.clone());
+            let latest = racer.context.profile.replace(known.clone());
             match &mut learned {
                 Some((schema, first)) if *schema == spec.state.schema => {
                     first.retain_confirmed(&latest)
@@ -142,7 +184,7 @@ impl<'a> Racer<'a> {
         // Nor must one from rows that no test has had.
         let has_recorded_rows = spec.race.basis.is_repetition() || spec.is_pair();
         if has_recorded_rows && let Some((_, profile)) = learned {
-            self.profile.replace(profile);
+            self.context.profile.replace(profile);
         }
         Ok(report.unwrap_or_else(|reason| spec.skipped(reason)))
     }
@@ -166,19 +208,21 @@ impl<'a> Racer<'a> {
             deadline,
         };
         let probed = try_databases(self, spec, adaptation, Self::adapt, |racer, spec| {
-            let Some(proxy) = racer.server(spec) else {
-                racer.note("Not raced at a limit or with other values: that needs a real server");
+            let context = &racer.context;
+            let Some(Some(proxy)) = racer.servers.get_mut(spec.state.database.name()) else {
+                context.note("Not raced at a limit or with other values: that needs a real server");
                 return Ok((Err(ProbeError::Impossible), &[]));
             };
-            let (probe, work) = racer.on_server(proxy, spec, &case, None, |server, _| {
+            let (probe, work) = context.with_server(proxy, spec, &case, None, |server, _| {
                 server.probe(processes, &options)
             });
             *cost += work;
             let probed = probe.and_then(|probe| {
                 let layouts = match racer.layouts.get(schema) {
                     Some(known) => Arc::clone(known),
-                    None => Arc::new(proxy.borrow().layouts()?),
+                    None => Arc::new(proxy.layouts()?),
                 };
+                racer.layouts.insert(schema.clone(), layouts.clone());
                 Ok(Probed {
                     initial: probe.initial,
                     turns: probe.turns,
@@ -186,9 +230,7 @@ impl<'a> Racer<'a> {
                     shift: spec.state.shift.clone(),
                 })
             });
-            if let Ok(Probed { layouts, .. }) = &probed {
-                racer.layouts.insert(schema.clone(), layouts.clone());
-            } else if let Err(ProxyError::Server(_)) = probed {
+            if let Err(ProxyError::Server(_)) = probed {
                 racer.discard_server(spec);
             }
             let mismatches = Mismatch::of_probe(probed.as_ref().err(), spec, is_new);
@@ -198,14 +240,6 @@ impl<'a> Racer<'a> {
         probed.unwrap_or(Err(ProbeError::Impossible))
     }
 
-    fn note(&self, note: impl Into<String>) {
-        lock(self.results).notes.insert(note.into());
-    }
-
-    fn server(&self, spec: &RaceSpec) -> Option<&RefCell<Proxy>> {
-        self.servers.get(spec.state.database.name())?.as_ref()
-    }
-
     /// Gives the next race a server in a known state.
     pub(super) fn discard_server(&mut self, spec: &RaceSpec) {
         self.servers.remove(spec.state.database.name());
@@ -213,20 +247,20 @@ impl<'a> Racer<'a> {
 
     /// Returns the case of a race, and starts its database server unless that is running.
     fn prepare(&mut self, spec: &RaceSpec) -> Result<Case, Failure> {
-        let case = spec.case(self.options, &mut self.forks)?;
+        let case = spec.case(self.context.options, &mut self.forks)?;
         let name = spec.state.database.name();
         if !self.servers.contains_key(name) {
             let server = self.open(&case)?;
-            self.servers.insert(name, server.map(RefCell::new));
+            self.servers.insert(name, server);
         }
         Ok(case)
     }
 
     /// Starts the server for a case, unless the simulator is to be used.
     fn open(&self, case: &Case) -> Result<Option<Proxy>, Failure> {
-        let check = &self.options.check;
+        let check = &self.context.options.check;
         let target = match &check.real {
-            _ if self.options.is_simulated => return Ok(None),
+            _ if self.context.options.is_simulated => return Ok(None),
             Some(target) => target_for(case, Some(target))?,
             None if check.real_server == RealServer::Never => return Ok(None),
             None => temporary_target(case)?,
@@ -234,7 +268,7 @@ impl<'a> Racer<'a> {
         match Proxy::open(&target, check.sandbox) {
             Ok(proxy) => Ok(Some(proxy)),
             Err(error) if check.real.is_none() && check.real_server == RealServer::Auto => {
-                self.note(format!(
+                self.context.note(format!(
                     "The simulator ran in place of a server, and confirms no finding: {error}"
                 ));
                 Ok(None)
@@ -254,133 +288,118 @@ impl<'a> Racer<'a> {
         let Some(Some(proxy)) = self.servers.get_mut(state.database.name()) else {
             return Ok(None);
         };
-        let proxy = proxy.get_mut();
         let mut load = |schema: &[&str], rows: &[&str]| proxy.refusals(&case, schema, rows);
         // The race has been skipped, and its reason stands if the server fails now.
         if !adaptation.learn(state, &mut load).unwrap_or(false) {
             return Ok(None);
         }
         let notes = adaptation.notes(state.database);
-        lock(self.results).notes.extend(notes);
+        lock(self.context.results).notes.extend(notes);
         let mut lasting = adaptation.clone();
         lasting.forget_rows();
         self.adaptations.insert(Arc::clone(&state.schema), lasting);
         Ok(Some(adaptation))
     }
 
-    /// Calls `body` with the backend for a case on a server. Returns its result, and the work that it took.
-    fn on_server<T>(
-        &self,
-        proxy: &RefCell<Proxy>,
-        spec: &RaceSpec,
-        case: &Case,
-        time_slice: Option<Rc<TimeSlice>>,
-        body: impl FnOnce(&mut Server<'_>, &SelectedCase<'_>) -> T,
-    ) -> (T, Cost) {
-        let _core = self.config.explore.threads.occupy();
-        let proxy = &mut *proxy.borrow_mut();
-        let scenario = spec.scenario(case.clone(), &spec.state.schema);
-        let selected = SelectedCase::new(&scenario, &scenario.cases[0]);
-        let searched = ServerCase {
-            test: Some(spec.recorded_test(&self.profile, time_slice)),
-            ..ServerCase::new(selected.case.clone())
-        };
-        let context = Checker::new(&self.config, &(), 1).context(&selected);
-        let before = proxy.totals();
-        let result = body(&mut Server::new(proxy, context, searched), &selected);
-        let after = proxy.totals();
-        let work = cost(spec, after.runs - before.runs, after.starts - before.starts);
-        (result, work)
-    }
-
     /// Runs a race from one initial database. The report keeps its occurrences after any later error or panic.
-    fn race_once(
-        &mut self,
-        spec: &RaceSpec,
-        assignment: Assignment,
-    ) -> Result<RaceReport, Failure> {
+    fn attempt(&mut self, spec: &RaceSpec, assignment: Assignment) -> Result<RaceReport, Failure> {
         let case = self.prepare(spec)?;
-        let time_slice = assignment
-            .slice_end
-            .map(|end| Rc::new(TimeSlice::until(end)));
+        let time_slice = assignment.slice_end.map(TimeSlice::until).map(Rc::new);
         let mut report = spec.skipped(Reason::Interrupted);
-        let ending = supervise::catch(|| {
-            self.on_backend(spec, case, assignment, time_slice.clone(), &mut report)
+        let server = self.servers.get_mut(spec.state.database.name());
+        let server = server.and_then(Option::as_mut);
+        let mut attempt = RaceAttempt {
+            context: &self.context,
+            spec,
+            assignment,
+            time_slice: time_slice.clone(),
+            is_on_server: server.is_some(),
+            report: &mut report,
+        };
+        let ending = supervise::catch(|| match server {
+            Some(proxy) => attempt.on_server(proxy, &case),
+            None => attempt.on_simulator(case),
         });
         let ending = ending.flatten().unwrap_or_else(|failure| {
             self.discard_server(spec);
             Err(Reason::Failed(failure.to_string()))
         });
         let has_yielded = time_slice.is_some_and(|slice| slice.has_yielded());
-        let timeout =
-            (has_yielded || assignment.is_overdue(Instant::now())).then_some(Reason::OutOfTime);
+        let is_out_of_time = has_yielded || assignment.is_overdue(Instant::now());
+        let timeout = is_out_of_time.then_some(Reason::OutOfTime);
         let interruption = supervise::is_interrupted().then_some(Reason::Interrupted);
         report.coverage = coverage(&report, ending, interruption.or(timeout));
         Ok(report)
     }
+}
 
-    /// Checks a case on its server, or on the simulator if there is none. Fails if the server is lost.
-    fn on_backend(
-        &self,
-        spec: &RaceSpec,
-        case: Case,
-        assignment: Assignment,
-        time_slice: Option<Rc<TimeSlice>>,
-        report: &mut RaceReport,
-    ) -> Result<Ending, Failure> {
-        let Some(proxy) = self.server(spec) else {
-            let _core = self.config.explore.threads.occupy();
-            let scenario = spec.scenario(case, &script_for_simulator(&spec.state));
-            let mut selected = SelectedCase::new(&scenario, &scenario.cases[0]);
-            // The rows hold the times at which the test ran.
-            selected.is_imported = true;
-            let context = Checker::new(&self.config, &(), 1).context(&selected);
-            let mut simulator = Simulator::new(context, &spec.known_turns);
-            let ending = self.check(&mut simulator, &selected, spec, assignment, report);
-            // Each program runs on its own, against the replies that the simulator has computed.
-            report.cost = cost(spec, simulator.program_runs(), simulator.program_runs());
-            return ending;
-        };
-        let (ending, work) = self.on_server(proxy, spec, &case, time_slice, |server, selected| {
-            let ending = self.check(server, selected, spec, assignment, report);
-            if let Some(reason) = &server.cold_reason() {
+/// A race from one initial database, with the report that it fills in.
+struct RaceAttempt<'a> {
+    context: &'a RaceContext<'a>,
+    spec: &'a RaceSpec,
+    assignment: Assignment,
+    time_slice: Option<Rc<TimeSlice>>,
+    is_on_server: bool,
+    report: &'a mut RaceReport,
+}
+
+impl RaceAttempt<'_> {
+    fn on_simulator(&mut self, case: Case) -> Result<Ending, Failure> {
+        let RaceAttempt { context, spec, .. } = *self;
+        let _core = context.config.explore.threads.occupy();
+        let scenario = spec.scenario(case, &script_for_simulator(&spec.state));
+        let mut selected = SelectedCase::new(&scenario, &scenario.cases[0]);
+        // The rows hold the times at which the test ran.
+        selected.is_imported = true;
+        let mut simulator = Simulator::new(context.checker().context(&selected), &spec.known_turns);
+        let ending = self.check(&mut simulator, &selected);
+        // Each program runs on its own, against the replies that the simulator has computed.
+        self.report.cost = cost(spec, simulator.program_runs(), simulator.program_runs());
+        ending
+    }
+
+    /// Fails if the server is lost.
+    fn on_server(&mut self, proxy: &mut Proxy, case: &Case) -> Result<Ending, Failure> {
+        let RaceAttempt { context, spec, .. } = *self;
+        let slice = self.time_slice.clone();
+        let (ending, work) = context.with_server(proxy, spec, case, slice, |server, selected| {
+            let ending = self.check(server, selected);
+            if let Some(reason) = server.cold_reason() {
                 let routes = spec.race.routes.join("` with `");
-                self.note(format!(
+                context.note(format!(
                     "Slow: the server was started again for every run of `{routes}`, because it \
                      seems to keep state in memory. When it kept running, it {reason}."
                 ));
             }
             ending
         });
-        report.cost = work;
-        // A search that loses its server still returns its findings.
-        if let Ok(Ok(Verdict::Incomplete(reason))) = &ending
-            && proxy.borrow().query("SELECT 1").is_err()
-        {
-            return Err(Failure::Environment(reason.cause().to_string()));
+        self.report.cost = work;
+        // A search that loses its server after a finding returns an incomplete verdict instead of an error.
+        match ending? {
+            Ok(Verdict::Incomplete(reason)) if proxy.query("SELECT 1").is_err() => {
+                Err(Failure::Environment(reason.cause().to_string()))
+            }
+            ending => Ok(ending),
         }
-        ending
     }
 
-    /// Searches a case, adds its violations to `report`, announces them, and then tries their fixes.
+    /// Searches the case, adds its violations to the report, announces them, and then tries their fixes.
     fn check(
-        &self,
+        &mut self,
         backend: &mut dyn Backend,
         selected: &SelectedCase<'_>,
-        spec: &RaceSpec,
-        assignment: Assignment,
-        report: &mut RaceReport,
     ) -> Result<Ending, Failure> {
-        report.server = Some(backend.name());
+        let RaceAttempt { context, spec, .. } = *self;
+        self.report.server = Some(backend.name());
         let mut options = SearchOptions {
-            orders: if assignment.is_brief {
+            orders: if self.assignment.is_brief {
                 Orders::Promising
             } else {
                 Orders::Preemptions(1)
             },
             keeps_going: true,
             time_limit: RACE_TIME,
-            deadline: assignment.deadline,
+            deadline: self.assignment.deadline,
         };
         let start = Instant::now();
         let (found, notes) = match backend.search(&options)?.outcome {
@@ -390,89 +409,109 @@ impl<'a> Racer<'a> {
             | CaseOutcome::Internal(problem) => return Ok(Err(backend.reason(&problem))),
         };
         let elapsed = start.elapsed();
-        report.runs = found.counts.runs();
-        let (harmless, violations): (Vec<_>, Vec<_>) =
-            found.violations().partition(|found| is_session_text(found));
-        if !harmless.is_empty() {
+        self.report.runs = found.counts.runs();
+        if found.violations().any(is_session_text) {
             let routes = spec.race.routes.join("` with `");
-            self.note(format!(
+            context.note(format!(
                 "Not a finding: the page of `{routes}` can show an outdated session, as when a \
                  flash message appears twice."
             ));
         }
+        self.add_occurrences(selected, &found, &notes, elapsed);
+        for occurrence in &self.report.occurrences {
+            if lock(context.results).announce(&spec.race, occurrence) {
+                context.observer.found(self.report, occurrence);
+            }
+        }
+        if !self.assignment.is_brief {
+            options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
+            self.add_fixes(backend, selected, &found, &options);
+        }
+        Ok(Ok(found.verdict_without_violations()))
+    }
 
-        let checker = Checker::new(&self.config, &(), 1);
-        let policy = &self.options.check.policy;
-        for &violation in &violations {
+    /// Adds an occurrence for each [`reported`] violation, with details unless the baseline accepts it.
+    fn add_occurrences(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        found: &Exploration,
+        notes: &[Note],
+        elapsed: Duration,
+    ) {
+        let checker = self.context.checker();
+        let policy = &self.context.options.check.policy;
+        for violation in reported(found) {
             let mut occurrence = Occurrence::new(violation);
-            if !policy.accepts(&occurrence.entry(&spec.race)) {
+            if !policy.accepts(&occurrence.entry(&self.spec.race)) {
                 let mut alone = Exploration::new(violation.clone().into(), found.scope.clone());
                 alone.counts = found.counts.clone();
-                let outcome = CaseOutcome::Done(alone, notes.clone());
+                let outcome = CaseOutcome::Done(alone, notes.to_vec());
                 let mut details = CaseReport::new(selected.named.clone());
                 details.is_explored = true;
                 checker.add_outcome(selected, outcome, None, elapsed, &mut details);
                 checker.add_advice(selected.case, &mut details);
                 if let Some(fixes) = &mut details.fixes {
-                    fixes.is_postponed = assignment.is_brief && !violation.is_for_review();
+                    fixes.is_postponed = self.assignment.is_brief && !violation.is_for_review();
                 }
-                let confirmed = |_| confirmation(selected, backend.name(), violation);
-                details.confirmation = self.server(spec).map(confirmed);
+                // A search on a server has shown each of its violations twice.
+                let server = self.report.server.clone().filter(|_| self.is_on_server);
+                details.confirmation = server.map(|server| ConfirmationReport {
+                    case: selected.named.clone(),
+                    server,
+                    has_programs: true,
+                    compares_steps: false,
+                    is_for_review: violation.is_for_review(),
+                    confirmation: Confirmation::Confirmed(Evidence::Property),
+                    ignored: Vec::new(),
+                    unconfirmable: None,
+                });
                 occurrence.report = Some(details);
             }
-            report.occurrences.push(occurrence);
+            self.report.occurrences.push(occurrence);
         }
-        for occurrence in &report.occurrences {
-            if lock(self.results).announce(&spec.race, occurrence) {
-                self.observer.found(report, occurrence);
-            }
-        }
+    }
 
-        options.time_limit = FIX_TIME.0 + FIX_TIME.1 * elapsed;
-        for (occurrence, violation) in report.occurrences.iter_mut().zip(violations) {
-            let is_fixable = occurrence.report.is_some() && !violation.is_for_review();
-            let is_wanted = is_fixable
-                && !assignment.is_brief
-                && lock(self.results).wants_fixes(assignment.position, spec, occurrence);
+    /// Tries fixes for each occurrence that the report of the scan may show.
+    fn add_fixes(
+        &mut self,
+        backend: &mut dyn Backend,
+        selected: &SelectedCase<'_>,
+        found: &Exploration,
+        options: &SearchOptions,
+    ) {
+        let checker = self.context.checker();
+        let position = self.assignment.position;
+        for (occurrence, violation) in self.report.occurrences.iter_mut().zip(reported(found)) {
+            let is_wanted = occurrence.report.is_some()
+                && !violation.is_for_review()
+                && lock(self.context.results).wants_fixes(position, self.spec, occurrence);
             if is_wanted && let Some(details) = &mut occurrence.report {
                 let others = found.violations().filter(|other| *other != violation);
-                let input = spec.input();
-                let context = Surroundings {
+                let input = self.spec.input();
+                let surroundings = Surroundings {
                     others: &Vec::from_iter(others.cloned()),
                     recorded_input: Some(&input),
                 };
                 let spent = Duration::ZERO;
-                let fixed = checker.add_fixes(backend, selected, context, &options, spent, details);
-                // The occurrence stands without them.
+                let fixed =
+                    checker.add_fixes(backend, selected, surroundings, options, spent, details);
+                // An error in a trial does not cast doubt on the occurrence.
                 if fixed.is_err() {
                     details.fixes = None;
                 }
             }
         }
-        Ok(Ok(found.verdict_without_violations()))
     }
+}
+
+/// Returns the violations of a search that become occurrences.
+fn reported(found: &Exploration) -> impl Iterator<Item = &Violation> {
+    let violations = found.violations();
+    violations.filter(|violation| !is_session_text(violation))
 }
 
 /// The verdict of a search apart from its violations, or the reason that it has none.
 type Ending = Result<Verdict, Reason>;
-
-/// Returns the confirmation of a violation from a search on a server, which has shown it twice.
-fn confirmation(
-    selected: &SelectedCase<'_>,
-    server: String,
-    found: &Violation,
-) -> ConfirmationReport {
-    ConfirmationReport {
-        case: selected.named.clone(),
-        server,
-        has_programs: true,
-        compares_steps: false,
-        is_for_review: found.is_for_review(),
-        confirmation: Confirmation::Confirmed(Evidence::Property),
-        ignored: Vec::new(),
-        unconfirmable: None,
-    }
-}
 
 fn cost(spec: &RaceSpec, all_runs: u64, starts: u64) -> Cost {
     Cost {
