@@ -44,8 +44,7 @@ pub(super) enum Work {
 }
 
 /// The order of work, from first to last. Work of equal priority runs in the order of its positions.
-/// The number in a variant is the value of [`Queue::finished`] after the brief search of the race, or 0
-/// if it has had none.
+/// The number in a variant is the value of [`Queue::finished`] after the brief search of the race.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
     /// Work that runs while the tests go on. Without a budget, all work does.
@@ -57,15 +56,19 @@ enum Priority {
     /// The full search of a request against itself.
     Resumed(u32),
     /// The full search of two different requests.
-    Pair(Reverse<u32>),
+    ResumedPair(Reverse<u32>),
+    /// A race of two different requests that has had no brief search.
+    Pair,
     /// A race that is not [plain](rowlock_reports::scan::Basis::is_plain).
     Extra,
     LateProbe,
 }
 
 impl Priority {
+    /// Returns whether it is that of a full search that waits for all brief ones, and precedes the extra races.
     fn is_deferred(self) -> bool {
-        matches!(self, Self::Fixes(_) | Self::Resumed(_) | Self::Pair(_))
+        use Priority::{Fixes, Pair, Resumed, ResumedPair};
+        matches!(self, Fixes(_) | Resumed(_) | ResumedPair(_) | Pair)
     }
 }
 
@@ -134,7 +137,7 @@ impl Queue {
                 _ if self.budget.is_none() || wait == Wait::ForEnd => Priority::Urgent,
                 Work::Probe(_) => Priority::LateProbe,
                 Work::Race(_) if !spec.race.basis.is_plain() => Priority::Extra,
-                Work::Race(_) if spec.is_pair() => Priority::Pair(Reverse(0)),
+                Work::Race(_) if spec.is_pair() => Priority::Pair,
                 Work::Race(_) => Priority::Urgent,
             };
             if self.has_room(priority, spec) || (priority == Priority::Extra && self.evict_probe())
@@ -160,8 +163,8 @@ impl Queue {
     }
 
     fn urgent(&self) -> impl Iterator<Item = (Position, &Work)> {
-        let entries = self.waiting.iter();
-        entries.map_while(|(key, work)| (key.0 == Priority::Urgent).then_some((key.1, work)))
+        let urgent = self.waiting.range(..(Priority::Urgent, (self.planned, 0)));
+        urgent.map(|((_, position), work)| (*position, work))
     }
 
     fn has_room(&self, priority: Priority, spec: &RaceSpec) -> bool {
@@ -266,7 +269,7 @@ impl Queue {
                 Priority::Yielded(self.finished)
             }
             _ if report.has_new_finding() => Priority::Fixes(Reverse(self.finished)),
-            _ if spec.is_pair() => Priority::Pair(Reverse(self.finished)),
+            _ if spec.is_pair() => Priority::ResumedPair(Reverse(self.finished)),
             _ => Priority::Resumed(self.finished),
         };
         if ended.is_brief && self.has_room(priority, &spec) {
@@ -290,7 +293,7 @@ impl Queue {
         let tests = self.is_closed.then_some(Duration::ZERO).or(self.tests_time);
         ScanProgress {
             done: self.planned - left,
-            begun: self.count(|other| other.is_deferred() && other != Priority::Pair(Reverse(0))),
+            begun: self.count(|other| other.is_deferred() && other != Priority::Pair),
             planned: self.planned,
             remaining: races.zip(tests).map(|(races, tests)| races + tests),
         }
