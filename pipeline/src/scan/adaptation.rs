@@ -84,7 +84,9 @@ fn is_dispensable(statement: &Statement<'_>) -> bool {
 
 /// Stores the error of a table or a statement, and returns true, unless it has one already.
 fn add_first_error(errors: &mut BTreeMap<String, String>, key: String, error: &DbError) -> bool {
-    !errors.contains_key(&key) && errors.insert(key, error.message.to_string()).is_none()
+    let is_first = !errors.contains_key(&key);
+    errors.entry(key).or_insert(error.message.to_string());
+    is_first
 }
 
 impl Adaptation {

@@ -36,13 +36,16 @@ fn obstacle(nestings: &[Nesting], endpoint: &str) -> Option<Reason> {
 /// Marks the calls of inner functions as skipped, and drops their other races.
 pub(super) fn skip_inner_calls(nestings: &[Nesting], report: &mut ScanReport) {
     let mut skipped = Vec::new();
-    report.races.retain(|RaceReport { race, .. }| {
-        let mut routes = race.routes.iter();
-        let reason = routes.find_map(|route| obstacle(nestings, route));
-        let listed = reason.clone().filter(|_| race.basis.is_repetition());
-        skipped.extend(listed.map(|reason| RaceReport::skipped(race.clone(), reason)));
-        reason.is_none()
-    });
+    for raced in std::mem::take(&mut report.races) {
+        let mut routes = raced.race.routes.iter();
+        match routes.find_map(|route| obstacle(nestings, route)) {
+            None => report.races.push(raced),
+            Some(reason) if raced.race.basis.is_repetition() => {
+                skipped.push(RaceReport::skipped(raced.race, reason));
+            }
+            Some(_) => {}
+        }
+    }
     report.races.extend(skipped);
 }
 

@@ -100,7 +100,9 @@ impl Results {
     /// well. Whichever thread is faster, the first of them gets it.
     pub(super) fn reserve(&mut self, key: u64, at: Position) -> bool {
         let is_first = !self.is_reserved(key, at);
-        self.reserved.extend(is_first.then_some((key, at)));
+        if is_first {
+            self.reserved.insert(key, at);
+        }
         is_first
     }
 
