@@ -49,8 +49,8 @@ impl Mismatch {
     }
 }
 
-/// Calls `attempt` with one initial database after another, until none is left for the mismatches that it
-/// returns. Returns its last result, or the reason that the requests cannot run on this server.
+/// Calls `attempt` with one initial database after another, as long as it returns a mismatch that an untried
+/// database could resolve. Returns its last result, or the reason that the requests cannot run on this server.
 ///
 /// `adaptation` has the known changes to the schema, and `adapt` asks the server whether it needs further ones.
 pub(super) fn try_databases<R, T>(

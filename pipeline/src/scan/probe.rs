@@ -34,8 +34,8 @@ pub(super) fn race_key(kind: &str, spec: &RaceSpec, turn: &ProbedTurn) -> u64 {
     xxh3_64_with_seed(text.as_bytes(), spec.race.identity)
 }
 
-/// Returns whether a request has failed, rather than been refused. If `may_raise` is set, an exception that
-/// does not come from the database counts as a refusal.
+/// Returns whether a request has failed, rather than been refused. `may_raise` is set for a direct call,
+/// which refuses by raising an exception that does not come from the database.
 pub(super) fn has_crashed(turn: &ProbedTurn, may_raise: bool) -> bool {
     let is_refusal = may_raise && !turn.has_sql_error;
     let answer = turn.answer.as_ref();

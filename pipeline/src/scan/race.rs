@@ -170,7 +170,8 @@ impl<'a> Racer<'a> {
             let mut report = racer.attempt(spec, assignment)?;
             cost += report.cost;
             report.cost = cost;
-            // A departure that one set of rows has caused must not count against a request, now or later.
+            // A request counts as irreproducible only if it is so from every version of the rows. So each
+            // attempt starts from the same profile, and only those on the last schema contribute to it.
             let latest = racer.context.profile.replace(known.clone());
             match &mut learned {
                 Some((schema, first)) if *schema == spec.state.schema => {
@@ -181,7 +182,7 @@ impl<'a> Racer<'a> {
             let mismatches = Mismatch::of_race(&report);
             Ok((report, mismatches))
         })?;
-        // Nor must one from rows that no test has had.
+        // Rows or values that Rowlock has made say nothing about the later races of a request.
         let has_recorded_rows = spec.race.basis.is_repetition() || spec.is_pair();
         if has_recorded_rows && let Some((_, profile)) = learned {
             self.context.profile.replace(profile);

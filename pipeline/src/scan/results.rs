@@ -69,7 +69,7 @@ pub(super) struct Results {
 }
 
 impl Results {
-    /// Returns whether an occurrence is the first of its finding that the user should be told of at once.
+    /// Returns whether to tell the user of an occurrence at once, and if so, marks its finding as announced.
     /// The race of a direct call may still be [removed](super::nesting), so it waits for the report.
     pub(super) fn announce(&mut self, race: &Race, occurrence: &Occurrence) -> bool {
         let is_reported = occurrence.report.is_some() && !race.basis.has_call();

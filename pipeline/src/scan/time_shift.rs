@@ -129,7 +129,7 @@ impl State {
         }
     }
 
-    /// Returns the states to try if requests behave differently from `moved`, which is this state with its
+    /// Returns the states to try if requests depart from their test in `moved`, which is this state with its
     /// times moved. First the times that they name move too, since a request may only repeat a deadline that it
     /// depends on. The last resort is the recorded rows, as for a request with a signature of such a time.
     pub(super) fn other_times(&self, moved: &State) -> VecDeque<State> {
