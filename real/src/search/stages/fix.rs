@@ -38,7 +38,8 @@ pub(crate) fn try_fix(
         }
         Ok::<_, Halt>(None)
     };
-    // The original runs cannot accept a change, because they let times differ by as long as they lie back.
+    // The original serial runs can only refute a change. If they were made a minute ago, for example, the
+    // judge lets timestamps differ by a minute.
     if let Some((serial, order)) = original {
         let mut serial = serial.clone();
         let refuted = retry(runner, Discarded::Everything, |runner| {
@@ -52,6 +53,13 @@ pub(crate) fn try_fix(
     }
     progress.after_serial_runs(runner, |runner, Progress { serial, search, .. }| {
         serial.perturb(runner, options.case)?;
+        // The search may not reach that order by itself: the lockstep exceeds a bound on preemptions.
+        if let Some((_, order)) = original {
+            let found = search.run(runner, serial, Prefix::BeforeRewriting(order))?;
+            if let Some(verdict) = refute(runner, serial, found)? {
+                return Ok(verdict);
+            }
+        }
         while let Some(found) = search.next_counterexamples(runner, serial)? {
             if let Some(verdict) = refute(runner, serial, found)? {
                 return Ok(verdict);
