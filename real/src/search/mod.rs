@@ -163,7 +163,9 @@ impl Proxy {
         trial: &Trial<'_>,
     ) -> Result<SearchResult, ProxyError> {
         let original = trial.original;
-        let finding = trial.finding.as_ref();
+        // The original serial runs apply only to the same initial rows. Those of a test are constant, whereas
+        // a setup may run again and generate other values.
+        let finding = options.test.and(trial.finding.as_ref());
         let order = finding.and_then(|finding| original.findings.order_of(finding));
         let original = order.map(|order| (&original.serial, order));
         self.with_change(options, trial, |runner| {
