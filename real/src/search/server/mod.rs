@@ -121,7 +121,7 @@ impl<'a> ServerRunner<'a> {
             (Processes::Usual, Some(_), true) => (&mut self.histories, Reuse::Never),
             (Processes::Usual, Some(_), false) => (&mut self.histories, Reuse::Always),
             (Processes::Usual, None, false) => (&mut self.histories, Reuse::Agreed),
-            _ => (&mut unused, Reuse::Agreed),
+            _ => (&mut unused, Reuse::Never),
         };
         histories.reuse = reuse;
         let watch = self.watch.as_mut().filter(|watch| watch.is_warm());
