@@ -50,7 +50,7 @@ impl Halt {
         Halt::Error(ProxyError::Departed(message))
     }
 
-    /// Converts the reason that a run has stopped. A limit counts as unsupported.
+    /// Converts the reason that a run has stopped. A limit counts as unsupported. Panics on a [`Retry`].
     pub(crate) fn into_error(self) -> ProxyError {
         match self {
             Halt::Error(error) => error,

@@ -410,11 +410,10 @@ fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
 /// Returns the note of a search that passes although the processes were exempt from some policies.
 fn skipped_policies_note(database: &Database) -> Option<Note> {
     let tables = database.dbms.tables_with_skipped_policies();
-    (!tables.is_empty()).then(|| {
-Note::coverage(format!(
-            "the row-level security of {} does not apply to the role as which the processes connect, \
-             because it is the owner or a superuser; unless they use SET ROLE, they have seen every row",
-            tables.join(", ")
-))
-})
+    let text = format!(
+        "the row-level security of {} does not apply to the role as which the processes connect, \
+         because it is the owner or a superuser; unless they use SET ROLE, they have seen every row",
+        tables.join(", ")
+    );
+    (!tables.is_empty()).then(|| Note::coverage(text))
 }

@@ -78,7 +78,7 @@ pub struct SearchLimits {
     pub depth: u32,
     /// How long a program may sleep. A run may outlast the earlier ones by three times as much.
     pub program_timeout: Duration,
-    /// Returns whether the user has asked to stop. Only that ends the run that finds source lines.
+    /// Returns whether the user has asked to stop. Only that ends the replay of a program for its call stacks.
     pub is_interrupted: fn() -> bool,
 }
 
@@ -243,7 +243,7 @@ pub struct ServerProfile {
     pub(super) login_depth: usize,
     /// The numbers of the requests that depart from their tests on new processes too.
     pub(super) irreproducible: BTreeSet<usize>,
-    /// The differences between the control runs on new processes, for each race that has had those.
+    /// The differences between two runs of one serial order on new processes, for each race that has had those.
     pub(super) controls: BTreeMap<RaceKey, Vec<MemorySymptom>>,
     /// The races that need new processes for every run, each with the reason.
     pub(super) cold: BTreeMap<RaceKey, MemorySymptom>,

@@ -51,7 +51,8 @@ pub(crate) trait Runner {
 }
 
 /// Calls `attempt` until it returns something other than a [`Retry`], and has the runner remedy each.
-/// The attempt can make up for the loss of `at_most` these results, so a graver reason is returned.
+/// A reason that discards more than `at_most` is returned instead. For example, a caller that repeats only
+/// one run passes [`Discarded::Run`], and leaves a missing table to the caller that repeats the serial runs.
 pub(crate) fn retry<R: Runner + ?Sized, T>(
     runner: &mut R,
     at_most: Discarded,

@@ -178,7 +178,7 @@ impl Runner for ServerRunner<'_> {
                 run.activity.may_have_written = version.is_none() || version != run.data_version();
             }
             let breach = record.breaches.last();
-            // A violation that ends the search is reported even if no traced run reproduces it.
+            // A breach that ends the search is reported even if no traced run reproduces it.
             if plan.is_traced || breach.is_some_and(|b| plan.options.stops_at(b.finding.as_ref())) {
                 record.stacks = run.stacks(plan.options.limits.is_interrupted);
                 record.output = run.outputs()?;
@@ -218,7 +218,7 @@ impl Runner for ServerRunner<'_> {
                 self.treat(symptom);
                 self.check_time_slice()?;
             }
-            // The run that has shown one of these has also recorded the remedy.
+            // The code that has noticed one of these has removed its cause, as by marking a table as needed.
             Retry::WarmUp
             | Retry::VaryingReaction
             | Retry::ReorderedDeadlines

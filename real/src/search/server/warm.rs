@@ -35,7 +35,7 @@ impl<'a> ServerRunner<'a> {
         let logins = BTreeMap::from_iter(logins.map(|login| (login.number, login)));
         if !watch.is_warm() {
             self.restart(processes);
-            // Otherwise they must outlive the runs in which they log in.
+            // Instances that log in are kept, because each login is a run of its own.
             if logins.is_empty() {
                 return Ok(Startup::Beforehand);
             }

@@ -14,7 +14,7 @@ use crate::search::run::{Breach, Order, RunRecord};
 /// An order that has had a violation in one run.
 #[derive(Clone, Debug)]
 pub(super) struct Counterexample {
-    /// It has no cause yet.
+    /// The violation of that run. Its cause is derived only when the order is reproduced.
     pub(super) violation: Violation,
     /// `None` if the violation has no finding.
     pub(super) symptoms: Option<Symptoms>,

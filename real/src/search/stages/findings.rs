@@ -61,7 +61,7 @@ impl Findings {
         if new.is_later_stage && !violation.has_cause() && !all.is_empty() {
             return;
         }
-        // A more readable order replaces one that has no check.
+        // A more readable order replaces one that blames no statement.
         all.retain(|(known, found)| !found.blame.is_empty() || !new.supersedes(known));
         let is_preferred = |(known, found): &(Counterexample, Violation)| {
             let is_less_exact = known.window_start.is_none() && new.window_start.is_some();
@@ -80,7 +80,7 @@ impl Findings {
         });
     }
 
-    /// Returns a violation with a check that can be reported in place of one without, if there is one.
+    /// Returns a violation that blames a statement and can replace `violation`, which blames none.
     pub(super) fn replacement_for(&self, violation: &Violation) -> Option<&Violation> {
         let mut all = self.violations();
         let located = all.find(|found| !found.is_for_review() && !found.blame.is_empty());

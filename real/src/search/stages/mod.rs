@@ -55,7 +55,8 @@ pub(super) fn check(runner: &mut dyn Runner, progress: &mut Progress<'_>) -> Res
                 return explain_last(runner, progress, last).map(Verdict::from);
             }
         }
-        // Without the exchange, the state that only the second request leaves in memory might never show.
+        // Each warm server gets the request of the other. Otherwise the state that only the second request
+        // leaves in memory might never show.
         progress.serial.run_control(runner, Processes::Exchanged)?;
         Ok(progress.search.verdict())
     })
@@ -90,7 +91,7 @@ fn add_findings(
     Ok(has_new)
 }
 
-/// Adds a finding for each race window. `last` is a violation besides the findings that needs a check.
+/// Adds a finding for each race window. `last` is the violation that ends the search, if it has no blame.
 /// Returns a counterexample without a finding, such as that of a stated property, if a pause has one.
 fn locate_findings(
     runner: &mut dyn Runner,

@@ -105,7 +105,7 @@ impl<'a> Progress<'a> {
     /// Combines the result of the stages with the findings, the counts and the notes.
     ///
     /// # Errors
-    /// Fails if the stages have, or if a program that has failed also does so in every serial order.
+    /// Returns the error of the stages, if any. It is also an error if a program fails in every serial order.
     pub(crate) fn conclude(
         &self,
         runner: &mut dyn Runner,

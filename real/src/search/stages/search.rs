@@ -27,7 +27,7 @@ const BOUNDS: [u32; 2] = [1, 2];
 /// The maximum number of runs of a search with a bound on preemptions.
 const MAX_BOUNDED_RUNS: u64 = 200;
 
-/// The number of consecutive runs without news after which the search gives up on an order.
+/// The number of consecutive runs that add nothing to the [`Unfolding`] after which the search gives up.
 const MAX_FRUITLESS_RUNS: u32 = 50;
 
 /// How often a search may start again because of [`Retry::WarmUp`].
@@ -115,7 +115,7 @@ impl<'a> Search<'a> {
         match (self.options.orders, self.counts.executions) {
             (Orders::Promising, 0) => Ok(Some(Order::new())),
             (Orders::Promising, _) => Ok(self.promising.pop_front()),
-            // The lockstep exceeds the bound, and the reactions for this order are known.
+            // The lockstep would exceed the bound. A serial order does not, and its reactions are recorded.
             (Orders::Preemptions(_), 0) => Ok(Some(vec![(0, Move::Release(0))])),
             (Orders::Preemptions(_), MAX_BOUNDED_RUNS..) => {
                 let reason = format!("there are more than {MAX_BOUNDED_RUNS} orders");
