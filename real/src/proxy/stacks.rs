@@ -5,13 +5,11 @@
 //! an earlier violation can have a stack logger itself, which works whatever values the programs generate.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::schedule::Event;
 use rowlock_program::ConnectionId;
 
-use super::Interrupt;
 use super::driver::Reaction;
 use super::execution::Execution;
 
@@ -63,27 +61,16 @@ impl Execution<'_> {
         }
     }
 
-    /// Returns the call stack of each event that has one. The time limit of the search does not apply.
-    pub(crate) fn stacks(&self, is_interrupted: fn() -> bool) -> BTreeMap<usize, CallStack> {
-        let interrupt = || {
-            if is_interrupted() {
-                ControlFlow::Break("interrupted".to_owned())
-            } else {
-                ControlFlow::Continue(())
-            }
-        };
+    /// Returns the call stack of each event that has one.
+    pub(crate) fn stacks(&self) -> BTreeMap<usize, CallStack> {
         let mut all = BTreeMap::new();
-        // No line of a program has sent the statements that a rewriter has made.
-        if self.policy.rewriter.is_some() {
-            return all;
-        }
         for (process, member) in self.members.iter().enumerate() {
             let Some(driver) = member.driver() else {
                 continue;
             };
             let origins = Vec::from_iter(self.origins.iter().filter(|o| o.process == process));
             let mut logged = self
-                .log_stacks(process, &origins, &interrupt)
+                .log_stacks(process, &origins)
                 .unwrap_or_default()
                 .into_iter();
             for origin in origins {
@@ -103,12 +90,7 @@ impl Execution<'_> {
     }
 
     /// Returns the stack for each of a program's `origins`, or `None` if it departs from its run.
-    fn log_stacks(
-        &self,
-        process: usize,
-        origins: &[&Origin],
-        interrupt: Interrupt<'_>,
-    ) -> Option<Vec<CallStack>> {
+    fn log_stacks(&self, process: usize, origins: &[&Origin]) -> Option<Vec<CallStack>> {
         if self.policy.logs_stacks {
             return Some(origins.iter().map(|origin| origin.stack.clone()).collect());
         }
@@ -121,7 +103,7 @@ impl Execution<'_> {
         let mut inputs = 0;
         for origin in origins {
             for exchange in original.history.get(inputs..origin.inputs)? {
-                let reaction = driver.repeat(exchange, interrupt).ok()?;
+                let reaction = driver.repeat(exchange, self.interrupt).ok()?;
                 if !have_same_shape(&reaction, &exchange.reaction) {
                     return None;
                 }

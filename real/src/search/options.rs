@@ -78,7 +78,7 @@ pub struct SearchLimits {
     pub depth: u32,
     /// How long a program may sleep. A run may outlast the earlier ones by three times as much.
     pub program_timeout: Duration,
-    /// Returns whether the user has asked to stop. Only that ends the replay of a program for its call stacks.
+    /// Returns whether the user has asked to stop. Only that ends the run that explains the last violation.
     pub is_interrupted: fn() -> bool,
 }
 

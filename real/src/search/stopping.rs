@@ -58,7 +58,7 @@ fn run_without_signal(
         seeds: initial_seeds(case, 0),
         ..runner.serial_policy()
     };
-    runner.execute(policy, Processes::Unrecorded, |run, _| {
+    runner.execute(policy, Processes::Unrecorded, runner.interrupt, |run, _| {
         run.start_processes(case)?;
         let is_asleep = |run: &Execution<'_>| run.members[at].phase == Phase::Asleep;
         run.run_alone(at, is_asleep)?;

@@ -177,9 +177,9 @@ pub(crate) struct RunRecord {
     pub(crate) has_reused: bool,
     /// Why the runs so far prove nothing, as when a program has used a service that is not scheduled.
     pub(crate) doubt: Option<String>,
-    /// The call stack of each event, if the run was traced or has a breach that ends the search.
+    /// The call stack of each event, if the run was traced.
     pub(crate) stacks: BTreeMap<usize, CallStack>,
-    /// The label and the output of each program, under the same condition.
+    /// The label and the output of each program, if the run was traced or has a breach that ends the search.
     pub(crate) output: Vec<(String, String)>,
     pub(crate) data_flow: Option<DataFlow>,
 }

@@ -111,6 +111,7 @@ impl<'a> ServerRunner<'a> {
         &mut self,
         mut policy: Policy,
         processes: Processes,
+        interrupt: Interrupt<'_>,
         work: impl FnOnce(&mut Execution<'_>, Option<&mut MemoryWatch<'a>>) -> Result<T, Halt>,
     ) -> Result<T, Halt> {
         policy.startup = self.prepare_servers(processes)?;
@@ -126,7 +127,6 @@ impl<'a> ServerRunner<'a> {
         histories.reuse = reuse;
         let watch = self.watch.as_mut().filter(|watch| watch.is_warm());
         let work = |run: &mut Execution<'_>| work(run, watch);
-        let interrupt = self.interrupt;
         self.database
             .execute(self.case, &self.rows, policy, histories, interrupt, work)
     }
@@ -150,18 +150,20 @@ impl Execution<'_> {
 impl Runner for ServerRunner<'_> {
     fn run_serial(&mut self, plan: &SerialPlan<'_>) -> Result<SerialRecord, Halt> {
         let case = self.case;
-        self.execute(self.serial_policy(), plan.processes, |run, watch| {
+        let policy = self.serial_policy();
+        self.execute(policy, plan.processes, self.interrupt, |run, watch| {
             run.run_serial(case, plan, watch)
         })
     }
 
     fn run(&mut self, plan: &RunPlan<'_>) -> Result<RunRecord, Halt> {
         let case = self.case;
+        let interrupt = plan.options.interrupt;
         let longest_run = self.longest_run;
         let may_have_written = self.may_have_written;
         let mut policy = self.policy.clone();
         let inspect = self.inspect.clone();
-        let result = self.execute(policy.clone(), plan.processes, |run, watch| {
+        let result = self.execute(policy.clone(), plan.processes, interrupt, |run, watch| {
             if let Some(analysis) = run.database.analysis().filter(|_| plan.is_traced) {
                 run.start_tracing(analysis, case.database);
             }
@@ -180,8 +182,10 @@ impl Runner for ServerRunner<'_> {
             let breach = record.breaches.last();
             // A breach that ends the search is reported even if no traced run reproduces it.
             if plan.is_traced || breach.is_some_and(|b| plan.options.stops_at(b.finding.as_ref())) {
-                record.stacks = run.stacks(plan.options.limits.is_interrupted);
                 record.output = run.outputs()?;
+            }
+            if plan.is_traced {
+                record.stacks = run.stacks();
             }
             let tracer = run.finish_tracing(case, breach.map(|b| &b.property), checks.failed);
             concurrent::complete(run, &mut record);
@@ -193,9 +197,9 @@ impl Runner for ServerRunner<'_> {
         self.policy = policy;
         let (mut record, tracer) = result?;
         if let Some(tracer) = tracer
-            && self.database.restore(case, self.interrupt).is_ok()
+            && self.database.restore(case, interrupt).is_ok()
         {
-            record.data_flow = tracer.conclude(self.database, &record.events, self.interrupt);
+            record.data_flow = tracer.conclude(self.database, &record.events, interrupt);
         }
         self.histories.exhausted.clear();
         self.longest_run = longest_run.max(record.path.steps.len());

@@ -143,7 +143,8 @@ impl ServerRunner<'_> {
             self.database.restore(case, self.interrupt)?;
             return Ok(Probe::default());
         }
-        self.execute(self.serial_policy(), Processes::Unrecorded, |run, _| {
+        let policy = self.serial_policy();
+        self.execute(policy, Processes::Unrecorded, self.interrupt, |run, _| {
             run.mark_servers_as_used();
             run.log_commits();
             let initial = run.initial_tables()?;

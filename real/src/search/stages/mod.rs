@@ -21,6 +21,8 @@ mod search;
 mod serial;
 mod unfolding;
 
+use std::ops::ControlFlow;
+
 use rowlock_model::verdict::{Verdict, Violation};
 
 use self::counterexample::Counterexample;
@@ -114,7 +116,18 @@ fn explain_last(
     progress: &mut Progress<'_>,
     last: Counterexample,
 ) -> Result<Violation, Halt> {
-    let repeated = reproduce(runner, progress.options, &mut progress.serial, &last);
+    // The violation would have no source lines if the time limit stopped this run.
+    let is_interrupted = progress.options.limits.is_interrupted;
+    let interrupt = || {
+        if is_interrupted() {
+            ControlFlow::Break("interrupted".to_owned())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+    let mut options = *progress.options;
+    options.interrupt = &interrupt;
+    let repeated = reproduce(runner, &options, &mut progress.serial, &last);
     let is_same = |second: &Violation| {
         second.property == last.violation.property && last.is_reproduced_by(second)
     };
