@@ -129,7 +129,7 @@ impl Proxy {
             let mut notes = Vec::new();
             let verdict = stages::check(runner, &mut progress).and_then(|mut verdict| {
                 if matches!(verdict, Verdict::Holds | Verdict::Vacuous(_)) {
-                    for finding in retry(runner, Discarded::Everything, stopping::examine_stops)? {
+                    for finding in stopping::examine_stops(runner)? {
                         finding.apply(&mut verdict, &mut notes);
                     }
                 }
@@ -386,7 +386,7 @@ fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
             Orders::Preemptions(count) => Some(count),
             Orders::All | Orders::Promising => None,
         },
-        stops_when_idle: !runner.histories.told_idle.is_empty(),
+        stops_when_idle: !runner.told_idle.is_empty(),
         backend: BackendKind::Server,
         processes: groups.map(|g| (g[0].group.to_string(), g.len())).collect(),
         bounds: Bounds {

@@ -8,9 +8,9 @@ use rowlock_model::schedule::{Event, StatementKind, final_outcome};
 use rowlock_program::{LATER_WAKEUPS, LaterStatement, SearchedStatements, StopFinding};
 
 use super::confirm::{initial_seeds, shape};
-use super::run::Processes;
+use super::run::{Processes, retry};
 use super::server::ServerRunner;
-use crate::halt::Halt;
+use crate::halt::{Discarded, Halt};
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::process::Phase;
 
@@ -19,11 +19,11 @@ pub(super) fn examine_stops(runner: &mut ServerRunner<'_>) -> Result<Vec<StopFin
     let mut findings = Vec::new();
     let mut examined = BTreeSet::new();
     for (at, process) in runner.case.processes.iter().enumerate() {
-        if !runner.histories.told_idle.contains(&process.label) || !examined.insert(&process.group)
-        {
+        if !runner.told_idle.contains(&process.label) || !examined.insert(&process.group) {
             continue;
         }
-        let (events, starts) = run_without_signal(runner, at)?;
+        let run = |runner: &mut ServerRunner<'_>| run_without_signal(runner, at);
+        let (events, starts) = retry(runner, Discarded::Everything, run)?;
         let mut searched = SearchedStatements::new(runner.statements.iter().map(|sql| shape(sql)));
         let mut later = Vec::new();
         for (index, event) in events.iter().enumerate() {

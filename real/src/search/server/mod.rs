@@ -44,7 +44,9 @@ pub(super) struct ServerRunner<'a> {
     pub(super) watch: Option<MemoryWatch<'a>>,
     pub(super) inspect: Option<Inspect>,
     rows: InitialRows,
-    pub(super) histories: Histories,
+    histories: Histories,
+    /// The labels of the programs that have been told that they are idle in some run.
+    pub(super) told_idle: BTreeSet<Arc<str>>,
     /// The texts of the statements in all runs, once a program has been told that it is idle.
     pub(super) statements: BTreeSet<Arc<str>>,
     /// The largest number of steps in a concurrent run.
@@ -76,6 +78,7 @@ impl<'a> ServerRunner<'a> {
             inspect: None,
             rows: InitialRows::default(),
             histories: Histories::default(),
+            told_idle: BTreeSet::new(),
             statements: BTreeSet::new(),
             longest_run: 0,
             may_have_written: false,
@@ -204,7 +207,8 @@ impl Runner for ServerRunner<'_> {
         self.histories.exhausted.clear();
         self.longest_run = longest_run.max(record.path.steps.len());
         self.may_have_written = record.activity.may_have_written;
-        if !self.histories.told_idle.is_empty() {
+        self.told_idle.append(&mut self.histories.told_idle);
+        if !self.told_idle.is_empty() {
             let sent = record.events.iter().flat_map(|event| &event.statement);
             self.statements.extend(sent.map(|s| Arc::clone(&s.sql)));
         }
