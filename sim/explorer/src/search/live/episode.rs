@@ -544,23 +544,26 @@ impl<'a> Episode<'a> {
 
     /// Follows the inserts of a worker's last step. If that step has committed, counts the properties that
     /// read the new rows.
-    fn count_inserted_rows(&mut self, process: usize, has_committed: bool) {
+    fn count_inserted_rows(&mut self, process: usize, has_written: bool) {
         let global = &*self.global;
         let Some(connection) = global.effects.session.map(usize::from) else {
             return;
         };
         let inserts = &mut self.deployment.inserts;
+        let counted = &mut self.tally.counts.counted;
         let trie = &global.tries[global.config.actors[process].trie];
         if let Some(response) = &global.effects.response
             && let Some((node, at)) = global.effects.request
             && let Some(sql) = trie.node(node).host_request(at).sql()
         {
-            inserts.record(connection, sql, replies(response), global.db.dialect());
+            counted.extend(inserts.record(connection, sql, replies(response), global.db.dialect()));
         }
-        if has_committed {
-            self.tally.counts.counted.extend(inserts.commit(connection));
+        let has_transaction = |at| global.db.has_transaction(global.server_id(at));
+        // In MySQL, an update that changes nothing counts as a write before its transaction ends.
+        if has_written && !has_transaction(connection) {
+            counted.extend(inserts.commit(connection));
         }
-        inserts.forget_aborted(|at| global.db.has_transaction(global.server_id(at)));
+        inserts.forget_aborted(has_transaction);
     }
 
     /// Applies a choice, checks the invariants, and accounts for its effects.

@@ -32,22 +32,35 @@ impl InsertTracker {
         }
     }
 
-    /// Records a request, given the results of its statements that have succeeded.
+    /// Records a request, given the results of its statements that have succeeded. If one of them
+    /// commits, as in `COMMIT; BEGIN`, returns the result of [`commit`](Self::commit) at that point.
     pub(super) fn record(
         &mut self,
         connection: usize,
         sql: &str,
         results: &[QueryResult],
         dialect: Dialect,
-    ) {
+    ) -> Vec<String> {
+        let mut properties = Vec::new();
         let may_insert =
             !self.readers.is_empty() && results.iter().any(|result| result.affected > 0);
         if !may_insert && !self.open.contains_key(&connection) {
-            return;
+            return properties;
         }
-        let pending = self.open.entry(connection).or_default();
         for (statement, result) in Statement::batch(sql, dialect).zip(results) {
+            let pending = self.open.entry(connection).or_default();
             match statement.transaction_control() {
+                // PostgreSQL answers the `COMMIT` of a failed transaction with this tag.
+                Some(TransactionControl::Commit { .. }) if &*result.tag == "ROLLBACK" => {
+                    pending.clear()
+                }
+                Some(TransactionControl::Commit { .. }) => {
+                    properties.extend(self.commit(connection))
+                }
+                // In MySQL, `BEGIN` commits the open transaction.
+                Some(TransactionControl::Begin) if dialect != Dialect::Postgres => {
+                    properties.extend(self.commit(connection));
+                }
                 Some(TransactionControl::Rollback { .. }) => pending.clear(),
                 Some(TransactionControl::Savepoint(name)) => pending.push(Pending::Savepoint(name)),
                 Some(TransactionControl::RollbackTo(name)) => {
@@ -70,6 +83,7 @@ impl InsertTracker {
                 _ => {}
             }
         }
+        properties
     }
 
     /// Records a commit, and returns the names of the properties that read a table which thereby gets its
@@ -137,6 +151,26 @@ mod tests {
             UNDO
         ]));
         assert!(shows_work(&[INSERT, SAVE, UPDATE, UNDO]));
+    }
+
+    #[test]
+    fn a_commit_within_a_request_counts_only_the_inserts_before_it() {
+        let counts = |statements: [&str; 4], tag: &str, dialect| {
+            let results = statements.map(|sql| QueryResult {
+                tag: tag.into(),
+                affected: u64::from([INSERT, UPDATE].contains(&sql)),
+                ..QueryResult::default()
+            });
+            after(&[]).record(0, &statements.join("; "), &results, dialect) == ["twice"]
+        };
+        let before = [INSERT, "COMMIT", "BEGIN", "ROLLBACK"];
+        assert!(counts(before, "COMMIT", Dialect::Postgres));
+        assert!(!counts(before, "ROLLBACK", Dialect::Postgres));
+        let later = [UPDATE, "COMMIT", "BEGIN", INSERT];
+        assert!(!counts(later, "COMMIT", Dialect::Postgres));
+        let implicit = ["BEGIN", INSERT, "BEGIN", "ROLLBACK"];
+        assert!(counts(implicit, "", Dialect::MySql));
+        assert!(!counts(implicit, "", Dialect::Postgres));
     }
 
     #[test]
