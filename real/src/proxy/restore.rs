@@ -110,7 +110,10 @@ pub(crate) fn insert_rows(
 ) -> Result<(), DbError> {
     let settings = match dialect {
         Dialect::Postgres => "SET session_replication_role = replica",
-        _ => "SET foreign_key_checks = 0, sql_mode = 'NO_AUTO_VALUE_ON_ZERO'",
+        Dialect::MySql | Dialect::MariaDb => {
+            "SET foreign_key_checks = 0, sql_mode = 'NO_AUTO_VALUE_ON_ZERO'"
+        }
+        Dialect::Sqlite => "PRAGMA foreign_keys = OFF",
     };
     session.query(settings, &[])?;
     // MySQL rejects an empty query.
@@ -125,7 +128,8 @@ impl SavedRows {
     pub(crate) fn save(mut session: Backend, dialect: Dialect) -> Option<SavedRows> {
         let saved = match dialect {
             Dialect::Postgres => save_postgres(&mut session),
-            _ => save_mysql(&mut session),
+            Dialect::MySql | Dialect::MariaDb => save_mysql(&mut session),
+            Dialect::Sqlite => None,
         };
         let Some(saved) = saved else {
             // The first run must not meet the copies that were made before the failure.

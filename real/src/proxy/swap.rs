@@ -292,7 +292,8 @@ fn string_constants(sql: &[u8], dialect: Dialect) -> Vec<Range<usize>> {
     let text: String = sql.iter().map(ascii).collect();
     let openers: &[u8] = match dialect {
         Dialect::Postgres => b"'$",
-        _ => b"'\"",
+        Dialect::MySql | Dialect::MariaDb => b"'\"",
+        Dialect::Sqlite => b"'",
     };
     let mut ranges = Vec::new();
     let mut at = 0;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rowlock_model::sql_text::Token::{self, Quoted, Symbol, Text, Word};
 use rowlock_model::sql_text::{fold, tokenize};
-use rowlock_model::{DbError, Dialect, Value};
+use rowlock_model::{Dialect, Value};
 
 use super::filter::{KeyType, conditions, rows_read, split_update};
 use super::roles::Roles;
@@ -159,24 +159,25 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub(super) fn load(session: &mut Backend, dialect: Dialect) -> Result<Catalog, DbError> {
+    pub(super) fn load(session: &mut Backend, dialect: Dialect) -> Option<Catalog> {
         let sql = match dialect {
             Dialect::Postgres => include_str!("postgres.sql"),
-            _ => include_str!("mysql.sql"),
+            Dialect::MySql | Dialect::MariaDb => include_str!("mysql.sql"),
+            Dialect::Sqlite => return None,
         };
         let mut catalog = Catalog {
             dialect,
             entries: BTreeMap::new(),
             is_opaque: false,
         };
-        for row in session.query(sql, &[])?.rows.iter() {
+        for row in session.query(sql, &[]).ok()?.rows.iter() {
             catalog.add_row(row);
         }
         for entry in catalog.entries.values_mut() {
             let is_simple = entry.tables == 1 && entry.views.is_empty() && entry.on_use.is_empty();
             entry.item.take_if(|item| item.is_empty() || !is_simple);
         }
-        Ok(catalog)
+        Some(catalog)
     }
 
     pub(super) fn is_postgres(&self) -> bool {
@@ -195,10 +196,10 @@ impl Catalog {
 
     fn add(&mut self, kind: &str, name: Arc<str>, text: &str) {
         let tokens = match self.dialect {
-            Dialect::Postgres => tokenize(text, self.dialect),
+            Dialect::Postgres | Dialect::Sqlite => tokenize(text, self.dialect),
             // The catalog drops the escapes in strings, so it is not certain where they end, or
             // whether a comment starts.
-            _ => {
+            Dialect::MySql | Dialect::MariaDb => {
                 let text = text.replace(['\'', '"', '#'], " ");
                 tokenize(&text.replace("/*", " ").replace("--", " "), self.dialect)
             }

@@ -41,7 +41,7 @@ pub(in crate::search) struct Analysis {
 impl Analysis {
     /// Reads the catalog of the initial state. Returns `None` if no two steps are known to commute.
     pub(in crate::search) fn new(session: &mut Backend, case: &Case) -> Option<Analysis> {
-        let catalog = Catalog::load(session, case.database).ok()?;
+        let catalog = Catalog::load(session, case.database)?;
         let mut watched = Footprint::default();
         let mut watches_exits = false;
         let mut checked = BTreeSet::new();

@@ -37,7 +37,8 @@ impl Watched {
     ) -> Option<Vec<RowLock>> {
         let shared = match dialect {
             Dialect::MariaDb => "LOCK IN SHARE MODE SKIP LOCKED",
-            _ => "FOR SHARE SKIP LOCKED",
+            Dialect::Postgres | Dialect::MySql => "FOR SHARE SKIP LOCKED",
+            Dialect::Sqlite => return None,
         };
         let free = query_rows(session, &self.item, "FOR UPDATE SKIP LOCKED")?;
         let readable = query_rows(session, &self.item, shared)?;

@@ -369,19 +369,18 @@ impl Tracer {
         self.sent
             .iter()
             .find(|sent| sent.reach.written.contains(&folded))?;
-        let key_query = match self.dialect {
-            Dialect::Postgres => {
+        let (key_query, table) = match self.dialect {
+            Dialect::Postgres => (
                 "SELECT attname::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid \
-                 WHERE indisprimary AND attnum = ANY (indkey) AND indrelid = $1::text::regclass"
-            }
-            _ => {
+                 WHERE indisprimary AND attnum = ANY (indkey) AND indrelid = $1::text::regclass",
+                item.trim_start_matches("ONLY "),
+            ),
+            Dialect::MySql | Dialect::MariaDb => (
                 "SELECT CAST(column_name AS CHAR) FROM information_schema.statistics \
-                 WHERE table_schema = DATABASE() AND index_name = 'PRIMARY' AND table_name = ?"
-            }
-        };
-        let table = match self.dialect {
-            Dialect::Postgres => item.trim_start_matches("ONLY "),
-            _ => &name,
+                 WHERE table_schema = DATABASE() AND index_name = 'PRIMARY' AND table_name = ?",
+                name.as_str(),
+            ),
+            Dialect::Sqlite => return None,
         };
         let initial = self.snapshots.first_mut()?;
         let key = initial.query(key_query, &[Value::text(table)]).ok()?.rows;
