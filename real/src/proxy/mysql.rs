@@ -40,6 +40,10 @@ pub(super) fn mentions_lock(sql: &str) -> bool {
     tokens(sql, Dialect::MySql).any(|token| token.eq_ignore_ascii_case("LOCK"))
 }
 
+pub(super) fn isolation_sql(level: Isolation) -> String {
+    format!("SET SESSION TRANSACTION ISOLATION LEVEL {}", level.name())
+}
+
 /// The MySQL-specific state of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Session {
@@ -240,7 +244,7 @@ impl Session {
         let current = rows.first().map(|row| row[1].to_string().replace('-', " "));
         self.has_own_isolation |=
             current.is_some_and(|name| !name.eq_ignore_ascii_case(last.name()));
-        self.isolation_sql = format!("SET SESSION TRANSACTION ISOLATION LEVEL {}", new.name());
+        self.isolation_sql = isolation_sql(new);
         if !self.has_own_isolation {
             backend.query(&self.isolation_sql, &[])?;
         }

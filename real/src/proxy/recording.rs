@@ -7,12 +7,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rowlock_model::{BatchResult, Isolation};
+use rowlock_model::{BatchResult, Dialect, Isolation, sql_text};
 use rowlock_oracle::Table;
 
 use super::connection::{Connection, Running};
 use super::database::Database;
 use super::execution::Execution;
+use super::mysql::isolation_sql;
 use super::request::FIRST_USER_OID;
 use crate::client::mysql::{COM_QUERY, COM_STMT_PREPARE, command, simulated_login};
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, frame, query};
@@ -129,11 +130,9 @@ impl Execution<'_> {
         let level = member.isolation.name();
         if let Some(login) = connection.mysql.as_ref().and_then(|s| s.login.as_ref()) {
             let mut bytes = simulated_login(login);
-            let isolation = format!("SET SESSION TRANSACTION ISOLATION LEVEL {level}");
-            bytes.extend(command(COM_QUERY, &isolation));
+            bytes.extend(command(COM_QUERY, &isolation_sql(member.isolation)));
             let script = member.connect.as_deref().unwrap_or_default();
-            for range in rowlock_model::sql_text::statements(script, rowlock_model::Dialect::MySql)
-            {
+            for range in sql_text::statements(script, Dialect::MySql) {
                 bytes.extend(command(COM_QUERY, &script[range]));
             }
             return bytes;

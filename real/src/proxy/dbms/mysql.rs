@@ -16,7 +16,7 @@ use crate::harness::mysql::MySqlHarness;
 use crate::mysql::MySqlTarget;
 use crate::proxy::connection::Connection;
 use crate::proxy::execution::Execution;
-use crate::proxy::mysql::{Session, mentions_lock};
+use crate::proxy::mysql::{Session, isolation_sql, mentions_lock};
 use crate::proxy::{Database, Halt, Place, dump};
 use crate::session::LiveSession;
 
@@ -98,10 +98,6 @@ impl MySql {
         let target = harness.target();
         created.map_or_else(|| target.clone(), |name| target.with_database(name))
     }
-}
-
-fn isolation_sql(level: Isolation) -> String {
-    format!("SET SESSION TRANSACTION ISOLATION LEVEL {}", level.name())
 }
 
 impl Dbms for MySql {

@@ -183,11 +183,8 @@ impl Dbms for Postgres {
             Some(at) => spare.remove(at).1,
             None => Backend::open(&self.target(created), version, parameters, &options)?,
         };
-        if let Some(script) = &member.connect {
-            connection.settings.read(script, &[], Dialect::Postgres);
-            backend.query(script, &[])?;
-        }
-        for sql in statements {
+        let statements = statements.iter().map(String::as_str);
+        for sql in member.connect.as_deref().into_iter().chain(statements) {
             connection.settings.read(sql, &[], Dialect::Postgres);
             backend.query(sql, &[])?;
         }
