@@ -286,7 +286,7 @@ impl Dbms for MySql {
 
     fn dump(&self, observer: &mut Backend) -> Result<String, String> {
         let initial = self.initial_variables.get();
-        dump::mysql::dump(observer, self, initial.map_or(&[], Vec::as_slice))
+        dump::mysql::dump(observer, initial.map_or(&[], Vec::as_slice))
     }
 
     fn run_script(&self, runtime: &Runtime, text: &str) -> Result<(), Halt> {
@@ -297,8 +297,9 @@ impl Dbms for MySql {
     fn set_up(&self, database: &Database, setup: Setup<'_>) -> Result<(), Halt> {
         let runtime = &database.runtime;
         runtime.block_on(self.harness.borrow_mut().reset(&[]))?;
-        let read_variables = || dump::mysql::global_variables(self).unwrap_or_default();
-        self.initial_variables.get_or_init(read_variables);
+        let read = || dump::mysql::global_variables(&mut self.connect_observer(None).ok()?).ok();
+        self.initial_variables
+            .get_or_init(|| read().unwrap_or_default());
         setup()
     }
 }

@@ -1,10 +1,9 @@
 //! Dumps a MySQL or MariaDB database with `SHOW CREATE`, because a server is often installed without
 //! `mysqldump`.
 
-use super::{BATCH_ROWS, Checksums, Query, reject_omissions, text_rows, unreadable};
+use super::{BATCH_ROWS, Checksums, Query, reject_omissions, text_rows};
 use crate::client::Backend;
 use crate::harness::restore::mysql_checksum;
-use crate::proxy::dbms::Dbms;
 
 /// Lists what can affect a session although this module does not dump it.
 const OMISSIONS: &str = "
@@ -45,9 +44,8 @@ const BINARY_TYPES: &str = "binary varbinary tinyblob blob mediumblob longblob v
 const SQL_MODE: &str = "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
 
 /// Returns the name and the value of each global variable that only `SET GLOBAL` changes.
-pub(crate) fn global_variables(dbms: &dyn Dbms) -> Result<Vec<Vec<String>>, String> {
-    let mut session = dbms.connect_observer(None).map_err(unreadable)?;
-    let mut variables = text_rows(&mut session, "SHOW GLOBAL VARIABLES")?;
+pub(crate) fn global_variables(session: &mut Backend) -> Result<Vec<Vec<String>>, String> {
+    let mut variables = text_rows(session, "SHOW GLOBAL VARIABLES")?;
     variables.retain(|row| !row[0].starts_with("gtid_"));
     Ok(variables)
 }
@@ -65,14 +63,10 @@ pub(crate) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
 }
 
 /// Dumps the database, unless a global variable no longer has its `initial` value.
-pub(crate) fn dump(
-    session: &mut Backend,
-    dbms: &dyn Dbms,
-    initial: &[Vec<String>],
-) -> Result<String, String> {
+pub(crate) fn dump(session: &mut Backend, initial: &[Vec<String>]) -> Result<String, String> {
+    let variables = global_variables(session)?;
     let query = &mut |sql: &str| text_rows(session, sql);
     reject_omissions(query, OMISSIONS)?;
-    let variables = global_variables(dbms)?;
     if let Some(changed) = variables.iter().find(|v| !initial.contains(v)) {
         return Err(format!("a dump omits the global variable {}", changed[0]));
     }
