@@ -176,8 +176,7 @@ impl Dbms for MySql {
                 .iter()
                 .any(|r| r.blockers.is_empty())
         };
-        let needs_blockers =
-            !harness.full_version().contains("MariaDB") || awaited.iter().any(is_new);
+        let needs_blockers = harness.dialect() != Dialect::MariaDb || awaited.iter().any(is_new);
         let blocked = if active.is_empty() && needs_blockers {
             Some(runtime.block_on(harness.blocked(&busy, &all, &[]))?)
         } else {
