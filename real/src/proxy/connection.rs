@@ -67,7 +67,7 @@ pub(crate) struct Connection {
     /// The protocol version and the parameters of PostgreSQL's startup message.
     pub(crate) version: u32,
     pub(crate) parameters: Vec<(String, String)>,
-    /// Those with everything else that its backend was opened with.
+    /// All options with which the backend was opened. A spare backend is reused only if these are equal.
     pub(crate) login: String,
     /// Whether the backend has the `deadlock_timeout` of the policy.
     pub(crate) has_scaled_check: bool,

@@ -48,7 +48,7 @@ pub(crate) struct Database {
     pub(crate) runtime: Runtime,
     /// The requests of the setup command or of a run, if they are being recorded.
     pub(crate) recording: RefCell<Option<Recording>>,
-    /// Whether the next [`forget_setup`](Self::forget_setup) has no effect.
+    /// Whether the next [`forget_setup`](Self::forget_setup) keeps the template.
     pub(crate) keeps_setup: Cell<bool>,
     /// Whether runs may be reset by restoring tables. [`Dbms::reset`] clears this if they cannot.
     pub(super) restores_tables: Cell<bool>,

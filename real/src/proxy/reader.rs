@@ -16,7 +16,8 @@ use crate::postgres::message;
 /// The maximum time that a session of the proxy may take to end. A test may drop its database next.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The database, schemas and transaction whose rows a connection sees. A new one has the default.
+/// The database, schemas and transaction whose rows a connection sees. The default value describes a
+/// new connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
     /// The name of its database on the server, unless that is the one of the setup.

@@ -37,6 +37,7 @@ pub(crate) fn replace_sql(messages: &[u8], replace: impl Fn(&str) -> Option<Stri
 }
 
 impl Connection {
+    /// Returns the dialect of the wire protocol, which is [`Dialect::MySql`] for MariaDB too.
     pub(super) fn dialect(&self) -> Dialect {
         match self.mysql {
             Some(_) => Dialect::MySql,

@@ -1,6 +1,7 @@
 //! The interface between the proxy and a database management system (DBMS).
 //!
 //! To add a kind of database, implement [`Dbms`] in a file of this directory, and create it in [`open`].
+//! The trait does not send the requests of a client. [`Connection`] forwards them in their wire protocol.
 
 mod mysql;
 mod postgres;
@@ -67,14 +68,17 @@ type Setup<'a> = &'a dyn Fn() -> Result<(), Halt>;
 
 /// The options with which a client has logged in.
 pub(crate) struct Handshake {
+    /// The parameters of PostgreSQL's startup message, such as `application_name`.
     pub(crate) parameters: Vec<(String, String)>,
+    /// A MySQL client's answer to the server's greeting.
     pub(crate) login: Option<Login>,
 }
 
-/// The operations that differ between kinds of database. A default suits a DBMS without the feature.
+/// The operations that differ between kinds of database. A method with a default body serves an optional
+/// feature, such as row security, and a DBMS without that feature keeps the default.
 ///
-/// `at` is the index of a connection of the run. `created` names a database that a program has
-/// [created](super::others), which then takes the place of the database of the setup.
+/// In every method, `at` is an index into the connections of `run`. If `created` names a database that a
+/// program has [created](super::others), the method uses that database instead of the one of the setup.
 pub(crate) trait Dbms: std::fmt::Debug + Send {
     fn info(&self) -> &'static DbmsInfo;
 
@@ -104,8 +108,8 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     /// Opens a session like one of an earlier run, so that its statements can be sent again.
     fn reconnect(&self, handshake: &Handshake, isolation: Isolation) -> Result<Backend, DbError>;
 
-    /// Returns the ID of each awaited session with the IDs of the sessions that block it, and notes
-    /// the blockers in its running request.
+    /// Returns the ID of each session whose reply the run awaits, with the IDs of the sessions that block
+    /// it. An empty list means that the session is still working. Also stores the blockers in its request.
     fn find_blockers(&self, run: &mut Execution<'_>) -> Result<Vec<(i32, Vec<i32>)>, Halt>;
 
     /// Describes a resource of a connection that others can wait for, such as "an open transaction".
@@ -122,15 +126,16 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
 
     // The sessions and the queries of the proxy.
 
-    /// Opens a session for the proxy's queries. A query that stayed in a lock queue would block the
-    /// processes, so it times out. A serializable one could cause their serialization failures.
+    /// Opens a session for the proxy's queries. The session must have a short lock timeout, because a
+    /// query in a lock queue blocks the processes behind it. It must not be serializable, because its
+    /// reads could then cause serialization failures in the processes.
     fn connect_observer(&self, created: Option<&str>) -> Result<Backend, DbError>;
 
     /// Opens a session whose locks [pause](super::pause) the statements of the run.
     fn connect_keeper(&self, run: &mut Execution<'_>) -> Result<LiveSession, DbError>;
 
-    /// Makes each generator of keys skip another number of values. A generator that cannot skip keeps
-    /// its keys, which are then compared exactly.
+    /// Advances each sequence or `AUTO_INCREMENT` counter by a different amount, which shows the judge
+    /// which values are generated keys. If a counter cannot advance, the judge compares its keys exactly.
     fn skip_keys(&self, run: &mut Execution<'_>) -> Result<(), Halt>;
 
     /// Returns the statements that add [delays](crate::harness::free) to writes. `replaces` says whether
@@ -151,7 +156,8 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     /// Returns a script that creates the schema and the rows of the database.
     fn dump(&self, observer: &mut Backend) -> Result<String, String>;
 
-    /// Returns a script that creates the schema, if queries alone cannot describe it.
+    /// Returns a script that creates the schema without rows. Only PostgreSQL needs this method, because
+    /// it has no statement like `SHOW CREATE TABLE`.
     fn dump_schema(&self, _: &mut Backend, _created: Option<&str>) -> Result<String, String> {
         Err("the server is not PostgreSQL".to_owned())
     }
@@ -164,8 +170,8 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     /// Empties the database, and calls `setup`.
     fn set_up(&self, database: &Database, setup: Setup<'_>) -> Result<(), Halt>;
 
-    /// Like [`set_up`](Self::set_up), but copies the template if there is one. A template is a copy of
-    /// the result, which a call makes if `saves` is true.
+    /// Restores the database from its template, which is a copy of the database after the setup. Without
+    /// a template, calls [`set_up`](Self::set_up), and then creates the template if `saves` is true.
     fn reset(&self, database: &Database, setup: Setup<'_>, _saves: bool) -> Result<(), Halt> {
         self.set_up(database, setup)
     }
@@ -201,7 +207,7 @@ pub(crate) struct DbmsInfo {
     /// Moves each sequence whose increment exceeds 1 to at least its value in the JSON object `$1`, and
     /// returns the new object.
     pub(crate) advance_sequences: Option<&'static str>,
-    /// Lists the other state that a transaction can change, such as the locks of its session.
+    /// Lists the state other than rows that a transaction can change, such as the locks of its session.
     pub(crate) state_besides_rows: &'static str,
     /// Starts a read-only transaction, and takes its snapshot.
     pub(crate) begin_snapshot: &'static [&'static str],

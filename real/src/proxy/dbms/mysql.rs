@@ -23,7 +23,7 @@ use crate::session::LiveSession;
 /// Stands for a blocker that the server does not name.
 const UNKNOWN_BLOCKER: i32 = 0;
 
-/// Generates the statements that make each `AUTO_INCREMENT` column skip another number of values.
+/// Generates the statements that make each `AUTO_INCREMENT` column skip a different number of values.
 const KEY_GAPS: &str = "
 SELECT CAST(CONCAT('ALTER TABLE `', REPLACE(t.table_name, '`', '``'), '` AUTO_INCREMENT = ',
     COALESCE(t.auto_increment, 1) + 1000 + ROW_NUMBER() OVER (ORDER BY t.table_name) % 400 * 37) AS CHAR)

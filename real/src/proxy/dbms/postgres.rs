@@ -31,7 +31,7 @@ const SPARE_BACKENDS_MAX: usize = 8;
 const SKIPPED_POLICIES: &str = "SELECT relname::text FROM pg_catalog.pg_class \
     WHERE relrowsecurity AND NOT pg_catalog.row_security_active(oid) ORDER BY 1";
 
-/// Makes each sequence that has room skip another number of values.
+/// Makes each sequence that has room skip a different number of values.
 const KEY_GAPS: &str = "
 SELECT setval(seqrelid, nextval(seqrelid) + sign(seqincrement)::int * (1000 + n % 400 * 37))
 FROM (SELECT *, row_number() OVER (ORDER BY seqrelid) AS n FROM pg_sequence
