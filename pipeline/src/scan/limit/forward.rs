@@ -208,7 +208,13 @@ impl Delta {
         let mut rows = Vec::new();
         for (position, sample) in samples.iter().enumerate() {
             let [first, second] = &sample.versions;
-            let repeated = repeated.as_ref().map(|again| &again[position].versions[1]);
+            let key = |of: &Sample| observed.changes[0][sample.table].key(&of.versions[0]);
+            // The server returns rows in any order, so only a row with a random key is found by its position.
+            let repeated = repeated.as_ref().map(|again| {
+                let mut rows = again.iter().filter(|other| other.table == sample.table);
+                let same = rows.find(|other| key(other) == key(sample));
+                &same.unwrap_or(&again[position]).versions[1]
+            });
             let cell = |at: usize| {
                 if first[at] == second[at] {
                     return Cell {
@@ -454,6 +460,15 @@ mod tests {
             script(&observed, Some(&again)).unwrap(),
             "INSERT INTO a (1, main, 500),(2, spare, 501),(3, spare, 502);"
         );
+    }
+
+    #[test]
+    fn a_repetition_may_return_its_rows_in_another_order() {
+        let [initial, second] = ["a: 1 x 100, 2 y 100", "a: 1 x 40, 2 y 160"];
+        let observed = observe([initial, "a: 1 x 70, 2 y 130", second]);
+        let again = observe([initial, "a: 2 y 130, 1 x 70", second]);
+        let expected = script(&observed, Some(&observed)).unwrap();
+        assert_eq!(script(&observed, Some(&again)), Some(expected));
     }
 
     #[test]
