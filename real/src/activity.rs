@@ -123,3 +123,58 @@ impl StepResults {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns an activity in which every field is set, with `name` for each text.
+    fn busy(process: usize, name: &str) -> Activity {
+        let error = DbError::postgres("23505", name);
+        let mut steps = StepResults::default();
+        steps.record(0, "insert".into(), Some(&error));
+        steps.record(0, "insert".into(), None);
+        Activity {
+            has_sent_write: true,
+            may_have_written: true,
+            may_have_contention: true,
+            active: [process].into(),
+            accepted: [(process, name.into())].into(),
+            occurred: [name.into()].into(),
+            inner_race: Some(name.into()),
+            gap: Some(name.into()),
+            errors: [(name.into(), error.class)].into(),
+            last_errors: [(0, error)].into(),
+            invalid_sql: Some(name.into()),
+            steps,
+        }
+    }
+
+    #[test]
+    fn idle_runs_before_and_after_a_run_erase_nothing() {
+        let mut all = Activity::default();
+        all.merge(busy(0, "only"));
+        all.merge(Activity::default());
+        assert_eq!(format!("{all:?}"), format!("{:?}", busy(0, "only")));
+    }
+
+    #[test]
+    fn merging_keeps_the_first_descriptions_and_the_last_errors() {
+        let mut all = busy(0, "first");
+        all.merge(busy(1, "second"));
+        all.add_gap("third");
+        for description in [all.inner_race, all.gap, all.invalid_sql] {
+            assert_eq!(description.unwrap(), "first");
+        }
+        assert_eq!(&*all.last_errors[&0].message, "second");
+        assert_eq!(
+            [
+                all.active.len(),
+                all.accepted.len(),
+                all.occurred.len(),
+                all.errors.len()
+            ],
+            [2; 4]
+        );
+    }
+}

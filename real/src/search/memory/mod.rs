@@ -7,6 +7,8 @@
 //! A difference between serial runs is a symptom only if two runs on new processes do not have it too.
 
 mod symptoms;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -173,3 +173,55 @@ impl Footprint {
         copy
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns an access to the row of a table with this key, or to all rows.
+    fn access(table: &str, is_write: bool, key: Option<&str>) -> Footprint {
+        let mut footprint = Footprint::default();
+        let rows = Pattern::from_iter(key.map(|key| ("id".into(), key.into())));
+        footprint.add(Object::Data(table.into()), is_write, rows);
+        footprint
+    }
+
+    #[test]
+    fn two_steps_conflict_if_one_writes_a_row_that_the_other_may_use() {
+        let read = |key| access("seat", false, key);
+        let write = |key| access("seat", true, key);
+        let mut snapshot = Footprint::default();
+        snapshot.read(Object::Snapshot);
+        for (first, second, expected) in [
+            (read(None), read(None), false),
+            (read(None), write(Some("1")), true),
+            (read(Some("1")), write(Some("1")), true),
+            (write(Some("1")), write(Some("2")), false),
+            (
+                write(Some("1")),
+                write(Some("2")).with_values(|key| key == "1"),
+                true,
+            ),
+            (write(None), access("user", true, None), false),
+            (snapshot.clone(), write(Some("1")), true),
+            (snapshot, read(None), false),
+            (Footprint::global(), Footprint::default(), true),
+        ] {
+            assert_eq!(
+                [first.conflicts(&second), second.conflicts(&first)],
+                [expected; 2],
+                "{first:?} {second:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_missing_access_is_extended_to_all_rows() {
+        let read = |key| access("seat", false, key);
+        let write = |key| access("seat", true, key);
+        assert_eq!(write(None).missing(&read(Some("1"))), None);
+        assert_eq!(Footprint::global().missing(&write(None)), None);
+        assert_eq!(read(None).missing(&write(Some("1"))), Some(write(None)));
+        assert_eq!(read(Some("1")).missing(&read(Some("2"))), Some(read(None)));
+    }
+}

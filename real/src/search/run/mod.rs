@@ -2,6 +2,8 @@
 
 mod footprint;
 mod path;
+#[cfg(test)]
+pub(super) mod testing;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -95,3 +95,41 @@ pub(crate) fn all_orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
     }
     Ok(orders)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::search::run::testing::case_of;
+
+    /// Writes each order as the indexes of its processes.
+    fn describe(orders: &[Vec<Turn>]) -> String {
+        let digits = |order: &Vec<Turn>| {
+            String::from_iter(order.iter().map(|turn| turn.process.to_string()))
+        };
+        Vec::from_iter(orders.iter().map(digits)).join(" ")
+    }
+
+    #[test]
+    fn more_than_three_turns_have_only_one_order_that_exchanges_identical_processes() {
+        let all = |sizes| describe(&all_orders(&case_of(sizes)).unwrap());
+        assert_eq!(all(&[3]), "012 021 102 120 201 210");
+        assert_eq!(all(&[4]), "0123 3210");
+        assert_eq!(all(&[3, 1]), "0123 0132 0312 3012 2103");
+    }
+
+    #[test]
+    fn more_than_120_orders_are_a_limit() {
+        assert!(all_orders(&case_of(&[1; 5])).is_ok());
+        assert!(matches!(all_orders(&case_of(&[1; 6])), Err(Halt::Limit(_))));
+    }
+
+    #[test]
+    fn more_than_six_distinct_orders_are_reduced_to_one_for_each_first_turn() {
+        let distinct = |sizes| describe(&distinct_orders(&case_of(sizes)));
+        assert_eq!(distinct(&[2]), "01");
+        assert_eq!(distinct(&[2, 1]), "012 021 201");
+        assert_eq!(distinct(&[1, 1, 1]), "012 021 102 120 201 210");
+        assert_eq!(distinct(&[2, 1, 1]), "0123 2301 3012");
+        assert_eq!(distinct(&[5, 5]), "0123456789 5678901234");
+    }
+}

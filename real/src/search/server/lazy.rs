@@ -62,3 +62,31 @@ impl Listener for InitialRows {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_that_a_run_has_needed_is_loaded_before_the_other_rows_of_the_next_attempt() {
+        let tables = [
+            Arc::new(LazyTable::new("city", || "cities;".into())),
+            Arc::new(LazyTable::new("street", || {
+                panic!("no run needs the streets")
+            })),
+        ];
+        let first = InitialRows::new("users;", &tables);
+        assert_eq!(first.script.as_deref(), Some("users;"));
+        assert!(first.check().is_ok());
+
+        tables[0].is_needed.store(true, Relaxed);
+        assert!(matches!(
+            first.check(),
+            Err(Halt::Retry(Retry::MissingTable))
+        ));
+
+        let second = InitialRows::new("users;", &tables);
+        assert_eq!(second.script.as_deref(), Some("cities;users;"));
+        assert!(second.check().is_ok());
+    }
+}
