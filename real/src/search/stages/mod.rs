@@ -19,6 +19,8 @@ mod progress;
 mod reproduce;
 mod search;
 mod serial;
+#[cfg(test)]
+mod tests;
 mod unfolding;
 
 use std::ops::ControlFlow;

@@ -1,0 +1,374 @@
+//! Stage 2: the orders that are run, and the conditions for `holds`.
+
+use std::cell::RefCell;
+
+use rowlock_model::ErrorClass;
+
+use super::*;
+use crate::search::run::Footprint;
+
+/// Is correct, and no two of its orders are equivalent.
+const THREE_INCREMENTS: &[Operation] = &[Increment("x"); 3];
+
+/// Returns the number of preemptions that a search has covered before a limit stopped it.
+fn completed_bound(verdict: &Verdict) -> Option<u32> {
+    match verdict {
+        Verdict::Incomplete(IncompleteReason::At {
+            stage: SearchStage::AfterPreemptions(bound),
+            ..
+        }) => Some(*bound),
+        _ => None,
+    }
+}
+
+#[test]
+fn races_are_found_and_correct_code_holds() {
+    let leaking = &[Lock, Read("x"), RespondIf(1, 400), Write("x"), Unlock];
+    let table: [(&[Operation], &str, &[&str]); 6] = [
+        (LOST_UPDATE, "violated: no race", &["lost x, line 1"]),
+        (CHECK_THEN_INSERT, "violated: no race", &["twice x, line 1"]),
+        (TAKE_NUMBER, "review: answer", &["answer, line 1"]),
+        (leaking, "violated: no leak", &["leak"]),
+        (ATOMIC_UPDATE, "holds", &[]),
+        (LOCKED_UPDATE, "holds", &[]),
+    ];
+    for (program, verdict, findings) in table {
+        let result = twice(program).check();
+        assert_eq!(result.verdict.to_string(), verdict, "{program:?}");
+        assert_eq!(reported(&result), findings);
+    }
+}
+
+#[test]
+fn only_a_violation_stops_a_search_and_a_stated_one_always_does() {
+    let stopped = Verdict::Incomplete(IncompleteReason::AtViolation);
+    let stated = &[Increment("x"), Read("x"), ViolateIf(2)];
+    for (result, remainder, counts_orders) in [
+        (twice(LOST_UPDATE).check(), &stopped, false),
+        (twice(LOST_UPDATE).check_all(), &Verdict::Holds, false),
+        (twice(TAKE_NUMBER).check(), &Verdict::Holds, true),
+        (twice(stated).check_all(), &stopped, false),
+    ] {
+        assert_eq!(result.verdict_without_violations(), *remainder);
+        assert_eq!(result.counts.orders.is_some(), counts_orders);
+    }
+}
+
+#[test]
+fn each_class_of_equivalent_orders_is_run_once() {
+    // Six statements have 20 orders, half of which only exchange the two processes.
+    let counts = twice(THREE_INCREMENTS).check().counts;
+    assert_eq!((counts.executions, counts.orders), (10, Some(10)));
+    assert_eq!((counts.statements, counts.transitions), (60, 60));
+
+    let mut independent = ModelRunner::new(&[LOST_UPDATE, &[Read("y"), Write("y")]]);
+    independent.check();
+    assert_eq!(independent.orders, ["0101"]);
+}
+
+#[test]
+fn the_caller_is_told_of_each_order() {
+    let seen = RefCell::new(Vec::new());
+    twice(&[Increment("x"); 2]).with_options(|runner, options| {
+        let options = SearchOptions {
+            on_run: &|counts| seen.borrow_mut().push(counts.executions),
+            ..options
+        };
+        check(runner, &mut Progress::new(&options)).unwrap();
+    });
+    assert_eq!(seen.take(), [1, 2, 3]);
+}
+
+#[test]
+fn a_bounded_search_runs_exactly_the_orders_within_its_bound() {
+    for (bound, orders) in [(0, vec!["000111"]), (1, vec!["000111", "001110", "011100"])] {
+        let mut runner = twice(THREE_INCREMENTS);
+        let result = runner.check_with(|options| options.orders = Orders::Preemptions(bound));
+        assert_eq!(result.verdict, Verdict::Holds);
+        runner.orders.sort();
+        assert_eq!(runner.orders, orders);
+    }
+}
+
+#[test]
+fn a_bounded_search_gives_up_after_200_orders() {
+    let mut runner = ModelRunner::new(&[&[Increment("x"); 5], &[Write("x"); 5]]);
+    runner.case_mut().guarantees.clear();
+    let result = runner.check_with(|options| options.orders = Orders::Preemptions(9));
+    assert_eq!(
+        why_incomplete(&result.verdict),
+        "there are more than 200 orders"
+    );
+    assert_eq!(runner.orders.len(), 200);
+}
+
+#[test]
+fn promising_orders_pause_before_the_first_and_the_last_write_and_prove_nothing() {
+    let program = [
+        &[Read("x"), Read("x")],
+        THREE_INCREMENTS,
+        &[Increment("cache")],
+    ]
+    .concat();
+    let mut runner = twice(&program).scanning(RecordedTest {
+        cache: "cache",
+        ..RecordedTest::default()
+    });
+    let result = runner.check_with(|options| options.orders = Orders::Promising);
+    assert_eq!(
+        runner.orders,
+        ["010101010101", "001111110000", "000011111100"]
+    );
+    assert_eq!(
+        why_incomplete(&result.verdict),
+        "only the most promising orders were tried"
+    );
+}
+
+#[test]
+fn promising_orders_do_not_show_that_a_case_is_vacuous() {
+    let edits: [Edit; 2] = [
+        |run, _| run.activity.may_have_contention = false,
+        |run, _| run.activity.has_sent_write = true,
+    ];
+    for edit in edits {
+        let mut runner = twice(ATOMIC_UPDATE);
+        runner.edit = edit;
+        let result = runner.check_with(|options| options.orders = Orders::Promising);
+        assert_eq!(
+            why_incomplete(&result.verdict),
+            "only the most promising orders were tried"
+        );
+    }
+}
+
+#[test]
+fn no_process_is_interrupted_just_before_it_uses_the_cache() {
+    let test = RecordedTest {
+        cache: "x",
+        ..RecordedTest::default()
+    };
+    let mut runner = twice(LOST_UPDATE).scanning(test);
+    runner.check_with(|options| options.orders = Orders::Preemptions(2));
+    assert_eq!(runner.orders, ["0011"]);
+}
+
+#[test]
+fn a_limit_reports_the_bound_that_has_been_completed() {
+    // Three orders have at most one preemption, and four more have two.
+    for (completed_runs, bound) in [(2, None), (3, Some(1)), (6, Some(1)), (7, Some(2))] {
+        let stopping =
+            || twice(THREE_INCREMENTS).halting(nth(completed_runs + 1, Ordered), time_limit());
+        let verdict = stopping().check().verdict;
+        assert_eq!(why_incomplete(&verdict), "time limit");
+        assert_eq!(completed_bound(&verdict), bound, "{completed_runs}");
+
+        let mut with_gap = stopping();
+        with_gap.edit = |run, _| run.activity.add_gap("a timer fired");
+        assert_eq!(completed_bound(&with_gap.check().verdict), None);
+    }
+}
+
+#[test]
+fn the_limit_on_states_ctrl_c_and_the_time_slice_stop_a_search() {
+    for orders in [Orders::All, Orders::Promising] {
+        let result = twice(THREE_INCREMENTS).check_with(|options| {
+            options.orders = orders;
+            options.limits.states = 5;
+        });
+        assert_eq!(why_incomplete(&result.verdict), "limit of 5 states");
+        assert_eq!(result.counts.executions, 1);
+    }
+
+    let mut runner = twice(THREE_INCREMENTS);
+    runner.interrupts = every(Lockstep);
+    assert_eq!(why_incomplete(&runner.check().verdict), "interrupted");
+
+    let mut runner = twice(THREE_INCREMENTS);
+    runner.yields = since(Lockstep);
+    assert_eq!(
+        why_incomplete(&runner.check().verdict),
+        "other races are waiting"
+    );
+    assert_eq!(runner.calls_after(Lockstep), []);
+}
+
+#[test]
+fn a_search_gives_up_on_an_order_that_never_adds_anything() {
+    let mut runner = twice(ATOMIC_UPDATE);
+    runner.edit = |run, _| run.is_cut = true;
+    assert_eq!(
+        why_incomplete(&runner.check().verdict),
+        "the same order of statements keeps having different results"
+    );
+}
+
+#[test]
+fn a_gap_in_one_run_or_a_doubt_rules_out_holds() {
+    let edits: [Edit; 2] = [
+        |run, _| run.activity.gap = run.path.is_lockstep.then(|| "the reason".to_owned()),
+        |run, _| run.doubt = Some("the reason".to_owned()),
+    ];
+    for edit in edits {
+        let mut runner = twice(ATOMIC_UPDATE);
+        runner.edit = edit;
+        assert_eq!(why_incomplete(&runner.check().verdict), "the reason");
+    }
+}
+
+#[test]
+fn runs_that_exercise_nothing_are_vacuous() {
+    let table: [(Edit, VacuousReason); 4] = [
+        (
+            |run, _| run.activity.may_have_contention = false,
+            VacuousReason::NoContention,
+        ),
+        (
+            |run, _| run.activity.active = [0].into(),
+            VacuousReason::TooFewActive,
+        ),
+        (
+            |run, _| run.activity.has_sent_write = true,
+            VacuousReason::NoRowWritten,
+        ),
+        (
+            |run, _| run.activity.invalid_sql = Some("a typo".into()),
+            VacuousReason::NotExercised("a typo".into()),
+        ),
+    ];
+    for (edit, reason) in table {
+        let mut runner = twice(ATOMIC_UPDATE);
+        runner.edit = edit;
+        assert_eq!(runner.check().verdict, Verdict::Vacuous(reason));
+    }
+}
+
+#[test]
+fn a_sometimes_property_must_be_satisfied_in_one_run() {
+    use rowlock_scenarios::{Scenario, Source};
+    let text = r#"
+        title = "A condition"
+        databases = ["postgres"]
+        process = [{ name = "a", count = 2, step = [{ sql = "SELECT 1" }] }]
+        sometimes = [{ name = "sold out", sql = "SELECT 1" }]
+    "#;
+    let mut scenario = Scenario::parse(Source::new("condition.toml", text)).unwrap();
+    let mut runner = twice(ATOMIC_UPDATE);
+    runner.case_mut().properties = scenario.cases.remove(0).properties;
+    assert_eq!(
+        runner.check().verdict,
+        Verdict::Vacuous(VacuousReason::NeverHappened("sold out".into()))
+    );
+    runner.edit = |run, _| {
+        run.activity
+            .occurred
+            .extend(run.path.is_lockstep.then(|| "sold out".into()))
+    };
+    assert_eq!(runner.check().verdict, Verdict::Holds);
+}
+
+#[test]
+fn a_request_must_be_accepted_once_unless_it_is_recorded_or_may_fail() {
+    use rowlock_scenarios::scenario::Body;
+    let rejecting = || ModelRunner::new(&[ATOMIC_UPDATE, &[Read("y"), RespondIf(0, 404)]]);
+    for mut runner in [rejecting(), rejecting().scanning(RecordedTest::default())] {
+        assert_eq!(
+            why_incomplete(&runner.check().verdict),
+            "`b` rejected POST /b in every run"
+        );
+    }
+
+    let test = test_with_turns(&[(0, TurnPosition::AsListed)]);
+    assert_eq!(rejecting().scanning(test).check().verdict, Verdict::Holds);
+
+    let mut runner = rejecting();
+    if let Body::External(external) = &mut runner.case_mut().processes[1].body {
+        external.may_fail = true;
+    }
+    assert_eq!(runner.check().verdict, Verdict::Holds);
+}
+
+#[test]
+fn new_invalid_sql_on_another_database_is_neither_a_finding_nor_holds() {
+    let search = |is_translated, serial_code: &str| {
+        let mut runner = twice(LOST_UPDATE).scanning(RecordedTest {
+            is_translated,
+            ..RecordedTest::default()
+        });
+        runner
+            .serial_errors
+            .insert(serial_code.into(), ErrorClass::Invalid);
+        runner.edit = |run, _| {
+            run.activity.invalid_sql = Some("a function is missing".to_owned());
+            run.activity
+                .errors
+                .insert("42883".into(), ErrorClass::Invalid);
+            run.activity
+                .errors
+                .insert("23505".into(), ErrorClass::Unique);
+        };
+        runner.check_all()
+    };
+    assert_eq!(
+        why_incomplete(&search(true, "42601").verdict),
+        "the tests use another database, and on this one a function is missing"
+    );
+    assert_eq!(reported(&search(true, "42883")), ["lost x, line 1"]);
+    assert_eq!(reported(&search(false, "42601")), ["lost x, line 1"]);
+}
+
+#[test]
+fn a_handled_deadlock_is_noted_if_nothing_is_reported() {
+    for (program, is_noted) in [(ATOMIC_UPDATE, true), (TAKE_NUMBER, false)] {
+        let mut runner = twice(program);
+        assert!(!runner.check().to_string().contains("a deadlock can occur"));
+        runner.edit =
+            |run, _| run.activity.errors = [("40P01".into(), ErrorClass::Deadlock)].into();
+        assert_eq!(
+            runner.check().to_string().contains("a deadlock can occur"),
+            is_noted
+        );
+    }
+}
+
+#[test]
+fn warm_servers_hold_only_after_a_control_run_with_exchanged_requests() {
+    let mut runner = twice(ATOMIC_UPDATE).warm().halting(
+        until_remedied(Control(Exchanged)),
+        MemorySymptom::Effects.into(),
+    );
+    assert_eq!(runner.check().verdict, Verdict::Holds);
+    assert_eq!(runner.calls_after(Remedy).last(), Some(&Control(Exchanged)));
+
+    let mut runner = twice(ATOMIC_UPDATE)
+        .warm()
+        .halting(every(Control(Exchanged)), time_limit());
+    assert_eq!(why_incomplete(&runner.check().verdict), "time limit");
+}
+
+#[test]
+fn a_process_crashes_before_each_statement_as_far_as_the_bound_allows() {
+    // One process has two places to crash, and the other has one.
+    for (crashes, ends) in [(0, 1), (1, 1 + 2 + 1), (2, 3 * 2)] {
+        let mut runner = ModelRunner::new(&[LOST_UPDATE, &[Increment("y")]]);
+        runner.case_mut().guarantees.clear();
+        runner.case_mut().bounds.crashes = crashes;
+        assert_eq!(runner.check().verdict, Verdict::Holds);
+        assert_eq!(runner.final_states.len(), ends);
+    }
+}
+
+#[test]
+fn an_access_that_only_a_later_run_shows_is_added_to_the_known_step() {
+    let programs: [&[Operation]; 2] = [&[Read("x"), Increment("y")], &[Increment("x"), Read("y")]];
+    let mut runner = ModelRunner::new(&programs);
+    runner.case_mut().guarantees.clear();
+    runner.edit = |run, _| {
+        if run.path.is_lockstep {
+            run.path.steps[0].footprint = Footprint::default();
+        }
+    };
+    runner.check();
+    // Each of the two reads can precede or follow the write of its table.
+    assert_eq!(runner.final_states.len(), 4);
+}

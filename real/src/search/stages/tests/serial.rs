@@ -1,0 +1,240 @@
+//! Stage 1: the serial runs, and the values that vary without a race.
+
+use rowlock_oracle::Exemption;
+
+use super::*;
+use crate::search::stages::{find_serial_failures, run_serial_orders};
+
+#[test]
+fn every_order_is_run_and_the_first_is_perturbed_before_the_search() {
+    let mut runner = twice(ATOMIC_UPDATE);
+    runner.check();
+    assert_eq!(runner.log[..4], [Serial, Serial, Perturbed, Lockstep]);
+    let orders = Vec::from_iter(runner.serial_orders.into_iter().map(|(order, _)| order));
+    assert_eq!(orders, [[0, 1], [1, 0], [0, 1]]);
+}
+
+#[test]
+fn a_case_that_does_not_compare_outcomes_has_no_serial_runs() {
+    let mut runner = twice(LOST_UPDATE);
+    runner.case_mut().guarantees.clear();
+    assert_eq!(runner.check().verdict, Verdict::Holds);
+    assert_eq!(runner.serial_orders, []);
+}
+
+#[test]
+fn the_order_of_a_test_comes_first_and_must_repeat_its_results() {
+    use TurnPosition::{AsListed, AsListedOrFirst, First};
+    for (position, in_test_order, in_other_order) in [
+        (AsListed, vec![1, 0], vec![]),
+        (AsListedOrFirst, vec![1, 0], vec![0]),
+        (First, vec![1], vec![0]),
+    ] {
+        let test = test_with_turns(&[(1, AsListed), (0, position)]);
+        let mut runner = ModelRunner::new(&[ATOMIC_UPDATE, &[Increment("x")]]).scanning(test);
+        runner.check();
+        assert_eq!(
+            runner.serial_orders,
+            [(vec![1, 0], in_test_order), (vec![0, 1], in_other_order)]
+        );
+    }
+}
+
+#[test]
+fn a_scan_defers_the_perturbed_run_until_the_judge_objects() {
+    let mut correct = twice(ATOMIC_UPDATE).scanning(RecordedTest::default());
+    assert_eq!(correct.check_all().verdict, Verdict::Holds);
+    assert_eq!((correct.count(Serial), correct.count(Perturbed)), (1, 0));
+
+    let mut racy = twice(LOST_UPDATE).scanning(RecordedTest::default());
+    assert_eq!(reported(&racy.check_all()), ["lost x, line 1"]);
+    assert_eq!(racy.log[..3], [Serial, Lockstep, Perturbed]);
+    assert_eq!((racy.count(Perturbed), racy.count(Remedy)), (1, 0));
+}
+
+#[test]
+fn generated_keys_give_no_finding() {
+    for test in [None, Some(RecordedTest::default())] {
+        let mut runner = twice(&[Insert("x", 70), Insert("x", 80)]);
+        runner.test = test;
+        assert_eq!(runner.check().verdict, Verdict::Holds);
+        assert_eq!((runner.count(Perturbed), runner.count(Remedy)), (1, 0));
+    }
+}
+
+#[test]
+fn random_tokens_give_a_note_instead_of_a_finding() {
+    let result = twice(&[SetToken("x"), Increment("y")]).check();
+    assert_eq!(result.verdict, Verdict::Holds);
+    assert!(
+        result
+            .to_string()
+            .contains("may miss a lost update of `x.n`"),
+        "{result}"
+    );
+}
+
+#[test]
+fn a_scan_starts_again_if_the_judge_turns_out_to_need_the_accesses() {
+    let mut runner = twice(&[Read("x"), SetToken("x")]).scanning(RecordedTest::default());
+    assert_eq!(reported(&runner.check_all()), ["overwrite x, line 1"]);
+    assert_eq!(runner.remedies, [Retry::ChangedOracle]);
+    // A random value cannot explain an overwrite, so no order is repeated.
+    assert_eq!(runner.count(Serial), 1);
+}
+
+#[test]
+fn a_random_choice_that_was_equal_in_the_first_runs_gives_no_finding() {
+    let mut runner = twice(&[Set("x", 5)])
+        .substituting(every(Lockstep), &[Set("x", 7)])
+        .substituting(nth(6, Serial), &[Set("x", 7)]);
+    assert_eq!(runner.check().verdict, Verdict::Holds);
+    assert_eq!(runner.remedies, [Retry::ChangedOracle]);
+}
+
+#[test]
+fn a_finding_has_the_other_orders_perturbed_and_the_closest_one_repeated() {
+    // The lockstep leaves 5 in `y`, as the second serial order does.
+    let mut runner = ModelRunner::new(&[
+        &[Read("x"), Write("x"), Read("y"), Set("y", 5)],
+        &[Read("x"), Write("x"), Set("y", 7)],
+    ]);
+    runner.check();
+    assert_eq!(
+        runner.calls_after(Lockstep)[..6],
+        [Perturbed, Serial, Serial, Serial, Serial, Traced(Logging)]
+    );
+    assert!(
+        runner.serial_orders[3..8]
+            .iter()
+            .all(|(order, _)| *order == [1, 0])
+    );
+}
+
+#[test]
+fn repetitions_are_reused_once_one_is_a_second_later_than_the_serial_runs() {
+    // The judge objects to the lockstep and to one pause. The first objection needs four repetitions.
+    for (micros_per_call, repetitions) in [(1_000_000, 4), (1_000, 5)] {
+        let mut runner = twice(LOST_UPDATE);
+        runner.micros_per_call = micros_per_call;
+        runner.check();
+        assert_eq!(count(runner.calls_after(Lockstep), Serial), repetitions);
+    }
+}
+
+#[test]
+fn a_finding_stands_if_the_repetitions_cannot_be_made() {
+    let is_repetition = |log: &[Call]| log.contains(&Lockstep) && log.ends_with(&[Serial]);
+    let mut runner = twice(LOST_UPDATE).halting(Box::new(is_repetition), time_limit());
+    assert_eq!(reported(&runner.check_all()), ["lost x, line 1"]);
+}
+
+#[test]
+fn serial_runs_that_disagree_give_neither_a_finding_nor_holds() {
+    for keeps_going in [false, true] {
+        let with_extra_row = &[Insert("x", 1), Insert("x", 1)];
+        let mut runner = twice(&[Insert("x", 1)]).substituting(since(Perturbed), with_extra_row);
+        let result = runner.check_with(|options| options.keeps_going = keeps_going);
+        assert!(
+            why_incomplete(&result.verdict)
+                .starts_with("the same serial order had different outcomes")
+        );
+        assert_eq!(runner.calls_after(Perturbed)[..6], [Serial; 6]);
+        assert_eq!(runner.log.contains(&Ordered), keeps_going);
+    }
+}
+
+#[test]
+fn instability_casts_no_doubt_on_a_failure_or_on_right_data() {
+    use FindingKind::*;
+    let mut runner = twice(&[Insert("x", 1)]).substituting(since(Perturbed), &[Read("x")]);
+    let case = Rc::clone(&runner.case);
+    let mut serial = run_serial_orders(&mut runner, &case, None).unwrap();
+    serial.perturb(&mut runner, &case).unwrap();
+    let is_doubted = |kind| serial.instability(&Finding::of(kind)).is_some();
+    assert_eq!([Twice, Lost, Differs, Answer].map(is_doubted), [true; 4]);
+    assert_eq!(
+        [Failed, Error, Overwrite, Broken, Refused].map(is_doubted),
+        [false; 5]
+    );
+}
+
+#[test]
+fn a_perturbed_run_that_does_not_end_is_replaced_with_a_plain_one() {
+    let hanging = &[Read("x"), HangIf(0)];
+    let mut runner = twice(ATOMIC_UPDATE).substituting(every(Perturbed), hanging);
+    assert_eq!(runner.check().verdict, Verdict::Holds);
+    assert_eq!(runner.calls_after(Perturbed)[..2], [Serial, Lockstep]);
+
+    let result = twice(ATOMIC_UPDATE)
+        .substituting(since(Perturbed), hanging)
+        .check();
+    assert!(why_incomplete(&result.verdict).ends_with("(only one of them ended)"));
+}
+
+#[test]
+fn a_case_is_vacuous_only_if_no_serial_order_ends() {
+    let waiting = &[Read("x"), HangIf(0)];
+    let mut runner = ModelRunner::new(&[&[Increment("y")], waiting]);
+    assert_eq!(
+        runner.check().verdict,
+        Verdict::Vacuous(VacuousReason::NoSerialEnd("b".into()))
+    );
+    assert_eq!(runner.log, [Serial, Serial]);
+
+    let mut runner = ModelRunner::new(&[&[Increment("x")], waiting]);
+    assert_eq!(reported(&runner.check()), ["stuck"]);
+}
+
+#[test]
+fn a_process_that_fails_in_every_order_is_an_error_of_the_setup() {
+    for compares_outcomes in [true, false] {
+        let mut runner = ModelRunner::new(&[&[Increment("y")], &[Read("x"), RespondIf(0, 500)]]);
+        runner.case_mut().guarantees.retain(|_| compares_outcomes);
+        assert_eq!(
+            runner.try_check(|_| {}),
+            Err(ProxyError::Invalid("b failed".to_owned()))
+        );
+    }
+}
+
+#[test]
+fn a_process_that_fails_in_one_order_is_no_error_of_the_setup() {
+    for (fatal_value, needed_runs) in [(0, 1), (1, 2)] {
+        let mut runner =
+            ModelRunner::new(&[&[Increment("x")], &[Read("x"), RespondIf(fatal_value, 500)]]);
+        let case = Rc::clone(&runner.case);
+        assert!(
+            !find_serial_failures(&mut runner, &case)
+                .unwrap()
+                .always_fails("b")
+        );
+        assert_eq!(runner.count(Serial), needed_runs);
+        assert_eq!(runner.check().verdict, Verdict::Holds);
+        runner.case_mut().guarantees.clear();
+        assert_eq!(
+            runner.check().verdict.violation().unwrap().property,
+            Property::Failed
+        );
+    }
+}
+
+#[test]
+fn the_judge_gets_the_exemptions_and_the_ignored_columns() {
+    let test = RecordedTest {
+        exemptions: &[Exemption::BodiesAlone],
+        ..RecordedTest::default()
+    };
+    assert_eq!(
+        twice(TAKE_NUMBER).scanning(test.clone()).check().verdict,
+        Verdict::Holds
+    );
+    assert_eq!(
+        reported(&twice(LOST_UPDATE).scanning(test).check()),
+        ["lost x, line 1"]
+    );
+
+    let mut runner = twice(TWO_LOST_UPDATES);
+    runner.case_mut().ignore.push("x.n".to_owned());
+    assert_eq!(reported(&runner.check_all()), ["lost y, line 3"]);
+}
