@@ -64,9 +64,9 @@ impl<'a> Progress<'a> {
 
     fn discard(&mut self, discarded: Discarded) {
         match discarded {
-            // The stage that has made the run cannot continue, so it has to start again too.
-            Discarded::Run | Discarded::ConcurrentRuns => self.search.restart(),
-            Discarded::Findings => {
+            Discarded::ConcurrentRuns => self.search.restart(),
+            // A stage that has not repeated its own run may have left a finding selected but not reproduced.
+            Discarded::Run | Discarded::Findings => {
                 self.search.restart();
                 self.findings = Findings::default();
             }

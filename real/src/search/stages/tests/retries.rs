@@ -47,6 +47,30 @@ fn discarded_runs_are_not_counted() {
 }
 
 #[test]
+fn a_retry_in_any_run_leaves_the_findings_unchanged() {
+    let reasons = [Retry::ExhaustedRecording("a-1".into()), Retry::MissingTable];
+    for keeps_going in [false, true] {
+        let mut undisturbed = twice(LOST_UPDATE);
+        undisturbed.check_with(|options| options.keeps_going = keeps_going);
+        for number in 1..=undisturbed.log.len() {
+            for reason in &reasons {
+                let halt = Halt::Retry(reason.clone());
+                let mut runner =
+                    twice(LOST_UPDATE).halting(Box::new(move |log| log.len() == number), halt);
+                let result = runner.check_with(|options| options.keeps_going = keeps_going);
+                assert_eq!(
+                    reported(&result),
+                    ["lost x, line 1"],
+                    "{reason:?}: {:?}",
+                    runner.log
+                );
+                assert_eq!(runner.count(Remedy), 1);
+            }
+        }
+    }
+}
+
+#[test]
 fn warm_servers_may_behave_differently_at_first() {
     let mut runner = twice(ATOMIC_UPDATE).warm();
     runner.edit = |run, log| run.path.steps[0].signature = u64::from(!log.contains(&Ordered));
