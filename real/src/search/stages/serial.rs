@@ -321,16 +321,17 @@ impl SerialRuns {
     /// Learns which values the orders after the first generate. Returns false if it has made no run.
     fn perturb_other_orders(&mut self, runner: &mut dyn Runner, case: &Case) -> Result<bool, Halt> {
         let mut runs = Vec::new();
-        for order in std::mem::take(&mut self.unperturbed) {
-            let Some(outcome) = optional(repeat_perturbed(runner, &order))? else {
+        for order in &self.unperturbed {
+            let Some(outcome) = optional(repeat_perturbed(runner, order))? else {
                 break;
             };
             runs.extend(outcome.map(|run| SerialRun {
-                order: names(case, &order),
+                order: names(case, order),
                 is_complete: true,
                 run,
             }));
         }
+        self.unperturbed.clear();
         if let Some(oracle) = self.oracle.take_if(|_| !runs.is_empty()) {
             self.oracle = Some(oracle.with_other_orders(&runs));
         }

@@ -71,6 +71,14 @@ fn a_retry_in_any_run_leaves_the_findings_unchanged() {
 }
 
 #[test]
+fn a_perturbed_run_that_a_retry_has_stopped_is_made_again() {
+    let mut runner = ModelRunner::new(&[LOST_UPDATE, ATOMIC_UPDATE])
+        .halting(nth(2, Perturbed), Halt::Retry(Retry::VaryingReaction));
+    runner.check();
+    assert_eq!(count(runner.calls_after(Remedy), Perturbed), 1);
+}
+
+#[test]
 fn warm_servers_may_behave_differently_at_first() {
     let mut runner = twice(ATOMIC_UPDATE).warm();
     runner.edit = |run, log| run.path.steps[0].signature = u64::from(!log.contains(&Ordered));
