@@ -1,7 +1,7 @@
 //! Checks the crate graph, the layers within crates, the packages, and the vocabulary.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use crate::{files, read, report, root, with_extension};
 
@@ -63,6 +63,15 @@ const FORBIDDEN_IMPORTS: &[(&str, &str, &str)] = &[
     ("sim/explorer/src", "state", "search"),
     ("real/src", "proxy", "search"),
 ];
+
+/// The directories of `real/src` whose decisions are tested without a server.
+const PURE_DIRECTORIES: [&str; 3] = ["search/stages", "search/run", "search/memory"];
+
+/// The modules of `real/src` that need a server.
+const SERVER_MODULES: [&str; 5] = ["proxy", "client", "harness", "server", "search/server"];
+
+/// The directories of `real/src` whose files and subdirectories must not import each other in a cycle.
+const ACYCLIC_DIRECTORIES: [&str; 2] = ["search", "search/stages"];
 
 /// Names and phrases that the project no longer uses, each with its replacement.
 const RETIRED: &[(&str, &str)] = &[
@@ -159,8 +168,8 @@ fn directories_do_not_use_higher_layers() {
         });
         for (file, text) in &lower_files {
             let code = joined_code(text);
-            let depth = module_depth(file.strip_prefix(crate_root).unwrap());
-            if names_module(&code, depth, higher) {
+            let module = module_of(file.strip_prefix(crate_root).unwrap());
+            if names_module(text, &module, higher) {
                 problems.push(format!("{}: may not import `{higher}`", file.display()));
             }
             for Method { owner, name } in &added_methods {
@@ -177,19 +186,132 @@ fn directories_do_not_use_higher_layers() {
 }
 
 #[test]
+fn the_decisions_of_the_search_import_nothing_that_needs_a_server() {
+    let mut problems = Vec::new();
+    for (module, source) in PURE_DIRECTORIES.into_iter().flat_map(modules_of_real) {
+        for forbidden in SERVER_MODULES {
+            if names_module(&source, &module, forbidden) {
+                problems.push(format!(
+                    "real/src/{}: may not import `{forbidden}`",
+                    module.display()
+                ));
+            }
+        }
+    }
+    report(&problems);
+}
+
+#[test]
+fn the_parts_of_the_search_have_no_import_cycle() {
+    let mut problems = Vec::new();
+    for directory in ACYCLIC_DIRECTORIES {
+        if let Some(cycle) = import_cycle(directory, &modules_of_real(directory)) {
+            problems.push(format!("real/src/{directory}: import cycle {cycle}"));
+        }
+    }
+    report(&problems);
+}
+
+#[test]
+fn a_planted_import_cycle_is_found() {
+    for (planted, expected) in [
+        ("use super::Sibling; use crate::halt::Halt;", None),
+        ("use crate::search::b::B;", Some("b -> c -> b")),
+        (
+            "use crate::{halt, search::{a::A}};",
+            Some("a -> b -> c -> a"),
+        ),
+        ("super::super::a::run();", Some("a -> b -> c -> a")),
+        ("use crate::search::A;", Some("a -> b -> c -> mod.rs -> a")),
+    ] {
+        let modules = [
+            ("search", "pub use self::a::A;"),
+            ("search/a", "use super::{b::B, c::C};"),
+            ("search/b", "use super::c::C;"),
+            ("search/c/inner", planted),
+        ];
+        let modules = modules.map(|(module, source)| (module.into(), source.to_owned()));
+        assert_eq!(
+            import_cycle("search", &modules).as_deref(),
+            expected,
+            "{planted}"
+        );
+    }
+}
+
+/// Returns the [module](module_of) and the source of each file below a directory of `real/src`.
+fn modules_of_real(directory: &str) -> Vec<(PathBuf, String)> {
+    let mut modules = Vec::new();
+    for file in with_extension("rs") {
+        if let Ok(relative) = file.strip_prefix("real/src")
+            && relative.starts_with(directory)
+        {
+            modules.push((module_of(relative), read(&file)));
+        }
+    }
+    assert!(!modules.is_empty(), "real/src/{directory} has no code");
+    modules
+}
+
+/// Describes a cycle of imports between the files and subdirectories of a directory, if there is one.
+/// Its `mod.rs` counts as one of them, so that a re-export cannot hide a cycle.
+fn import_cycle(directory: &str, modules: &[(PathBuf, String)]) -> Option<String> {
+    let part_of = |path: &Path| {
+        let name = path.strip_prefix(directory).ok()?.iter().next();
+        let name = name.filter(|name| {
+            let part = Path::new(directory).join(name);
+            modules.iter().any(|(module, _)| module.starts_with(&part))
+        });
+        Some(name.map_or("mod.rs".to_owned(), |name| name.display().to_string()))
+    };
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (module, source) in modules {
+        let part = part_of(module).unwrap();
+        let paths = named_paths(source, module);
+        let others = paths
+            .iter()
+            .filter_map(|path| part_of(path))
+            .filter(|other| *other != part);
+        imports.entry(part.clone()).or_default().extend(others);
+    }
+    imports
+        .keys()
+        .find_map(|part| find_cycle(&imports, &[], part))
+}
+
+/// Searches depth-first from `part`, which the chain of imports in `trail` has led to.
+fn find_cycle(
+    imports: &BTreeMap<String, BTreeSet<String>>,
+    trail: &[&str],
+    part: &str,
+) -> Option<String> {
+    let longer = [trail, &[part]].concat();
+    match trail.iter().position(|earlier| *earlier == part) {
+        Some(start) => Some(longer[start..].join(" -> ")),
+        None => imports[part]
+            .iter()
+            .find_map(|next| find_cycle(imports, &longer, next)),
+    }
+}
+
+#[test]
 fn imports_are_recognized_in_every_form() {
     for (code, expected) in [
         ("use crate::search::dfs::Search;", true),
         ("use crate::search;", true),
         ("use crate::{error::Error, search::{a, b}};", true),
         ("let x = super::super::search::run();", true),
+        ("use crate::{search as other};", true),
         ("use super::search::run;", false),
+        ("pub(in crate::search) fn run() {}", false),
+        ("mod tests {\n    use super::super::search;\n}", false),
+        ("mod tests {\n}\nuse super::super::search;", true),
         ("use crate::searches::run;", false),
         ("use crate::state::{a, search};", false),
         ("use crate::{state::{a, search}, b};", false),
         ("/// See [`crate::search`].", false),
     ] {
-        let found = names_module(&joined_code(code), 2, "search");
+        let found = names_module(code, Path::new("state/world"), "search");
         assert_eq!(found, expected, "{code}");
     }
 }
@@ -228,28 +350,60 @@ fn joined_code(source: &str) -> String {
     lines.filter(|line| !line.starts_with("//")).collect()
 }
 
-/// Returns how many times `super` leads from a file, relative to `src`, to the root of its crate.
-fn module_depth(file: &Path) -> usize {
-    file.components().count() - usize::from(file.ends_with("mod.rs"))
+/// Returns the module of a file that is relative to `src`, such as `search/run` for `search/run/mod.rs`.
+fn module_of(file: &Path) -> PathBuf {
+    match file.parent() {
+        Some(directory) if file.ends_with("mod.rs") => directory.to_owned(),
+        _ => file.with_extension(""),
+    }
 }
 
-/// Returns whether `code`, at the given depth, has a path into a top-level module of its crate.
-fn names_module(code: &str, depth: usize, module: &str) -> bool {
-    let is_module = |path: &str| {
-        let mut words = path
-            .trim_start()
-            .split(|c: char| !c.is_alphanumeric() && c != '_');
-        words.next() == Some(module)
+/// Returns whether the source of `module` has a path into the `other` module of its crate.
+fn names_module(source: &str, module: &Path, other: &str) -> bool {
+    named_paths(source, module)
+        .iter()
+        .any(|path| path.starts_with(other))
+}
+
+/// Resolves the paths in the source of a module that begin with `crate`, `super` or `self`.
+fn named_paths(source: &str, module: &Path) -> Vec<PathBuf> {
+    if let Some((before, rest)) = source.split_once("mod tests {") {
+        let (tests, after) = rest.split_once("\n}").unwrap_or((rest, ""));
+        let outside = named_paths(&[before, after].concat(), module);
+        return [outside, named_paths(tests, &module.join("tests"))].concat();
+    }
+    let code = joined_code(source);
+    let roots = ["crate::", "super::", "self::"].into_iter();
+    let starts = roots
+        .flat_map(|root| code.match_indices(root))
+        .map(|(at, _)| code.split_at(at));
+    starts
+        .filter(|(before, _)| !before.ends_with("::") && !before.ends_with("pub(in "))
+        .flat_map(|(_, path)| resolve(path, module))
+        .collect()
+}
+
+/// Resolves the path with which `code` begins, relative to `base`. A group gives one for each member.
+fn resolve(code: &str, base: &Path) -> Vec<PathBuf> {
+    if let Some(group) = code.strip_prefix('{') {
+        let members = group_members(group).into_iter().map(str::trim);
+        return members
+            .filter(|member| !member.is_empty())
+            .flat_map(|member| resolve(member, base))
+            .collect();
+    }
+    let end = code.find(|c: char| !c.is_alphanumeric() && c != '_');
+    let (segment, rest) = code.split_at(end.unwrap_or(code.len()));
+    let path = match segment {
+        "crate" => PathBuf::new(),
+        "super" => base.parent().unwrap_or(base).to_owned(),
+        "self" => base.to_owned(),
+        name => base.join(name),
     };
-    let roots = ["crate::".to_owned(), "super::".repeat(depth)];
-    let mut paths = roots.iter().flat_map(|root| {
-        let starts = code.match_indices(root.as_str());
-        starts.map(|(at, root)| &code[at + root.len()..])
-    });
-    paths.any(|path| match path.strip_prefix('{') {
-        Some(group) => group_members(group).into_iter().any(is_module),
-        None => is_module(path),
-    })
+    match rest.strip_prefix("::") {
+        Some(rest) => resolve(rest, &path),
+        None => vec![path],
+    }
 }
 
 /// Returns the members of a group in a `use` declaration. `group` starts after its opening brace.
