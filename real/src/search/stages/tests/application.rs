@@ -30,6 +30,8 @@ pub(super) enum Operation {
     Set(&'static str, i64),
     /// Sets `n` to a token that no other statement or run has.
     SetToken(&'static str),
+    /// Sets `n` to a number with a fraction, which differs from run to run.
+    SetFraction(&'static str),
     /// Adds a row with a generated key and this `n`.
     Insert(&'static str, i64),
     Lock,
@@ -51,7 +53,9 @@ impl Operation {
     pub(super) fn sql(self) -> Option<String> {
         Some(match self {
             Read(table) => format!("SELECT n FROM {table}"),
-            Write(table) | Set(table, _) | SetToken(table) => format!("UPDATE {table} SET n = $1"),
+            Write(table) | Set(table, _) | SetToken(table) | SetFraction(table) => {
+                format!("UPDATE {table} SET n = $1")
+            }
             Increment(table) => format!("UPDATE {table} SET n = n + 1"),
             Insert(table, _) => format!("INSERT INTO {table} (n) VALUES ($1)"),
             Lock => "SELECT pg_advisory_lock(1)".to_owned(),
@@ -68,6 +72,7 @@ impl Operation {
             | Increment(table)
             | Set(table, _)
             | SetToken(table)
+            | SetFraction(table)
             | Insert(table, _) => Some(table),
             _ => None,
         }
@@ -244,6 +249,9 @@ impl<'a> Application<'a> {
                 SetToken(_) => {
                     let token = xxh3_128(&(self.micros + self.events.len() as i64).to_le_bytes());
                     rows[0] = first_row(Value::Text(format!("{token:032x}").into()));
+                }
+                SetFraction(_) => {
+                    rows[0] = first_row(Value::Float(0.1 + (self.micros % 7) as f64 / 8.0))
                 }
                 Insert(_, value) => {
                     self.last_key += 1;

@@ -164,6 +164,7 @@ fn the_report_has_the_best_counterexample_of_each_race() {
     // A more readable order replaces only one without a check.
     assert_eq!(kept(vec![(lockstep(), None), (x(), None)]), "1");
     assert_eq!(kept(vec![(lockstep(), Some(0)), (x(), None)]), "0");
+    assert_eq!(kept(vec![(lockstep(), Some(0)), (x(), Some(0))]), "0");
     // For one check, the worse kind counts first, and then the window.
     assert_eq!(
         kept(vec![(x(), Some(0)), (plain(Twice, &["x"]), Some(0))]),

@@ -3,6 +3,7 @@
 use rowlock_model::observed::WindowStart;
 
 use super::*;
+use crate::search::run::Breach;
 
 #[test]
 fn a_window_starts_at_the_read_that_matters_and_not_at_a_harmless_stale_read() {
@@ -152,4 +153,40 @@ fn a_commit_is_worth_a_pause_only_if_it_follows_a_write() {
     let mut runner = twice(&[Increment("y"), Commit, Commit, Read("x"), Write("x")]);
     assert_eq!(reported(&runner.check()), ["lost x, line 4"]);
     assert_eq!(runner.orders[3..5], ["0000111110", "0011111000"]);
+}
+
+#[test]
+fn there_is_no_pause_after_the_last_statement() {
+    let mut runner = twice(&[Read("x"), Write("x"), Read("x")]);
+    runner.check();
+    assert_eq!(runner.orders[2..], ["000111", "011100", "011100"]);
+}
+
+#[test]
+fn a_window_that_the_search_has_hit_in_the_middle_is_followed_back_to_its_start() {
+    let mut runner = twice(&[Increment("x"), Increment("y"), Read("x"), Print]);
+    let result = runner.check_with(|options| options.orders = Orders::Preemptions(1));
+    assert_eq!(reported(&result), ["answer, line 1"]);
+}
+
+#[test]
+fn a_read_gets_a_pause_even_if_only_the_racing_processes_write_its_table() {
+    let unless_alone = [Increment("z"), Read("z"), RespondIf(1, 200), Set("y", 1)];
+    let mut runner = twice(&[&[Read("y")], LOST_UPDATE, &unless_alone].concat());
+    runner.check();
+    assert!(runner.orders.iter().any(|order| order.starts_with("011")));
+}
+
+#[test]
+fn a_violation_that_a_new_schema_causes_needs_no_pause() {
+    let mut runner = twice(ATOMIC_UPDATE);
+    runner.edit = |run, _| {
+        run.breaches.push(Breach {
+            property: Property::Failed,
+            detail: String::new(),
+            finding: Some(Finding::of(FindingKind::Broken)),
+        })
+    };
+    assert_eq!(reported(&runner.check()), ["broken"]);
+    assert_eq!(runner.count(Ordered), 0);
 }

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use rowlock_model::ErrorClass;
 
 use super::*;
-use crate::search::run::Footprint;
+use crate::search::run::{Footprint, Object, RunRecord};
 
 /// Is correct, and no two of its orders are equivalent.
 const THREE_INCREMENTS: &[Operation] = &[Increment("x"); 3];
@@ -272,6 +272,8 @@ fn a_request_must_be_accepted_once_unless_it_is_recorded_or_may_fail() {
     use rowlock_scenarios::scenario::Body;
     let rejecting = || ModelRunner::new(&[ATOMIC_UPDATE, &[Read("y"), RespondIf(0, 404)]]);
     for mut runner in [rejecting(), rejecting().scanning(RecordedTest::default())] {
+        // It does not help that another group accepts a request with the same title.
+        runner.edit = |run, _| run.activity.accepted.extend([(0, "POST /b".into())]);
         assert_eq!(
             why_incomplete(&runner.check().verdict),
             "`b` rejected POST /b in every run"
@@ -371,4 +373,80 @@ fn an_access_that_only_a_later_run_shows_is_added_to_the_known_step() {
     runner.check();
     // Each of the two reads can precede or follow the write of its table.
     assert_eq!(runner.final_states.len(), 4);
+}
+
+#[test]
+fn promising_orders_report_a_stated_property() {
+    let result =
+        twice(&[Read("x"), ViolateIf(0)]).check_with(|options| options.orders = Orders::Promising);
+    assert_eq!(reported(&result), ["invariant"]);
+}
+
+#[test]
+fn every_combination_of_two_independent_races_is_run() {
+    let mut runner = ModelRunner::new(&[
+        &[Set("x", 1)],
+        &[Set("x", 2)],
+        &[Set("y", 1)],
+        &[Set("y", 2)],
+    ]);
+    runner.case_mut().guarantees.clear();
+    runner.check();
+    assert_eq!((runner.orders.len(), runner.final_states.len()), (4, 4));
+}
+
+#[test]
+fn a_program_that_ends_earlier_after_the_same_results_rules_out_holds() {
+    let mut runner = twice(&[Set("x", 1)]).substituting(every(Lockstep), &[Set("x", 1); 2]);
+    assert_eq!(
+        why_incomplete(&runner.check().verdict),
+        "the same order of statements had different results in two runs"
+    );
+}
+
+/// Makes each step write only one row, whose key is `prefix` followed by the index of its process.
+fn separate_rows(run: &mut RunRecord, prefix: &str) {
+    for step in &mut run.path.steps {
+        let key = format!("{prefix}{}", step.choice.0);
+        step.footprint = Footprint::default();
+        step.footprint.add(
+            Object::Data("x".into()),
+            true,
+            [("id".into(), key.into())].into(),
+        );
+    }
+}
+
+#[test]
+fn a_key_separates_rows_only_if_it_is_a_small_number_or_the_same_in_two_runs() {
+    let table: [(Edit, u64); 4] = [
+        (|run, _| separate_rows(run, "1"), 1),
+        (|run, _| separate_rows(run, "user-"), 2),
+        (|run, log| separate_rows(run, &format!("k{}", log.len())), 6),
+        (
+            |run, log| separate_rows(run, &format!("100{}", log.len())),
+            6,
+        ),
+    ];
+    for (edit, runs) in table {
+        let mut runner = ModelRunner::new(&[&[Set("x", 1); 2], &[Set("x", 2); 2]]);
+        runner.edit = edit;
+        assert_eq!(runner.check().counts.executions, runs);
+    }
+}
+
+#[test]
+fn predicted_orders_count_against_the_limit_unless_their_steps_can_conflict_with_nothing() {
+    // One run has all eight events, but their interleavings pass through many more states.
+    let search = |mut runner: ModelRunner| {
+        runner
+            .check_with(|options| options.limits.states = 9)
+            .verdict
+    };
+    let independent = ModelRunner::new(&[&[Increment("x"); 4], &[Increment("y"); 4]]);
+    assert_eq!(search(independent), Verdict::Holds);
+
+    let mut identical = twice(&[Increment("x"); 4]);
+    identical.edit = |run, _| separate_rows(run, "1");
+    assert_eq!(why_incomplete(&search(identical)), "limit of 9 states");
 }

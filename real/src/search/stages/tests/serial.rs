@@ -238,3 +238,27 @@ fn the_judge_gets_the_exemptions_and_the_ignored_columns() {
     runner.case_mut().ignore.push("x.n".to_owned());
     assert_eq!(reported(&runner.check_all()), ["lost y, line 3"]);
 }
+
+#[test]
+fn the_range_of_a_random_fraction_takes_six_more_runs() {
+    let mut runner = twice(&[SetFraction("x")]);
+    assert_eq!(runner.check().verdict, Verdict::Holds);
+    assert_eq!(runner.calls_after(Perturbed)[..6], [Serial; 6]);
+}
+
+#[test]
+fn an_error_page_with_right_data_needs_no_further_serial_run() {
+    let mut runner = ModelRunner::new(&[&[Increment("x"); 2], &[Read("x"), RespondIf(1, 500)]]);
+    assert_eq!(reported(&runner.check()), ["error, line 1"]);
+    assert_eq!((runner.count(Serial), runner.count(Perturbed)), (2, 1));
+}
+
+#[test]
+fn a_search_starts_again_once_a_random_choice_explains_an_instability() {
+    let program = |choice| [Read("x"), Write("x"), Set("y", choice)];
+    let mut runner = twice(&program(1))
+        .substituting(every(Perturbed), &program(0))
+        .substituting(nth(3, Serial), &program(0));
+    assert_eq!(reported(&runner.check()), ["lost x, line 1"]);
+    assert_eq!(runner.remedies, [Retry::ChangedOracle]);
+}
