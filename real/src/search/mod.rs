@@ -29,7 +29,7 @@ use rowlock_scenarios::scenario::{Process, StepAction};
 
 pub use self::confirm::transcript::{RecordingOptions, Transcript};
 pub use self::confirm::{ConfirmationRun, MAX_ADVANCE};
-use self::confirm::{Counterexample, transcript};
+use self::confirm::{SimulatedViolation, transcript};
 use self::memory::Samples;
 pub use self::options::{
     LazyTable, Orders, RecordedRequest, RecordedTest, Recording, SearchLimits, SearchOptions,
@@ -39,7 +39,7 @@ use self::run::retry;
 use self::server::checks::OBSERVABLE;
 pub use self::server::probe::{Layout, Layouts, Probe, ProbedTurn};
 use self::server::{ServerRunner, probe};
-use self::stages::{Findings, Progress, SerialRuns};
+use self::stages::{Findings, SerialRuns, StageResults};
 use crate::halt::{Discarded, Halt, Interrupt, ProxyError};
 use crate::proxy::connection::Unscheduled;
 use crate::proxy::database::Database;
@@ -86,19 +86,19 @@ pub struct SearchResult {
 impl SearchResult {
     fn new(
         runner: &mut ServerRunner<'_>,
-        progress: Progress<'_>,
+        results: StageResults<'_>,
         result: Result<Verdict, Halt>,
     ) -> Result<SearchResult, Halt> {
-        let scope = scope(runner, progress.options.orders);
-        let exploration = progress.conclude(runner, result, scope)?;
+        let scope = scope(runner, results.options.orders);
+        let exploration = results.conclude(runner, result, scope)?;
         let watch = runner.watch.as_ref();
         Ok(SearchResult {
             exploration,
-            errors: progress.search.activity.errors,
-            inner_race: progress.search.activity.inner_race,
+            errors: results.search.activity.errors,
+            inner_race: results.search.activity.inner_race,
             cold_reason: watch.and_then(|watch| Some(watch.cold_reason()?.to_string())),
-            serial: progress.serial,
-            findings: progress.findings,
+            serial: results.serial,
+            findings: results.findings,
             samples: watch.map(|watch| watch.samples.clone()).unwrap_or_default(),
         })
     }
@@ -125,9 +125,9 @@ impl Proxy {
     pub fn explore(&mut self, options: &SearchOptions<'_>) -> Result<SearchResult, ProxyError> {
         self.forget_other_setup(options)?;
         with_runner(&mut self.database, options, |runner| {
-            let mut progress = Progress::new(options);
+            let mut results = StageResults::new(options);
             let mut notes = Vec::new();
-            let verdict = stages::check(runner, &mut progress).and_then(|mut verdict| {
+            let verdict = stages::find_violations(runner, &mut results).and_then(|mut verdict| {
                 if matches!(verdict, Verdict::Holds | Verdict::Vacuous(_)) {
                     for finding in stopping::examine_stops(runner)? {
                         finding.apply(&mut verdict, &mut notes);
@@ -139,7 +139,7 @@ impl Proxy {
             if let Some((command, watch)) = command.zip(runner.watch.as_ref()) {
                 command.profile.replace(watch.profile.clone());
             }
-            let mut result = SearchResult::new(runner, progress, verdict)?;
+            let mut result = SearchResult::new(runner, results, verdict)?;
             let found = &mut result.exploration;
             if found.counts.orders.is_some() {
                 found.notes.extend(skipped_policies_note(runner.database));
@@ -169,9 +169,9 @@ impl Proxy {
         let order = finding.and_then(|finding| original.findings.order_of(finding));
         let original = order.map(|order| (&original.serial, order));
         self.with_change(options, trial, |runner| {
-            let mut progress = Progress::new(options);
-            let verdict = stages::try_fix(runner, &mut progress, original, trial.tolerated);
-            SearchResult::new(runner, progress, verdict)
+            let mut results = StageResults::new(options);
+            let verdict = stages::try_fix(runner, &mut results, original, trial.tolerated);
+            SearchResult::new(runner, results, verdict)
         })
     }
 
@@ -241,7 +241,7 @@ impl Proxy {
         interrupt: Interrupt<'_>,
     ) -> Result<ConfirmationRun, ProxyError> {
         self.database.forget_setup()?;
-        let counterexample = Counterexample {
+        let counterexample = SimulatedViolation {
             case,
             violation,
             server_ids,

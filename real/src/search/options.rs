@@ -244,7 +244,7 @@ pub struct ServerProfile {
     /// The numbers of the requests that depart from their tests on new processes too.
     pub(super) irreproducible: BTreeSet<usize>,
     /// The differences between two runs of one serial order on new processes, for each race that has had those.
-    pub(super) controls: BTreeMap<RaceKey, Vec<MemorySymptom>>,
+    pub(super) noise: BTreeMap<RaceKey, Vec<MemorySymptom>>,
     /// The races that need new processes for every run, each with the reason.
     pub(super) cold: BTreeMap<RaceKey, MemorySymptom>,
 }
@@ -252,7 +252,7 @@ pub struct ServerProfile {
 impl ServerProfile {
     /// Returns whether new processes have had a difference too, with only the requests of a race.
     pub(super) fn explains(&self, symptom: &MemorySymptom, race: &RaceKey) -> bool {
-        self.controls.iter().any(|(requests, differences)| {
+        self.noise.iter().any(|(requests, differences)| {
             requests.iter().all(|number| race.contains(number)) && differences.contains(symptom)
         })
     }
@@ -271,7 +271,7 @@ mod tests {
     fn a_control_explains_only_its_own_differences_in_races_of_its_requests() {
         let rows = |table: &str| MemorySymptom::RowCount(table.into());
         let profile = ServerProfile {
-            controls: [(vec![1, 1], vec![rows("audit")])].into(),
+            noise: [(vec![1, 1], vec![rows("audit")])].into(),
             ..ServerProfile::default()
         };
         assert!(profile.explains(&rows("audit"), &vec![1, 2]));

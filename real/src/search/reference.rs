@@ -10,7 +10,7 @@ use rowlock_model::verdict::Verdict;
 use super::options::SearchOptions;
 use super::run::Footprint;
 use super::server::ServerRunner;
-use super::stages::{Progress, check};
+use super::stages::{StageResults, find_violations};
 use crate::halt::Halt;
 use crate::proxy::execution::Execution;
 
@@ -29,7 +29,7 @@ pub(super) fn outcomes(
         sink.borrow_mut().push(describe(run, &record.events)?);
         Ok(())
     }));
-    match check(runner, &mut Progress::new(options))? {
+    match find_violations(runner, &mut StageResults::new(options))? {
         Verdict::Holds | Verdict::Vacuous(_) => Ok(outcomes.take()),
         other => Err(Halt::invalid(format!("{other:?}"))),
     }

@@ -112,7 +112,7 @@ impl From<Confirmation> for ConfirmationRun {
 
 /// The counterexample to confirm.
 #[derive(Clone, Copy)]
-pub(super) struct Counterexample<'a> {
+pub(super) struct SimulatedViolation<'a> {
     pub(super) case: &'a Case,
     pub(super) violation: &'a Violation,
     pub(super) server_ids: &'a [(ServerIdKind, i64)],
@@ -130,7 +130,7 @@ pub(super) fn initial_seeds(case: &Case, seed: u64) -> Vec<u64> {
     seeds
 }
 
-impl Counterexample<'_> {
+impl SimulatedViolation<'_> {
     /// Returns the seed that each process had on the simulator.
     pub(super) fn seeds(&self) -> Vec<u64> {
         let mut seeds = initial_seeds(self.case, self.seed);
@@ -159,7 +159,7 @@ struct Attempt<'a> {
 
 pub(super) fn confirm(
     database: &mut Database,
-    counterexample: Counterexample<'_>,
+    counterexample: SimulatedViolation<'_>,
     interrupt: Interrupt<'_>,
 ) -> Result<ConfirmationRun, ProxyError> {
     match try_confirm(database, counterexample, interrupt) {
@@ -173,7 +173,7 @@ pub(super) fn confirm(
 
 fn try_confirm(
     database: &mut Database,
-    counterexample: Counterexample<'_>,
+    counterexample: SimulatedViolation<'_>,
     interrupt: Interrupt<'_>,
 ) -> Result<ConfirmationRun, Halt> {
     let case = counterexample.case;
@@ -352,7 +352,7 @@ fn describe_acceptance(oracle: Option<&Oracle>) -> String {
     }
 }
 
-fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
+fn policy(counterexample: SimulatedViolation<'_>, mode: Mode) -> Policy {
     let case = counterexample.case;
     let violation = counterexample.violation;
     let events = &violation.schedule.events[..];
@@ -385,7 +385,7 @@ fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
 }
 
 /// Plans the delays that select the deadlock victims if the policy cannot.
-fn pacer(counterexample: Counterexample<'_>, policy: &Policy) -> Result<Pacer, Halt> {
+fn pacer(counterexample: SimulatedViolation<'_>, policy: &Policy) -> Result<Pacer, Halt> {
     if !policy.keeps_deadlines() {
         return Ok(Pacer::default());
     }
@@ -451,7 +451,7 @@ fn belongs_to(actor: &str, process: &str) -> bool {
 /// Runs the programs once. `timeouts` holds those of each process, and gains any that the run reveals.
 fn attempt<'a>(
     runner: &mut ServerRunner<'_>,
-    counterexample: Counterexample<'a>,
+    counterexample: SimulatedViolation<'a>,
     serial: &SerialRuns,
     mode: Mode,
     timeouts: &mut Vec<Timeouts>,

@@ -20,7 +20,7 @@ use rowlock_model::sql_text::{self, Verb, fold};
 use rowlock_oracle::Run;
 use rowlock_scenarios::Case;
 
-use self::symptoms::{Access, Sample, differences, skipped_table, tables_read};
+use self::symptoms::{Sample, TableUse, differences, skipped_table, tables_read};
 use super::options::{RaceKey, Recording, ServerProfile};
 use super::run::Reach;
 use crate::halt::MemorySymptom;
@@ -53,7 +53,7 @@ pub(super) struct MemoryWatch<'a> {
     /// The samples with which every attempt starts.
     initial_samples: Samples,
     /// The access of each statement that has been seen, unless it involves only its session.
-    accesses: BTreeMap<String, Option<Arc<Access>>>,
+    accesses: BTreeMap<String, Option<Arc<TableUse>>>,
     /// Whether the pair has served no other race.
     is_pair_new: bool,
     /// The depth of login before this race.
@@ -106,7 +106,7 @@ impl<'a> MemoryWatch<'a> {
         self.cold_reason().is_none()
     }
 
-    fn access(&mut self, resolve: Resolve<'_>, sql: &str) -> Option<Arc<Access>> {
+    fn access(&mut self, resolve: Resolve<'_>, sql: &str) -> Option<Arc<TableUse>> {
         if let Some(known) = self.accesses.get(sql) {
             return known.clone();
         }
@@ -116,7 +116,7 @@ impl<'a> MemoryWatch<'a> {
         let mut names = parts.map(|part| fold(part.trim_matches(['"', '`'])));
         // A foreign key or a trigger makes a write reach other tables too.
         let target = names.find_map(|name| reach.written.get(&*name).cloned());
-        let access = (reach.is_opaque || !reach.read.is_empty()).then(|| Access {
+        let access = (reach.is_opaque || !reach.read.is_empty()).then(|| TableUse {
             target: target.filter(|_| Verb::of(sql, dialect).is_write_or_copy()),
             tables: reach.read,
         });
@@ -125,7 +125,7 @@ impl<'a> MemoryWatch<'a> {
     }
 
     /// Returns the accesses that the request of a process has made in its test.
-    fn recorded(&mut self, resolve: Resolve<'_>, process: usize) -> Vec<Arc<Access>> {
+    fn recorded(&mut self, resolve: Resolve<'_>, process: usize) -> Vec<Arc<TableUse>> {
         let all = self.recordings[process].statements.iter();
         all.filter_map(|sql| self.access(resolve, sql)).collect()
     }
@@ -212,13 +212,13 @@ impl<'a> MemoryWatch<'a> {
 
     /// Returns whether it is known how two runs of this race on new processes differ.
     pub(super) fn knows_noise(&self) -> bool {
-        self.profile.controls.contains_key(&self.race)
+        self.profile.noise.contains_key(&self.race)
     }
 
     /// Takes note of two runs of one serial order, each on new processes.
     pub(super) fn add_noise(&mut self, first: &Run, later: &Run) {
         let differences = differences(first, later, &self.case.ignore);
-        self.profile.controls.insert(self.race.clone(), differences);
+        self.profile.noise.insert(self.race.clone(), differences);
     }
 
     /// Returns the depths of login to try after a departure. The usual one is among them, because a

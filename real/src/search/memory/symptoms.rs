@@ -14,14 +14,14 @@ const RANDOM_CHANGES: usize = 3;
 
 /// The tables that a statement uses, by their folded names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Access {
+pub(super) struct TableUse {
     pub(super) tables: BTreeSet<Arc<str>>,
     /// The table that it names in order to write it, if it is a write.
     pub(super) target: Option<Arc<str>>,
 }
 
 /// The statements of one request in one run, each with a hash of its result.
-pub(super) type Sample = Vec<(Arc<Access>, u64)>;
+pub(super) type Sample = Vec<(Arc<TableUse>, u64)>;
 
 /// Returns a table among `written` that a request has used in an `earlier` run, and should have used in a
 /// `later` one too, because it has had the same results up to that statement. A server may well cache
@@ -34,7 +34,7 @@ pub(super) fn skipped_table(
     let mut unmatched = Vec::from_iter(later);
     for (access, result) in earlier {
         // The locking clause of a fix can make a statement reach more tables.
-        let is_counterpart = |other: &Access| {
+        let is_counterpart = |other: &TableUse| {
             other.target == access.target && other.tables.is_superset(&access.tables)
         };
         match unmatched
@@ -56,7 +56,7 @@ pub(super) fn skipped_table(
 
 /// Returns the tables among `written` that some statements read without being writes.
 pub(super) fn tables_read<'a>(
-    accesses: impl IntoIterator<Item = &'a Arc<Access>>,
+    accesses: impl IntoIterator<Item = &'a Arc<TableUse>>,
     written: &BTreeSet<Arc<str>>,
 ) -> BTreeSet<Arc<str>> {
     let reads = accesses.into_iter().filter(|a| a.target.is_none());
@@ -138,7 +138,7 @@ mod tests {
     /// Each statement is a table, with `!` before it for a write, and its result.
     fn sample(statements: &[(&str, u64)]) -> Sample {
         let convert = |&(name, result): &(&str, u64)| {
-            let access = Access {
+            let access = TableUse {
                 tables: [name.trim_start_matches('!').into()].into(),
                 target: name.strip_prefix('!').map(Arc::from),
             };

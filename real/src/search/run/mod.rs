@@ -18,7 +18,7 @@ use rowlock_model::schedule::Event;
 use rowlock_oracle::{Access, KnownTurn, Oracle, Run};
 
 pub(crate) use self::footprint::{Footprint, Object, Pattern};
-pub(crate) use self::path::{Move, Options, Order, Path, Step};
+pub(crate) use self::path::{EnabledMoves, Move, Order, Path, Step};
 pub(crate) use self::turns::{Turn, all_orders, distinct_orders};
 use super::options::SearchOptions;
 use crate::activity::{Activity, Errors};

@@ -42,7 +42,7 @@ pub(crate) type Order = Vec<(usize, Move)>;
 
 /// The moves that a process can make next. They count only its own connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Options {
+pub(crate) struct EnabledMoves {
     pub(crate) work: Vec<Move>,
     /// The faults that can happen to it while the budget lasts.
     pub(crate) faults: Vec<Move>,
@@ -65,8 +65,8 @@ pub(crate) struct Step {
     pub(crate) signature: u64,
     /// Whether a choice of the server can have changed its results.
     pub(crate) may_vary: bool,
-    /// The processes that took part, in ascending order, with their options afterward.
-    pub(crate) options: Vec<(usize, Options)>,
+    /// The processes that took part, in ascending order, with their enabled moves afterward.
+    pub(crate) enabled: Vec<(usize, EnabledMoves)>,
 }
 
 /// The steps of a run.
@@ -74,8 +74,8 @@ pub(crate) struct Step {
 pub(crate) struct Path {
     /// Whether the processes take turns after every step.
     pub(crate) is_lockstep: bool,
-    /// The options of each process before the first step.
-    pub(crate) start: Vec<Options>,
+    /// The enabled moves of each process before the first step.
+    pub(crate) start: Vec<EnabledMoves>,
     pub(crate) steps: Vec<Step>,
 }
 
@@ -86,19 +86,19 @@ impl Path {
 
     /// Chooses the next move once a run has left its prefix. In lockstep, it belongs to
     /// the process that has waited longest. Otherwise it avoids a preemption.
-    pub(crate) fn default_choice(&self, options: &[Options]) -> Option<(usize, Move)> {
+    pub(crate) fn default_choice(&self, enabled: &[EnabledMoves]) -> Option<(usize, Move)> {
         let Path {
             steps, is_lockstep, ..
         } = self;
         let last_work = steps.iter().rfind(|step| !step.choice.1.is_fault());
         if let Some((process, last)) = last_work.map(|step| step.choice).filter(|_| !is_lockstep) {
-            let work = &options[process].work;
+            let work = &enabled[process].work;
             if let Some(next) = work.iter().find(|m| **m == last).or(work.first()) {
                 return Some((process, *next));
             }
         }
-        let ready = (0..options.len()).filter(|process| !options[*process].work.is_empty());
+        let ready = (0..enabled.len()).filter(|process| !enabled[*process].work.is_empty());
         let process = ready.min_by_key(|p| steps.iter().rposition(|step| step.choice.0 == *p))?;
-        Some((process, options[process].work[0]))
+        Some((process, enabled[process].work[0]))
     }
 }

@@ -12,7 +12,7 @@ use super::checks::Checks;
 use crate::halt::Halt;
 use crate::proxy::execution::Execution;
 use crate::proxy::process::{Member, Phase};
-use crate::search::run::{Breach, Footprint, Move, Options, Prefix, RunPlan, RunRecord, Step};
+use crate::search::run::{Breach, EnabledMoves, Footprint, Move, Prefix, RunPlan, RunRecord, Step};
 
 /// How long to wait before blocked statements that have no timeout count as stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,8 +79,8 @@ fn signature(events: &[Event]) -> u64 {
 
 /// Returns each process's moves. The position of a connection among those of its own process does
 /// not depend on the order in which the processes have connected.
-fn options(case: &Case, run: &Execution<'_>) -> Vec<Options> {
-    let mut all = vec![Options::default(); run.members.len()];
+fn enabled_moves(case: &Case, run: &Execution<'_>) -> Vec<EnabledMoves> {
+    let mut all = vec![EnabledMoves::default(); run.members.len()];
     for (process, work) in run.work() {
         let position = |at| run.position_of(at);
         all[process].work.extend(work.map_connection(position));
@@ -92,14 +92,14 @@ fn options(case: &Case, run: &Execution<'_>) -> Vec<Options> {
             all[process].faults.extend(losses.into_iter().flatten());
         }
     }
-    for (process, (options, member)) in all.iter_mut().zip(&run.members).enumerate() {
+    for (process, (enabled, member)) in all.iter_mut().zip(&run.members).enumerate() {
         if case.may_crash(&case.processes[process]) && member.phase != Phase::Ended {
-            options.faults.push(Move::Crash(process));
+            enabled.faults.push(Move::Crash(process));
         }
-        options.is_blocked = run
+        enabled.is_blocked = run
             .connections_of(process)
             .any(|at| run.connections[at].is_busy());
-        options.is_running_program = member.is_program() && member.phase == Phase::Running;
+        enabled.is_running_program = member.is_program() && member.phase == Phase::Running;
     }
     all
 }
@@ -118,7 +118,7 @@ pub(super) fn follow(
     let lacks_added_statements = matches!(plan.prefix, Prefix::BeforeRewriting(_));
     run.start_processes(case)?;
     run.take_step(None);
-    let mut current = options(case, run);
+    let mut current = enabled_moves(case, run);
     let mut record = RunRecord::default();
     let path = &mut record.path;
     path.is_lockstep = prefix.is_empty();
@@ -154,18 +154,18 @@ pub(super) fn follow(
             }
             // The work of a timer counts as a part of the previous step.
             run.take_step(None);
-            current = options(case, run);
+            current = enabled_moves(case, run);
             match path.steps.last_mut() {
                 Some(step) => {
                     step.footprint = Footprint::global();
-                    step.options = current.iter().cloned().enumerate().collect();
+                    step.enabled = current.iter().cloned().enumerate().collect();
                 }
                 None => path.start.clone_from(&current),
             }
             continue;
         };
         let is_possible = |(process, chosen): &(usize, Move)| {
-            let Options { work, faults, .. } = &current[*process];
+            let EnabledMoves { work, faults, .. } = &current[*process];
             work.contains(chosen) || faults.contains(chosen)
         };
         let is_added = |(process, chosen): &(usize, Move)| {
@@ -182,7 +182,7 @@ pub(super) fn follow(
         let chosen = choice
             .1
             .map_connection(|nth| run.connection_at(choice.0, nth));
-        let chosen = chosen.expect("the options of a process name its own connections");
+        let chosen = chosen.expect("the moves of a process name its own connections");
         let first_event = run.events.len();
         let waiters = run.connections.iter().filter(|c| c.is_busy());
         let mut waiters = Vec::from_iter(waiters.map(|connection| connection.process));
@@ -191,8 +191,8 @@ pub(super) fn follow(
         waiters.retain(|process| run.tracker().is_none() || involved.contains(process));
         // The order in which several waiters have resumed may show only in a later step.
         has_had_rivals |= waiters.len() > 1;
-        let previous = std::mem::replace(&mut current, options(case, run));
-        let took_part = |(process, now): &(usize, Options)| {
+        let previous = std::mem::replace(&mut current, enabled_moves(case, run));
+        let took_part = |(process, now): &(usize, EnabledMoves)| {
             *process == choice.0 || involved.contains(process) || *now != previous[*process]
         };
         path.steps.push(Step {
@@ -202,7 +202,7 @@ pub(super) fn follow(
             footprint,
             signature: signature(&run.events[first_event..]),
             may_vary: has_had_rivals || !waiters.is_empty(),
-            options: Vec::from_iter(current.iter().cloned().enumerate().filter(took_part)),
+            enabled: Vec::from_iter(current.iter().cloned().enumerate().filter(took_part)),
         });
     }
     if let Some(tracker) = run.tracker() {

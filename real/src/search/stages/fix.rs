@@ -7,8 +7,8 @@ use rowlock_model::finding::Finding;
 use rowlock_model::verdict::Verdict;
 
 use super::counterexample::Counterexample;
-use super::progress::Progress;
 use super::reproduce::is_artifact;
+use super::results::StageResults;
 use super::search::Search;
 use super::serial::SerialRuns;
 use crate::halt::{Discarded, Halt};
@@ -21,11 +21,11 @@ use crate::search::run::{Order, Prefix, Runner, retry};
 /// order refutes most changes, so it is run first, before the change gets serial runs of its own.
 pub(crate) fn try_fix(
     runner: &mut dyn Runner,
-    progress: &mut Progress<'_>,
+    results: &mut StageResults<'_>,
     original: Option<(&SerialRuns, &Order)>,
     tolerated: &[Finding],
 ) -> Result<Verdict, Halt> {
-    let options = progress.options;
+    let options = results.options;
     let refute = |runner: &mut dyn Runner, serial: &SerialRuns, all: Vec<Counterexample>| {
         for found in all {
             let is_tolerated = |finding| tolerated.iter().any(|other| other.covers(finding));
@@ -51,7 +51,7 @@ pub(crate) fn try_fix(
             return Ok(verdict);
         }
     }
-    progress.after_serial_runs(runner, |runner, Progress { serial, search, .. }| {
+    results.after_serial_runs(runner, |runner, StageResults { serial, search, .. }| {
         serial.perturb(runner, options.case)?;
         // The search may not reach that order by itself: the lockstep exceeds a bound on preemptions.
         if let Some((_, order)) = original {

@@ -8,15 +8,15 @@
 //! | 4 | [`locate()`] | One order for each race, which is reproduced in turn |
 //! | 5 | [`try_fix`] | The verdict on a changed case |
 //!
-//! [`check`] calls the first four. The caller then derives a change from each cause, and tries it.
+//! [`find_violations`] calls the first four. The caller then derives a change from each cause, and tries it.
 
 mod counterexample;
 mod findings;
 mod fix;
 mod locate;
 mod pauses;
-mod progress;
 mod reproduce;
+mod results;
 mod search;
 mod serial;
 #[cfg(test)]
@@ -32,37 +32,40 @@ pub(super) use self::counterexample::{breach_of, is_judged};
 pub(super) use self::findings::Findings;
 pub(super) use self::fix::try_fix;
 use self::locate::locate;
-pub(super) use self::progress::Progress;
 use self::reproduce::{is_artifact, reproduce};
+pub(super) use self::results::StageResults;
 pub(super) use self::serial::{SerialRuns, find_serial_failures, run_serial_orders};
 use super::run::{Processes, Runner, optional};
 use crate::halt::Halt;
 
-/// Searches a case. Returns its verdict apart from the findings, which are left in `progress`.
-pub(super) fn check(runner: &mut dyn Runner, progress: &mut Progress<'_>) -> Result<Verdict, Halt> {
-    let options = progress.options;
-    progress.after_serial_runs(runner, |runner, progress| {
+/// Searches a case. Returns its verdict apart from the findings, which are left in `results`.
+pub(super) fn find_violations(
+    runner: &mut dyn Runner,
+    results: &mut StageResults<'_>,
+) -> Result<Verdict, Halt> {
+    let options = results.options;
+    results.after_serial_runs(runner, |runner, results| {
         // Most races of a scan never differ from their serial runs, and so can do without this run.
         if options.test.is_none() {
-            progress.serial.perturb(runner, options.case)?;
+            results.serial.perturb(runner, options.case)?;
         }
-        while let Some(mut found) = progress
+        while let Some(mut found) = results
             .search
-            .next_counterexamples(runner, &mut progress.serial)?
+            .next_counterexamples(runner, &mut results.serial)?
         {
             let mut last = found.pop_if(|last| options.stops_at(last.finding()));
-            let has_new = add_findings(runner, progress, found)?;
+            let has_new = add_findings(runner, results, found)?;
             if has_new && last.is_none() {
-                last = locate_findings(runner, progress, None)?;
+                last = locate_findings(runner, results, None)?;
             }
             if let Some(last) = last {
-                return explain_last(runner, progress, last).map(Verdict::from);
+                return explain_last(runner, results, last).map(Verdict::from);
             }
         }
         // Each warm server gets the request of the other. Otherwise the state that only the second request
         // leaves in memory might never show.
-        progress.serial.run_control(runner, Processes::Exchanged)?;
-        Ok(progress.search.verdict())
+        results.serial.run_control(runner, Processes::Exchanged)?;
+        Ok(results.search.verdict())
     })
 }
 
@@ -71,14 +74,14 @@ pub(super) fn check(runner: &mut dyn Runner, progress: &mut Progress<'_>) -> Res
 /// A counterexample is added before it is located, so that no limit can lose it.
 fn add_findings(
     runner: &mut dyn Runner,
-    progress: &mut Progress<'_>,
+    results: &mut StageResults<'_>,
     all: Vec<Counterexample>,
 ) -> Result<bool, Halt> {
-    let options = progress.options;
-    let findings = &mut progress.findings;
+    let options = results.options;
+    let findings = &mut results.findings;
     let mut new = Vec::new();
     for found in all {
-        if findings.is_new(&found) && !is_artifact(runner, options, &progress.serial, &found)? {
+        if findings.is_new(&found) && !is_artifact(runner, options, &results.serial, &found)? {
             findings.select(&found);
             new.retain(|earlier| !found.supersedes(earlier));
             new.push(found);
@@ -86,7 +89,7 @@ fn add_findings(
     }
     let has_new = !new.is_empty();
     for found in new {
-        let repeated = reproduce(runner, options, &mut progress.serial, &found)?;
+        let repeated = reproduce(runner, options, &mut results.serial, &found)?;
         findings.has_unreproduced |= !repeated.iter().any(|second| found.is_reproduced_by(second));
         if let Some(violation) = repeated {
             findings.add(found, violation);
@@ -99,27 +102,27 @@ fn add_findings(
 /// Returns a counterexample without a finding, such as that of a stated property, if a pause has one.
 fn locate_findings(
     runner: &mut dyn Runner,
-    progress: &mut Progress<'_>,
+    results: &mut StageResults<'_>,
     last: Option<&Violation>,
 ) -> Result<Option<Counterexample>, Halt> {
-    let all = progress.findings.violations().chain(last);
+    let all = results.findings.violations().chain(last);
     let unexplained = all.filter(|violation| violation.blame.is_empty());
     let unexplained = Vec::from_iter(unexplained.flat_map(|violation| &violation.finding));
-    let Progress { serial, search, .. } = progress;
+    let StageResults { serial, search, .. } = results;
     let mut located = locate(runner, serial, search, &unexplained)?;
     let stated = located.counterexamples.pop_if(|c| c.finding().is_none());
-    add_findings(runner, progress, located.counterexamples)?;
+    add_findings(runner, results, located.counterexamples)?;
     located.limit.map(Halt::Limit).map_or(Ok(stated), Err)
 }
 
 /// Explains the counterexample at which the search stops. Its violation stands even if that fails.
 fn explain_last(
     runner: &mut dyn Runner,
-    progress: &mut Progress<'_>,
+    results: &mut StageResults<'_>,
     last: Counterexample,
 ) -> Result<Violation, Halt> {
     // The violation would have no source lines if the time limit stopped this run.
-    let is_interrupted = progress.options.limits.is_interrupted;
+    let is_interrupted = results.options.limits.is_interrupted;
     let interrupt = || {
         if is_interrupted() {
             ControlFlow::Break("interrupted".to_owned())
@@ -127,9 +130,9 @@ fn explain_last(
             ControlFlow::Continue(())
         }
     };
-    let mut options = *progress.options;
+    let mut options = *results.options;
     options.interrupt = &interrupt;
-    let repeated = reproduce(runner, &options, &mut progress.serial, &last);
+    let repeated = reproduce(runner, &options, &mut results.serial, &last);
     let is_same = |second: &Violation| {
         second.property == last.violation.property && last.is_reproduced_by(second)
     };
@@ -138,9 +141,9 @@ fn explain_last(
     if !is_judged(&violation) || !violation.blame.is_empty() || violation.is_due_to_new_schema() {
         return Ok(violation);
     }
-    if let Some(stated) = optional(locate_findings(runner, progress, Some(&violation)))?.flatten() {
-        return explain_last(runner, progress, stated);
+    if let Some(stated) = optional(locate_findings(runner, results, Some(&violation)))?.flatten() {
+        return explain_last(runner, results, stated);
     }
-    let replacement = progress.findings.replacement_for(&violation);
+    let replacement = results.findings.replacement_for(&violation);
     Ok(replacement.cloned().unwrap_or(violation))
 }

@@ -1,7 +1,7 @@
 //! Derives the [race windows](rowlock_oracle::windows) of a case from the runs in which one process is paused.
 //!
-//! A *sample* is any run in which the first process is paused once, and the others then run without a
-//! preemption. The windows are known once there is a sample after each statement that can go stale, and
+//! A *paused run* is any run in which the first process is paused once, and the others then run without a
+//! preemption. The windows are known once there is such a run after each statement that can go stale, and
 //! before each that seems to start a window.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,13 +39,13 @@ struct Position {
 
 /// The result of a run in which a process was paused.
 #[derive(Debug)]
-struct Sample {
+struct PausedRun {
     counterexample: Option<Counterexample>,
     /// The statements of that process.
     sent: Vec<Arc<str>>,
 }
 
-/// The samples of the processes of one group, and the statements after which they can be paused.
+/// The runs of the processes of one group, and the statements after which they can be paused.
 #[derive(Debug, Default)]
 struct Group {
     /// A process of the group with its first move, and the first move of another process.
@@ -55,12 +55,12 @@ struct Group {
     /// The statements of a process of the group in a serial run in which it comes last.
     sent_if_last: Option<Vec<Arc<str>>>,
     /// Each pause that has been run, by the number of moves before it.
-    samples: BTreeMap<usize, Sample>,
+    runs: BTreeMap<usize, PausedRun>,
 }
 
 /// The results of the runs with at most one pause, by the group of the process that goes first.
 #[derive(Debug, Default)]
-pub(super) struct Pauses {
+pub(super) struct PausedRuns {
     groups: BTreeMap<Arc<str>, Group>,
     /// The tables that a process has written when it went first, or in a run with a finding.
     written: BTreeSet<Arc<str>>,
@@ -68,7 +68,7 @@ pub(super) struct Pauses {
     requested: Vec<Order>,
 }
 
-impl Sample {
+impl PausedRun {
     fn symptoms(&self) -> Option<&Symptoms> {
         self.counterexample.as_ref()?.symptoms.as_ref()
     }
@@ -101,15 +101,15 @@ impl Group {
     }
 
     /// Returns each position with the result of a pause there, or before the next one, if that is known.
-    fn results(&self, written: &BTreeSet<Arc<str>>) -> Vec<(Position, Option<&Sample>)> {
+    fn results(&self, written: &BTreeSet<Arc<str>>) -> Vec<(Position, Option<&PausedRun>)> {
         let positions = self.positions(written);
         let result = |(at, position): (usize, &Position)| {
             let next = positions.get(at + 1).map(|next| next.after + 1);
-            let mut samples = self.samples.range(position.moves..);
-            let sample = samples
+            let mut runs = self.runs.range(position.moves..);
+            let paused = runs
                 .next()
                 .filter(|(moves, _)| next.is_none_or(|n| **moves < n));
-            (*position, sample.map(|(_, sample)| sample))
+            (*position, paused.map(|(_, paused)| paused))
         };
         positions.iter().enumerate().map(result).collect()
     }
@@ -134,7 +134,7 @@ impl Group {
                 follows_check || symptoms.exceeds(last_known)
             });
             match result {
-                Some(sample) => last_known = sample.symptoms(),
+                Some(paused) => last_known = paused.symptoms(),
                 None if tries_writes || position.follows_check || precedes_start => {
                     let before = solo[..position.moves].iter();
                     let before = before.map(|step| (process, step.choice));
@@ -147,7 +147,7 @@ impl Group {
     }
 }
 
-impl Pauses {
+impl PausedRuns {
     /// Adds a run, which has ended with this counterexample or without any.
     pub(super) fn add(
         &mut self,
@@ -176,11 +176,11 @@ impl Pauses {
         let group = self.groups.entry(Arc::clone(&first.group)).or_default();
         let is_paused = run.path.steps[switch].default.0 == order[0].0;
         if is_paused {
-            let sample = Sample {
+            let paused = PausedRun {
                 counterexample: counterexample.cloned(),
                 sent: statements_of(&run.events, &first.label),
             };
-            group.samples.insert(switch, sample);
+            group.runs.insert(switch, paused);
             return;
         }
         let steps = run.path.steps[..switch].iter();
@@ -211,9 +211,9 @@ impl Pauses {
         for group in self.groups.values() {
             let results = group.results(&self.written).into_iter();
             let known = Vec::from_iter(results.filter_map(|(at, result)| Some((at, result?))));
-            let pauses = known.iter().map(|(position, sample)| Pause {
+            let pauses = known.iter().map(|(position, paused)| Pause {
                 follows_check: position.follows_check,
-                symptoms: sample.symptoms(),
+                symptoms: paused.symptoms(),
             });
             for window in windows(&Vec::from_iter(pauses)) {
                 let step = |at: &usize| known[*at].0.after;

@@ -13,7 +13,7 @@ use rowlock_oracle::{Judgment, SearchFacts, vacuity};
 use rowlock_scenarios::scenario::{Body, When};
 
 use super::counterexample::Counterexample;
-use super::pauses::{Pauses, promising_orders};
+use super::pauses::{PausedRuns, promising_orders};
 use super::serial::SerialRuns;
 use super::unfolding::Unfolding;
 use crate::activity::Activity;
@@ -38,7 +38,7 @@ pub(crate) struct Search<'a> {
     options: &'a SearchOptions<'a>,
     pub(crate) counts: Counts,
     pub(crate) activity: Activity,
-    pub(super) pauses: Pauses,
+    pub(super) pauses: PausedRuns,
     pub(super) unfolding: Unfolding,
     /// The prefixes that remain of [`Orders::Promising`].
     promising: VecDeque<Order>,
@@ -59,7 +59,7 @@ impl<'a> Search<'a> {
             options,
             counts: Counts::default(),
             activity: Activity::default(),
-            pauses: Pauses::default(),
+            pauses: PausedRuns::default(),
             unfolding: Unfolding::new(options.case, options.test.map(|test| test.cache)),
             promising: VecDeque::new(),
             completed_bounds: 0,

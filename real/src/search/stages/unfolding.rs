@@ -15,7 +15,7 @@ use std::sync::Arc;
 use rowlock_scenarios::Case;
 
 use crate::halt::{Halt, Interrupt, check_interrupt};
-use crate::search::run::{Footprint, Move, Options, Order, Path, Step};
+use crate::search::run::{EnabledMoves, Footprint, Move, Order, Path, Step};
 
 /// The index of a process's last event, if it has one.
 type Last = Option<usize>;
@@ -191,7 +191,7 @@ impl Unfolding {
                     is_predicted &= known.is_empty() || step.may_vary;
                     let shape = self.intern(Shape {
                         mover: choice.0,
-                        processes: step.options.iter().map(|(process, _)| *process).collect(),
+                        processes: step.enabled.iter().map(|(process, _)| *process).collect(),
                         footprint,
                     });
                     let key = (choice.1, shape, self.causes(&state, shape));
@@ -247,7 +247,7 @@ impl Unfolding {
 
     fn has_result(&self, event: usize, step: &Step) -> bool {
         let known = self.step(event);
-        known.signature == step.signature && known.options == step.options
+        known.signature == step.signature && known.enabled == step.enabled
     }
 
     /// Returns the last event of each process that conflicts with a shape.
@@ -291,22 +291,22 @@ impl Unfolding {
 
     fn push(&self, state: &mut State, event: usize) {
         state.order.push(self.step(event).choice);
-        for (process, _) in &self.step(event).options {
+        for (process, _) in &self.step(event).enabled {
             state.histories[*process].push(event);
         }
     }
 
     fn pop(&self, state: &mut State, event: usize) {
         state.order.pop();
-        for (process, _) in &self.step(event).options {
+        for (process, _) in &self.step(event).enabled {
             state.histories[*process].pop();
         }
     }
 
-    fn options(&self, state: &State, process: usize) -> &Options {
+    fn enabled(&self, state: &State, process: usize) -> &EnabledMoves {
         let last = state.histories[process].last();
-        let entry = last.and_then(|e| self.step(*e).options.iter().find(|(p, _)| *p == process));
-        entry.map_or(&self.paths[0].start[process], |(_, options)| options)
+        let entry = last.and_then(|e| self.step(*e).enabled.iter().find(|(p, _)| *p == process));
+        entry.map_or(&self.paths[0].start[process], |(_, enabled)| enabled)
     }
 
     fn is_visible(&self, event: usize) -> bool {
@@ -319,7 +319,7 @@ impl Unfolding {
         let mut moves = Vec::new();
         for process in processes.clone() {
             moves.extend(
-                self.options(state, process)
+                self.enabled(state, process)
                     .work
                     .iter()
                     .map(|m| (process, *m)),
@@ -340,7 +340,7 @@ impl Unfolding {
         };
         for process in processes {
             let allowed = self
-                .options(state, process)
+                .enabled(state, process)
                 .faults
                 .iter()
                 .filter(is_allowed);
@@ -432,9 +432,9 @@ impl Unfolding {
     ) -> Vec<((usize, Move), Option<Budget>)> {
         // A step that commutes with all that the others can do is taken at once, and for free.
         let is_invisible = |choice: &&(usize, Move)| {
-            let options = self.options(state, choice.0);
-            options.work.len() == 1
-                && !options.is_blocked
+            let enabled = self.enabled(state, choice.0);
+            enabled.work.len() == 1
+                && !enabled.is_blocked
                 && self
                     .predict(state, **choice)
                     .is_some_and(|event| !self.is_visible(event))
@@ -492,11 +492,11 @@ mod tests {
                 footprint: Footprint::default(),
                 signature: signatures[at],
                 may_vary: at == 1,
-                options: vec![(0, Options::default())],
+                enabled: vec![(0, EnabledMoves::default())],
             };
             Path {
                 is_lockstep: false,
-                start: vec![Options::default()],
+                start: vec![EnabledMoves::default()],
                 steps: vec![step(0), step(1)],
             }
         };

@@ -15,7 +15,7 @@ use rowlock_scenarios::Case;
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::Operation::*;
-use crate::search::run::{Breach, Footprint, Move, Object, Options, Reach};
+use crate::search::run::{Breach, EnabledMoves, Footprint, Move, Object, Reach};
 
 /// One line of a program. A string names a table. A process has one variable, which starts at 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,14 +176,14 @@ impl<'a> Application<'a> {
         (self.status(process).is_none() && !is_waiting).then_some(operation)
     }
 
-    pub(super) fn options(&self) -> Vec<Options> {
-        let options = |process| Options {
+    pub(super) fn enabled(&self) -> Vec<EnabledMoves> {
+        let enabled = |process| EnabledMoves {
             work: Vec::from_iter(self.pending(process).map(|_| Move::Release(0))),
             faults: Vec::from_iter(self.pending(process).map(|_| Move::Crash(process))),
             is_blocked: self.is_blocked(process),
             is_running_program: self.status(process).is_none(),
         };
-        (0..self.processes.len()).map(options).collect()
+        (0..self.processes.len()).map(enabled).collect()
     }
 
     /// Ends a process that does not hold the lock. Its client gets the status 502.

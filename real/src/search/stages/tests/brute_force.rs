@@ -48,7 +48,7 @@ fn generate(seed: u64) -> Vec<Vec<Operation>> {
 fn interleavings(application: Application<'_>, last: Option<usize>) -> Vec<(Application<'_>, u32)> {
     let can_move = |process: &usize| application.pending(*process).is_some();
     let mut ends = Vec::new();
-    for process in (0..application.options().len()).filter(can_move) {
+    for process in (0..application.enabled().len()).filter(can_move) {
         let preempts = last.filter(can_move).is_some_and(|last| last != process);
         let mut next = application.clone();
         next.step(process);

@@ -13,10 +13,10 @@ impl ModelRunner {
     ) -> Verdict {
         self.with_options(|runner, mut options| {
             keep_going(&mut options);
-            let mut progress = Progress::new(&options);
+            let mut results = StageResults::new(&options);
             let original = original.map(|(serial, order)| (serial, order));
-            let result = try_fix(runner, &mut progress, original, tolerated);
-            progress
+            let result = try_fix(runner, &mut results, original, tolerated);
+            results
                 .conclude(runner, result, Scope::default())
                 .unwrap()
                 .verdict
@@ -28,11 +28,11 @@ impl ModelRunner {
 fn search_original(program: &[Operation]) -> (SerialRuns, Order) {
     twice(program).with_options(|runner, mut options| {
         keep_going(&mut options);
-        let mut progress = Progress::new(&options);
-        check(runner, &mut progress).unwrap();
-        let worst = progress.findings.violations().next().unwrap();
-        let order = progress.findings.order_of(worst.finding.as_ref().unwrap());
-        (progress.serial, order.unwrap().clone())
+        let mut results = StageResults::new(&options);
+        find_violations(runner, &mut results).unwrap();
+        let worst = results.findings.violations().next().unwrap();
+        let order = results.findings.order_of(worst.finding.as_ref().unwrap());
+        (results.serial, order.unwrap().clone())
     })
 }
 
@@ -102,7 +102,7 @@ fn a_violation_at_which_the_search_stops_is_never_tolerated() {
     let verdict = twice(LOST_UPDATE).with_options(|runner, options| {
         try_fix(
             runner,
-            &mut Progress::new(&options),
+            &mut StageResults::new(&options),
             None,
             &[finding(FindingKind::Lost, &["x"])],
         )

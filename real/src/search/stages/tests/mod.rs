@@ -30,7 +30,7 @@ use rowlock_oracle::{KnownTurn, TurnPosition};
 use self::application::Operation::{self, *};
 use self::runner::Call::{self, *};
 use self::runner::{Edit, ModelRunner, count, every, nth, since, until_remedied};
-use super::{Progress, check};
+use super::{StageResults, find_violations};
 use crate::halt::{Halt, MemorySymptom, ProxyError, Retry};
 use crate::search::options::{Orders, RecordedTest, SearchLimits, SearchOptions};
 use crate::search::run::Processes::{Exchanged, Logging, Unrecorded};
@@ -81,9 +81,9 @@ impl ModelRunner {
     ) -> Result<Exploration, ProxyError> {
         self.with_options(|runner, mut options| {
             configure(&mut options);
-            let mut progress = Progress::new(&options);
-            let result = check(runner, &mut progress);
-            progress
+            let mut results = StageResults::new(&options);
+            let result = find_violations(runner, &mut results);
+            results
                 .conclude(runner, result, Scope::default())
                 .map_err(Halt::into_error)
         })

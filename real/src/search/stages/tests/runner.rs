@@ -231,7 +231,7 @@ impl ModelRunner {
 fn follow(application: &mut Application<'_>, plan: &RunPlan<'_>) -> RunRecord {
     let (Prefix::Exact(mut prefix) | Prefix::BeforeRewriting(mut prefix)) = plan.prefix;
     let mut record = RunRecord::default();
-    let mut current = application.options();
+    let mut current = application.enabled();
     record.path.is_lockstep = prefix.is_empty();
     record.path.start = current.clone();
     while let Some(default) = record.path.default_choice(&current)
@@ -255,18 +255,18 @@ fn follow(application: &mut Application<'_>, plan: &RunPlan<'_>) -> RunRecord {
             Move::Crash(process) => application.crash(process),
             _ => application.step(choice.0),
         };
-        let previous = std::mem::replace(&mut current, application.options());
-        let mut options = Vec::from_iter(current.iter().cloned().enumerate());
-        options.retain(|(process, now)| *process == choice.0 || *now != previous[*process]);
+        let previous = std::mem::replace(&mut current, application.enabled());
+        let mut enabled = Vec::from_iter(current.iter().cloned().enumerate());
+        enabled.retain(|(process, now)| *process == choice.0 || *now != previous[*process]);
         record.path.steps.push(Step {
             choice,
             default,
             events: first_event..application.events.len(),
             footprint,
-            // Every statement affects one row, and a wait shows in the options.
+            // Every statement affects one row, and a wait shows in the enabled moves.
             signature: 0,
             may_vary: false,
-            options,
+            enabled,
         });
         let mut breaches = application.breaches.iter();
         record.is_cut = breaches.any(|breach| plan.options.stops_at(breach.finding.as_ref()));

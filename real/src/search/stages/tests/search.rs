@@ -74,7 +74,7 @@ fn the_caller_is_told_of_each_order() {
             on_run: &|counts| seen.borrow_mut().push(counts.executions),
             ..options
         };
-        check(runner, &mut Progress::new(&options)).unwrap();
+        find_violations(runner, &mut StageResults::new(&options)).unwrap();
     });
     assert_eq!(seen.take(), [1, 2, 3]);
 }

@@ -18,16 +18,16 @@ use crate::search::run::{Runner, retry};
 const DEADLOCK_NOTE: &str = "a deadlock can occur, and is retried or handled";
 
 /// The results of the stages so far. They remain when a limit stops the search.
-pub(crate) struct Progress<'a> {
+pub(crate) struct StageResults<'a> {
     pub(crate) options: &'a SearchOptions<'a>,
     pub(crate) serial: SerialRuns,
     pub(crate) search: Search<'a>,
     pub(crate) findings: Findings,
 }
 
-impl<'a> Progress<'a> {
-    pub(crate) fn new(options: &'a SearchOptions<'a>) -> Progress<'a> {
-        Progress {
+impl<'a> StageResults<'a> {
+    pub(crate) fn new(options: &'a SearchOptions<'a>) -> StageResults<'a> {
+        StageResults {
             options,
             serial: SerialRuns::default(),
             search: Search::new(options),
@@ -43,14 +43,14 @@ impl<'a> Progress<'a> {
         stages: impl Fn(&mut dyn Runner, &mut Self) -> Result<Verdict, Halt>,
     ) -> Result<Verdict, Halt> {
         let SearchOptions { case, test, .. } = *self.options;
-        let attempt = |runner: &mut dyn Runner, progress: &mut Self| {
-            if case.guarantees.contains(&Guarantee::NoRace) && progress.serial.is_empty() {
-                progress.serial = run_serial_orders(runner, case, test)?;
-                progress.serial.check_setup()?;
+        let attempt = |runner: &mut dyn Runner, results: &mut Self| {
+            if case.guarantees.contains(&Guarantee::NoRace) && results.serial.is_empty() {
+                results.serial = run_serial_orders(runner, case, test)?;
+                results.serial.check_setup()?;
             }
-            match progress.serial.endless() {
+            match results.serial.endless() {
                 Some(label) => Ok(Verdict::Vacuous(VacuousReason::NoSerialEnd(label.into()))),
-                None => stages(runner, progress),
+                None => stages(runner, results),
             }
         };
         retry(runner, Discarded::Everything, |runner| {
@@ -70,7 +70,7 @@ impl<'a> Progress<'a> {
                 self.search.restart();
                 self.findings = Findings::default();
             }
-            Discarded::Everything => *self = Progress::new(self.options),
+            Discarded::Everything => *self = StageResults::new(self.options),
         }
     }
 
