@@ -76,8 +76,9 @@ impl<'a> StageResults<'a> {
 
     /// Returns the verdict, apart from the findings, of stages that have ended with this result.
     fn verdict(&self, result: Result<Verdict, Halt>) -> Result<Verdict, Halt> {
+        let has_unreproduced = self.findings.has_unreproduced;
         let verdict = match result {
-            Err(Halt::Limit(reason)) => return Ok(self.search.stopped(reason)),
+            Err(Halt::Limit(reason)) => return Ok(self.search.stopped(reason, has_unreproduced)),
             // Neither the loss of the server nor Ctrl-C, which also ends the programs, may cost a finding.
             Err(Halt::Error(error))
                 if self.findings.violations().next().is_some()
@@ -93,7 +94,7 @@ impl<'a> StageResults<'a> {
             Verdict::Holds
                 | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten)
         );
-        Ok(if is_about_all_orders && self.findings.has_unreproduced {
+        Ok(if is_about_all_orders && has_unreproduced {
             Verdict::stopped("an order had a wrong outcome, but not when it was repeated")
         } else if is_about_all_orders && self.options.orders == Orders::Promising {
             Verdict::stopped("only the most promising orders were tried")

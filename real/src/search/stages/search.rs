@@ -252,10 +252,11 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the verdict of a search that a limit has stopped, with the bound that it has completed.
-    pub(super) fn stopped(&self, reason: String) -> Verdict {
+    /// It claims no bound if it `has_unreproduced` findings, since one of those may lie within that.
+    pub(super) fn stopped(&self, reason: String, has_unreproduced: bool) -> Verdict {
         let runs = SearchStage::AfterRuns(self.counts.executions);
         let reason = IncompleteReason::Stopped(reason).at(runs);
-        let is_sound = self.verdict() == Verdict::Holds;
+        let is_sound = self.verdict() == Verdict::Holds && !has_unreproduced;
         Verdict::Incomplete(match BOUNDS[..self.completed_bounds].last() {
             Some(bound) if is_sound => reason.at(SearchStage::AfterPreemptions(*bound)),
             _ => reason,

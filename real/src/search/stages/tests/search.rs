@@ -2,10 +2,10 @@
 
 use std::cell::RefCell;
 
-use rowlock_model::ErrorClass;
+use rowlock_model::{ErrorClass, Guarantee};
 
 use super::*;
-use crate::search::run::{Footprint, Object, RunRecord};
+use crate::search::run::{Breach, Footprint, Object, RunRecord};
 
 /// Is correct, and no two of its orders are equivalent.
 const THREE_INCREMENTS: &[Operation] = &[Increment("x"); 3];
@@ -167,6 +167,23 @@ fn a_limit_reports_the_bound_that_has_been_completed() {
         with_gap.edit = |run, _| run.activity.add_gap("a timer fired");
         assert_eq!(completed_bound(&with_gap.check().verdict), None);
     }
+}
+
+#[test]
+fn a_limit_reports_no_bound_after_a_finding_that_was_not_reproduced() {
+    let mut runner = twice(THREE_INCREMENTS).halting(nth(7, Ordered), time_limit());
+    runner.edit = |run, log| {
+        if log.ends_with(&[Lockstep]) {
+            run.breaches.push(Breach {
+                property: Guarantee::NoLeak.into(),
+                detail: String::new(),
+                finding: Some(Finding::of(FindingKind::Leak)),
+            });
+        }
+    };
+    let verdict = runner.check_all().verdict;
+    assert_eq!(why_incomplete(&verdict), "time limit");
+    assert_eq!(completed_bound(&verdict), None);
 }
 
 #[test]
