@@ -90,7 +90,7 @@ pub(crate) fn check_interrupt(interrupt: Interrupt<'_>) -> Result<(), Halt> {
 pub(crate) enum Retry {
     /// The recorded reactions of the program with this label do not suffice for an order, and the program
     /// cannot take over in the middle of the run.
-    ExhaustedRecording(Arc<str>),
+    ExhaustedReactions(Arc<str>),
     /// Warm servers have sent other statements than in an earlier run. They load some data, and open some
     /// connections, only when a path first needs them.
     WarmUp,
@@ -124,7 +124,7 @@ pub(crate) enum Discarded {
 impl Retry {
     pub(crate) fn discards(&self) -> Discarded {
         match self {
-            Retry::ExhaustedRecording(_) => Discarded::Run,
+            Retry::ExhaustedReactions(_) => Discarded::Run,
             Retry::WarmUp => Discarded::ConcurrentRuns,
             Retry::VaryingReaction | Retry::ReorderedDeadlines | Retry::ChangedOracle => {
                 Discarded::Findings
@@ -165,7 +165,7 @@ pub(crate) enum MemorySymptom {
     /// It now has another number of effects outside the database.
     Effects,
     /// Other instances have not shown a finding again.
-    Unconfirmed,
+    Unreproduced,
 }
 
 impl fmt::Display for MemorySymptom {
@@ -180,7 +180,7 @@ impl fmt::Display for MemorySymptom {
             Self::Answers(_) | Self::Effects => {
                 write!(f, "gave the same requests another result")
             }
-            Self::Unconfirmed => write!(f, "gave a result that other processes did not"),
+            Self::Unreproduced => write!(f, "gave a result that other processes did not"),
         }
     }
 }

@@ -12,7 +12,7 @@ use rowlock_scenarios::spec::{
 };
 use tokio::runtime::Runtime;
 
-use crate::client::{self, Backend};
+use crate::client::{self, DbSession};
 use crate::harness::postgres::PostgresHarness;
 use crate::harness::{DeadlockTimeouts, harness_error, runtime, start_postgres, with_context};
 use crate::postgres::{frontend, message};
@@ -34,7 +34,7 @@ const SETTINGS: &str = "SET DateStyle = 'Postgres, MDY'; SET TimeZone = 'America
 pub struct LiveSpecHarness {
     // Declared before the runtime, so that sessions and servers are dropped first.
     connections: Vec<ConnectionState>,
-    watcher: Option<Backend>,
+    watcher: Option<DbSession>,
     harness: PostgresHarness,
     isolation: Option<Isolation>,
     runtime: Runtime,
@@ -43,7 +43,7 @@ pub struct LiveSpecHarness {
 /// A connection and the results received on it.
 #[derive(Debug)]
 struct ConnectionState {
-    link: Backend,
+    link: DbSession,
     busy: bool,
     done: bool,
     results: Results,

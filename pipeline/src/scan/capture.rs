@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rowlock_model::redact::Secrets;
-use rowlock_real::search::Recording;
+use rowlock_real::search::RacedRequest;
 use rowlock_reports::scan::Reason;
 
 use super::state::State;
@@ -98,7 +98,7 @@ pub(crate) enum Handler {
     /// The function [`PausedFork::FUNCTION`], which handles its own request whatever it receives.
     Fork(PausedFork),
     /// The application's command, with its arguments, and the request to send to it.
-    Command(Arc<[String]>, Recording),
+    Command(Arc<[String]>, RacedRequest),
 }
 
 /// A copy of the test process that was made just before a request, and is a fork server. It exits

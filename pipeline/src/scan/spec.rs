@@ -8,7 +8,7 @@ use rowlock_model::http::Request;
 use rowlock_model::{DatabaseName, Dialect, Guarantee};
 use rowlock_oracle::{Exemption, KnownTurn};
 use rowlock_real::proxy::Swap;
-use rowlock_real::search::{RecordedTest, Recording, ServerCommand, ServerProfile, TimeSlice};
+use rowlock_real::search::{RacedRequest, RecordedTest, ServerCommand, ServerProfile, TimeSlice};
 use rowlock_reports::scan::{Race, RaceReport, Reason};
 use rowlock_scenarios::scenario::{
     Body, CommandLine, External, Launch, Process, default_isolation,
@@ -69,7 +69,7 @@ impl RaceSpec {
     }
 
     /// Returns the recording of each process's request, if the application's server is a command.
-    fn recordings(&self) -> Option<Vec<&Recording>> {
+    fn recordings(&self) -> Option<Vec<&RacedRequest>> {
         let requests = self.both_requests();
         let recordings = requests.map(|request| match &request.replay.as_ref().ok()?.handler {
             Handler::Command(_, recording) => Some(recording),
@@ -209,7 +209,7 @@ fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Reques
             span: 0..0,
         },
         Handler::Command(argv, recording) => {
-            request = recording.raced.request.clone();
+            request = recording.recorded.request.clone();
             Launch::Command(CommandLine {
                 argv: argv.to_vec(),
                 directory: None,

@@ -1,4 +1,4 @@
-//! Waits for a [`Backend`] on tokio, instead of blocking the thread.
+//! Waits for a [`DbSession`] on tokio, instead of blocking the thread.
 
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -8,13 +8,13 @@ use rowlock_model::DbError;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-use super::Backend;
+use super::DbSession;
 use crate::error::from_io;
 
 /// A connection whose socket is registered with the runtime that opened it.
 #[derive(Debug)]
 pub(crate) struct AsyncBackend {
-    backend: Backend,
+    backend: DbSession,
     /// A duplicate of the socket that is only polled, so it may also be a TCP socket. Registering an
     /// `AsyncFd` would need `unsafe`.
     readiness: UnixStream,
@@ -23,7 +23,7 @@ pub(crate) struct AsyncBackend {
 impl AsyncBackend {
     /// Runs `log_in`, which blocks, on another thread.
     pub(crate) async fn open(
-        log_in: impl FnOnce() -> Result<Backend, DbError> + Send + 'static,
+        log_in: impl FnOnce() -> Result<DbSession, DbError> + Send + 'static,
     ) -> Result<AsyncBackend, DbError> {
         let backend = match tokio::task::spawn_blocking(log_in).await {
             Ok(backend) => backend?,
@@ -36,7 +36,7 @@ impl AsyncBackend {
     }
 
     /// Waits until `receive` yields something. Returns `None` if the server closes the connection.
-    pub(crate) async fn next<T>(&mut self, receive: fn(&mut Backend) -> Option<T>) -> Option<T> {
+    pub(crate) async fn next<T>(&mut self, receive: fn(&mut DbSession) -> Option<T>) -> Option<T> {
         loop {
             if let Some(received) = receive(self) {
                 return Some(received);
@@ -61,15 +61,15 @@ impl AsyncBackend {
 }
 
 impl Deref for AsyncBackend {
-    type Target = Backend;
+    type Target = DbSession;
 
-    fn deref(&self) -> &Backend {
+    fn deref(&self) -> &DbSession {
         &self.backend
     }
 }
 
 impl DerefMut for AsyncBackend {
-    fn deref_mut(&mut self) -> &mut Backend {
+    fn deref_mut(&mut self) -> &mut DbSession {
         &mut self.backend
     }
 }

@@ -56,7 +56,7 @@ enum Decoder {
 
 /// A connection to a backend process. No method blocks unless it says so.
 #[derive(Debug)]
-pub(crate) struct Backend {
+pub(crate) struct DbSession {
     socket: File,
     decoder: Decoder,
     unsent: VecDeque<u8>,
@@ -72,10 +72,10 @@ pub(crate) struct Backend {
     pub(crate) is_closed: bool,
 }
 
-impl Backend {
+impl DbSession {
     /// Opens the socket.
-    fn new(endpoint: &Endpoint, decoder: Decoder, sandbox: Sandbox) -> Result<Backend, DbError> {
-        Ok(Backend {
+    fn new(endpoint: &Endpoint, decoder: Decoder, sandbox: Sandbox) -> Result<DbSession, DbError> {
+        Ok(DbSession {
             socket: connect_socket(endpoint).map_err(from_io)?,
             decoder,
             unsent: VecDeque::new(),
@@ -89,13 +89,13 @@ impl Backend {
     }
 
     /// Connects for Rowlock's own use, and waits until the server is ready.
-    pub(crate) fn connect(target: &PostgresTarget, name: &str) -> Result<Backend, DbError> {
+    pub(crate) fn connect(target: &PostgresTarget, name: &str) -> Result<DbSession, DbError> {
         let parameters = [
             ("application_name".to_owned(), format!("rowlock {name}")),
             ("client_encoding".to_owned(), "UTF8".to_owned()),
             ("DateStyle".to_owned(), "ISO".to_owned()),
         ];
-        Backend::open(target, PROTOCOL_3_0, &parameters, "")
+        DbSession::open(target, PROTOCOL_3_0, &parameters, "")
     }
 
     /// Connects with a client's startup parameters, and waits until the server is ready. The user
@@ -105,8 +105,8 @@ impl Backend {
         version: u32,
         parameters: &[(String, String)],
         options: &str,
-    ) -> Result<Backend, DbError> {
-        let mut backend = Backend::new(
+    ) -> Result<DbSession, DbError> {
+        let mut backend = DbSession::new(
             target.endpoint(),
             Decoder::Postgres(Splitter::default()),
             target.sandbox,
@@ -248,11 +248,11 @@ impl Backend {
 
     /// Waits for the next message.
     fn next(&mut self) -> Result<Message, DbError> {
-        self.wait_for(Backend::receive)
+        self.wait_for(DbSession::receive)
     }
 
     /// Waits until `receive` yields something.
-    fn wait_for<T>(&mut self, receive: fn(&mut Backend) -> Option<T>) -> Result<T, DbError> {
+    fn wait_for<T>(&mut self, receive: fn(&mut DbSession) -> Option<T>) -> Result<T, DbError> {
         let start = Instant::now();
         loop {
             if let Some(received) = receive(self) {
@@ -317,7 +317,7 @@ impl Backend {
 }
 
 /// Waits up to `timeout` until one of the connections can make progress.
-pub(crate) fn wait<'a>(backends: impl IntoIterator<Item = &'a Backend>, timeout: Duration) {
+pub(crate) fn wait<'a>(backends: impl IntoIterator<Item = &'a DbSession>, timeout: Duration) {
     let open = backends.into_iter().filter(|backend| !backend.is_closed);
     let mut interests: Vec<PollFd<'_>> = open
         .map(|backend| {

@@ -11,7 +11,7 @@ use rowlock_model::{
 };
 use rowlock_mysql_packets::{Inbox, Login, Outbox, Packet};
 
-use super::{Backend, Decoder, Endpoint, RESPONSE_TIMEOUT, check_login_field};
+use super::{DbSession, Decoder, Endpoint, RESPONSE_TIMEOUT, check_login_field};
 use crate::error::from_io;
 use crate::mysql::MySqlTarget;
 use crate::mysql::decode::Format;
@@ -186,14 +186,14 @@ fn start_exchange(
     Ok((exchange, message))
 }
 
-impl Backend {
+impl DbSession {
     /// Connects with the options of a client's handshake, and waits until the server is ready. The
     /// user and the database are those of `target`.
-    pub(crate) fn open_mysql(target: &MySqlTarget, login: &Login) -> Result<Backend, DbError> {
+    pub(crate) fn open_mysql(target: &MySqlTarget, login: &Login) -> Result<DbSession, DbError> {
         check_login_field(target.user())?;
         check_login_field(target.database().unwrap_or_default())?;
         let decoder = Decoder::MySql(Inbox::default());
-        let mut backend = Backend::new(target.endpoint(), decoder, target.sandbox)?;
+        let mut backend = DbSession::new(target.endpoint(), decoder, target.sandbox)?;
         let greeting = backend.next_packet()?;
         if greeting.body.starts_with(&[0xff]) {
             return Err(packet::error(&greeting.body));
@@ -265,7 +265,7 @@ impl Backend {
     }
 
     fn next_packet(&mut self) -> Result<Packet, DbError> {
-        self.wait_for(Backend::receive_packet)
+        self.wait_for(DbSession::receive_packet)
     }
 
     fn run_command(&mut self, code: u8, sql: &str) -> Result<BatchResult, DbError> {
@@ -276,7 +276,7 @@ impl Backend {
         batch.error.take().map_or(Ok(batch), Err)
     }
 
-    /// Implements [`Backend::query`].
+    /// Implements [`DbSession::query`].
     pub(crate) fn query_mysql(
         &mut self,
         sql: &str,

@@ -20,7 +20,7 @@ use rowlock_model::{
 use rowlock_mysql_packets::Login;
 
 use crate::client::mysql::{self, COM_QUERY, COM_STMT_CLOSE, COM_STMT_PREPARE, command};
-use crate::client::{AsyncBackend, Backend, Endpoint, PREPARED_MAX};
+use crate::client::{AsyncBackend, DbSession, Endpoint, PREPARED_MAX};
 use crate::connection_url::mysql::MySqlUrl;
 use crate::error::UrlError;
 use crate::sandbox::{self, Sandbox};
@@ -131,7 +131,7 @@ impl MySqlTarget {
         let backend = AsyncBackend::open(move || {
             // Both servers have MariaDB's collation, which `SET NAMES` then replaces.
             let login = Login::internal(Dialect::MariaDb, target.found_rows);
-            let mut backend = Backend::open_mysql(&target, &login)?;
+            let mut backend = DbSession::open_mysql(&target, &login)?;
             backend.query(&target.settings, &[])?;
             if let Some(level) = target.isolation.map(Isolation::name) {
                 backend.query(
@@ -195,7 +195,7 @@ impl MySqlConn {
         self.check_open()?;
         self.backend.send(request);
         let mut reply = Reply::new(form);
-        while let Some(packet) = self.backend.next(Backend::receive_packet).await {
+        while let Some(packet) = self.backend.next(DbSession::receive_packet).await {
             if reply.push(packet) {
                 return Ok(reply);
             }

@@ -15,7 +15,7 @@ use rowlock_model::{
     sql_text,
 };
 
-use crate::client::{AsyncBackend, Backend, Endpoint, PREPARED_MAX};
+use crate::client::{AsyncBackend, DbSession, Endpoint, PREPARED_MAX};
 use crate::connection_url::environment::ProcessEnvironment;
 use crate::connection_url::postgres::PostgresUrl;
 use crate::error::UrlError;
@@ -183,14 +183,14 @@ impl PostgresTarget {
     }
 
     /// Logs in with the parameters of a session, and blocks until the server is ready.
-    pub(crate) fn log_in(&self) -> Result<Backend, DbError> {
+    pub(crate) fn log_in(&self) -> Result<DbSession, DbError> {
         let name = self
             .application_name
             .as_deref()
             .map(|name| ("application_name", name));
         let parameters = SESSION_PARAMETERS.into_iter().chain(name);
         let parameters = parameters.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        Backend::open(
+        DbSession::open(
             self,
             frontend::PROTOCOL_3_0,
             &Vec::from_iter(parameters),
@@ -289,7 +289,7 @@ impl PostgresConn {
     async fn exchange(&mut self, request: &[u8], sql: &str) -> Result<Vec<Message>, DbError> {
         self.check_open(sql)?;
         self.backend.send(request);
-        while let Some(received) = self.backend.next(Backend::receive).await {
+        while let Some(received) = self.backend.next(DbSession::receive).await {
             if message::COPY_RESPONSES.contains(&received.kind) {
                 self.is_abandoned = true;
                 self.backend.quit();
@@ -452,7 +452,7 @@ impl DriverConnection for PostgresConn {
             return Err(error);
         }
         while waits && self.notifications.is_empty() {
-            match self.backend.next(Backend::receive).await {
+            match self.backend.next(DbSession::receive).await {
                 Some(received) => self.keep(received),
                 None => return Err(self.connection_lost_error("")),
             }

@@ -19,7 +19,7 @@ use super::settings::Settings;
 use super::swap::Direction;
 use super::warm::SessionState;
 use super::{Halt, mysql};
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::harness::cached;
 use crate::postgres::frontend::{close_statement, encode_extended, frame};
 use crate::postgres::message::{self, Message, Reader};
@@ -76,7 +76,7 @@ pub(crate) struct Connection {
     /// The state of a MySQL connection, which uses only the buffer and the swap of `frontend`.
     pub(crate) mysql: Option<mysql::Session>,
     /// `None` before the startup message, and after the backend has exited.
-    pub(crate) backend: Option<Backend>,
+    pub(crate) backend: Option<DbSession>,
     pub(crate) held: Option<Request>,
     /// The requests that follow `held`, if a fix has added some.
     pub(crate) queued: VecDeque<Request>,
@@ -305,7 +305,7 @@ impl Connection {
         if self.mysql.is_some() {
             self.pump_mysql();
         } else {
-            while let Some(received) = self.backend.as_mut().and_then(Backend::receive) {
+            while let Some(received) = self.backend.as_mut().and_then(DbSession::receive) {
                 self.accept(&received);
             }
         }

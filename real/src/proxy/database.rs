@@ -18,7 +18,7 @@ use super::recording::{Recording, now_micros};
 use super::restore::{SavedRows, insert_rows};
 use super::warm::WarmServers;
 use super::{Halt, Interrupt, ProxyError, Totals};
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::harness::runtime;
 use crate::sandbox::Sandbox;
 use crate::target::Target;
@@ -29,19 +29,19 @@ pub(crate) type CatalogFacts = Arc<dyn Any + Send + Sync>;
 
 /// Reads the catalog of the initial state. `None` means that the tables that a statement writes
 /// cannot be known.
-type Analyze = fn(&mut Backend, &Case) -> Option<CatalogFacts>;
+type Analyze = fn(&mut DbSession, &Case) -> Option<CatalogFacts>;
 
 #[derive(Debug)]
 pub(crate) struct Database {
     // Field order matters: connections must be dropped before their server and their runtime.
     /// A connection to another database, which exists only on a throwaway PostgreSQL server.
-    pub(super) admin: RefCell<Option<Backend>>,
+    pub(super) admin: RefCell<Option<DbSession>>,
     /// The initial rows, while no run has them and restoring them is enough to reset the database.
     pub(crate) saved: RefCell<Option<SavedRows>>,
     /// The session for the queries of the next run, if the last one has left it usable.
-    pub(crate) observer: RefCell<Option<Backend>>,
+    pub(crate) observer: RefCell<Option<DbSession>>,
     /// Sessions that programs have used and that have been reset, each with how it was opened.
-    pub(super) spare_backends: RefCell<Vec<(String, Backend)>>,
+    pub(super) spare_backends: RefCell<Vec<(String, DbSession)>>,
     pub(crate) servers: RefCell<WarmServers>,
     pub(crate) totals: Cell<Totals>,
     pub(crate) dbms: Box<dyn Dbms>,
@@ -97,7 +97,7 @@ impl Database {
     }
 
     /// Opens an [observer](Dbms::connect_observer) in the database of the setup.
-    pub(crate) fn connect_observer(&self) -> Result<Backend, Halt> {
+    pub(crate) fn connect_observer(&self) -> Result<DbSession, Halt> {
         let observer = self.dbms.connect_observer(None);
         observer.map_err(Halt::server("cannot connect to the server"))
     }

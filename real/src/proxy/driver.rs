@@ -528,7 +528,7 @@ impl ProgramDriver {
     ) -> Result<(), Halt> {
         let varies = |(_, at): &(Edge, usize)| histories.nodes[*at].agreement == Agreement::Varies;
         if histories.reuse == Reuse::Always && self.skipped.iter().any(varies) {
-            return Err(Halt::Retry(Retry::ExhaustedRecording(self.label.clone())));
+            return Err(Halt::Retry(Retry::ExhaustedReactions(self.label.clone())));
         }
         if self.instance.is_none() {
             let instance =
@@ -540,7 +540,7 @@ impl ProgramDriver {
         for (edge, at) in std::mem::take(&mut self.skipped) {
             let reaction = self.react(&edge, Some(&histories.nodes[at].reaction), interrupt)?;
             if !histories.compare(at, &reaction)? && histories.reuse == Reuse::Always {
-                return Err(Halt::Retry(Retry::ExhaustedRecording(self.label.clone())));
+                return Err(Halt::Retry(Retry::ExhaustedReactions(self.label.clone())));
             }
         }
         Ok(())

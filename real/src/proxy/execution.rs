@@ -21,7 +21,7 @@ use super::restore::SavedRows;
 use super::swap::Swap;
 use super::{Halt, Interrupt, Totals, check_interrupt};
 use crate::activity::Activity;
-use crate::client::{self, Backend};
+use crate::client::{self, DbSession};
 use crate::harness::suspend::SuspendedBackends;
 
 /// The maximum time that a statement may run without completing or blocking.
@@ -188,18 +188,18 @@ impl Policy {
 }
 
 /// The session for the queries of a run, which may pass it on when it ends.
-pub(crate) struct Observer(Option<Backend>);
+pub(crate) struct Observer(Option<DbSession>);
 
 impl Deref for Observer {
-    type Target = Backend;
+    type Target = DbSession;
 
-    fn deref(&self) -> &Backend {
+    fn deref(&self) -> &DbSession {
         self.0.as_ref().expect("the run has not ended")
     }
 }
 
 impl DerefMut for Observer {
-    fn deref_mut(&mut self) -> &mut Backend {
+    fn deref_mut(&mut self) -> &mut DbSession {
         self.0.as_mut().expect("the run has not ended")
     }
 }

@@ -15,7 +15,7 @@ use rowlock_mysql_packets::{
     ANONYMOUS_CONNECTION_ID, Command, Inbox, Login, Outbox, Parameters, kills_anonymous_connection,
 };
 
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::client::mysql::{
     COM_INIT_DB, COM_QUERY, COM_RESET_CONNECTION, COM_STMT_CLOSE, command, interpolate,
 };
@@ -219,7 +219,7 @@ impl Session {
     /// Prepares those statements of an idle session again for which `replace` returns a text.
     pub(crate) fn prepare_again(
         &mut self,
-        backend: &mut Backend,
+        backend: &mut DbSession,
         replace: impl Fn(&str) -> Option<String>,
     ) -> Result<(), DbError> {
         for (id, (sql, _)) in &self.statements {
@@ -236,7 +236,7 @@ impl Session {
     /// Changes the level of an idle session's process from `last`. One that the client has set remains.
     pub(crate) fn change_isolation(
         &mut self,
-        backend: &mut Backend,
+        backend: &mut DbSession,
         last: Isolation,
         new: Isolation,
     ) -> Result<(), DbError> {

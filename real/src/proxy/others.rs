@@ -9,7 +9,7 @@ use rowlock_scenarios::Case;
 use super::database::Database;
 use super::live::Live;
 use super::{Halt, Interrupt, ProxyError};
-use crate::client::Backend;
+use crate::client::DbSession;
 
 /// The names that lead to the database of that name, if it exists.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl Database {
     /// Returns `name` if it leads to a database that a program has created.
     pub(super) fn created<'a>(
         &self,
-        observer: &mut Backend,
+        observer: &mut DbSession,
         name: &'a str,
     ) -> Result<Option<&'a str>, DbError> {
         let is_created = self.others.borrow().includes(name)
@@ -67,7 +67,7 @@ impl Database {
     }
 
     /// Returns the names of the databases, without those in which PostgreSQL's superuser works.
-    fn list(&self, observer: &mut Backend) -> Result<Vec<String>, DbError> {
+    fn list(&self, observer: &mut DbSession) -> Result<Vec<String>, DbError> {
         let rows = observer.query(self.dbms.info().databases, &[])?.rows;
         Ok(rows.iter().map(|row| row[0].to_string()).collect())
     }

@@ -10,7 +10,7 @@ use rowlock_model::{DbError, QueryResult, TransactionStatus};
 use super::connection::Connection;
 use super::dump::{as_text, text_rows};
 use super::live::{Live, SessionId};
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::postgres::message;
 
 /// The maximum time that a session of the proxy may take to end. A test may drop its database next.
@@ -32,7 +32,7 @@ pub struct Place {
 enum Session {
     Observer,
     /// One of the proxy in another database.
-    Own(Box<Backend>),
+    Own(Box<DbSession>),
     /// The index of a program's connection.
     Borrowed(usize),
 }

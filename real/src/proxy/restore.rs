@@ -8,7 +8,7 @@ use rowlock_model::{DbError, Dialect, Row, Value};
 use rowlock_oracle::Table;
 
 use super::tables::postgres_checksum;
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::harness::restore::{
     SavedTable, copy_mysql_rows, copy_mysql_rows_back, empty_mysql_tables,
 };
@@ -83,7 +83,7 @@ enum Saved {
 /// The initial rows, in temporary tables of a session that stays open.
 #[derive(Debug)]
 pub(crate) struct SavedRows {
-    session: Backend,
+    session: DbSession,
     saved: Saved,
     /// The state before the first [`load`](Self::load).
     empty: Option<Saved>,
@@ -98,13 +98,13 @@ pub(crate) struct SavedRows {
     pub(crate) written: Vec<Arc<str>>,
 }
 
-fn query(session: &mut Backend, sql: &str) -> Option<Vec<Row>> {
+fn query(session: &mut DbSession, sql: &str) -> Option<Vec<Row>> {
     Some(session.query(sql, &[]).ok()?.rows.to_vec())
 }
 
 /// Runs a script that inserts rows, without checking foreign keys or firing PostgreSQL's triggers.
 pub(crate) fn insert_rows(
-    session: &mut Backend,
+    session: &mut DbSession,
     dialect: Dialect,
     rows: &str,
 ) -> Result<(), DbError> {
@@ -125,7 +125,7 @@ pub(crate) fn insert_rows(
 
 impl SavedRows {
     /// Copies the current rows. Returns `None` if they could not be restored.
-    pub(crate) fn save(mut session: Backend, dialect: Dialect) -> Option<SavedRows> {
+    pub(crate) fn save(mut session: DbSession, dialect: Dialect) -> Option<SavedRows> {
         let saved = match dialect {
             Dialect::Postgres => save_postgres(&mut session),
             Dialect::MySql | Dialect::MariaDb => save_mysql(&mut session),
@@ -217,13 +217,13 @@ impl SavedRows {
     }
 }
 
-fn save_mysql(session: &mut Backend) -> Option<Saved> {
+fn save_mysql(session: &mut DbSession) -> Option<Saved> {
     // The rows must come back as they are, even a zero key or an invalid date.
     query(session, "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'")?;
     copy_mysql_rows(&mut |sql| query(session, sql)).map(Saved::MySql)
 }
 
-fn save_postgres(session: &mut Backend) -> Option<Saved> {
+fn save_postgres(session: &mut DbSession) -> Option<Saved> {
     query(session, POSTGRES_OBSTACLES).filter(Vec::is_empty)?;
     // This disables triggers and the checks of foreign keys.
     query(session, "SET session_replication_role = replica")?;
@@ -245,7 +245,7 @@ fn save_postgres(session: &mut Backend) -> Option<Saved> {
 }
 
 /// Copies the current rows of the tables, and returns the script that restores the sequences.
-fn copy_postgres(session: &mut Backend, tables: &mut [PostgresTable]) -> Option<String> {
+fn copy_postgres(session: &mut DbSession, tables: &mut [PostgresTable]) -> Option<String> {
     for table in tables {
         let oid = &table.oid;
         let item = &table.item;
@@ -284,7 +284,7 @@ fn copy_postgres(session: &mut Backend, tables: &mut [PostgresTable]) -> Option<
 /// Gives PostgreSQL's tables the pages and size estimates that restoring them would. All runs then
 /// get the same plans, and return unsorted rows in the same order, however they were reset.
 /// Returns whether the tables can be restored. If not, they are unchanged.
-pub(crate) fn rewrite_tables(mut session: Backend) -> bool {
+pub(crate) fn rewrite_tables(mut session: DbSession) -> bool {
     let is_done = matches!(save_postgres(&mut session), Some(Saved::Postgres(tables, _))
         if query(&mut session, &postgres_script(&tables, |_| true, true)).is_some());
     session.close(CLOSE_TIMEOUT);

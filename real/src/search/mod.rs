@@ -32,7 +32,7 @@ pub use self::confirm::{ConfirmationRun, MAX_ADVANCE};
 use self::confirm::{SimulatedViolation, transcript};
 use self::memory::Samples;
 pub use self::options::{
-    LazyTable, Orders, RecordedRequest, RecordedTest, Recording, SearchLimits, SearchOptions,
+    LazyTable, Orders, RacedRequest, RecordedRequest, RecordedTest, SearchLimits, SearchOptions,
     ServerCommand, ServerProfile, TimeSlice,
 };
 use self::run::retry;

@@ -178,9 +178,9 @@ impl RecordedRequest {
 
 /// The record that a test has made of the request of a process whose server is a command.
 #[derive(Clone, Debug)]
-pub struct Recording {
+pub struct RacedRequest {
     /// The request.
-    pub raced: Arc<RecordedRequest>,
+    pub recorded: Arc<RecordedRequest>,
     /// The status of its response.
     pub status: u16,
     /// The text of its statements.
@@ -189,7 +189,7 @@ pub struct Recording {
     pub logins: Vec<Vec<Arc<RecordedRequest>>>,
 }
 
-impl Recording {
+impl RacedRequest {
     /// Returns the `depth`th set of [`logins`](Self::logins), counting from 1, or the last one.
     pub(super) fn login(&self, depth: usize) -> &[Arc<RecordedRequest>] {
         let set = self.logins.iter().take(depth).next_back();
@@ -202,7 +202,7 @@ impl Recording {
 #[derive(Clone, Debug)]
 pub struct ServerCommand {
     /// The request of each process.
-    pub recordings: Vec<Recording>,
+    pub recordings: Vec<RacedRequest>,
     /// Is shared by all its races, which add to it.
     pub profile: Rc<RefCell<ServerProfile>>,
     /// Present if other races are waiting for their first runs.
@@ -239,7 +239,7 @@ pub(super) type RaceKey = Vec<usize>;
 /// The behavior of a server that earlier races have revealed.
 #[derive(Clone, Debug, Default)]
 pub struct ServerProfile {
-    /// Which [set of requests](Recording::login) an instance needs first.
+    /// Which [set of requests](RacedRequest::login) an instance needs first.
     pub(super) login_depth: usize,
     /// The numbers of the requests that depart from their tests on new processes too.
     pub(super) irreproducible: BTreeSet<usize>,

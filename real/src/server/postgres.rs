@@ -14,7 +14,7 @@ use super::{
     Installed, ServerError, SupervisedProcess, check_selection, create_sandbox, from_template,
     run_tool, template_name, version_matches,
 };
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::directory::private_directory;
 use crate::postgres::PostgresTarget;
 use crate::sandbox::{self, Sandbox, Secret};
@@ -169,7 +169,7 @@ impl PostgresServer {
         let intruder = PostgresTarget::on_socket(self.directory(), superuser(self.sandbox), ROLE);
         let started = Instant::now();
         // The reload is asynchronous.
-        while Backend::connect(&intruder, "intruder").is_ok() {
+        while DbSession::connect(&intruder, "intruder").is_ok() {
             if started.elapsed() > START_TIMEOUT {
                 return Err(failed()(std::io::ErrorKind::TimedOut.into()));
             }

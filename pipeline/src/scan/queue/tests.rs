@@ -1,7 +1,7 @@
 //! The decisions of the queue, on a clock that the tests move.
 
 use rowlock_model::finding::{Finding, FindingKind};
-use rowlock_real::search::{RecordedRequest, Recording};
+use rowlock_real::search::{RacedRequest, RecordedRequest};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::scan::Occurrence;
 
@@ -33,8 +33,8 @@ pub(crate) fn spec(name: &str) -> RaceSpec {
             lazy_tables: Vec::new(),
             issued: Vec::new(),
         };
-        let recording = Recording {
-            raced: request.into(),
+        let recording = RacedRequest {
+            recorded: request.into(),
             status: 200,
             statements: Vec::new(),
             logins: Vec::new(),

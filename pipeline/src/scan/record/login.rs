@@ -27,7 +27,7 @@ impl History {
         self.requests.len()
     }
 
-    /// Adds the next request, and returns its [logins](rowlock_real::search::Recording::logins): the
+    /// Adds the next request, and returns its [logins](rowlock_real::search::RacedRequest::logins): the
     /// requests that have issued its credentials, and then all that have used them too.
     pub(super) fn add(
         &mut self,

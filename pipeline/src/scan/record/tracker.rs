@@ -10,7 +10,7 @@ use rowlock_model::http::Request;
 use rowlock_model::sql_text::{Statement, Token};
 use rowlock_program::{Exchange, HttpProxy, JournalEntry, Reply, Worker};
 use rowlock_real::proxy::{Catalog, Live, Place, ProgramId, Reader, Sent, SessionId};
-use rowlock_real::search::{RecordedRequest, Recording};
+use rowlock_real::search::{RacedRequest, RecordedRequest};
 use rowlock_reports::scan::Reason;
 
 use super::super::capture::{Captured, Handler, Replay};
@@ -428,9 +428,9 @@ impl<'a> Tracker<'a> {
                 lazy_tables: state.lazy_tables(),
                 issued: credentials,
             });
-            let recording = Recording {
+            let recording = RacedRequest {
                 logins: self.history.add(&recorded),
-                raced: recorded,
+                recorded,
                 status,
                 statements: statements.clone(),
             };

@@ -19,7 +19,7 @@ use super::database::Database;
 use super::dump::Checksums;
 use super::execution::Execution;
 use super::{Halt, Place, ProxyError};
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::harness::mysql::MySqlHarness;
 use crate::harness::postgres::PostgresHarness;
 use crate::harness::{DeadlockTimeouts, start_postgres};
@@ -33,14 +33,14 @@ pub(super) fn open(
     target: &Target,
     sandbox: Sandbox,
     runtime: &Runtime,
-) -> Result<(Box<dyn Dbms>, Option<Backend>), ProxyError> {
+) -> Result<(Box<dyn Dbms>, Option<DbSession>), ProxyError> {
     let timeouts = DeadlockTimeouts::default();
     let failed = |error: &dyn std::fmt::Display| ProxyError::Server(error.to_string());
     let mut admin = None;
     let dbms = match target {
         Target::Postgres | Target::PostgresVersion(_) => {
             let server = start_postgres(target, sandbox)?;
-            let connected = Backend::connect(&server.admin_target("postgres"), "admin");
+            let connected = DbSession::connect(&server.admin_target("postgres"), "admin");
             admin = Some(connected.map_err(|error| failed(&error))?);
             postgres::new(runtime.block_on(PostgresHarness::on_server(server, timeouts))?)
         }
@@ -103,10 +103,10 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
         run: &mut Execution<'_>,
         at: usize,
         statements: &[String],
-    ) -> Result<Backend, DbError>;
+    ) -> Result<DbSession, DbError>;
 
     /// Opens a session like one of an earlier run, so that its statements can be sent again.
-    fn reconnect(&self, handshake: &Handshake, isolation: Isolation) -> Result<Backend, DbError>;
+    fn reconnect(&self, handshake: &Handshake, isolation: Isolation) -> Result<DbSession, DbError>;
 
     /// Returns the ID of each session whose reply the run awaits, with the IDs of the sessions that block
     /// it. An empty list means that the session is still working. Also stores the blockers in its request.
@@ -119,7 +119,7 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     fn place(&self, connection: &mut Connection) -> Option<Place>;
 
     /// Ends the session that has been taken from a connection, and waits until its locks are released.
-    fn close(&self, run: &mut Execution<'_>, at: usize, backend: Backend) -> Result<(), Halt>;
+    fn close(&self, run: &mut Execution<'_>, at: usize, backend: DbSession) -> Result<(), Halt>;
 
     /// Kills the session with this ID, and waits until its locks are released.
     fn terminate(&self, run: &mut Execution<'_>, pid: i32) -> Result<(), Halt>;
@@ -129,7 +129,7 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     /// Opens a session for the proxy's queries. The session must have a short lock timeout, because a
     /// query in a lock queue blocks the processes behind it. It must not be serializable, because its
     /// reads could then cause serialization failures in the processes.
-    fn connect_observer(&self, created: Option<&str>) -> Result<Backend, DbError>;
+    fn connect_observer(&self, created: Option<&str>) -> Result<DbSession, DbError>;
 
     /// Opens a session whose locks [pause](super::pause) the statements of the run.
     fn connect_keeper(&self, run: &mut Execution<'_>) -> Result<LiveSession, DbError>;
@@ -154,11 +154,11 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     }
 
     /// Returns a script that creates the schema and the rows of the database.
-    fn dump(&self, observer: &mut Backend) -> Result<String, String>;
+    fn dump(&self, observer: &mut DbSession) -> Result<String, String>;
 
     /// Returns a script that creates the schema without rows. Only PostgreSQL needs this method, because
     /// it has no statement like `SHOW CREATE TABLE`.
-    fn dump_schema(&self, _: &mut Backend, _created: Option<&str>) -> Result<String, String> {
+    fn dump_schema(&self, _: &mut DbSession, _created: Option<&str>) -> Result<String, String> {
         Err("the server is not PostgreSQL".to_owned())
     }
 
@@ -219,5 +219,5 @@ pub(crate) struct DbmsInfo {
     pub(crate) data_version: fn(&[String]) -> String,
     /// Builds a query for a table whose lock would block a dump, from comma-separated session IDs.
     pub(crate) locked_table: Option<fn(&str) -> String>,
-    pub(crate) checksums: fn(&mut Backend) -> Result<Checksums, String>,
+    pub(crate) checksums: fn(&mut DbSession) -> Result<Checksums, String>,
 }

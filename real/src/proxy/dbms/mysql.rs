@@ -9,7 +9,7 @@ use rowlock_program::WireProtocol;
 use tokio::runtime::Runtime;
 
 use super::{Dbms, DbmsInfo, Handshake, Setup};
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::harness::delete_triggers::{DeleteTriggers, STORED_PROGRAMS};
 use crate::harness::free::{MYSQL_TABLES, mysql_delays};
 use crate::harness::mysql::MySqlHarness;
@@ -126,7 +126,7 @@ impl Dbms for MySql {
         run: &mut Execution<'_>,
         at: usize,
         statements: &[String],
-    ) -> Result<Backend, DbError> {
+    ) -> Result<DbSession, DbError> {
         let connection = &mut run.connections[at];
         let session = connection.mysql.as_mut().expect("the client was greeted");
         let login = session.login.as_ref().expect("the client has logged in");
@@ -135,7 +135,7 @@ impl Dbms for MySql {
         if let Some(name) = created {
             session.database = name.to_owned();
         }
-        let mut backend = Backend::open_mysql(&self.target(created), login)?;
+        let mut backend = DbSession::open_mysql(&self.target(created), login)?;
         session.isolation_sql = isolation_sql(member.isolation);
         backend.query(&session.isolation_sql, &[])?;
         session.outbox.admit(login);
@@ -152,9 +152,9 @@ impl Dbms for MySql {
         Ok(backend)
     }
 
-    fn reconnect(&self, handshake: &Handshake, isolation: Isolation) -> Result<Backend, DbError> {
+    fn reconnect(&self, handshake: &Handshake, isolation: Isolation) -> Result<DbSession, DbError> {
         let login = handshake.login.as_ref().expect("the client has logged in");
-        let mut backend = Backend::open_mysql(&self.target(None), login)?;
+        let mut backend = DbSession::open_mysql(&self.target(None), login)?;
         backend.query(&isolation_sql(isolation), &[])?;
         Ok(backend)
     }
@@ -213,7 +213,7 @@ impl Dbms for MySql {
             .backend
             .as_mut()
             .filter(|_| is_ready)
-            .map(Backend::ping)
+            .map(DbSession::ping)
         {
             Some(Ok(status)) => connection.status = status,
             Some(Err(_)) => return Ok(None),
@@ -247,7 +247,7 @@ impl Dbms for MySql {
     }
 
     /// Kills the session, because the server would close the connection before it releases the locks.
-    fn close(&self, run: &mut Execution<'_>, _at: usize, backend: Backend) -> Result<(), Halt> {
+    fn close(&self, run: &mut Execution<'_>, _at: usize, backend: DbSession) -> Result<(), Halt> {
         self.terminate(run, backend.pid)
     }
 
@@ -256,9 +256,9 @@ impl Dbms for MySql {
         Ok(runtime.block_on(self.harness.borrow_mut().terminate(pid.into()))?)
     }
 
-    fn connect_observer(&self, created: Option<&str>) -> Result<Backend, DbError> {
+    fn connect_observer(&self, created: Option<&str>) -> Result<DbSession, DbError> {
         let login = Login::internal(self.dialect(), false);
-        let mut observer = Backend::open_mysql(&self.target(created), &login)?;
+        let mut observer = DbSession::open_mysql(&self.target(created), &login)?;
         let sql = "SET lock_wait_timeout = 1, innodb_lock_wait_timeout = 1";
         observer.query(sql, &[])?;
         Ok(observer)
@@ -283,7 +283,7 @@ impl Dbms for MySql {
         Ok(mysql_delays(&run.query(MYSQL_TABLES)?, &deletes))
     }
 
-    fn dump(&self, observer: &mut Backend) -> Result<String, String> {
+    fn dump(&self, observer: &mut DbSession) -> Result<String, String> {
         let initial = self.initial_variables.get();
         dump::mysql::dump(observer, initial.map_or(&[], Vec::as_slice))
     }

@@ -11,7 +11,7 @@ use rowlock_scenarios::replay::deadlines::Timeouts;
 use tokio::runtime::Runtime;
 
 use super::{Dbms, DbmsInfo, Handshake, Setup};
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::harness::free::POSTGRES_DELAYS;
 use crate::harness::postgres::{PostgresHarness, blockers_query};
 use crate::postgres::PostgresTarget;
@@ -147,7 +147,7 @@ impl Dbms for Postgres {
         run: &mut Execution<'_>,
         at: usize,
         statements: &[String],
-    ) -> Result<Backend, DbError> {
+    ) -> Result<DbSession, DbError> {
         let connection = &mut run.connections[at];
         let member = &run.members[connection.process];
         let version = connection.version;
@@ -178,10 +178,10 @@ impl Dbms for Postgres {
         let created = run.database.created(&mut run.observer, named)?;
         connection.database = created.map(str::to_owned);
         let mut spare = run.database.spare_backends.borrow_mut();
-        let is_alike = |(login, _): &(String, Backend)| *login == connection.login;
+        let is_alike = |(login, _): &(String, DbSession)| *login == connection.login;
         let mut backend = match spare.iter().rposition(is_alike) {
             Some(at) => spare.remove(at).1,
-            None => Backend::open(&self.target(created), version, parameters, &options)?,
+            None => DbSession::open(&self.target(created), version, parameters, &options)?,
         };
         let statements = statements.iter().map(String::as_str);
         for sql in member.connect.as_deref().into_iter().chain(statements) {
@@ -201,10 +201,10 @@ impl Dbms for Postgres {
         Ok(backend)
     }
 
-    fn reconnect(&self, handshake: &Handshake, isolation: Isolation) -> Result<Backend, DbError> {
+    fn reconnect(&self, handshake: &Handshake, isolation: Isolation) -> Result<DbSession, DbError> {
         let target = self.target(None);
         let options = "-c lock_timeout=200";
-        let mut backend = Backend::open(&target, PROTOCOL_3_0, &handshake.parameters, options)?;
+        let mut backend = DbSession::open(&target, PROTOCOL_3_0, &handshake.parameters, options)?;
         // The default level must not override the startup parameters.
         if isolation != Isolation::ReadCommitted {
             let sql = format!("SET default_transaction_isolation = '{}'", isolation.name());
@@ -262,7 +262,12 @@ impl Dbms for Postgres {
 
     /// Keeps the session of an HTTP server as a pooler does. A new backend would spend most of its time
     /// on filling its caches.
-    fn close(&self, run: &mut Execution<'_>, at: usize, mut backend: Backend) -> Result<(), Halt> {
+    fn close(
+        &self,
+        run: &mut Execution<'_>,
+        at: usize,
+        mut backend: DbSession,
+    ) -> Result<(), Halt> {
         let mut spare = run.database.spare_backends.borrow_mut();
         let mut reset = ["ROLLBACK", "DISCARD ALL"].into_iter();
         if run.policy.startup != Startup::InRun
@@ -282,9 +287,9 @@ impl Dbms for Postgres {
         Ok(())
     }
 
-    fn connect_observer(&self, created: Option<&str>) -> Result<Backend, DbError> {
+    fn connect_observer(&self, created: Option<&str>) -> Result<DbSession, DbError> {
         let target = self.target(created);
-        let mut observer = Backend::connect(&target, "observer")?;
+        let mut observer = DbSession::connect(&target, "observer")?;
         observer.query(&target.bypass_row_security(), &[])?;
         let sql =
             "SET lock_timeout = '100ms'; SET default_transaction_isolation = 'read committed'";
@@ -314,7 +319,7 @@ impl Dbms for Postgres {
     }
 
     fn tables_with_skipped_policies(&self) -> Vec<String> {
-        let Ok(mut session) = Backend::connect(&self.target(None), "observer") else {
+        let Ok(mut session) = DbSession::connect(&self.target(None), "observer") else {
             return Vec::new();
         };
         let tables = dump::text_rows(&mut session, SKIPPED_POLICIES);
@@ -322,19 +327,23 @@ impl Dbms for Postgres {
         tables.unwrap_or_default().concat()
     }
 
-    fn dump(&self, observer: &mut Backend) -> Result<String, String> {
+    fn dump(&self, observer: &mut DbSession) -> Result<String, String> {
         let harness = self.harness.borrow();
         dump::postgres::dump(observer, &harness, harness.target().database(), true)
     }
 
-    fn dump_schema(&self, observer: &mut Backend, created: Option<&str>) -> Result<String, String> {
+    fn dump_schema(
+        &self,
+        observer: &mut DbSession,
+        created: Option<&str>,
+    ) -> Result<String, String> {
         let harness = self.harness.borrow();
         dump::postgres::dump(observer, &harness, self.target(created).database(), false)
     }
 
     fn run_script(&self, _: &Runtime, text: &str) -> Result<(), Halt> {
         let target = &self.target(None);
-        let session = Backend::connect(target, "setup");
+        let session = DbSession::connect(target, "setup");
         let mut session = session.map_err(Halt::server("cannot connect for the setup"))?;
         let script = psql_script::translate(text, &[text.to_owned()]);
         let result = match script.problems.first() {
@@ -368,7 +377,7 @@ impl Dbms for Postgres {
         let name = self.target(None).database().to_owned();
         let restores_tables = &database.restores_tables;
         // Dropping the database fails if a run left a prepared transaction, which the harness ends.
-        let load = |admin: &mut Backend| copy_database(admin, TEMPLATE, &name).is_ok();
+        let load = |admin: &mut DbSession| copy_database(admin, TEMPLATE, &name).is_ok();
         let is_loaded =
             self.has_template.get() && database.admin.borrow_mut().as_mut().is_some_and(load);
         if !is_loaded {
@@ -405,7 +414,7 @@ impl Dbms for Postgres {
 
 /// Replaces the database `to` with a copy of `from`, ending the sessions of both. The names need no
 /// quoting.
-fn copy_database(admin: &mut Backend, from: &str, to: &str) -> Result<(), DbError> {
+fn copy_database(admin: &mut DbSession, from: &str, to: &str) -> Result<(), DbError> {
     let oid = |name: &str| format!("(SELECT oid FROM pg_database WHERE datname = '{name}')");
     let statements = [
         format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{from}'"),

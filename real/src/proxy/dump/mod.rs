@@ -15,7 +15,7 @@ pub use snapshot::{Catalog, CatalogTable, Conversion, Rows};
 
 use super::database::Database;
 use super::{Halt, Interrupt};
-use crate::client::Backend;
+use crate::client::DbSession;
 
 /// Runs a query, and returns its rows as text or the message of its error.
 pub type Query<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Vec<String>>, String>;
@@ -73,7 +73,7 @@ fn unreadable(error: DbError) -> String {
 }
 
 /// Runs a query whose columns are text.
-pub(crate) fn text_rows(session: &mut Backend, sql: &str) -> Result<Vec<Vec<String>>, String> {
+pub(crate) fn text_rows(session: &mut DbSession, sql: &str) -> Result<Vec<Vec<String>>, String> {
     session.query(sql, &[]).map(as_text).map_err(unreadable)
 }
 

@@ -2,7 +2,7 @@
 //! `mysqldump`.
 
 use super::{BATCH_ROWS, Checksums, Query, reject_omissions, text_rows};
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::harness::restore::mysql_checksum;
 
 /// Lists what can affect a session although this module does not dump it.
@@ -44,13 +44,13 @@ const BINARY_TYPES: &str = "binary varbinary tinyblob blob mediumblob longblob v
 const SQL_MODE: &str = "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
 
 /// Returns the name and the value of each global variable that only `SET GLOBAL` changes.
-pub(crate) fn global_variables(session: &mut Backend) -> Result<Vec<Vec<String>>, String> {
+pub(crate) fn global_variables(session: &mut DbSession) -> Result<Vec<Vec<String>>, String> {
     let mut variables = text_rows(session, "SHOW GLOBAL VARIABLES")?;
     variables.retain(|row| !row[0].starts_with("gtid_"));
     Ok(variables)
 }
 
-pub(crate) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
+pub(crate) fn checksums(session: &mut DbSession) -> Result<Checksums, String> {
     let mut checksums = Checksums::new();
     for table in text_rows(session, OBJECTS[0])? {
         let name = quote(&table[1]);
@@ -63,7 +63,7 @@ pub(crate) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
 }
 
 /// Dumps the database, unless a global variable no longer has its `initial` value.
-pub(crate) fn dump(session: &mut Backend, initial: &[Vec<String>]) -> Result<String, String> {
+pub(crate) fn dump(session: &mut DbSession, initial: &[Vec<String>]) -> Result<String, String> {
     let variables = global_variables(session)?;
     let query = &mut |sql: &str| text_rows(session, sql);
     reject_omissions(query, OMISSIONS)?;

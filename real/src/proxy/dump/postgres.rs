@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use super::{Checksums, reject_omissions, text_rows};
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::directory::private_directory;
 use crate::harness::postgres::PostgresHarness;
 use crate::proxy::tables::postgres_checksum;
@@ -32,7 +32,7 @@ const RELATIONS: &str = "
 SELECT oid::regclass::text FROM pg_catalog.pg_class
 WHERE oid >= 16384 AND relkind IN ('r', 'm') AND relispopulated AND relpersistence <> 't'";
 
-pub(crate) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
+pub(crate) fn checksums(session: &mut DbSession) -> Result<Checksums, String> {
     let mut checksums = Checksums::new();
     for name in text_rows(session, RELATIONS)?.concat() {
         let checksum = text_rows(session, &postgres_checksum(&name))?.concat();
@@ -43,7 +43,7 @@ pub(crate) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
 
 /// Dumps the database `name`. `session` is in that database, unless the dump is to have no rows.
 pub(crate) fn dump(
-    session: &mut Backend,
+    session: &mut DbSession,
     harness: &PostgresHarness,
     name: &str,
     with_rows: bool,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::{DbError, Isolation};
 
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::postgres::frontend::frame;
 use crate::proxy::connection::Connection;
 use crate::proxy::execution::Execution;
@@ -38,7 +38,7 @@ pub(crate) struct SessionState {
     prepared: Vec<String>,
 }
 
-fn column(backend: &mut Backend, sql: &str) -> Result<Vec<String>, DbError> {
+fn column(backend: &mut DbSession, sql: &str) -> Result<Vec<String>, DbError> {
     let rows = backend.query(sql, &[])?.rows;
     Ok(rows.iter().map(|row| row[0].to_string()).collect())
 }

@@ -21,7 +21,7 @@ use rowlock_oracle::Run;
 use rowlock_scenarios::Case;
 
 use self::symptoms::{Sample, TableUse, differences, skipped_table, tables_read};
-use super::options::{RaceKey, Recording, ServerProfile};
+use super::options::{RaceKey, RacedRequest, ServerProfile};
 use super::run::Reach;
 use crate::halt::MemorySymptom;
 
@@ -42,7 +42,7 @@ pub(super) struct Remedy {
 /// Follows the attempts at one race between two instances of a server command.
 pub(super) struct MemoryWatch<'a> {
     case: &'a Case,
-    pub(super) recordings: &'a [Recording],
+    pub(super) recordings: &'a [RacedRequest],
     race: RaceKey,
     /// A copy of the profile of the server, with the additions of this race.
     pub(super) profile: ServerProfile,
@@ -65,11 +65,11 @@ pub(super) struct MemoryWatch<'a> {
 impl<'a> MemoryWatch<'a> {
     pub(super) fn new(
         case: &'a Case,
-        recordings: &'a [Recording],
+        recordings: &'a [RacedRequest],
         profile: ServerProfile,
         is_pair_new: bool,
     ) -> MemoryWatch<'a> {
-        let race = RaceKey::from_iter(recordings.iter().map(|each| each.raced.number));
+        let race = RaceKey::from_iter(recordings.iter().map(|each| each.recorded.number));
         let is_irreproducible = |process: &usize| profile.irreproducible.contains(&race[*process]);
         MemoryWatch {
             case,

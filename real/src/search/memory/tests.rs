@@ -32,14 +32,14 @@ const BOTH: Remedy = Remedy {
 /// A race between the requests 10 and 11, which read the settings and take a seat.
 struct Race {
     case: Case,
-    recordings: [Recording; 2],
+    recordings: [RacedRequest; 2],
 }
 
 impl Race {
     fn with_logins(count: usize) -> Race {
         let case = case_of(&[2]);
-        let recordings = [10, 11].map(|number| Recording {
-            raced: Arc::new(RecordedRequest {
+        let recordings = [10, 11].map(|number| RacedRequest {
+            recorded: Arc::new(RecordedRequest {
                 number,
                 request: case.processes[0].http_requests()[0].clone(),
                 rows: "".into(),
@@ -118,8 +118,8 @@ fn a_symptom_gets_a_new_pair_and_then_new_processes_for_every_run() {
     let mut watch = race.watch(0, false);
     assert_eq!(watch.treat(MemorySymptom::Effects), NEW_PAIR);
     assert!(watch.is_warm());
-    assert_eq!(watch.treat(MemorySymptom::Unconfirmed), NEW_PAIR);
-    assert_eq!(watch.cold_reason(), Some(&MemorySymptom::Unconfirmed));
+    assert_eq!(watch.treat(MemorySymptom::Unreproduced), NEW_PAIR);
+    assert_eq!(watch.cold_reason(), Some(&MemorySymptom::Unreproduced));
     assert!(!race.watch_after(watch).is_warm());
 }
 

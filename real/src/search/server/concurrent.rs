@@ -123,7 +123,7 @@ pub(super) fn follow(
     let path = &mut record.path;
     path.is_lockstep = prefix.is_empty();
     path.start = current.clone();
-    let mut has_had_rivals = false;
+    let mut has_had_several_waiters = false;
     let mut since = Instant::now();
     let timeout = limits.program_timeout * RUN_TIMEOUT_FACTOR;
     loop {
@@ -190,7 +190,7 @@ pub(super) fn follow(
         let (footprint, involved) = run.take_step(Some(chosen));
         waiters.retain(|process| run.tracker().is_none() || involved.contains(process));
         // The order in which several waiters have resumed may show only in a later step.
-        has_had_rivals |= waiters.len() > 1;
+        has_had_several_waiters |= waiters.len() > 1;
         let previous = std::mem::replace(&mut current, enabled_moves(case, run));
         let took_part = |(process, now): &(usize, EnabledMoves)| {
             *process == choice.0 || involved.contains(process) || *now != previous[*process]
@@ -201,7 +201,7 @@ pub(super) fn follow(
             events: first_event..run.events.len(),
             footprint,
             signature: signature(&run.events[first_event..]),
-            may_vary: has_had_rivals || !waiters.is_empty(),
+            may_vary: has_had_several_waiters || !waiters.is_empty(),
             enabled: Vec::from_iter(current.iter().cloned().enumerate().filter(took_part)),
         });
     }

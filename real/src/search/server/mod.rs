@@ -220,7 +220,7 @@ impl Runner for ServerRunner<'_> {
             self.start_over();
         }
         match reason {
-            Retry::ExhaustedRecording(label) => drop(self.histories.exhausted.insert(label)),
+            Retry::ExhaustedReactions(label) => drop(self.histories.exhausted.insert(label)),
             Retry::LockedTable => self.policy.unscheduled.parses = false,
             Retry::Memory(symptom) => {
                 self.treat(symptom);

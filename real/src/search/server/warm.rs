@@ -42,7 +42,7 @@ impl<'a> ServerRunner<'a> {
         }
         // Any other value, such as the key of a new row, must stay as the rows have it.
         let is_carried = |old: &&Credential| {
-            let raced = recordings.iter().map(|each| &each.raced);
+            let raced = recordings.iter().map(|each| &each.recorded);
             let mut all = logins.values().copied().chain(raced);
             all.any(|recorded| recorded.carries(&old.value))
         };
@@ -113,11 +113,16 @@ impl<'a> ServerRunner<'a> {
     fn is_reproducible(&mut self, process: usize) -> Result<bool, Halt> {
         let recording = &self.watch().recordings[process];
         self.prepare_servers(Processes::Usual)?;
-        self.send_alone(&recording.raced, Processes::Usual, process, |run, watch| {
-            let response = run.members[process].server.responses.first();
-            response.is_some_and(|response| response.status == Ok(recording.status))
-                && watch.is_some_and(|watch| run.has_read_as_recorded(watch, process))
-        })
+        self.send_alone(
+            &recording.recorded,
+            Processes::Usual,
+            process,
+            |run, watch| {
+                let response = run.members[process].server.responses.first();
+                response.is_some_and(|response| response.status == Ok(recording.status))
+                    && watch.is_some_and(|watch| run.has_read_as_recorded(watch, process))
+            },
+        )
     }
 
     /// Changes the servers so that the next attempt at the race may not have this symptom.

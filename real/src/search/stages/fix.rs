@@ -51,7 +51,7 @@ pub(crate) fn try_fix(
             return Ok(verdict);
         }
     }
-    results.after_serial_runs(runner, |runner, StageResults { serial, search, .. }| {
+    results.run_serial_then(runner, |runner, StageResults { serial, search, .. }| {
         serial.perturb(runner, options.case)?;
         // The search may not reach that order by itself: the lockstep exceeds a bound on preemptions.
         if let Some((_, order)) = original {

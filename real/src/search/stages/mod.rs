@@ -44,7 +44,7 @@ pub(super) fn find_violations(
     results: &mut StageResults<'_>,
 ) -> Result<Verdict, Halt> {
     let options = results.options;
-    results.after_serial_runs(runner, |runner, results| {
+    results.run_serial_then(runner, |runner, results| {
         // Most races of a scan never differ from their serial runs, and so can do without this run.
         if options.test.is_none() {
             results.serial.perturb(runner, options.case)?;

@@ -49,7 +49,7 @@ pub(super) fn reproduce(
         runner.restart(Processes::Logging);
         check_interrupt(options.interrupt)?;
     }
-    Err(MemorySymptom::Unconfirmed.into())
+    Err(MemorySymptom::Unreproduced.into())
 }
 
 /// Returns whether a wrong answer was only the text of an earlier run, from a reused reaction. That takes

@@ -37,7 +37,7 @@ impl<'a> StageResults<'a> {
 
     /// Runs the serial orders, and then `stages`. After a retry, it discards the invalid results and starts
     /// again.
-    pub(super) fn after_serial_runs(
+    pub(super) fn run_serial_then(
         &mut self,
         runner: &mut dyn Runner,
         stages: impl Fn(&mut dyn Runner, &mut Self) -> Result<Verdict, Halt>,

@@ -13,7 +13,7 @@ use rowlock_model::{Dialect, Value};
 
 use super::filter::{KeyType, conditions, rows_read, split_update};
 use super::roles::Roles;
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::proxy::settings::Settings;
 use crate::search::run::{Footprint, Object, Pattern};
 
@@ -159,7 +159,7 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub(super) fn load(session: &mut Backend, dialect: Dialect) -> Option<Catalog> {
+    pub(super) fn load(session: &mut DbSession, dialect: Dialect) -> Option<Catalog> {
         let sql = match dialect {
             Dialect::Postgres => include_str!("postgres.sql"),
             Dialect::MySql | Dialect::MariaDb => include_str!("mysql.sql"),

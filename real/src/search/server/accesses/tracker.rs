@@ -11,7 +11,7 @@ use rowlock_scenarios::scenario::{Test, When};
 
 use super::catalog::Catalog;
 use super::roles::{Roles, takes_strong_locks};
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::postgres::message::Reader;
 use crate::proxy::connection::Running;
 use crate::proxy::execution::{Execution, Observation};
@@ -40,7 +40,7 @@ pub(in crate::search) struct Analysis {
 
 impl Analysis {
     /// Reads the catalog of the initial state. Returns `None` if no two steps are known to commute.
-    pub(in crate::search) fn new(session: &mut Backend, case: &Case) -> Option<Analysis> {
+    pub(in crate::search) fn new(session: &mut DbSession, case: &Case) -> Option<Analysis> {
         let catalog = Catalog::load(session, case.database)?;
         let mut watched = Footprint::default();
         let mut watches_exits = false;
@@ -227,7 +227,7 @@ impl Tracker {
     }
 }
 
-fn read_versions(observer: &mut Backend, catalog: &Catalog, table: &str) -> Option<Versions> {
+fn read_versions(observer: &mut DbSession, catalog: &Catalog, table: &str) -> Option<Versions> {
     let entry = catalog.entries.get(table)?;
     let item = entry.item.as_ref()?;
     let column = |name: &Arc<str>| format!(", \"{}\"::text", name.replace('"', "\"\""));

@@ -8,7 +8,7 @@ use rowlock_model::{Dialect, ErrorClass, Outcome, Row};
 use rowlock_oracle::without;
 
 use super::{Sent, Tracer, Watched, query_rows};
-use crate::client::Backend;
+use crate::client::DbSession;
 
 /// The number of rows of a table above which the locks of a statement count as unknown.
 const MAX_LOCKS: usize = 20;
@@ -32,7 +32,7 @@ impl Watched {
     pub(super) fn locks(
         &self,
         rows: &[Row],
-        session: &mut Backend,
+        session: &mut DbSession,
         dialect: Dialect,
     ) -> Option<Vec<RowLock>> {
         let shared = match dialect {

@@ -24,7 +24,7 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
 use super::accesses::Analysis;
-use crate::client::Backend;
+use crate::client::DbSession;
 use crate::halt::{Interrupt, check_interrupt};
 use crate::proxy::connection::{Connection, Running};
 use crate::proxy::database::Database;
@@ -92,7 +92,7 @@ pub(super) struct Tracer {
     dialect: Dialect,
     sent: Vec<Sent>,
     /// The initial state, and the one after each commit. It is empty if one is missing.
-    snapshots: Vec<Backend>,
+    snapshots: Vec<DbSession>,
     /// The number of transactions in the log of commits that have been seen.
     seen: usize,
     /// The text of each line that was reported, with the step that led to it.
@@ -114,7 +114,7 @@ pub(super) struct Tracer {
     is_finished: bool,
 }
 
-fn open_snapshot(database: &Database) -> Option<Backend> {
+fn open_snapshot(database: &Database) -> Option<DbSession> {
     let mut session = database.connect_observer().ok()?;
     for sql in database.dbms.info().begin_snapshot {
         session.query(sql, &[]).ok()?;
@@ -123,7 +123,7 @@ fn open_snapshot(database: &Database) -> Option<Backend> {
 }
 
 /// Returns the rows of a query, unless there are too many.
-fn query_rows(session: &mut Backend, item: &str, clause: &str) -> Option<Vec<Row>> {
+fn query_rows(session: &mut DbSession, item: &str, clause: &str) -> Option<Vec<Row>> {
     let sql = format!("SELECT * FROM {item} LIMIT {} {clause}", MAX_ROWS + 1);
     let rows = session.query(&sql, &[]).ok()?.rows;
     (rows.len() <= MAX_ROWS).then(|| rows.to_vec())
@@ -172,7 +172,7 @@ impl Sent {
     }
 
     /// Sends it again with the text `sql`, and returns its rows.
-    fn repeat(&self, session: &mut Backend, sql: &str) -> Option<Vec<Row>> {
+    fn repeat(&self, session: &mut DbSession, sql: &str) -> Option<Vec<Row>> {
         if self.standalone.is_empty() {
             return Some(session.query(sql, &self.statement.args).ok()?.rows.to_vec());
         }

@@ -10,7 +10,7 @@ use rowlock_model::table_lock::TableLockMode;
 use rowlock_model::{Dialect, Value};
 
 use super::{Sent, Tracer};
-use crate::client::Backend;
+use crate::client::DbSession;
 
 /// Lists the locks on tables, views and sequences, with the names that the simulator gives them. A
 /// statement locks an index or a TOAST table only after its table.
@@ -22,7 +22,7 @@ const LOCKS: &str = "\
 
 /// Returns the table locks of the backends with the process IDs `pids`, whose positions are their sessions.
 /// The locks on one table are in the order of their modes, from the weakest up.
-pub(super) fn read(observer: &mut Backend, pids: &[i32]) -> Option<ServerState> {
+pub(super) fn read(observer: &mut DbSession, pids: &[i32]) -> Option<ServerState> {
     let mut state = ServerState::default();
     for row in observer.query(LOCKS, &[]).ok()?.rows.iter() {
         let is_owner = |pid: &i32| row[0].as_int() == Some(i64::from(*pid));
@@ -85,8 +85,8 @@ impl Tracer {
     pub(super) fn find_closing_request(
         &self,
         closer: usize,
-        session: &mut Backend,
-        observer: &mut Backend,
+        session: &mut DbSession,
+        observer: &mut DbSession,
     ) -> Option<LockEntry> {
         let locks = &self.table_locks.get(&closer)?.locks;
         let last = self.sent.iter().find(|sent| sent.start == closer)?;

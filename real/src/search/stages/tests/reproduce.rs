@@ -203,7 +203,10 @@ fn a_finding_that_two_new_pairs_do_not_show_is_a_symptom_of_memory() {
         let result = runner.check_with(|options| options.keeps_going = keeps_going);
         assert_eq!(result.verdict, Verdict::Holds);
         assert_eq!(runner.count(Traced(Logging)), 2);
-        assert_eq!(runner.remedies, [Retry::Memory(MemorySymptom::Unconfirmed)]);
+        assert_eq!(
+            runner.remedies,
+            [Retry::Memory(MemorySymptom::Unreproduced)]
+        );
     }
 }
 

@@ -6,7 +6,7 @@ use crate::search::run::optional;
 /// Lists each reason with the first call after its remedy, and whether the findings survive it.
 fn reasons() -> [(Retry, Call, bool); 8] {
     [
-        (Retry::ExhaustedRecording("a-1".into()), Ordered, true),
+        (Retry::ExhaustedReactions("a-1".into()), Ordered, true),
         (Retry::WarmUp, Lockstep, true),
         (Retry::VaryingReaction, Lockstep, false),
         (Retry::ReorderedDeadlines, Lockstep, false),
@@ -48,7 +48,7 @@ fn discarded_runs_are_not_counted() {
 
 #[test]
 fn a_retry_in_any_run_leaves_the_findings_unchanged() {
-    let reasons = [Retry::ExhaustedRecording("a-1".into()), Retry::MissingTable];
+    let reasons = [Retry::ExhaustedReactions("a-1".into()), Retry::MissingTable];
     for keeps_going in [false, true] {
         let mut undisturbed = twice(LOST_UPDATE);
         undisturbed.check_with(|options| options.keeps_going = keeps_going);
