@@ -111,7 +111,7 @@ pub(crate) enum Retry {
 /// The results that a [`Retry`] invalidates. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Discarded {
-    /// The current run.
+    /// The current run. If the stage that has made it does not repeat it, the findings are discarded too.
     Run,
     /// The concurrent runs, apart from the findings that they have led to.
     ConcurrentRuns,

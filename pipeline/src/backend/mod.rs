@@ -1,7 +1,7 @@
 //! The interface between a check and whatever executes its statements.
 //!
 //! A backend reports what has happened, as an [`Exploration`]. The code above this module does not ask
-//! which backend it has, except to choose one or to fall back on another.
+//! which backend it has, except to choose one, to fall back on another, or to say what the result rests on.
 
 mod server;
 mod simulator;

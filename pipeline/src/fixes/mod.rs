@@ -3,7 +3,7 @@
 //! `derive` finds the change among the statements of the counterexample (`history`), from the condition
 //! of the check (`lookup`) and the keys of the tables, and `migration` from the table locks of a schema
 //! change. `trial` searches the case with it, on the backend of the finding. The work is bounded by counts,
-//! so the result is as reproducible as that of the finding.
+//! so the result is as reproducible as that of the finding. Only a scan also limits its time.
 
 mod derive;
 mod edit;

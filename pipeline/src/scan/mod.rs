@@ -1,6 +1,6 @@
 //! Finds races among the requests of an ordinary test suite, as `rowlock scan` does.
 //!
-//! A recorder observes each request together with the rows before it: [`capture`] for a plugin of a test
+//! A recorder observes each request together with the rows before it: [`capture()`] for a plugin of a test
 //! runner, and [`record`] for HTTP traffic. Each distinct request that writes then races against a copy
 //! of itself, and against other requests that use a table which it writes. `docs/how-to/scan.md` describes
 //! this for users.

@@ -195,6 +195,7 @@ fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Reques
         .replay
         .as_ref()
         .map_err(|reason| supervise::internal_error(&reason.as_str()))?;
+    // A fork holds the recorded request in its memory. This one only tells it to start.
     let mut request = Request {
         title: format!("{} {}", captured.method, captured.path).into(),
         method: "GET".to_owned(),

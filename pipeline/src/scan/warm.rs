@@ -1,4 +1,5 @@
-//! Keeps the warm fork servers of the requests that were raced last.
+//! Keeps a fork server with preloaded code for each of the requests that were raced last. Every run still
+//! gets a new fork, so these are not the warm servers of a search.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use crate::supervise;
 /// each server holds a process and a dozen descriptors.
 const KEPT_MAX: usize = 4;
 
-/// The socket of each [`PausedFork`] with its warm server, if it can have one, most recently used last.
+/// The socket of each [`PausedFork`] with its preloaded fork server, if it can have one, most recently used last.
 #[derive(Debug, Default)]
 pub(super) struct WarmForks(VecDeque<(PathBuf, Option<WarmForkServer>)>);
 

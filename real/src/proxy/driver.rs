@@ -7,7 +7,7 @@
 //! or in a body beyond the excerpt: the text of the first run is reused, and the search repeats a run
 //! without reuse before it believes that an answer differs.
 //!
-//! A scan also reuses those reactions ([`Reuse::Always`]). It confirms its findings without them.
+//! A scan also reuses those reactions ([`Reuse::Always`]). It reproduces its findings without them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Finds the places from which programs sent the statements of a run.
 //!
-//! Each program is started once more with a stack logger, and is given the bytes that it got in the
-//! run. The server takes no part in that, so it cannot change a result. A run that only reproduces
-//! an earlier violation can have a stack logger itself, which works whatever values the programs generate.
+//! A run that reproduces a violation usually has a stack logger itself, which works whatever values the
+//! programs generate. Otherwise each program is started once more with one, and is given the bytes that it
+//! got in the run. The server takes no part in that, so it cannot change a result.
 
 use std::collections::BTreeMap;
 

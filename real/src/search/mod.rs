@@ -2,7 +2,8 @@
 //!
 //! [`Proxy::explore`] tries every order that matters, and [`Proxy::try_fix`] does so with a change.
 //! [`Proxy::confirm`] follows a counterexample of the simulator. `docs/how-to/real-server.md` describes them
-//! for users, and `ARCHITECTURE.md` describes the parts of this module. This file only connects those.
+//! for users, and `ARCHITECTURE.md` describes the parts of this module. This file connects those, sets the
+//! policy of the runs, and rejects the cases that need the simulator.
 
 mod confirm;
 mod memory;

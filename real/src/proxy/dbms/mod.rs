@@ -2,6 +2,7 @@
 //!
 //! To add a kind of database, implement [`Dbms`] in a file of this directory, and create it in [`open`].
 //! The trait does not send the requests of a client. [`Connection`] forwards them in their wire protocol.
+//! `ARCHITECTURE.md` lists the other places that a new protocol or dialect needs.
 
 mod mysql;
 mod postgres;

@@ -32,7 +32,7 @@ pub(crate) trait Runner {
     /// Runs the processes concurrently.
     fn run(&mut self, plan: &RunPlan<'_>) -> Result<RunRecord, Halt>;
 
-    /// Removes the cause of a [`Retry`], as by loading a missing table.
+    /// Removes the cause of a [`Retry`], as by loading a missing table, unless the code that noticed it has.
     fn remedy(&mut self, reason: Retry) -> Result<(), Halt>;
 
     /// Returns the tables that a statement can access, if the catalog is known.
@@ -177,7 +177,8 @@ pub(crate) struct RunRecord {
     pub(crate) waits: u64,
     /// Whether recorded reactions have stood in for a program.
     pub(crate) has_reused: bool,
-    /// Why the runs so far prove nothing, as when a program has used a service that is not scheduled.
+    /// Why the runs so far prove nothing, as when a program has used a service that is not scheduled. Unlike
+    /// a [gap](Activity::gap), it may also stem from a serial run, and a later run may replace it.
     pub(crate) doubt: Option<String>,
     /// The call stack of each event, if the run was traced.
     pub(crate) stacks: BTreeMap<usize, CallStack>,

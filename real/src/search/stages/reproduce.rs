@@ -1,4 +1,4 @@
-//! Stage 3: runs the order of a counterexample again, which confirms its violation and explains it.
+//! Stage 3: runs the order of a counterexample again, to show its violation once more and to explain it.
 //!
 //! The first run may have reused recorded reactions, or have had warm servers that remember earlier runs.
 //! The second one has other processes, and is traced.

@@ -1,8 +1,8 @@
 //! Stage 2: chooses the concurrent orders, runs them, and has each judged.
 //!
-//! A server has no undo, so every run starts from the initial state. The first run moves the processes in
-//! lockstep. The [`Unfolding`] then chooses the runs that cover all orders with one preemption, with two,
-//! and with any number. A *preemption* is a switch away from a connection that could have continued.
+//! A server has no undo, so every run starts from the initial state. With [`Orders::All`], the first run
+//! moves the processes in lockstep. The [`Unfolding`] then chooses the runs that cover all orders with one
+//! preemption, with two, and with any number. A scan asks for one preemption, and starts with a serial order.
 
 use std::collections::VecDeque;
 
