@@ -120,14 +120,11 @@ impl<'a> ServerRunner<'a> {
         policy.startup = self.prepare_servers(processes)?;
         policy.logs_stacks = processes == Processes::Logging;
         let mut unused = Histories::default();
-        // A scan reuses every reaction at once, also those of its serial runs.
-        let (histories, reuse) = match (processes, self.test, policy.is_serial) {
-            (Processes::Usual, Some(_), true) => (&mut self.histories, Reuse::Never),
-            (Processes::Usual, Some(_), false) => (&mut self.histories, Reuse::Always),
-            (Processes::Usual, None, false) => (&mut self.histories, Reuse::Agreed),
-            _ => (&mut unused, Reuse::Never),
+        unused.reuse = Reuse::Never;
+        let histories = match processes {
+            Processes::Usual => &mut self.histories,
+            _ => &mut unused,
         };
-        histories.reuse = reuse;
         let watch = self.watch.as_mut().filter(|watch| watch.is_warm());
         let work = |run: &mut Execution<'_>| work(run, watch);
         self.database
@@ -154,7 +151,10 @@ impl Runner for ServerRunner<'_> {
     fn run_serial(&mut self, plan: &SerialPlan<'_>) -> Result<SerialRecord, Halt> {
         let case = self.case;
         let policy = self.serial_policy();
-        self.execute(policy, plan.processes, self.interrupt, |run, watch| {
+        // Only a scan records the reactions of its serial runs, since it reuses every reaction at once.
+        let processes = self.test.map_or(Processes::Unrecorded, |_| plan.processes);
+        self.histories.reuse = Reuse::Never;
+        self.execute(policy, processes, self.interrupt, |run, watch| {
             run.run_serial(case, plan, watch)
         })
     }
@@ -166,6 +166,7 @@ impl Runner for ServerRunner<'_> {
         let may_have_written = self.may_have_written;
         let mut policy = self.policy.clone();
         let inspect = self.inspect.clone();
+        self.histories.reuse = self.test.map_or(Reuse::Agreed, |_| Reuse::Always);
         let result = self.execute(policy.clone(), plan.processes, interrupt, |run, watch| {
             if let Some(analysis) = run.database.analysis().filter(|_| plan.is_traced) {
                 run.start_tracing(analysis, case.database);
