@@ -6,7 +6,7 @@ use rowlock_oracle::{Answer, Participant, StatementSummary, Table};
 
 use super::*;
 use crate::search::options::RecordedRequest;
-use crate::search::run::testing::case_of;
+use crate::search::run::tests::case_of;
 
 const READ_SETTING: &str = "SELECT * FROM setting";
 const READ_SEAT: &str = "SELECT * FROM seat";

@@ -3,7 +3,7 @@
 mod footprint;
 mod path;
 #[cfg(test)]
-pub(super) mod testing;
+pub(super) mod tests;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -99,7 +99,7 @@ pub(crate) fn all_orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::search::run::testing::case_of;
+    use crate::search::run::tests::case_of;
 
     /// Writes each order as the indexes of its processes.
     fn describe(orders: &[Vec<Turn>]) -> String {

@@ -5,7 +5,7 @@ use rowlock_model::finding::FindingKind::{Differs, Lost, Twice};
 use rowlock_model::observed::WindowStart;
 
 use super::*;
-use crate::search::run::testing::case_of;
+use crate::search::run::tests::case_of;
 use crate::search::run::{Breach, Move, RunRecord};
 use crate::search::stages::counterexample::Counterexample;
 use crate::search::stages::{Findings, is_judged};

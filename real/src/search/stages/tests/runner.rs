@@ -17,7 +17,7 @@ use super::application::{Application, FinalState, Operation};
 use crate::activity::Errors;
 use crate::halt::{Halt, Retry};
 use crate::search::options::RecordedTest;
-use crate::search::run::testing::case_of;
+use crate::search::run::tests::case_of;
 use crate::search::run::{
     DataFlow, Move, Prefix, Processes, Reach, RunPlan, RunRecord, Runner, SerialPlan, SerialRecord,
     Step,
