@@ -36,8 +36,6 @@ pub(crate) struct Running {
     pub(crate) is_complete: bool,
     /// Whether MySQL reported that an `UPDATE` matched a row, which it need not have changed.
     pub(crate) has_matched: bool,
-    /// The index of its event, until that event has an outcome.
-    pub(crate) event: Option<usize>,
     pub(crate) has_waited: bool,
     /// The process IDs of the backends that block it.
     pub(crate) blockers: Vec<i32>,
@@ -270,7 +268,7 @@ impl Connection {
     }
 
     /// Sends a request to the server.
-    pub(crate) fn start(&mut self, mut request: Request, event: Option<usize>) {
+    pub(crate) fn start(&mut self, mut request: Request) {
         let start_micros = super::recording::now_micros();
         if let Some(statement) = &request.statement {
             self.note_settings(statement);
@@ -294,7 +292,6 @@ impl Connection {
             is_complete: !awaits_ready && request.replies.is_empty(),
             request,
             start_micros,
-            event,
             ..Running::default()
         });
     }

@@ -346,10 +346,10 @@ impl<'a> Execution<'a> {
     }
 
     fn start(&mut self, at: usize, is_recorded: bool) {
-        let Some(request) = self.connections[at].held.take() else {
+        let Some(mut request) = self.connections[at].held.take() else {
             return;
         };
-        let event = is_recorded.then(|| {
+        request.event = is_recorded.then(|| {
             let actor = self.label(at);
             if self.connections[at].is_late {
                 return self.record(Choice::RunLate(SessionId(at as u8)), actor, None);
@@ -359,13 +359,13 @@ impl<'a> Execution<'a> {
             self.note_origin(event, at);
             event
         });
-        self.notify(|listener, run| listener.on_request(run, at, &request, event));
-        self.connections[at].start(request, event);
+        self.notify(|listener, run| listener.on_request(run, at, &request));
+        self.connections[at].start(request);
     }
 
     /// Breaks a connection while its held request is in flight.
     pub(crate) fn lose(&mut self, at: usize, loss: Loss) -> Result<(), Halt> {
-        let Some(request) = self.connections[at].held.take() else {
+        let Some(mut request) = self.connections[at].held.take() else {
             return Ok(());
         };
         let (process, number) = self.next_request(self.connections[at].process);
@@ -380,8 +380,11 @@ impl<'a> Execution<'a> {
         match loss {
             Loss::NotArrived => {}
             Loss::ReplyLost => {
-                self.notify(|listener, run| listener.on_request(run, at, &request, Some(event)));
-                self.connections[at].start(request, None);
+                request.event = Some(event);
+                self.notify(|listener, run| listener.on_request(run, at, &request));
+                // The outcome of the event is the loss, whatever the server replies.
+                request.event = None;
+                self.connections[at].start(request);
             }
             Loss::StillRunning => {
                 connection.held = Some(request);
@@ -583,7 +586,7 @@ impl<'a> Execution<'a> {
             } else if let Some(running) = slot.as_mut().filter(|r| !r.has_waited) {
                 running.has_waited = true;
                 self.waits += 1;
-                let Some(event) = running.event.take() else {
+                let Some(event) = running.request.event.take() else {
                     continue;
                 };
                 self.events[event].outcome = Some(Outcome::Waits(self.blocker_labels(at)));
@@ -624,7 +627,7 @@ impl<'a> Execution<'a> {
         self.has_locked_table |= !running.result.replies.iter().all(is_plain);
         let session = SessionId(at as u8);
         let is_victim = is_deadlock_victim(running);
-        let event = match running.event {
+        let event = match running.request.event {
             Some(event) => Some(event),
             None if !running.has_waited => None,
             None => {

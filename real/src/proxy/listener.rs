@@ -12,15 +12,8 @@ use super::request::Request;
 /// Listeners are called in the order in which they were attached, so each can read what the earlier
 /// ones have made of the same event. A parameter named `at` is the index of a connection.
 pub(crate) trait Listener: Any {
-    /// A request is about to be sent to the server. `step` is the index of its event, if it has one.
-    fn on_request(
-        &mut self,
-        _run: &mut Execution<'_>,
-        _at: usize,
-        _request: &Request,
-        _step: Option<usize>,
-    ) {
-    }
+    /// A request is about to be sent to the server.
+    fn on_request(&mut self, _run: &mut Execution<'_>, _at: usize, _request: &Request) {}
 
     /// Requests have completed together, each on the connection with the given index. Their clients
     /// do not have the replies yet.

@@ -103,7 +103,7 @@ impl<'a> Live<'a> {
             }
             let connection = &mut self.run.connections[at];
             if let Some(request) = connection.held.take() {
-                connection.start(request, None);
+                connection.start(request);
             } else if connection.is_orphan && connection.frontend.buffer.is_empty() {
                 self.run.close_backend(at)?;
             }

@@ -29,6 +29,7 @@ const MAX_LENGTH: usize = 1 << 30;
 
 /// Something that a client has sent in full.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "it is never stored")]
 pub(crate) enum Incoming {
     /// A request for TLS or GSSAPI encryption.
     Encryption,
@@ -77,6 +78,8 @@ pub(crate) struct Request {
     pub(crate) columns: Vec<FieldDescription>,
     /// The format codes of the result columns.
     pub(crate) formats: Vec<u16>,
+    /// The index of its event in the run, from its release until that event has an outcome.
+    pub(crate) event: Option<usize>,
     /// Whether the fix that is being tried has been applied to it, and whether that fix has added it.
     pub(crate) is_rewritten: bool,
     pub(crate) is_added: bool,

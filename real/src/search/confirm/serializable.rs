@@ -364,7 +364,7 @@ impl Search<'_> {
         } else {
             connection.frontend.buffer.clone_from(&logged.standalone);
             if let Some(Incoming::Request(request)) = connection.frontend.next() {
-                connection.start(request, None);
+                connection.start(request);
             }
             while connection.is_busy() && Instant::now() < self.deadline {
                 check_interrupt(run.interrupt)?;

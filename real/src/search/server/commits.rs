@@ -191,7 +191,7 @@ impl Execution<'_> {
 
 impl Listener for CommitLog {
     /// Reads the version of the data before a write, unless it is known for all tables that matter.
-    fn on_request(&mut self, run: &mut Execution<'_>, at: usize, _: &Request, _: Option<usize>) {
+    fn on_request(&mut self, run: &mut Execution<'_>, at: usize, _: &Request) {
         if run.tracker().is_none_or(|tracker| tracker.may_write(at)) {
             self.writers.insert(at);
         }

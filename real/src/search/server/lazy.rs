@@ -46,13 +46,7 @@ impl InitialRows {
 }
 
 impl Listener for InitialRows {
-    fn on_request(
-        &mut self,
-        run: &mut Execution<'_>,
-        _: usize,
-        request: &Request,
-        _: Option<usize>,
-    ) {
+    fn on_request(&mut self, run: &mut Execution<'_>, _: usize, request: &Request) {
         if let (Some(statement), false) = (&request.statement, self.omitted.is_empty()) {
             let reach = run.database.reach(&statement.sql).filter(|r| !r.is_opaque);
             for table in &self.omitted {

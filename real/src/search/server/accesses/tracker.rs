@@ -259,13 +259,7 @@ fn message_kinds(request: &Request) -> Vec<u8> {
 impl Listener for Tracker {
     /// Adds the accesses of a request. The server must not have it yet, because this reads the rows
     /// that it may replace.
-    fn on_request(
-        &mut self,
-        run: &mut Execution<'_>,
-        at: usize,
-        request: &Request,
-        _: Option<usize>,
-    ) {
+    fn on_request(&mut self, run: &mut Execution<'_>, at: usize, request: &Request) {
         let connection = &mut run.connections[at];
         if let Some(statement) = &request.statement {
             connection.note_settings(statement);

@@ -184,7 +184,7 @@ impl Sent {
             return None;
         };
         let messages = session.request(&request.bytes).ok()?;
-        decoder.start(request, None);
+        decoder.start(request);
         messages.iter().for_each(|message| decoder.accept(message));
         let result = decoder.running?.result;
         let reply = result.replies.last().filter(|_| result.error.is_none())?;
@@ -270,17 +270,11 @@ impl Execution<'_> {
 }
 
 impl Listener for Tracer {
-    fn on_request(
-        &mut self,
-        run: &mut Execution<'_>,
-        at: usize,
-        request: &Request,
-        step: Option<usize>,
-    ) {
-        if let Some(step) = step {
+    fn on_request(&mut self, run: &mut Execution<'_>, at: usize, request: &Request) {
+        if let Some(step) = request.event {
             self.read_table_locks(run, step);
         }
-        let (Some(statement), Some(start)) = (&request.statement, step) else {
+        let (Some(statement), Some(start)) = (&request.statement, request.event) else {
             return;
         };
         self.sent.push(Sent {
