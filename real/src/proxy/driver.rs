@@ -226,7 +226,8 @@ impl Histories {
         self.nodes.len() - 1
     }
 
-    fn root(&mut self, group: &Arc<str>) -> usize {
+    /// Returns the root of the trie that the processes of `group` share.
+    pub(super) fn root(&mut self, group: &Arc<str>) -> usize {
         if let Some(root) = self.roots.get(group) {
             return *root;
         }
@@ -345,13 +346,8 @@ impl ProgramDriver {
         self.allows_network || self.program.has_services()
     }
 
-    /// Creates a driver that shares its trie with the other processes of `group`, if there is one.
-    pub(crate) fn new(
-        label: Arc<str>,
-        program: Program,
-        group: Option<&Arc<str>>,
-        histories: &mut Histories,
-    ) -> ProgramDriver {
+    /// Creates a driver that records its reactions below a [root](Histories::root), if it has one.
+    pub(crate) fn new(label: Arc<str>, program: Program, root: Option<usize>) -> ProgramDriver {
         ProgramDriver {
             label,
             program,
@@ -363,7 +359,7 @@ impl ProgramDriver {
             is_late: false,
             elapsed: Duration::ZERO,
             instance: None,
-            node: group.map(|group| histories.root(group)),
+            node: root,
             skipped: Vec::new(),
             has_reused: false,
             has_started: false,
@@ -408,7 +404,7 @@ impl ProgramDriver {
         let label = Arc::clone(&self.label);
         Some(ProgramDriver {
             instance: Some(instance.ok()?),
-            ..ProgramDriver::new(label, program, None, &mut Histories::default())
+            ..ProgramDriver::new(label, program, None)
         })
     }
 

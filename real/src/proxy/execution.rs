@@ -212,7 +212,7 @@ pub(crate) struct Execution<'a> {
     pub(crate) observer: Observer,
     pub(crate) database: &'a Database,
     pub(crate) policy: Policy,
-    pub(crate) histories: &'a mut Histories,
+    pub(crate) histories: Histories,
     pub(crate) interrupt: Interrupt<'a>,
     pub(crate) events: Vec<Event>,
     /// Whether the events that programs report are held until the caller releases them.
@@ -245,7 +245,6 @@ impl<'a> Execution<'a> {
     pub(crate) fn new(
         database: &'a Database,
         policy: Policy,
-        histories: &'a mut Histories,
         interrupt: Interrupt<'a>,
     ) -> Result<Execution<'a>, Halt> {
         let kept = database.observer.take();
@@ -257,7 +256,7 @@ impl<'a> Execution<'a> {
             observer: Observer(Some(observer)),
             database,
             policy,
-            histories,
+            histories: Histories::default(),
             interrupt,
             events: Vec::new(),
             origins: Vec::new(),

@@ -68,7 +68,7 @@ impl<'a> Live<'a> {
     pub fn add(&mut self, label: &str, program: Program, files: Files) -> ProgramId {
         let run = &mut self.run;
         let program = program.speaking(run.database.dbms.info().protocol);
-        let mut driver = ProgramDriver::new(label.into(), program, None, run.histories);
+        let mut driver = ProgramDriver::new(label.into(), program, None);
         driver.is_setup = true;
         driver.is_free = true;
         driver.files = files;

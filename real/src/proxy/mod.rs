@@ -134,8 +134,7 @@ impl Proxy {
             .set_up_with_others(case, interrupt)
             .map_err(Halt::into_error)?;
         let policy = execution::Policy::default();
-        let mut histories = driver::Histories::default();
-        let run = execution::Execution::new(&self.database, policy, &mut histories, interrupt);
+        let run = execution::Execution::new(&self.database, policy, interrupt);
         let run = run.map_err(Halt::into_error)?;
         Ok(work(&mut Live { run }))
     }

@@ -13,7 +13,7 @@ use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, Script
 
 use super::connection::{Connection, Running};
 use super::database::Database;
-use super::driver::{Histories, Input, ProgramDriver, Reaction, Reuse, WhenIdle};
+use super::driver::{Input, ProgramDriver, Reaction, Reuse, WhenIdle};
 use super::execution::{Execution, Observation, Policy, Startup};
 use super::http::Server;
 use super::mysql::script_request;
@@ -258,8 +258,8 @@ impl Execution<'_> {
                         Reuse::Never | Reuse::Always => Some(&label),
                     };
                     let is_virtual = rowlock_program::is_supervision_available();
-                    let mut driver =
-                        ProgramDriver::new(Arc::clone(&label), program, group, self.histories);
+                    let root = group.map(|group| self.histories.root(group));
+                    let mut driver = ProgramDriver::new(Arc::clone(&label), program, root);
                     driver.allows_network = external.supervision.allow_network;
                     driver.files = files.clone();
                     driver.is_late = self.policy.late_starts.contains(&self.members.len());
@@ -312,13 +312,12 @@ impl Execution<'_> {
         case: &Case,
         interrupt: Interrupt<'_>,
     ) -> Result<(), Halt> {
-        let mut histories = Histories::default();
-        let mut run = Execution::new(database, Policy::default(), &mut histories, interrupt)?;
+        let mut run = Execution::new(database, Policy::default(), interrupt)?;
         let label: Arc<str> = "the setup command".into();
         let program = Program::from(command)
             .using(&case.setup_services())
             .speaking(database.dbms.info().protocol);
-        let mut driver = ProgramDriver::new(Arc::clone(&label), program, None, run.histories);
+        let mut driver = ProgramDriver::new(Arc::clone(&label), program, None);
         driver.allows_network = case.setup_allows_network();
         driver.is_setup = true;
         driver.files = Files::real();
@@ -361,7 +360,7 @@ impl Execution<'_> {
     /// Returns what a process has printed.
     pub(crate) fn log(&mut self, process: usize) -> Result<String, Halt> {
         match &mut self.members[process].client {
-            Client::Program { driver, .. } => driver.output(self.histories, self.interrupt),
+            Client::Program { driver, .. } => driver.output(&mut self.histories, self.interrupt),
             Client::Script(_) => Ok(String::new()),
         }
     }
@@ -414,13 +413,13 @@ impl Execution<'_> {
         };
         if !is_patient {
             // A program's reaction to a timer does not follow from its history.
-            driver.leave_trie(self.histories, self.interrupt)?;
+            driver.leave_trie(&mut self.histories, self.interrupt)?;
         }
         let when_idle = WhenIdle {
             is_told: !has_outstanding && !self.policy.withholds_idle_signal,
             patience,
         };
-        let mut reaction = driver.feed(input, when_idle, self.histories, self.interrupt)?;
+        let mut reaction = driver.feed(input, when_idle, &mut self.histories, self.interrupt)?;
         let may_call = driver.allows_network || !reaction.events.is_empty();
         for listener in self.listeners.iter_mut() {
             listener.on_reaction(process, may_call);

@@ -38,7 +38,7 @@ use crate::halt::{Discarded, Halt, Interrupt, ProxyError, Retry, check_interrupt
 use crate::harness::cached::cacheable_parts;
 use crate::harness::delete_triggers::may_replace;
 use crate::proxy::database::Database;
-use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories};
+use crate::proxy::driver::AGREEMENT_INTERVAL;
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::pause::{Pauses, can_pause};
 use crate::proxy::process::{Member, Phase};
@@ -469,8 +469,7 @@ fn attempt<'a>(
         ..policy(counterexample, mode)
     };
     let mut pacer = pacer(counterexample, &policy)?;
-    let mut histories = Histories::default();
-    let mut run = Execution::new(database, policy.clone(), &mut histories, interrupt)?;
+    let mut run = Execution::new(database, policy.clone(), interrupt)?;
     let mut points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
     let statements = || events.iter().flat_map(|event| &event.statement);
     let replaces = statements().any(|statement| may_replace(&statement.sql));

@@ -21,7 +21,7 @@ use crate::halt::{Halt, Interrupt, check_interrupt};
 use crate::proxy::connection::Connection;
 use crate::proxy::database::Database;
 use crate::proxy::dbms::Handshake;
-use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories};
+use crate::proxy::driver::AGREEMENT_INTERVAL;
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::request::Incoming;
 use crate::search::server::commits::{CommitLog, Logged, Transaction};
@@ -188,8 +188,7 @@ impl Search<'_> {
                 return Ok(None);
             };
             database.reset(self.case, interrupt)?;
-            let mut histories = Histories::default();
-            let mut run = Execution::new(database, Policy::default(), &mut histories, interrupt)?;
+            let mut run = Execution::new(database, Policy::default(), interrupt)?;
             ending = self.follow(&mut run, choices, &mut pending)?;
         }
     }

@@ -12,7 +12,6 @@ use super::initial_seeds;
 use crate::halt::{Halt, Interrupt};
 use crate::proxy::connection::Connection;
 use crate::proxy::database::Database;
-use crate::proxy::driver::Histories;
 use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::recording::{Entry, TimedEntry, now_micros, take_entries};
 use crate::search::run::distinct_orders;
@@ -99,8 +98,7 @@ pub(crate) fn record(
     let mut transcripts = Vec::new();
     for order in distinct_orders(case) {
         let mut setup = record_setup(database, case, transcripts.is_empty(), interrupt)?;
-        let mut histories = Histories::default();
-        let mut run = Execution::new(database, policy.clone(), &mut histories, interrupt)?;
+        let mut run = Execution::new(database, policy.clone(), interrupt)?;
         let names = run.query(database.dbms.info().identity)?.rows.concat();
         if !setup.is_empty() {
             let start = now_micros();

@@ -49,9 +49,11 @@ impl Database {
     ) -> Result<T, Halt> {
         self.rows.clone_from(&rows.script);
         self.restore(case, interrupt)?;
-        let mut run = Execution::new(self, policy, histories, interrupt)?;
+        let mut run = Execution::new(self, policy, interrupt)?;
+        run.histories = std::mem::take(histories);
         run.listeners.attach(rows.clone());
         let result = run.prepare(case).and_then(|()| work(&mut run));
+        *histories = std::mem::take(&mut run.histories);
         // A missing table may be the cause of any other result.
         rows.check().and(result)
     }
