@@ -8,8 +8,7 @@ use rowlock_model::http::Response;
 use rowlock_model::schedule::Choice;
 use rowlock_oracle::Answer;
 use rowlock_program::{Instance, ServerState};
-use rowlock_scenarios::scenario::{Event, Process};
-use rowlock_scenarios::script::PropertyEvent;
+use rowlock_scenarios::scenario::Process;
 
 use super::Halt;
 use super::driver::Input;
@@ -23,7 +22,6 @@ pub(crate) struct Server {
     /// Whether it has been running since an earlier run.
     pub(crate) is_warm: bool,
     has_sole_request: bool,
-    events: Arc<[Event]>,
     pub(crate) responses: Vec<Response>,
     /// Each response as the judge sees it, interpreted at the time of its arrival.
     pub(crate) answers: Vec<Answer>,
@@ -33,7 +31,6 @@ impl Server {
     pub(crate) fn new(process: &Process) -> Server {
         Server {
             has_sole_request: process.http_requests().len() == 1,
-            events: Arc::clone(&process.events),
             ..Server::default()
         }
     }
@@ -42,26 +39,13 @@ impl Server {
         self.state.as_ref().is_some_and(|state| state.is_listening)
     }
 
-    /// Stores the state. Returns whether it has changed.
-    pub(crate) fn update(&mut self, state: Option<ServerState>) -> bool {
-        std::mem::replace(&mut self.state, state) != self.state
-    }
-
-    /// Stores a response, and returns the events of properties that it causes.
-    pub(crate) fn record(
-        &mut self,
-        label: &str,
-        response: &Response,
-    ) -> Result<Vec<PropertyEvent>, Halt> {
-        self.responses.push(response.clone());
-        let mut emitted = Vec::new();
-        if let Some(row) = response.to_row() {
-            for event in self.events.iter() {
-                let result = event.eval_for_response(label, &row);
-                emitted.extend(result.map_err(Halt::invalid)?);
-            }
-        }
-        Ok(emitted)
+    /// Stores and judges the responses that have just arrived. Describes the first unhandled error.
+    pub(crate) fn record(&mut self, responses: &[Response]) -> Option<String> {
+        let judged = self.answers.len();
+        self.responses.extend_from_slice(responses);
+        self.answers
+            .extend(responses.iter().map(Answer::of_response));
+        self.failure(judged)
     }
 
     /// Describes the first response that was an unhandled error, apart from `skipped` responses.
@@ -85,15 +69,6 @@ impl Server {
 }
 
 impl Execution<'_> {
-    /// Judges the responses of a server that have just arrived. Describes the first unhandled error.
-    pub(crate) fn judge_responses(&mut self, process: usize) -> Option<String> {
-        let server = &mut self.members[process].server;
-        let judged = server.answers.len();
-        let new = server.responses[judged..].iter();
-        server.answers.extend(new.map(Answer::of_response));
-        server.failure(judged)
-    }
-
     /// Returns the titles of the requests that can arrive at a process now.
     pub(crate) fn arrivals(&self, process: usize) -> &[Arc<str>] {
         let member = &self.members[process];

@@ -8,7 +8,7 @@ use rowlock_model::{DbError, ErrorClass, Isolation};
 use rowlock_mysql_packets::Login;
 use rowlock_program::{ConnectionId, Environment, Exit, Files, Instance, Program};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::{Body, Launch, Step, StepAction, default_isolation};
+use rowlock_scenarios::scenario::{Body, Event, Launch, Step, StepAction, default_isolation};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
 
 use super::connection::{Connection, Running};
@@ -52,10 +52,7 @@ struct Scripted {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one per process")]
 enum Client {
-    Program {
-        driver: ProgramDriver,
-        may_fail: bool,
-    },
+    Program(ProgramDriver),
     Script(Scripted),
 }
 
@@ -74,12 +71,16 @@ pub(crate) struct Member {
     pub(crate) stdout: Arc<str>,
     /// The messages of the errors that the server has sent it, while commits are recorded.
     pub(crate) errors: Vec<Arc<str>>,
+    /// Whether the case accepts an unsuccessful exit of this process.
+    pub(crate) may_fail: bool,
     /// Whether a fault has killed it.
     pub(crate) has_crashed: bool,
     /// See [`allow_failure`](Self::allow_failure).
     pub(crate) is_excused: bool,
     /// The error at which its script has stopped, because the step neither continues nor retries.
     pub(crate) unhandled_error: Option<DbError>,
+    /// The events of properties that its reports and its responses can cause.
+    pub(super) events: Arc<[Event]>,
     pub(crate) server: Server,
     pub(crate) reports: Reports,
     client: Client,
@@ -97,9 +98,11 @@ impl Member {
             exit: None,
             stdout: Arc::default(),
             errors: Vec::new(),
+            may_fail: false,
             has_crashed: false,
             is_excused: false,
             unhandled_error: None,
+            events: Arc::default(),
             server: Server::default(),
             reports: Reports::default(),
             client,
@@ -110,25 +113,24 @@ impl Member {
 
     /// Creates the process of a program that is not under test.
     pub(crate) fn unchecked(label: Arc<str>, driver: ProgramDriver, database: &Database) -> Member {
-        let may_fail = false;
         let isolation = default_isolation(database.dbms.dialect());
-        Member::new(label, Client::Program { driver, may_fail }, isolation)
+        Member::new(label, Client::Program(driver), isolation)
     }
 
     pub(crate) fn driver_mut(&mut self) -> Option<&mut ProgramDriver> {
         match &mut self.client {
-            Client::Program { driver, .. } => Some(driver),
+            Client::Program(driver) => Some(driver),
             Client::Script(_) => None,
         }
     }
 
     pub(crate) fn is_program(&self) -> bool {
-        matches!(self.client, Client::Program { .. })
+        matches!(self.client, Client::Program(_))
     }
 
     pub(crate) fn driver(&self) -> Option<&ProgramDriver> {
         match &self.client {
-            Client::Program { driver, .. } => Some(driver),
+            Client::Program(driver) => Some(driver),
             Client::Script(_) => None,
         }
     }
@@ -145,7 +147,7 @@ impl Member {
     /// Returns whether it is a live program whose timers cannot be made to expire.
     pub(crate) fn has_real_timers(&self) -> bool {
         self.phase != Phase::Ended
-            && matches!(&self.client, Client::Program { driver, .. } if !driver.has_virtual_time())
+            && matches!(&self.client, Client::Program(driver) if !driver.has_virtual_time())
     }
 
     fn current(&self) -> Option<&NextAction> {
@@ -159,18 +161,14 @@ impl Member {
         self.current().map(|next| Arc::clone(&next.step))
     }
 
-    /// Returns its steps. A program has none.
-    pub(crate) fn steps(&self) -> &[Step] {
-        match &self.client {
-            Client::Script(scripted) => &scripted.script.program().steps,
-            _ => &[],
-        }
-    }
-
     /// Returns the step that a script is running.
     pub(crate) fn current_step(&self) -> Option<&Step> {
+        let Client::Script(scripted) = &self.client else {
+            return None;
+        };
         let name = self.step_name()?;
-        self.steps().iter().find(|step| step.name == name)
+        let mut steps = scripted.script.program().steps.iter();
+        steps.find(|step| step.name == name)
     }
 
     /// Returns the current step if it does not handle `error`.
@@ -203,16 +201,11 @@ impl Member {
         self.is_excused = true;
     }
 
-    /// Returns whether the case accepts an unsuccessful exit of this process.
-    pub(crate) fn may_fail(&self) -> bool {
-        matches!(self.client, Client::Program { may_fail: true, .. })
-    }
-
     pub(crate) fn kill(&mut self) {
         self.phase = Phase::Ended;
         self.has_crashed = true;
         self.reports.held.clear();
-        if let Client::Program { driver, .. } = &mut self.client {
+        if let Client::Program(driver) = &mut self.client {
             driver.kill();
         }
     }
@@ -270,10 +263,7 @@ impl Execution<'_> {
                         has_virtual_time: self.policy.controls_timers,
                         wall_micros: None,
                     });
-                    Client::Program {
-                        driver,
-                        may_fail: external.may_fail,
-                    }
+                    Client::Program(driver)
                 }
                 (_, Some(script)) => Client::Script(Scripted {
                     state: script.start_within(&case.bounds),
@@ -291,7 +281,8 @@ impl Execution<'_> {
             self.members.push(Member {
                 group: Arc::clone(&process.group),
                 server: Server::new(process),
-                reports: Reports::new(process),
+                events: Arc::clone(&process.events),
+                may_fail: matches!(&process.body, Body::External(external) if external.may_fail),
                 connect: process.connect.as_ref().map(|script| script.text.clone()),
                 ..Member::new(label, client, process.isolation)
             });
@@ -360,7 +351,7 @@ impl Execution<'_> {
     /// Returns what a process has printed.
     pub(crate) fn log(&mut self, process: usize) -> Result<String, Halt> {
         match &mut self.members[process].client {
-            Client::Program { driver, .. } => driver.output(&mut self.histories, self.interrupt),
+            Client::Program(driver) => driver.output(&mut self.histories, self.interrupt),
             Client::Script(_) => Ok(String::new()),
         }
     }
@@ -395,7 +386,7 @@ impl Execution<'_> {
             patience => patience,
         };
         let member = &mut self.members[process];
-        let Client::Program { driver, may_fail } = &mut member.client else {
+        let Client::Program(driver) = &mut member.client else {
             return Ok(false);
         };
         if member.phase == Phase::Ended {
@@ -424,20 +415,25 @@ impl Execution<'_> {
         for listener in self.listeners.iter_mut() {
             listener.on_reaction(process, may_call);
         }
-        let has_new_state = member.server.update(reaction.server.take());
-        for response in &reaction.responses {
-            let events = member.server.record(&member.label, response)?.into_iter();
-            self.observations
-                .extend(events.map(|event| Observation::Emitted(process, event)));
+        let has_new_state = member.server.state != reaction.server;
+        member.server.state = reaction.server.take();
+        let bad_response = member.server.record(&reaction.responses);
+        for row in reaction.responses.iter().filter_map(|r| r.to_row()) {
+            for event in member.events.iter() {
+                let emitted = event.eval_for_response(&member.label, &row);
+                if let Some(emitted) = emitted.map_err(Halt::invalid)? {
+                    self.observations
+                        .push(Observation::Emitted(process, emitted));
+                }
+            }
         }
         member.reports.held.extend(reaction.events.iter().cloned());
-        let may_fail = *may_fail || member.is_excused;
+        let may_fail = member.may_fail || member.is_excused;
         member.exit.clone_from(&reaction.exit);
         member.stdout = Arc::clone(&reaction.stdout);
         if !self.holds_reports {
             self.release_reports(process, usize::MAX)?;
         }
-        let bad_response = self.judge_responses(process);
         let bad_exit = reaction.exit.as_ref().and_then(|exit| exit.failure());
         if let Some(reason) = bad_exit.or(bad_response).filter(|_| !may_fail) {
             self.observations.push(Observation::Failed(process, reason));
@@ -493,7 +489,7 @@ impl Execution<'_> {
     /// Starts a program that the policy starts late, unless it has started.
     pub(crate) fn start_late(&mut self, process: usize) -> Result<(), Halt> {
         let member = &mut self.members[process];
-        if let Client::Program { driver, .. } = &mut member.client
+        if let Client::Program(driver) = &mut member.client
             && std::mem::take(&mut driver.is_late)
             && member.phase != Phase::Ended
         {
@@ -507,7 +503,7 @@ impl Execution<'_> {
     pub(crate) fn advance(&mut self, duration: Duration) -> Result<(), Halt> {
         self.sleep(duration)?;
         for member in &mut self.members {
-            if let Client::Program { driver, .. } = &mut member.client
+            if let Client::Program(driver) = &mut member.client
                 && !driver.is_late
             {
                 driver.elapsed += duration;

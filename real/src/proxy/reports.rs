@@ -4,7 +4,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rowlock_scenarios::report::{Report, events_of_report};
-use rowlock_scenarios::scenario::{Event, Process};
 use rowlock_scenarios::script::PropertyEvent;
 
 use super::Halt;
@@ -13,7 +12,6 @@ use super::execution::{Execution, Observation};
 /// The reports of one process.
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
-    events: Arc<[Event]>,
     /// The reports that the properties have not seen yet. A schedule can delay a process before an
     /// event, or crash it there, which is the same to them. `None` stands for a `GET` call, which
     /// is a step without an event.
@@ -22,15 +20,6 @@ pub(crate) struct Reports {
     pub(crate) effects: Vec<rowlock_oracle::Event>,
     /// The idempotency keys that the process was the first to use, each with a property that saw it.
     keys: BTreeSet<(usize, Arc<str>)>,
-}
-
-impl Reports {
-    pub(crate) fn new(process: &Process) -> Reports {
-        Reports {
-            events: Arc::clone(&process.events),
-            ..Reports::default()
-        }
-    }
 }
 
 impl Execution<'_> {
@@ -48,7 +37,7 @@ impl Execution<'_> {
             self.notify(|listener, run| listener.on_report(run, process, text));
             self.members[process].reports.effects.push(effect);
             let member = &self.members[process];
-            let events = events_of_report(&member.reports.events, &member.label, &report);
+            let events = events_of_report(&member.events, &member.label, &report);
             let mut events = events.map_err(Halt::invalid)?;
             if let Some(key) = report.key() {
                 let entry = |event: &PropertyEvent| (event.property, Arc::clone(key));

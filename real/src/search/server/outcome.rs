@@ -81,7 +81,7 @@ impl Execution<'_> {
                     // Only a program says whether it has succeeded.
                     let is_success = member.is_program() && answer.kind == AnswerKind::Accepted;
                     answer.is_excused = (member.is_excused && !is_success)
-                        || (member.may_fail() && answer.is_failure());
+                        || (member.may_fail && answer.is_failure());
                 }
                 if let Some(log) = self.commits() {
                     let commits = log.committed.iter().filter(|t| t.process == process);
