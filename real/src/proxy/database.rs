@@ -27,10 +27,6 @@ use crate::target::Target;
 /// does not look into it.
 pub(crate) type CatalogFacts = Arc<dyn Any + Send + Sync>;
 
-/// Reads the catalog of the initial state. `None` means that the tables that a statement writes
-/// cannot be known.
-type Analyze = fn(&mut DbSession, &Case) -> Option<CatalogFacts>;
-
 #[derive(Debug)]
 pub(crate) struct Database {
     // Field order matters: connections must be dropped before their server and their runtime.
@@ -51,11 +47,11 @@ pub(crate) struct Database {
     /// Whether the next [`forget_setup`](Self::forget_setup) keeps the template.
     pub(crate) keeps_setup: Cell<bool>,
     /// Whether runs may be reset by restoring tables. [`Dbms::reset`] clears this if they cannot.
-    pub(super) restores_tables: Cell<bool>,
-    /// The result of the last call of `analyze`.
+    pub(crate) restores_tables: Cell<bool>,
+    /// The analysis of the initial state. `None` means that the tables that a statement writes cannot be known.
     pub(crate) catalog_facts: Option<CatalogFacts>,
-    /// Set if the next reset is followed by reading the catalog and saving the rows.
-    analyze: Option<Analyze>,
+    /// Whether the next reset of a search is followed by reading the catalog and saving the rows.
+    pub(crate) needs_analysis: bool,
     /// The script of the last setup.
     pub(crate) setup: Option<Arc<str>>,
     /// A script that inserts the initial rows of a search into the empty tables of the setup.
@@ -83,7 +79,7 @@ impl Database {
             keeps_setup: Cell::new(false),
             restores_tables: Cell::new(false),
             catalog_facts: None,
-            analyze: None,
+            needs_analysis: false,
             setup: None,
             rows: None,
             others: RefCell::default(),
@@ -112,7 +108,7 @@ impl Database {
     }
 
     /// Ends the sessions that are kept between runs.
-    fn close_sessions(&self) {
+    pub(crate) fn close_sessions(&self) {
         self.saved.take().into_iter().for_each(SavedRows::discard);
         let spare = self
             .spare_backends
@@ -139,56 +135,6 @@ impl Database {
         self.added_setup = None;
         self.close_sessions();
         result
-    }
-
-    /// Does `work`, whose runs [`restore`](Self::restore) the database.
-    pub(crate) fn restoring_tables<T>(
-        &mut self,
-        analyze: Analyze,
-        work: impl FnOnce(&mut Database) -> T,
-    ) -> T {
-        self.restores_tables.set(true);
-        self.analyze = Some(analyze);
-        let result = work(self);
-        self.restores_tables.set(false);
-        self.analyze = None;
-        // With other rows, the same tables and catalog serve the next search.
-        if self.rows.is_none() {
-            self.close_sessions();
-            self.catalog_facts = None;
-        }
-        result
-    }
-
-    /// Like [`reset`](Self::reset), but a search restores only the written tables if it can.
-    pub(crate) fn restore(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
-        if let Some(result) = self.restore_saved(case) {
-            return result;
-        }
-        self.reset(case, interrupt)?;
-        if let Some(analyze) = self.analyze.take() {
-            let mut session = self.connect_observer()?;
-            self.catalog_facts = analyze(&mut session, case);
-            if self.catalog_facts.is_some() && self.restores_tables.get() {
-                *self.saved.get_mut() = SavedRows::save(session, case.database);
-            }
-            if self.rows.is_some() && self.saved.get_mut().is_some() {
-                // If the rows cannot be saved, the next reset loads them without doing so.
-                return self.restore(case, interrupt);
-            }
-        }
-        let Some(rows) = &self.rows else {
-            return Ok(());
-        };
-        insert_rows(&mut self.connect_observer()?, case.database, rows).map_err(unloadable)
-    }
-
-    fn restore_saved(&mut self, case: &Case) -> Option<Result<(), Halt>> {
-        let saved = self.saved.get_mut().as_mut()?;
-        match &self.rows {
-            Some(rows) => Some(saved.load(case.database, rows)?.map_err(unloadable)),
-            None => saved.restore().map(Ok),
-        }
     }
 
     /// Puts the database into the initial state of `case`.
@@ -259,12 +205,5 @@ impl Database {
         }
         let mut script = case.setup.iter();
         script.try_for_each(|script| self.dbms.run_script(&self.runtime, &script.text))
-    }
-}
-
-fn unloadable(error: DbError) -> Halt {
-    match error.class {
-        ErrorClass::ConnectionLost => Halt::server("cannot load the rows")(error),
-        _ => Halt::invalid(format!("the rows of the test cannot be loaded: {error}")),
     }
 }

@@ -2,28 +2,66 @@
 
 use std::sync::Arc;
 
+use rowlock_model::{DbError, ErrorClass};
 use rowlock_program::Instance;
 use rowlock_scenarios::Case;
 
-use super::accesses::Analysis;
+use super::accesses::{Analysis, Tracker};
 use super::lazy::InitialRows;
 use crate::activity::Activity;
 use crate::halt::{Halt, Interrupt};
-use crate::proxy::database::Database;
+use crate::proxy::database::{CatalogFacts, Database};
 use crate::proxy::driver::Histories;
 use crate::proxy::execution::{Execution, Observation, Policy, Startup};
-use crate::proxy::restore::SavedRows;
+use crate::proxy::restore::{SavedRows, insert_rows};
 use crate::search::run::Reach;
 
 impl Database {
     /// Does `work`, whose runs [`restore`](Self::restore) the database and share an [`Analysis`].
     pub(crate) fn searching<T>(&mut self, work: impl FnOnce(&mut Database) -> T) -> T {
-        let result = self.restoring_tables(
-            |session, case| Some(Arc::new(Analysis::new(session, case)?)),
-            work,
-        );
-        self.rows = None;
+        self.restores_tables.set(true);
+        self.needs_analysis = true;
+        let result = work(self);
+        self.restores_tables.set(false);
+        self.needs_analysis = false;
+        // With other rows, the same tables and catalog serve the next search.
+        if self.rows.take().is_none() {
+            self.close_sessions();
+            self.catalog_facts = None;
+        }
         result
+    }
+
+    /// Like [`reset`](Self::reset), but a search restores only the written tables if it can.
+    pub(super) fn restore(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+        if let Some(result) = self.restore_saved(case) {
+            return result;
+        }
+        self.reset(case, interrupt)?;
+        if std::mem::take(&mut self.needs_analysis) {
+            let mut session = self.connect_observer()?;
+            let analysis = Analysis::new(&mut session, case);
+            self.catalog_facts = analysis.map(|analysis| Arc::new(analysis) as CatalogFacts);
+            if self.catalog_facts.is_some() && self.restores_tables.get() {
+                *self.saved.get_mut() = SavedRows::save(session, case.database);
+            }
+            if self.rows.is_some() && self.saved.get_mut().is_some() {
+                // If the rows cannot be saved, the next reset loads them without doing so.
+                return self.restore(case, interrupt);
+            }
+        }
+        let Some(rows) = &self.rows else {
+            return Ok(());
+        };
+        insert_rows(&mut self.connect_observer()?, case.database, rows).map_err(unloadable)
+    }
+
+    fn restore_saved(&mut self, case: &Case) -> Option<Result<(), Halt>> {
+        let saved = self.saved.get_mut().as_mut()?;
+        match &self.rows {
+            Some(rows) => Some(saved.load(case.database, rows)?.map_err(unloadable)),
+            None => saved.restore().map(Ok),
+        }
     }
 
     /// Returns the catalog of the current search, unless no steps are known to commute.
@@ -59,6 +97,13 @@ impl Database {
     }
 }
 
+fn unloadable(error: DbError) -> Halt {
+    match error.class {
+        ErrorClass::ConnectionLost => Halt::server("cannot load the rows")(error),
+        _ => Halt::invalid(format!("the rows of the test cannot be loaded: {error}")),
+    }
+}
+
 impl Execution<'_> {
     fn prepare(&mut self, case: &Case) -> Result<(), Halt> {
         // If the run stops before it is tracked, nothing is known about the tables that it has written.
@@ -67,7 +112,8 @@ impl Execution<'_> {
             self.start_servers(case, &mut saved)?;
         }
         if let Some(analysis) = self.database.analysis().filter(|_| self.policy.is_search()) {
-            self.track(analysis, saved);
+            self.saved = saved;
+            self.listeners.attach(Tracker::new(analysis));
         }
         Ok(())
     }

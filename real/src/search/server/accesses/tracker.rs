@@ -17,7 +17,6 @@ use crate::proxy::connection::Running;
 use crate::proxy::execution::{Execution, Observation};
 use crate::proxy::listener::Listener;
 use crate::proxy::request::Request;
-use crate::proxy::restore::SavedRows;
 use crate::search::run::{Footprint, Move, Object, Pattern, Reach, Step};
 
 /// The size of the largest table whose rows are told apart.
@@ -144,7 +143,7 @@ pub(in crate::search) struct Tracker {
 }
 
 impl Tracker {
-    fn new(analysis: Arc<Analysis>) -> Tracker {
+    pub(in crate::search) fn new(analysis: Arc<Analysis>) -> Tracker {
         Tracker {
             analysis,
             sessions: BTreeMap::new(),
@@ -477,12 +476,6 @@ impl Tracker {
 }
 
 impl Execution<'_> {
-    /// Starts to record the accesses of the steps. `saved` are the rows that the tables have now.
-    pub(in crate::search) fn track(&mut self, analysis: Arc<Analysis>, saved: Option<SavedRows>) {
-        self.saved = saved;
-        self.listeners.attach(Tracker::new(analysis));
-    }
-
     /// Returns the accesses of the steps, if they are recorded.
     pub(in crate::search) fn tracker(&self) -> Option<&Tracker> {
         self.listeners.get()
