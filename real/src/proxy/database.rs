@@ -2,11 +2,9 @@
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::{DbError, ErrorClass};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::SetupStep;
 use tokio::runtime::Runtime;
@@ -14,8 +12,8 @@ use tokio::runtime::Runtime;
 use super::dbms::{self, Dbms};
 use super::execution::Execution;
 use super::others::Others;
-use super::recording::{Recording, now_micros};
-use super::restore::{SavedRows, insert_rows};
+use super::recording::{Entry, Recording, now_micros};
+use super::restore::SavedRows;
 use super::warm::WarmServers;
 use super::{Halt, Interrupt, ProxyError, Totals};
 use crate::client::DbSession;
@@ -164,29 +162,6 @@ impl Database {
         self.dbms.set_up(self, &|| self.run_setup(case, interrupt))
     }
 
-    /// See [`Proxy::refusals`](super::Proxy::refusals).
-    pub(super) fn refusals(
-        &mut self,
-        case: &Case,
-        schema: &[&str],
-        rows: &[&str],
-    ) -> Result<Vec<Option<DbError>>, Halt> {
-        self.forget_setup().map_err(Halt::Error)?;
-        self.setup = None;
-        self.set_up(case, &|| ControlFlow::Continue(()))?;
-        let mut session = self.connect_observer()?;
-        let definitions = schema.iter().map(|sql| session.query(sql, &[]).err());
-        let mut errors = Vec::from_iter(definitions);
-        let insert = |sql: &&str| insert_rows(&mut session, case.database, sql).err();
-        errors.extend(rows.iter().map(insert));
-        let mut all = errors.iter().flatten();
-        if let Some(error) = all.find(|error| error.class == ErrorClass::ConnectionLost) {
-            return Err(Halt::server("the setup failed")(error.clone()));
-        }
-        session.close(Duration::from_secs(1));
-        Ok(errors)
-    }
-
     /// Runs the programs and the scripts of the setup on the empty database.
     fn run_setup(&self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         for step in &case.setup_steps {
@@ -198,7 +173,8 @@ impl Database {
                     let start = now_micros();
                     self.dbms.run_script(&self.runtime, &script.text)?;
                     if let Some(recording) = self.recording.borrow_mut().as_mut() {
-                        recording.add_setup_step(Arc::clone(&script.text), start);
+                        let entry = Entry::SetupStep(Arc::clone(&script.text));
+                        recording.entries.push((entry, start..=now_micros()));
                     }
                 }
             }

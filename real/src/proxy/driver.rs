@@ -469,8 +469,8 @@ impl ProgramDriver {
                 self.label
             ));
         }
-        if !self.is_setup {
-            histories.database = self.database_use().max(histories.database.clone());
+        if let Some(instance) = self.instance.as_ref().filter(|_| !self.is_setup) {
+            histories.database = instance.database_use().max(histories.database.clone());
         }
         let reaction = reaction?;
         self.node = match (self.node, known) {
@@ -673,23 +673,6 @@ impl ProgramDriver {
         }
         let instance = self.instance.as_mut();
         Ok(instance.map(Instance::output).unwrap_or_default())
-    }
-
-    /// See [`Instance::is_idle`]. The next reaction reports an error.
-    pub(crate) fn is_idle(&mut self) -> bool {
-        let instance = self.instance.as_mut();
-        instance.is_some_and(|instance| instance.is_idle().unwrap_or(false))
-    }
-
-    /// See [`Instance::database_use`].
-    pub(crate) fn database_use(&self) -> DatabaseUse {
-        let instance = self.instance.as_ref();
-        instance.map(Instance::database_use).unwrap_or_default()
-    }
-
-    /// See [`Instance::has_succeeded`].
-    pub(crate) fn has_succeeded(&mut self) -> bool {
-        self.instance.as_mut().is_some_and(Instance::has_succeeded)
     }
 
     /// Kills the program.

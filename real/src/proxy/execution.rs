@@ -13,7 +13,7 @@ use rowlock_scenarios::script::PropertyEvent;
 
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
-use super::driver::Histories;
+use super::driver::{Histories, Input};
 use super::listener::Listeners;
 use super::process::{Member, Phase};
 use super::request::RequestEnd;
@@ -671,7 +671,7 @@ impl<'a> Execution<'a> {
             check_interrupt(self.interrupt)?;
             let mut is_active = self.pump();
             for process in 0..self.members.len() {
-                is_active |= self.poll_program(process)?;
+                is_active |= self.feed(process, Input::Wait, false)?;
             }
             if is_active {
                 return self.settle().map(|()| true);

@@ -68,10 +68,6 @@ impl Listeners {
         let listener: &mut dyn Any = self.0[at].as_deref_mut()?;
         listener.downcast_mut()
     }
-
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Box<dyn Listener>> {
-        self.0.iter_mut().flatten()
-    }
 }
 
 impl Execution<'_> {

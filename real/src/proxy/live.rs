@@ -179,8 +179,9 @@ impl<'a> Live<'a> {
 
     /// Returns whether a program can continue only on input or on a timer.
     pub fn is_idle(&mut self, program: ProgramId) -> bool {
-        let driver = self.run.members[program.0].driver_mut();
-        driver.is_none_or(ProgramDriver::is_idle)
+        // The next reaction reports an error.
+        self.instance(program)
+            .is_some_and(|instance| instance.is_idle().unwrap_or(false))
     }
 
     /// Returns the database that a program has used so far.
@@ -215,11 +216,7 @@ impl<'a> Live<'a> {
 
     /// Returns whether a program has ended, or has succeeded and left only background processes.
     pub fn has_returned(&mut self, program: ProgramId) -> bool {
-        let member = &mut self.run.members[program.0];
-        member.exit.is_some()
-            || member
-                .driver_mut()
-                .is_some_and(ProgramDriver::has_succeeded)
+        self.exit(program).is_some() || self.instance(program).is_some_and(Instance::has_succeeded)
     }
 
     /// Returns the end of what a program has printed.

@@ -31,7 +31,10 @@ pub(crate) mod swap;
 pub(crate) mod tables;
 pub(crate) mod warm;
 
-use rowlock_model::DbError;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use rowlock_model::{DbError, ErrorClass};
 use rowlock_scenarios::Case;
 
 pub use crate::activity::Errors;
@@ -87,7 +90,7 @@ impl Proxy {
     pub fn query(&self, sql: &str) -> Result<Vec<rowlock_model::Row>, DbError> {
         let mut session = self.database.dbms.connect_observer(None)?;
         let result = session.query(sql, &[]);
-        session.close(std::time::Duration::from_secs(1));
+        session.close(Duration::from_secs(1));
         Ok(result?.rows.to_vec())
     }
 
@@ -150,8 +153,22 @@ impl Proxy {
         schema: &[&str],
         rows: &[&str],
     ) -> Result<Vec<Option<DbError>>, ProxyError> {
-        let errors = self.database.refusals(case, schema, rows);
-        errors.map_err(Halt::into_error)
+        let database = &mut self.database;
+        database.forget_setup()?;
+        database.setup = None;
+        let result = database.set_up(case, &|| ControlFlow::Continue(()));
+        result.map_err(Halt::into_error)?;
+        let mut session = database.connect_observer().map_err(Halt::into_error)?;
+        let definitions = schema.iter().map(|sql| session.query(sql, &[]).err());
+        let mut errors = Vec::from_iter(definitions);
+        let insert = |sql: &&str| restore::insert_rows(&mut session, case.database, sql).err();
+        errors.extend(rows.iter().map(insert));
+        let mut all = errors.iter().flatten();
+        if let Some(error) = all.find(|error| error.class == ErrorClass::ConnectionLost) {
+            return Err(ProxyError::Server(format!("the setup failed: {error}")));
+        }
+        session.close(Duration::from_secs(1));
+        Ok(errors)
     }
 
     /// Declares that the next operation is for the same case as the previous one, so that a saved

@@ -77,10 +77,6 @@ fn request(bytes: Vec<u8>, statement: Option<Statement>) -> Request {
     }
 }
 
-fn text_statement(sql: &str) -> Option<Statement> {
-    Some(Statement::batch(sql))
-}
-
 /// Returns the request for a statement of a script. Its arguments are sent as literals.
 pub(crate) fn script_request(
     session: &mut Session,
@@ -152,7 +148,7 @@ impl Session {
                 return Some(Incoming::Unsupported("KILL to cancel its own statement"));
             }
             Ok(Command::Query(sql)) => {
-                request.statement = text_statement(&text(sql));
+                request.statement = Some(Statement::batch(text(sql)));
                 Some(Form::Results(Format::Text))
             }
             Ok(Command::InitDb(name)) => {
@@ -161,7 +157,7 @@ impl Session {
                     name = self.database.as_str().into();
                 }
                 request.bytes = command(COM_INIT_DB, &*name);
-                request.statement = text_statement(&format!("USE `{name}`"));
+                request.statement = Some(Statement::batch(format!("USE `{name}`")));
                 Some(Form::Results(Format::Text))
             }
             // The user stays the same, as it is not the client's anyway.

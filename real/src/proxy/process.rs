@@ -412,9 +412,8 @@ impl Execution<'_> {
         };
         let mut reaction = driver.feed(input, when_idle, &mut self.histories, self.interrupt)?;
         let may_call = driver.allows_network || !reaction.events.is_empty();
-        for listener in self.listeners.iter_mut() {
-            listener.on_reaction(process, may_call);
-        }
+        self.notify(|listener, _| listener.on_reaction(process, may_call));
+        let member = &mut self.members[process];
         let has_new_state = member.server.state != reaction.server;
         member.server.state = reaction.server.take();
         let bad_response = member.server.record(&reaction.responses);
@@ -510,11 +509,6 @@ impl Execution<'_> {
             }
         }
         self.settle()
-    }
-
-    /// Collects what a program has done on its own. Returns whether there is anything.
-    pub(crate) fn poll_program(&mut self, process: usize) -> Result<bool, Halt> {
-        self.feed(process, Input::Wait, false)
     }
 
     /// Processes the next thing that a client has sent. Returns whether there was one.

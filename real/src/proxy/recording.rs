@@ -72,17 +72,9 @@ pub(crate) fn now_micros() -> i64 {
 /// The entries that have been recorded so far.
 #[derive(Debug, Default)]
 pub(crate) struct Recording {
-    entries: Vec<TimedEntry>,
+    pub(super) entries: Vec<TimedEntry>,
     /// For each open connection, the IDs that MySQL has given to its prepared statements.
     statement_ids: BTreeMap<usize, Vec<[u8; 4]>>,
-}
-
-impl Recording {
-    /// Records that a script, which began at `start_micros`, has run before a program of the setup.
-    pub(super) fn add_setup_step(&mut self, script: Arc<str>, start_micros: i64) {
-        let period = start_micros..=now_micros();
-        self.entries.push((Entry::SetupStep(script), period));
-    }
 }
 
 /// Lets the server infer the types of parameters that are declared with the OID of a user's type.

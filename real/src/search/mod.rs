@@ -22,15 +22,14 @@ use rowlock_model::finding::Finding;
 use rowlock_model::note::Note;
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::scope::{BackendKind, Scope};
-use rowlock_model::server_id::ServerIdKind;
-use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
+use rowlock_model::verdict::{Bounds, Exploration, Verdict};
 use rowlock_oracle::SerialOutcomes;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Process, StepAction};
 
+use self::confirm::transcript;
 pub use self::confirm::transcript::{RecordingOptions, Transcript};
 pub use self::confirm::{ConfirmationRun, MAX_ADVANCE};
-use self::confirm::{SimulatedViolation, transcript};
 use self::memory::Samples;
 pub use self::options::{
     LazyTable, Orders, RacedRequest, RecordedRequest, RecordedTest, SearchLimits, SearchOptions,
@@ -223,32 +222,6 @@ impl Proxy {
         let columns = self.query(self.database.dbms.info().columns);
         let columns = columns.map_err(|error| ProxyError::Server(error.to_string()))?;
         Ok(probe::layouts(&columns))
-    }
-
-    /// Runs the processes of `case` together in the order of a counterexample, and checks whether
-    /// they violate the same property, with a finding of the same kind. `server_ids` are the simulator's session and transaction IDs
-    /// in the counterexample. Unless it has a [trace](Violation::trace), even the results that only
-    /// describe the server must be equal. `seed` is that of the check, from which the programs get the
-    /// seeds that they had on the simulator.
-    ///
-    /// # Errors
-    /// See [`ProxyError`].
-    pub fn confirm(
-        &mut self,
-        case: &Case,
-        violation: &Violation,
-        server_ids: &[(ServerIdKind, i64)],
-        seed: u64,
-        interrupt: Interrupt<'_>,
-    ) -> Result<ConfirmationRun, ProxyError> {
-        self.database.forget_setup()?;
-        let counterexample = SimulatedViolation {
-            case,
-            violation,
-            server_ids,
-            seed,
-        };
-        confirm::confirm(&mut self.database, counterexample, interrupt)
     }
 
     /// Runs the processes of `case` one after another, in up to six orders or else with each of them

@@ -330,12 +330,41 @@ impl Catalog {
         target: Dialect,
         query: Query<'_>,
     ) -> Result<String, String> {
-        match self.dialect {
-            Dialect::MySql | Dialect::MariaDb => {
-                mysql::inserts(query, &self.item(table), &Vec::from_iter(&table.columns))
-            }
-            Dialect::Postgres | Dialect::Sqlite => self.insert(table, target, query),
+        if let Dialect::MySql | Dialect::MariaDb = self.dialect {
+            return mysql::inserts(query, &self.item(table), &Vec::from_iter(&table.columns));
         }
+        // Every value is a string, which the server converts to the type of its column.
+        let value = |column: &str| {
+            let mut conversions = self.conversions.iter();
+            let name =
+                match conversions.find(|entry| (&*entry.0, &*entry.1) == (table.name(), column)) {
+                    Some((.., expression)) => format!("({expression})"),
+                    None => quote(column, self.dialect),
+                };
+            let (bytes, text) = match (self.dialect, target) {
+                (Dialect::Postgres, _) => return format!("quote_nullable({name}::text)"),
+                (_, Dialect::Postgres) => (r"'''\x'", format!("CAST({name} AS text)")),
+                _ => ("'x'''", format!(r"replace({name}, '\', '\\')")),
+            };
+            format!(
+                "CASE typeof({name}) WHEN 'blob' THEN {bytes} || hex({name}) || '''' \
+                 ELSE quote({text}) END"
+            )
+        };
+        let values = Vec::from_iter(table.columns().map(value)).join(", ");
+        let rows = query(&format!("SELECT {values} FROM {}", self.item(table)))?;
+        let rows = Vec::from_iter(rows.iter().map(|row| format!("({})", row.join(", "))));
+        let columns = Vec::from_iter(table.columns().map(|name| quote(name, target))).join(", ");
+        let (name, clause) = match (self.dialect, table.flagged().next()) {
+            (Dialect::Postgres, None) => (table.columns[0][3].clone(), ""),
+            (Dialect::Postgres, _) => (table.columns[0][3].clone(), " OVERRIDING SYSTEM VALUE"),
+            _ => (quote(table.name(), target), ""),
+        };
+        let insert = |batch: &[String]| {
+            let batch = batch.join(",\n");
+            format!("INSERT INTO {name} ({columns}){clause} VALUES\n{batch};\n")
+        };
+        Ok(rows.chunks(BATCH_ROWS).map(insert).collect())
     }
 
     /// Returns a text that changes when the rows of a table do, and is faster to get than they are.
@@ -368,47 +397,6 @@ impl Catalog {
             Dialect::Postgres => format!("ONLY {}", self.origin(&table.columns[0][3])),
             dialect => quote(table.name(), dialect),
         }
-    }
-
-    /// Returns the statements that insert the rows of a table of PostgreSQL or SQLite. Every value is
-    /// a string, which the server converts to the type of its column.
-    fn insert(
-        &self,
-        table: &CatalogTable,
-        target: Dialect,
-        query: Query<'_>,
-    ) -> Result<String, String> {
-        let value = |column: &str| {
-            let mut conversions = self.conversions.iter();
-            let name =
-                match conversions.find(|entry| (&*entry.0, &*entry.1) == (table.name(), column)) {
-                    Some((.., expression)) => format!("({expression})"),
-                    None => quote(column, self.dialect),
-                };
-            let (bytes, text) = match (self.dialect, target) {
-                (Dialect::Postgres, _) => return format!("quote_nullable({name}::text)"),
-                (_, Dialect::Postgres) => (r"'''\x'", format!("CAST({name} AS text)")),
-                _ => ("'x'''", format!(r"replace({name}, '\', '\\')")),
-            };
-            format!(
-                "CASE typeof({name}) WHEN 'blob' THEN {bytes} || hex({name}) || '''' \
-                 ELSE quote({text}) END"
-            )
-        };
-        let values = Vec::from_iter(table.columns().map(value)).join(", ");
-        let rows = query(&format!("SELECT {values} FROM {}", self.item(table)))?;
-        let rows = Vec::from_iter(rows.iter().map(|row| format!("({})", row.join(", "))));
-        let columns = Vec::from_iter(table.columns().map(|name| quote(name, target))).join(", ");
-        let (name, clause) = match (self.dialect, table.flagged().next()) {
-            (Dialect::Postgres, None) => (table.columns[0][3].clone(), ""),
-            (Dialect::Postgres, _) => (table.columns[0][3].clone(), " OVERRIDING SYSTEM VALUE"),
-            _ => (quote(table.name(), target), ""),
-        };
-        let insert = |batch: &[String]| {
-            let batch = batch.join(",\n");
-            format!("INSERT INTO {name} ({columns}){clause} VALUES\n{batch};\n")
-        };
-        Ok(rows.chunks(BATCH_ROWS).map(insert).collect())
     }
 
     /// Returns an expression of SQLite whose value is a call that makes PostgreSQL generate the same

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::finding::Finding;
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::preemption::{PointKind, PreemptionPoint};
+use rowlock_model::preemption::PointKind;
 use rowlock_model::program::{START_STEP, WAKE_STEP};
 use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement, StatementKind};
 use rowlock_model::server_id::ServerIdKind;
@@ -37,6 +37,7 @@ use super::stages::{SerialRuns, breach_of, find_serial_failures, is_judged, run_
 use crate::halt::{Discarded, Halt, Interrupt, ProxyError, Retry, check_interrupt};
 use crate::harness::cached::cacheable_parts;
 use crate::harness::delete_triggers::may_replace;
+use crate::proxy::Proxy;
 use crate::proxy::database::Database;
 use crate::proxy::driver::AGREEMENT_INTERVAL;
 use crate::proxy::execution::{Execution, Policy};
@@ -112,12 +113,12 @@ impl From<Confirmation> for ConfirmationRun {
 
 /// The counterexample to confirm.
 #[derive(Clone, Copy)]
-pub(super) struct SimulatedViolation<'a> {
-    pub(super) case: &'a Case,
-    pub(super) violation: &'a Violation,
-    pub(super) server_ids: &'a [(ServerIdKind, i64)],
+struct SimulatedViolation<'a> {
+    case: &'a Case,
+    violation: &'a Violation,
+    server_ids: &'a [(ServerIdKind, i64)],
     /// The seed of the check that found it.
-    pub(super) seed: u64,
+    seed: u64,
 }
 
 /// Returns the seed that each process starts with in a check with the seed `seed`.
@@ -132,7 +133,7 @@ pub(super) fn initial_seeds(case: &Case, seed: u64) -> Vec<u64> {
 
 impl SimulatedViolation<'_> {
     /// Returns the seed that each process had on the simulator.
-    pub(super) fn seeds(&self) -> Vec<u64> {
+    fn seeds(&self) -> Vec<u64> {
         let mut seeds = initial_seeds(self.case, self.seed);
         for event in &self.violation.schedule.events {
             if let (Choice::Step(id, _), Some(chosen)) = (event.choice, chosen_seed(event)) {
@@ -157,17 +158,37 @@ struct Attempt<'a> {
     differences: Differences<'a>,
 }
 
-pub(super) fn confirm(
-    database: &mut Database,
-    counterexample: SimulatedViolation<'_>,
-    interrupt: Interrupt<'_>,
-) -> Result<ConfirmationRun, ProxyError> {
-    match try_confirm(database, counterexample, interrupt) {
-        Ok(run) => Ok(run),
-        Err(Halt::Limit(reason) | Halt::Error(ProxyError::Unsupported(reason))) => {
-            Ok(Confirmation::Inconclusive(reason).into())
+impl Proxy {
+    /// Runs the processes of `case` together in the order of a counterexample, and checks whether
+    /// they violate the same property, with a finding of the same kind. `server_ids` are the simulator's session and transaction IDs
+    /// in the counterexample. Unless it has a [trace](Violation::trace), even the results that only
+    /// describe the server must be equal. `seed` is that of the check, from which the programs get the
+    /// seeds that they had on the simulator.
+    ///
+    /// # Errors
+    /// See [`ProxyError`].
+    pub fn confirm(
+        &mut self,
+        case: &Case,
+        violation: &Violation,
+        server_ids: &[(ServerIdKind, i64)],
+        seed: u64,
+        interrupt: Interrupt<'_>,
+    ) -> Result<ConfirmationRun, ProxyError> {
+        self.database.forget_setup()?;
+        let counterexample = SimulatedViolation {
+            case,
+            violation,
+            server_ids,
+            seed,
+        };
+        match try_confirm(&mut self.database, counterexample, interrupt) {
+            Ok(run) => Ok(run),
+            Err(Halt::Limit(reason) | Halt::Error(ProxyError::Unsupported(reason))) => {
+                Ok(Confirmation::Inconclusive(reason).into())
+            }
+            Err(halt) => Err(halt.into_error()),
         }
-        Err(halt) => Err(halt.into_error()),
     }
 }
 
@@ -187,7 +208,7 @@ fn try_confirm(
         let reason = "poolers and canceled statements cannot be combined with real programs";
         return Err(Halt::Limit(reason.to_owned()));
     }
-    let points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
+    let points = Vec::from_iter(events.iter().filter_map(Event::preemption_point));
     let evidence = evidence(violation);
     let needs_endless_run = evidence == Evidence::Outcomes
         && matches!(
@@ -438,10 +459,6 @@ fn evidence(violation: &Violation) -> Evidence {
     }
 }
 
-fn pause_point(event: &Event) -> Option<PreemptionPoint> {
-    event.preemption_point().cloned()
-}
-
 /// Returns whether a session label, such as `worker/2`, belongs to a process.
 fn belongs_to(actor: &str, process: &str) -> bool {
     let rest = actor.strip_prefix(process);
@@ -470,7 +487,7 @@ fn attempt<'a>(
     };
     let mut pacer = pacer(counterexample, &policy)?;
     let mut run = Execution::new(database, policy.clone(), interrupt)?;
-    let mut points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
+    let mut points = Vec::from_iter(events.iter().filter_map(Event::preemption_point).cloned());
     let statements = || events.iter().flat_map(|event| &event.statement);
     let replaces = statements().any(|statement| may_replace(&statement.sql));
     if let Mode::Racing(_) = mode {
@@ -873,9 +890,9 @@ impl Follower<'_, '_> {
 
     /// Arranges for a connection's statement to pause where this event says.
     fn prepare_pause(&mut self, number: usize, at: usize) -> Result<(), Halt> {
-        let point = pause_point(&self.events[number]);
+        let point = self.events[number].preemption_point();
         match self.mode {
-            Mode::Forced(_) => self.pauses.select(&self.run, at, point.as_ref())?,
+            Mode::Forced(_) => self.pauses.select(&self.run, at, point)?,
             Mode::Racing(_) => self.run.connections[at].is_racing = point.is_some(),
         }
         Ok(())
@@ -887,7 +904,9 @@ impl Follower<'_, '_> {
         let later = self.events[number..].iter().filter(|e| e.actor == *actor);
         let unfinished =
             |e: &&Event| matches!(e.outcome, Some(Outcome::Waits(_) | Outcome::Pauses(_)));
-        let mut points = later.take_while(unfinished).filter_map(pause_point);
+        let mut points = later
+            .take_while(unfinished)
+            .filter_map(Event::preemption_point);
         points.any(|point| point.kind == PointKind::Commit)
     }
 
