@@ -231,8 +231,6 @@ pub(crate) struct Execution<'a> {
     pub(crate) has_timed_cycle: bool,
     /// Whether a statement may have changed the schema or locked a whole table.
     pub(crate) has_locked_table: bool,
-    /// Whether a session has been terminated as a fault.
-    pub(crate) has_killed: bool,
     /// The initial rows with the tables that may have been written since, as long as restoring those
     /// tables undoes the run. Whoever sets this must keep it up to date.
     pub(crate) saved: Option<SavedRows>,
@@ -267,7 +265,6 @@ impl<'a> Execution<'a> {
             waits: 0,
             has_timed_cycle: false,
             has_locked_table: false,
-            has_killed: false,
             saved: None,
             activity: Activity::default(),
             listeners: Listeners::default(),

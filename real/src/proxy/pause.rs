@@ -7,7 +7,6 @@
 use rowlock_model::TransactionStatus;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
-use tokio::runtime::Runtime;
 
 use super::Halt;
 use super::connection::Connection;
@@ -31,20 +30,18 @@ pub(crate) fn can_pause(database: &Database, point: &PreemptionPoint) -> bool {
 }
 
 /// The means of pausing statements in one run.
-pub(crate) struct Pauses<'a> {
+pub(crate) struct Pauses {
     gates: Option<Gates>,
     table_gate: Option<TableGate>,
-    runtime: &'a Runtime,
 }
 
-impl<'a> Pauses<'a> {
+impl Pauses {
     /// Adds the gates for `points` to the schema.
     pub(crate) fn install(
         run: &mut Execution<'_>,
-        runtime: &'a Runtime,
         points: &[PreemptionPoint],
         clients_replace: bool,
-    ) -> Result<Pauses<'a>, Halt> {
+    ) -> Result<Pauses, Halt> {
         let connect_keeper = |run: &mut Execution<'_>| {
             let keeper = run.database.dbms.connect_keeper(run);
             keeper.map_err(Halt::server("cannot connect to the server"))
@@ -61,7 +58,7 @@ impl<'a> Pauses<'a> {
             }
             let installed = Gates::install(keeper, metadata, points, clients_replace);
             // Without gates, the run differs from the schedule, and the caller falls back.
-            gates = runtime.block_on(installed).ok();
+            gates = run.database.runtime.block_on(installed).ok();
         }
         let mut table_gate = None;
         let is_between_tables = |point: &PreemptionPoint| point.kind == PointKind::TableLock;
@@ -70,11 +67,7 @@ impl<'a> Pauses<'a> {
             let observer = connect_keeper(run)?;
             table_gate = Some(TableGate::new(locker, observer));
         }
-        Ok(Pauses {
-            gates,
-            table_gate,
-            runtime,
-        })
+        Ok(Pauses { gates, table_gate })
     }
 
     /// Selects the gate at which a connection stops next, if any.
@@ -86,27 +79,28 @@ impl<'a> Pauses<'a> {
     ) -> Result<(), Halt> {
         let session = SessionId(at as u8);
         let connection = &run.connections[at];
+        let runtime = &run.database.runtime;
         if let (Some(gate), Some(point)) = (&mut self.table_gate, point) {
             let closed = gate.close(session, connection.pid().into(), point);
-            self.runtime.block_on(closed)?;
+            runtime.block_on(closed)?;
         }
         let Some(gates) = &mut self.gates else {
             return Ok(());
         };
         // This marks the gates at which sessions are waiting, so that they stay closed.
-        self.runtime.block_on(gates.paused())?;
+        runtime.block_on(gates.paused())?;
         if connection.running.is_none() {
             gates.begin_statement(session);
         }
         let gated = point.filter(|point| has_gate(run.database.dbms.dialect(), point));
         let selected = gated.map(|point| (session, i64::from(connection.pid()), point));
-        Ok(self.runtime.block_on(gates.select(selected.as_slice()))?)
+        Ok(runtime.block_on(gates.select(selected.as_slice()))?)
     }
 
     /// Completes the step of a connection, once the run has settled.
     pub(crate) fn end_step(&mut self, run: &mut Execution<'_>, at: usize) -> Result<(), Halt> {
         if let Some(gate) = &mut self.table_gate
-            && self.runtime.block_on(gate.end_step())?
+            && run.database.runtime.block_on(gate.end_step())?
         {
             // A statement that pauses there is not blocked, and yet must not be waited for.
             run.connections[at].is_racing = gate.holds(SessionId(at as u8));
@@ -128,8 +122,9 @@ impl<'a> Pauses<'a> {
         if self.resume_backend(run, at) {
             return Ok(());
         }
+        let runtime = &run.database.runtime;
         let is_at_gate = match &mut self.gates {
-            Some(gates) => self.runtime.block_on(gates.open(SessionId(at as u8)))?,
+            Some(gates) => runtime.block_on(gates.open(SessionId(at as u8)))?,
             None => false,
         };
         if !is_at_gate {

@@ -497,7 +497,7 @@ fn attempt<'a>(
             let _ = run.observer.query(&sql, &[]);
         }
     }
-    let pauses = Pauses::install(&mut run, &database.runtime, &points, replaces)?;
+    let pauses = Pauses::install(&mut run, &points, replaces)?;
     let mut checks = Checks::new(case, Some(&violation.property), oracle, &mut run)?;
     let guarantee = violation.property.guarantee();
     let is_serializable = guarantee == Some(Guarantee::Serializable);
@@ -513,7 +513,6 @@ fn attempt<'a>(
         events,
         plans: &violation.schedule.plans,
         mode,
-        holds_waiters: database.can_suspend_backends(),
         sessions: BTreeMap::new(),
         differences: &mut differences,
         ends_idle: false,
@@ -633,13 +632,11 @@ enum End {
 /// Performs the events of a schedule in a run.
 struct Follower<'a, 'b> {
     /// Declared first, so that paused backends resume before the run ends them.
-    pauses: Pauses<'a>,
+    pauses: Pauses,
     run: Execution<'a>,
     events: &'a [Event],
     plans: &'a [PlanChoice],
     mode: Mode,
-    /// Whether backends can be suspended.
-    holds_waiters: bool,
     /// The connection that each session label of the schedule has been matched with.
     sessions: BTreeMap<Arc<str>, usize>,
     differences: &'a mut Differences<'b>,
@@ -826,7 +823,6 @@ impl Follower<'_, '_> {
                 let connection = &self.run.connections[at];
                 let pid = connection.pid();
                 self.run.members[connection.process].allow_failure();
-                self.run.has_killed = true;
                 self.run.database.dbms.terminate(&mut self.run, pid)?;
                 return self.run.settle();
             }
@@ -868,7 +864,7 @@ impl Follower<'_, '_> {
             // The gate must be closed before the backend wakes up.
             self.prepare_pause(number, at)?;
         }
-        if !self.holds_waiters {
+        if !self.run.database.can_suspend_backends() {
             return Ok(());
         }
         let mut late = Vec::new();

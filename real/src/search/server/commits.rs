@@ -23,7 +23,7 @@ pub(crate) struct Logged {
 }
 
 /// A committed transaction, or the end of a session if it has no statements.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Transaction {
     pub(crate) process: usize,
     pub(crate) connection: usize,
@@ -208,9 +208,7 @@ impl Listener for CommitLog {
         self.committed.push(Transaction {
             process: run.connections[at].process,
             connection: at,
-            statements: Vec::new(),
-            has_written: false,
-            is_startup: false,
+            ..Transaction::default()
         });
     }
 

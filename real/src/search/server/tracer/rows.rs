@@ -65,11 +65,10 @@ impl Watched {
             (Some(only), None, 1) if !may_insert => only.new = added.pop(),
             _ => return None,
         }
-        let old = None;
         let added = added.into_iter().map(Some);
         changes.extend(added.map(|new| RowChange {
             table,
-            old: old.clone(),
+            old: None,
             new,
         }));
         Some(changes)
