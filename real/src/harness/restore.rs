@@ -4,6 +4,7 @@ use rowlock_model::{Dialect, Row};
 use rowlock_scenarios::harness::Harness;
 
 use super::LiveHarness;
+use super::mysql::quote_identifier;
 
 /// Copies every table and sequence, and creates a function that copies them back without firing
 /// triggers. Fails if the database has state that the function would not restore, or would compute
@@ -65,10 +66,6 @@ pub(crate) struct SavedTable {
     script: Vec<String>,
 }
 
-fn quote(name: impl ToString) -> String {
-    format!("`{}`", name.to_string().replace('`', "``"))
-}
-
 /// Runs a statement in one session, and returns its rows unless it fails.
 type Query<'a> = &'a mut dyn FnMut(&str) -> Option<Vec<Row>>;
 
@@ -94,9 +91,10 @@ pub(crate) fn copy_mysql_rows(query: Query<'_>) -> Option<Vec<SavedTable>> {
     let all = query(MYSQL_COLUMNS)?;
     let mut saved = Vec::new();
     for rows in all.chunk_by(|a, b| a[0] == b[0]) {
-        let name = quote(&rows[0][0]);
+        let name = quote_identifier(&rows[0][0].to_string());
         let copy = format!("rowlock_saved_{}", saved.len());
-        let columns = Vec::from_iter(rows.iter().map(|row| quote(&row[2]))).join(", ");
+        let columns = rows.iter().map(|row| quote_identifier(&row[2].to_string()));
+        let columns = Vec::from_iter(columns).join(", ");
         query(&format!("DROP TEMPORARY TABLE IF EXISTS {copy}"))?;
         query(&format!(
             "CREATE TEMPORARY TABLE {copy} SELECT {columns} FROM {name}"

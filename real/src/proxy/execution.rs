@@ -653,6 +653,12 @@ impl<'a> Execution<'a> {
         }
     }
 
+    /// Returns whether the server is executing a statement whose wait a timeout may end.
+    pub(crate) fn may_time_out(&self) -> bool {
+        let mut connections = self.connections.iter();
+        connections.any(|c| c.is_busy() && c.settings.may_time_out)
+    }
+
     /// Returns whether every process has ended.
     pub(crate) fn is_finished(&self) -> bool {
         let mut members = self.members.iter();

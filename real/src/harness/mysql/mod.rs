@@ -399,7 +399,7 @@ async fn observer_query(observer: &mut MySqlConn, sql: &str) -> Result<QueryResu
         .map_err(with_context("cannot query the server"))
 }
 
-fn quote_identifier(name: &str) -> String {
+pub(crate) fn quote_identifier(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 

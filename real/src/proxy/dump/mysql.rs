@@ -3,6 +3,7 @@
 
 use super::{BATCH_ROWS, Checksums, Query, reject_omissions, text_rows};
 use crate::client::DbSession;
+use crate::harness::mysql::quote_identifier;
 use crate::harness::restore::mysql_checksum;
 
 /// Lists what can affect a session although this module does not dump it.
@@ -53,7 +54,7 @@ pub(crate) fn global_variables(session: &mut DbSession) -> Result<Vec<Vec<String
 pub(crate) fn checksums(session: &mut DbSession) -> Result<Checksums, String> {
     let mut checksums = Checksums::new();
     for table in text_rows(session, OBJECTS[0])? {
-        let name = quote(&table[1]);
+        let name = quote_identifier(&table[1]);
         let mut query = |sql: &str| Some(session.query(sql, &[]).ok()?.rows.to_vec());
         let row = mysql_checksum(&mut query, &name);
         let row = row.ok_or_else(|| format!("the table {name} cannot be read"))?;
@@ -82,7 +83,7 @@ pub(super) fn objects(query: Query<'_>, columns: &[Vec<String>]) -> Result<Strin
         let mut views = Vec::new();
         for object in query(sql)? {
             let kind = &*object[0];
-            let name = quote(&object[1]);
+            let name = quote_identifier(&object[1]);
             let shown = query(&format!("SHOW CREATE {kind} {name}"))?.concat();
             match (kind, &shown[..]) {
                 ("TABLE", [_, definition]) => {
@@ -117,17 +118,13 @@ pub(super) fn objects(query: Query<'_>, columns: &[Vec<String>]) -> Result<Strin
     Ok(script)
 }
 
-pub(super) fn quote(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
-}
-
 /// Returns the statements that insert the rows of a table. `columns` are its rows of [`COLUMNS`].
 pub(super) fn inserts(
     query: Query<'_>,
     table: &str,
     columns: &[&Vec<String>],
 ) -> Result<String, String> {
-    let names = Vec::from_iter(columns.iter().map(|column| quote(&column[1])));
+    let names = Vec::from_iter(columns.iter().map(|column| quote_identifier(&column[1])));
     for (name, _) in names
         .iter()
         .zip(columns)

@@ -120,7 +120,7 @@ impl CatalogTable {
 
 fn quote(name: &str, dialect: Dialect) -> String {
     match dialect {
-        Dialect::MySql | Dialect::MariaDb => mysql::quote(name),
+        Dialect::MySql | Dialect::MariaDb => crate::harness::mysql::quote_identifier(name),
         Dialect::Postgres | Dialect::Sqlite => format!("\"{}\"", name.replace('"', "\"\"")),
     }
 }

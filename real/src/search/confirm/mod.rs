@@ -1080,9 +1080,7 @@ impl Follower<'_, '_> {
                 self.run.perform(moves[turn % moves.len()].1)?;
             } else if !self.run_timers()? {
                 let finding = checks.when_stuck(&mut self.run);
-                let mut connections = self.run.connections.iter();
-                if finding.is_some() && connections.any(|c| c.is_busy() && c.settings.may_time_out)
-                {
+                if finding.is_some() && self.run.may_time_out() {
                     let reason = "a statement is still waiting, but it may have a timeout";
                     return Err(Halt::Limit(reason.to_owned()));
                 }
@@ -1104,11 +1102,7 @@ impl Follower<'_, '_> {
             }
         }
         let is_blocked = run.connections.iter().any(|c| c.is_busy());
-        let has_timer = run.members.iter().any(Member::has_real_timers)
-            || run
-                .connections
-                .iter()
-                .any(|c| c.is_busy() && c.settings.may_time_out);
+        let has_timer = run.members.iter().any(Member::has_real_timers) || run.may_time_out();
         run.await_activity(if is_blocked && has_timer {
             TIMER_TIMEOUT
         } else {

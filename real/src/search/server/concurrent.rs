@@ -252,11 +252,7 @@ fn await_timer(run: &mut Execution<'_>, checks: &mut Checks<'_>) -> Result<Optio
         Some(state) => format!("{} {}", member.label, state.describe_hang()),
         None => format!("{} neither sent a request nor exited", member.label),
     });
-    let may_time_out = run
-        .connections
-        .iter()
-        .any(|c| c.is_busy() && c.settings.may_time_out);
-    let is_stuck = sleeper.is_none() && !may_time_out;
+    let is_stuck = sleeper.is_none() && !run.may_time_out();
     let timeout = if is_stuck {
         STUCK_TIMEOUT
     } else {
