@@ -420,7 +420,11 @@ fn ignores_the_names_of_columns() -> TestResult {
     let search = proxy.explore(&options);
     let found = search.map_err(|error| error.to_string())?.exploration;
     match found.verdict {
-        Verdict::Violated(_) => Ok(()),
+        Verdict::Violated(stuck) => {
+            let states = stuck.trace.ok_or("the violation has no trace")?.states;
+            assert!(states.last().is_some_and(|state| !state.waits.is_empty()));
+            Ok(())
+        }
         _ => Err("the process was not found to be stuck".into()),
     }
 }

@@ -257,6 +257,8 @@ impl Execution<'_> {
         let mut stated = case.properties.iter();
         if let Some(at) = property.and_then(|p| stated.position(|s| p.is_stated_as(&s.name))) {
             tracer.property_input = tracer.input_of(&case.properties[at].test, at);
+        } else if property == Some(&Property::Stuck) {
+            tracer.property_input = ObservedInput::Waits;
         } else if property == Some(&Guarantee::NoDeadlock.into()) {
             tracer.property_input =
                 ObservedInput::Steps(Vec::from_iter(locks::victim(&self.events)));
