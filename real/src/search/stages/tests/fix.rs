@@ -89,12 +89,8 @@ fn a_search_continues_after_a_tolerated_finding() {
         every(Lockstep),
         &[Read("x"), Increment("x"), Read("y"), Write("y")],
     );
-    assert!(
-        runner
-            .try_fix(None, &[finding(FindingKind::Lost, &["y"])])
-            .violation()
-            .is_some()
-    );
+    let verdict = runner.try_fix(None, &[finding(FindingKind::Lost, &["y"])]);
+    assert_eq!(refutation(&verdict).unwrap(), "lost x");
 }
 
 #[test]
@@ -134,6 +130,19 @@ fn the_original_serial_runs_cannot_accept_a_fix() {
         [OriginalOrder, Serial, Serial, Perturbed, OriginalOrder]
     );
     assert_eq!(runner.count(Ordered), 0);
+}
+
+#[test]
+fn the_order_of_the_finding_refutes_a_fix_even_beyond_the_bound_on_preemptions() {
+    let (serial, order) = search_original(LOST_UPDATE);
+    // The first run passes, as when the judge allows too much because the original serial runs are old.
+    let mut runner = twice(LOST_UPDATE).substituting(nth(1, OriginalOrder), ATOMIC_UPDATE);
+    let verdict = runner.with_options(|runner, mut options| {
+        options.orders = Orders::Preemptions(0);
+        let mut results = StageResults::new(&options);
+        try_fix(runner, &mut results, Some((&serial, &order)), &[]).unwrap()
+    });
+    assert_eq!(refutation(&verdict).as_deref(), Some("lost x"));
 }
 
 #[test]

@@ -144,8 +144,11 @@ fn a_wrong_answer_from_a_reused_reaction_is_dropped() {
 fn only_a_reused_answer_needs_a_run_without_reuse() {
     let mut wrong_data = twice(LOST_UPDATE);
     wrong_data.edit = |run, _| run.has_reused = true;
-    for mut runner in [wrong_data, twice(TAKE_NUMBER)] {
-        runner.check_all();
+    for (mut runner, finding) in [
+        (wrong_data, "lost x, line 1"),
+        (twice(TAKE_NUMBER), "answer, line 1"),
+    ] {
+        assert_eq!(reported(&runner.check_all()), [finding]);
         assert_eq!(runner.count(WithoutReuse), 0);
     }
 }
