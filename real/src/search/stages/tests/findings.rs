@@ -151,6 +151,7 @@ fn the_report_has_the_best_counterexample_of_each_race() {
         is_later_stage: true,
         ..y_window()
     };
+    // Returns the indexes of the reported counterexamples. For example, "10" is the second and then the first.
     let kept = |all| {
         String::from_iter(
             findings_of(all)

@@ -1,4 +1,8 @@
 //! Stage 4: the pauses that find the start of each race.
+//!
+//! An order lists the process of each statement. In `011100`, process 0 is paused after its first statement.
+//! `runner.orders[2..]` omits the lockstep and its traced run. It has a run without a pause, then the
+//! pauses, and finally the traced run of the pause that is reported.
 
 use rowlock_model::observed::WindowStart;
 

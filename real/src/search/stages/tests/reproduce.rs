@@ -129,7 +129,7 @@ fn a_wrong_answer_from_a_reused_reaction_is_dropped() {
     );
     assert_eq!(reusing().try_fix(None, &[]), Verdict::Holds);
 
-    // Only a complete and faultless run of the same order shows that.
+    // Only a complete and faultless run of the same order shows that reuse has caused the wrong answer.
     for mut runner in [
         reusing().halting(every(WithoutReuse), time_limit()),
         reusing().substituting(every(WithoutReuse), &[Increment("x")]),
@@ -258,6 +258,8 @@ fn only_ctrl_c_and_no_time_limit_stops_the_explanation_of_the_last_violation() {
     for (is_interrupted, has_stacks) in table {
         let mut runner =
             twice(&[Lock]).halting(every(Traced(Logging)), Halt::invalid("the logger crashes"));
+        // The time limit passes during the lockstep. Since the logger crashes, the call stacks need a second
+        // attempt, before which the search checks whether to stop. `is_interrupted` stands for Ctrl-C.
         runner.interrupts = every(Lockstep);
         let result = runner.check_with(|options| options.limits.is_interrupted = is_interrupted);
         assert_eq!(

@@ -87,7 +87,7 @@ pub(super) struct ModelRunner {
     pub(super) edit: Edit,
     /// Selects the calls after which the time slice has ended.
     pub(super) yields: Condition,
-    /// Selects the call from which on the interrupt of the search asks to stop, as after Ctrl-C.
+    /// Selects the call during which the search is asked to stop, as by Ctrl-C or by its time limit.
     pub(super) interrupts: Condition,
     pub(super) is_interrupted: Rc<Cell<bool>>,
     halts: Vec<(Condition, Halt)>,
