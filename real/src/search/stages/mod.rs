@@ -131,7 +131,10 @@ fn explain_last(
         }
     };
     let mut options = *results.options;
-    options.interrupt = &interrupt;
+    // The limit does stop the control runs of warm servers, which must not pass for a symptom of memory.
+    if !runner.is_warm() {
+        options.interrupt = &interrupt;
+    }
     let repeated = reproduce(runner, &options, &mut results.serial, &last);
     let is_same = |second: &Violation| {
         second.property == last.violation.property && last.is_reproduced_by(second)

@@ -270,6 +270,16 @@ fn only_ctrl_c_and_no_time_limit_stops_the_explanation_of_the_last_violation() {
 }
 
 #[test]
+fn the_last_violation_stands_if_the_time_limit_stops_its_control_runs() {
+    let mut runner = twice(&[Lock])
+        .warm()
+        .halting(every(Control(Logging)), time_limit());
+    runner.interrupts = every(Lockstep);
+    assert!(runner.check().verdict.violation().is_some());
+    assert_eq!(runner.remedies, []);
+}
+
+#[test]
 fn an_extra_effect_is_explained_by_the_steps_that_have_reported_it() {
     let mut runner = twice(ATOMIC_UPDATE);
     runner.edit = |run, _| {
