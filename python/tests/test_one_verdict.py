@@ -122,9 +122,13 @@ def assert_one_result(results, verdict, kind):
     assert subjects == dict.fromkeys(results, next(iter(subjects.values())))
 
 
-def table(handlers):
-    names = [requests.rpartition("/")[2] for _, requests, _, _ in handlers]
-    return pytest.mark.parametrize("application, requests, verdict, kind", handlers, ids=names)
+def table(handlers, long=()):
+    """Parametrizes a test with the handlers, and marks it as long for those that ``long`` names."""
+    rows = []
+    for handler in handlers:
+        name = handler[1].rpartition("/")[2]
+        rows.append(pytest.param(*handler, id=name, marks=pytest.mark.long if name in long else ()))
+    return pytest.mark.parametrize("application, requests, verdict, kind", rows)
 
 
 class Payments(BaseHTTPRequestHandler):
@@ -203,6 +207,16 @@ def plugin_reports(real_server, tmp_path_factory):
 # The group keeps these tests in one process, so that they share the scans of `plugin_reports`.
 @pytest.mark.xdist_group("plugin_reports")
 @table(SAMPLE)
+def test_the_plugin_gives_one_result(application, requests, verdict, kind, plugin_reports):
+    results = {
+        database: read_scan(report, [requests], races=len(SAMPLE))
+        for database, report in plugin_reports.items()
+    }
+    assert_one_result(results, verdict, kind)
+
+
+@pytest.mark.xdist_group("plugin_reports")
+@table(SAMPLE, long=["checked-version", "redeem", "take-number"])
 def test_the_fixture_and_the_plugin_agree(application, requests, verdict, kind, plugin_reports):
     """These fork the application, which is much cheaper than starting it for every run."""
     results = {}

@@ -127,6 +127,7 @@ def test_flask_with_tests_on_sqlite(assert_finds_the_lost_update, real_server):
     assert_finds_the_lost_update("flask_suite.py", "sqlite://")
 
 
+@pytest.mark.long
 def test_a_table_that_only_sqlite_accepts_stops_only_its_requests(tmp_path, real_server):
     _, objects, summary = run_scan(tmp_path, "sqlite_suite.py", "--rowlock-jobs=1")
     alone = {(each["type"], *each["routes"]): each for each in objects if len(each["routes"]) == 1}

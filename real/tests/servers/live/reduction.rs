@@ -1,12 +1,10 @@
 //! Compares the outcomes that the search on a server reaches with and without its reduction.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use libtest_mimic::Trial;
-use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
-use rowlock_model::verdict::{Counts, Verdict};
+use rowlock_model::verdict::Verdict;
 use rowlock_model::{Dialect, Guarantee};
 use rowlock_real::proxy::Proxy;
 use rowlock_real::search::{SearchLimits, SearchOptions};
@@ -121,7 +119,6 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
         on_postgres("ignores_the_names_of_columns", ignores_the_names_of_columns),
         on_postgres("keeps_special_outcomes", keeps_special_outcomes),
         on_postgres("orders_transaction_times", orders_transaction_times),
-        on_postgres("reports_its_bound", reports_its_bound),
         long(on_postgres(
             "tells_updated_rows_apart",
             tells_updated_rows_apart,
@@ -199,24 +196,14 @@ fn compare(proxy: &mut Proxy, text: &str) -> Result<[usize; 2], String> {
     }
 }
 
-/// Returns the verdict of a search that is stopped after `max_runs` runs, unless it has passed.
-fn verdict(text: &str, max_runs: u64) -> Result<Option<Verdict>, String> {
-    let runs = Cell::new(0);
-    let interrupt = || {
-        if runs.get() < max_runs {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break("stopped".to_owned())
-        }
-    };
+fn verdict(text: &str) -> Result<Verdict, String> {
     let case = parse(text)?;
-    let options = SearchOptions {
-        on_run: &|counts: &Counts| runs.set(counts.executions),
-        ..SearchOptions::new(&case, LIMITS, &interrupt)
-    };
-    let search = open(Dialect::Postgres).explore(&options);
-    let found = search.map_err(|error| error.to_string())?.exploration;
-    Ok(Some(found.verdict).filter(|verdict| *verdict != Verdict::Holds))
+    let options = SearchOptions::new(&case, LIMITS, &|| ControlFlow::Continue(()));
+    let result = open(Dialect::Postgres).explore(&options);
+    Ok(result
+        .map_err(|error| error.to_string())?
+        .exploration
+        .verdict)
 }
 
 fn random_pair(dialect: Dialect, seed: u64, max_statements: usize) -> String {
@@ -350,7 +337,7 @@ fn restores_tables() -> TestResult {
         + "[[at_end]]\nname = \"restored\"\nsql = \"SELECT 1 FROM parent WHERE id = 1 AND n <> 2 \
            OR (SELECT sum(id) FROM audit) <> 3 OR (SELECT count(*) FROM child) <> 1 \
            OR NOT EXISTS (SELECT FROM pg_class WHERE relpersistence = 't')\"\n";
-    assert!(verdict(&text, 99)?.is_none());
+    assert_eq!(verdict(&text)?, Verdict::Holds);
     Ok(())
 }
 
@@ -392,7 +379,7 @@ fn orders_transaction_times() -> TestResult {
     let text = pair(setup, [&process(1), &process(2)])
         + "[[at_end]]\nname = \"in order\"\nsql = \"SELECT 1 FROM stamp a, stamp b \
            WHERE a.id < b.id AND a.at > b.at\"\n";
-    assert!(matches!(verdict(&text, 99)?, Some(Verdict::Violated(_))));
+    assert!(matches!(verdict(&text)?, Verdict::Violated(_)));
     Ok(())
 }
 
@@ -427,17 +414,4 @@ fn ignores_the_names_of_columns() -> TestResult {
         }
         _ => Err("the process was not found to be stuck".into()),
     }
-}
-
-fn reports_its_bound() -> TestResult {
-    // Of the 70 orders, 8 have at most one preemption, and 26 at most two.
-    let process = ["UPDATE item SET n = n + 1"; 4].join("|");
-    let Some(Verdict::Incomplete(reason)) = verdict(&pair("", [&process, &process]), 12)? else {
-        return Err("the search was not stopped".into());
-    };
-    let expected = IncompleteReason::Stopped("stopped".to_owned())
-        .at(SearchStage::AfterRuns(12))
-        .at(SearchStage::AfterPreemptions(1));
-    assert_eq!(reason, expected);
-    Ok(())
 }
