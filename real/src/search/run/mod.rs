@@ -15,7 +15,7 @@ use rowlock_model::finding::Finding;
 use rowlock_model::inspection::Trace;
 use rowlock_model::observed::Observed;
 use rowlock_model::schedule::Event;
-use rowlock_oracle::{Access, KnownTurn, Oracle, Run};
+use rowlock_oracle::{Access, KnownTurn, Oracle, Run, judge};
 
 pub(crate) use self::footprint::{Footprint, Object, Pattern};
 pub(crate) use self::path::{EnabledMoves, Move, Order, Path, Step};
@@ -24,7 +24,7 @@ use super::options::SearchOptions;
 use crate::activity::{Activity, Errors};
 use crate::halt::{Discarded, Halt, Retry};
 
-/// Runs the processes of one case, each time from the initial state. It never judges a run.
+/// Runs the processes of one case, each time from the initial state.
 pub(crate) trait Runner {
     /// Runs the processes one after another.
     fn run_serial(&mut self, plan: &SerialPlan<'_>) -> Result<SerialRecord, Halt>;
@@ -149,6 +149,23 @@ pub(crate) struct RunPlan<'a> {
     pub(crate) is_traced: bool,
 }
 
+impl RunPlan<'_> {
+    /// Returns whether a run may appear in a report, and so needs its call stacks and its output. The one
+    /// at which the search stops does, if no traced run reproduces its violation.
+    pub(crate) fn may_report(&self, run: &RunRecord) -> bool {
+        let options = self.options;
+        let is_last = |breach: &Breach| options.stops_at(breach.finding.as_ref());
+        let is_rejected = |(oracle, (outcome, accesses)): (_, &(Run, Vec<Access>))| {
+            let judgment = judge(oracle, outcome, accesses, options.case.database);
+            judgment.is_some_and(|judgment| judgment.finding.kind.is_violation())
+        };
+        let judged = self.oracle.zip(run.outcome.as_ref());
+        self.is_traced
+            || run.breaches.iter().any(is_last)
+            || (!options.keeps_going && judged.is_some_and(is_rejected))
+    }
+}
+
 /// The moves with which a run begins, for as long as they are possible. It continues with the
 /// [default choices](Path::default_choice), which are those of the lockstep if there is no move here.
 #[derive(Clone, Copy, Debug)]
@@ -180,9 +197,9 @@ pub(crate) struct RunRecord {
     /// Why the runs so far prove nothing, as when a program has used a service that is not scheduled. Unlike
     /// a [gap](Activity::gap), it may also stem from a serial run, and a later run may replace it.
     pub(crate) doubt: Option<String>,
-    /// The call stack of each event, if the run was traced.
+    /// The call stack of each event, if the run [may be reported](RunPlan::may_report).
     pub(crate) stacks: BTreeMap<usize, CallStack>,
-    /// The label and the output of each program, if the run was traced or has a breach that ends the search.
+    /// The label and the output of each program, under the same condition.
     pub(crate) output: Vec<(String, String)>,
     pub(crate) data_flow: Option<DataFlow>,
 }

@@ -183,14 +183,11 @@ impl Runner for ServerRunner<'_> {
             if !run.activity.may_have_written {
                 run.activity.may_have_written = version.is_none() || version != run.data_version();
             }
-            let breach = record.breaches.last();
-            // A breach that ends the search is reported even if no traced run reproduces it.
-            if plan.is_traced || breach.is_some_and(|b| plan.options.stops_at(b.finding.as_ref())) {
+            if plan.may_report(&record) {
                 record.output = run.outputs()?;
-            }
-            if plan.is_traced {
                 record.stacks = run.stacks();
             }
+            let breach = record.breaches.last();
             let tracer = run.finish_tracing(case, breach.map(|b| &b.property), checks.failed);
             concurrent::complete(run, &mut record);
             if let Some(inspect) = inspect {

@@ -121,7 +121,7 @@ fn explain_last(
     results: &mut StageResults<'_>,
     last: Counterexample,
 ) -> Result<Violation, Halt> {
-    // The violation would have no source lines if the time limit stopped this run.
+    // The violation would have no cause if the time limit stopped this run.
     let is_interrupted = results.options.limits.is_interrupted;
     let interrupt = || {
         if is_interrupted() {

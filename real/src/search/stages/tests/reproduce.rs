@@ -270,6 +270,19 @@ fn only_ctrl_c_and_no_time_limit_stops_the_explanation_of_the_last_violation() {
 }
 
 #[test]
+fn a_last_violation_that_is_not_reproduced_keeps_the_output_of_its_run() {
+    for program in [LOST_UPDATE, &[Lock]] {
+        let mut runner = twice(program).substituting(when_traced(), ATOMIC_UPDATE);
+        let result = runner.check();
+        assert!(!result.verdict.violation().unwrap().output.is_empty());
+    }
+    // Collecting it starts the programs again, which no other run is worth.
+    let mut runner = twice(LOST_UPDATE);
+    runner.edit = |run, log| assert_eq!(run.output.is_empty(), !when_traced()(log));
+    runner.check_all();
+}
+
+#[test]
 fn the_last_violation_stands_if_the_time_limit_stops_its_control_runs() {
     let mut runner = twice(&[Lock])
         .warm()

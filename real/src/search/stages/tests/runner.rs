@@ -364,6 +364,9 @@ impl Runner for ModelRunner {
         record.waits = application.waits;
         record.events = application.events;
         record.breaches = application.breaches;
+        if plan.may_report(&record) {
+            record.output = vec![("p".to_owned(), "its log".to_owned())];
+        }
         (self.edit)(&mut record, &self.log);
         Ok(record)
     }
