@@ -184,6 +184,8 @@ impl Runner for ServerRunner<'_> {
                 run.activity.may_have_written = version.is_none() || version != run.data_version();
             }
             if plan.may_report(&record) {
+                // The loss of the server makes the programs fail too, which is no violation.
+                run.query("SELECT 1")?;
                 record.output = run.outputs()?;
                 record.stacks = run.stacks();
             }
