@@ -20,7 +20,7 @@ pub enum ProxyError {
     /// The scenario needs a feature that only the simulator has.
     #[error("{0}")]
     Unsupported(String),
-    /// A request of a scan has not done what it did in its test.
+    /// A request of a scan has behaved differently than in its test.
     #[error("{0}")]
     Departed(String),
 }

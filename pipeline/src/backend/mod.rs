@@ -1,7 +1,7 @@
 //! The interface between a check and whatever executes its statements.
 //!
 //! A backend reports what has happened, as an [`Exploration`]. The code above this module does not ask
-//! which backend it has, except to choose one, to fall back on another, or to say what the result rests on.
+//! which backend it has, except to choose one, to fall back on another, or to describe the evidence for a result.
 
 mod server;
 mod simulator;

@@ -179,7 +179,7 @@ pub(super) fn find(
     search.prober.reserve(key).then_some(found)
 }
 
-/// Returns the script that repeats what the first request in a probe of `spec` has done to the compared tables.
+/// Returns the script that repeats the changes of the first request in a probe of `spec` to the compared tables.
 pub(super) fn first_changes(
     prober: &Prober<'_, '_>,
     spec: &RaceSpec,

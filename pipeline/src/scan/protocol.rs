@@ -116,7 +116,7 @@ struct Request {
     socket: Option<PathBuf>,
     /// The reason for which it cannot be raced.
     skip: Option<String>,
-    /// What the user can do about that.
+    /// The advice that the user gets for that.
     remedy: Option<String>,
     #[serde(default)]
     contents: Contents,

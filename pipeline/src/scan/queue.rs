@@ -47,7 +47,7 @@ pub(super) enum Work {
 /// The number in a variant is the value of [`Queue::finished`] after the brief search of the race.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
-    /// Work that runs while the tests go on. Without a budget, all work does.
+    /// Work that runs while the tests are running. Without a budget, all work does.
     Urgent,
     /// A slow race that has used up its time slice before the end of its brief search.
     Yielded(u32),

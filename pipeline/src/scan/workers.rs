@@ -1,4 +1,4 @@
-//! Runs the work of the [queue](super::queue) on several threads while the tests go on.
+//! Runs the work of the [queue](super::queue) on several threads while the tests are running.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;

@@ -20,7 +20,7 @@ const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of choices in one run, which ends polling loops.
 const MAX_CHOICES: u32 = 1_000;
 
-/// How long a run may go on once it has more steps than any other, as a multiple of the program timeout.
+/// How long a run may continue once it has more steps than any other, as a multiple of the program timeout.
 const RUN_TIMEOUT_FACTOR: u32 = 3;
 
 impl Execution<'_> {

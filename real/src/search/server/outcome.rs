@@ -17,7 +17,7 @@ pub(super) struct Start {
 }
 
 impl Execution<'_> {
-    /// Starts to record what an [outcome](Self::outcome) consists of.
+    /// Starts to record the parts of an [outcome](Self::outcome).
     pub(super) fn record_outcome(&mut self) -> Result<Start, Halt> {
         self.log_commits();
         Ok(Start {

@@ -131,7 +131,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Starts the servers one after another, and forgets what they have done until they listen. The
+    /// Starts the servers one after another, and forgets their work until they listen. The
     /// initial rows already include its effects, so they are restored. The same goes for the work of the
     /// timers that fire before the run.
     fn start_servers(&mut self, case: &Case, saved: &mut Option<SavedRows>) -> Result<(), Halt> {

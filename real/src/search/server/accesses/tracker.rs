@@ -29,7 +29,7 @@ const MAX_CHANGED_ROWS: usize = 32;
 #[derive(Debug)]
 pub(in crate::search) struct Analysis {
     catalog: Catalog,
-    /// What the properties read before the end of a run.
+    /// The objects that the properties read before the end of a run.
     watched: Footprint,
     /// Whether a property depends on when a process ends.
     watches_exits: bool,
