@@ -86,9 +86,8 @@ impl<'a> MemoryWatch<'a> {
         }
     }
 
-    /// Compares the requests with these samples instead of with their tests, from which a fix may depart.
+    /// Compares the requests in every attempt with the samples of an earlier search too.
     pub(super) fn compare_with(&mut self, samples: &Samples) {
-        self.excused.extend(0..self.recordings.len());
         self.initial_samples = samples.clone();
         self.forget_runs();
     }

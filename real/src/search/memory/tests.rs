@@ -226,13 +226,14 @@ fn another_result_or_an_error_explains_a_skipped_statement() {
 }
 
 #[test]
-fn every_attempt_at_a_fix_is_compared_with_the_original_runs_instead_of_the_test() {
+fn every_attempt_at_a_fix_is_compared_with_the_original_runs_and_with_the_test() {
     let race = Race::with_logins(0);
     let mut original = race.watch(0, true);
     inspect(&mut original, &[READ_SEAT, WRITE_SEAT]).unwrap();
     let mut trial = race.watch(0, false);
     trial.compare_with(&original.samples);
-    assert_eq!(trial.excused, [0, 1].into());
+    // Otherwise a rate limiter that runs out during the trial would count against the fix.
+    assert!(trial.excused.is_empty());
     assert_eq!(inspect(&mut trial, &[WRITE_SEAT]), skipped_seat());
     trial.forget_runs();
     assert_eq!(inspect(&mut trial, &[WRITE_SEAT]), skipped_seat());
