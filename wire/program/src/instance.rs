@@ -24,7 +24,7 @@ use crate::process::{Addresses, Process};
 use crate::procfs::{self, Wait};
 use crate::service::Relay;
 use crate::sockets::{Backlog, Sockets};
-use crate::stack_logger::StackLogger;
+use crate::stack_logger::{SqliteStatement, StackLogger};
 use crate::{
     Activity, Call, CallResponse, ConnectionId, Credential, Denial, Endpoint, Exit, Files, Kind,
     Program, ProgramError, Scanning, StackLogging, network,
@@ -202,6 +202,18 @@ impl Instance {
             Some(stack_logger) => stack_logger.stack(port, sql, is_last),
             None => CallStack::new(),
         }
+    }
+
+    /// Returns the statements on SQLite that have ended since the last call, in order, followed by those
+    /// in progress. The program must be idle or have exited. The result is empty unless the program has
+    /// a [stack logger](Program::with_stack_logger) that knows its driver.
+    ///
+    /// A call that only prepares a statement, or fetches further rows of a write with `RETURNING`, can
+    /// wait for a lock too. Such a call counts as a separate statement while it is in progress. It ends
+    /// only if it fails, and otherwise disappears, so that no statement seems to have run twice.
+    pub fn sqlite_statements(&mut self) -> Vec<SqliteStatement> {
+        let stack_logger = self.stack_logger.as_mut();
+        stack_logger.map_or_else(Vec::new, StackLogger::sqlite_statements)
     }
 
     /// Returns the program's supervisor, if it has one.

@@ -80,6 +80,7 @@ pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;
 pub use rowlock_supervisor::{Address, Environment, Supervisor};
 pub use scanning::{DatabaseService, Scanning};
+pub use stack_logger::SqliteStatement;
 pub use supervised::Supervised;
 pub use transport::Transport;
 pub use warm::WarmForkServer;

@@ -10,11 +10,14 @@
 //!
 //! Rust has no way to wrap the calls of a driver. The stack logger in the crate `rowlock` therefore logs
 //! backtraces in the file `rust-log`, and [`rust`] works out the calls.
+//!
+//! Statements on SQLite have a log of their own, which [`sqlite`] describes.
 
 mod backtrace;
 mod comment;
 mod mention;
 mod rust;
+mod sqlite;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -33,6 +36,8 @@ use tempfile::TempDir;
 pub(crate) use self::comment::stack_in_comment;
 use self::mention::{Names, is_relay};
 use self::rust::Senders;
+use self::sqlite::RunningStatements;
+pub use self::sqlite::SqliteStatement;
 use crate::Endpoint;
 
 /// The absolute path, the line, the function, and the line on which that function starts.
@@ -87,6 +92,41 @@ impl Call {
                 .as_ref()
                 .is_none_or(|parts| consists_of(sql, parts))
     }
+}
+
+/// Returns the frames that are certain for a statement with these `names`, which one of `calls` has sent.
+fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
+    let calls = calls.iter();
+    let stacks = calls.clone().filter_map(|call| call.stack.as_deref());
+    let common = stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
+    let frames = common.unwrap_or_default();
+    let mut stack = CallStack::new();
+    for (path, line, function, first) in frames {
+        let Some(mut frame) = file_frame(Path::new(path), *line, function.clone()) else {
+            break;
+        };
+        // Nothing of the text is kept, so the file may be one of a package outside the project.
+        if let Ok(source) = fs::read(path) {
+            let source = String::from_utf8_lossy(&source);
+            if is_relay(&source, *line) {
+                continue;
+            }
+            frame.mention = names.mention(&source, *first, *line);
+        }
+        stack.push(frame);
+    }
+    if let Some(innermost) = stack.first_mut() {
+        let libraries = calls.clone().map(|call| call.library.as_ref());
+        let library = libraries.reduce(|a, b| a.filter(|_| a == b));
+        innermost.library = library.flatten().cloned();
+        let orms = calls.clone().map(|call| call.orm);
+        innermost.orm = orms.reduce(|a, b| a.filter(|_| a == b)).flatten();
+    }
+    let views = calls.map(|call| call.view.as_ref());
+    let view = views.reduce(|a, b| a.filter(|_| a == b)).flatten();
+    let view = view.filter(|view| stack.is_empty() || view.is_bypassed);
+    stack.extend(view.and_then(View::frame));
+    stack
 }
 
 /// Returns whether `sql` is `parts` with any text between them.
@@ -170,6 +210,8 @@ pub(crate) struct StackLogger {
     calls: BTreeMap<String, Call>,
     rust_log: Log,
     senders: Senders,
+    sqlite_log: Log,
+    running_statements: RunningStatements,
 }
 
 impl StackLogger {
@@ -191,10 +233,12 @@ impl StackLogger {
         Ok(StackLogger {
             log: Log::create(&directory.path().join("log"))?,
             rust_log: Log::create(&directory.path().join("rust-log"))?,
+            sqlite_log: Log::create(&directory.path().join("sqlite-log"))?,
             directory,
             dialect,
             calls: BTreeMap::new(),
             senders: Senders::default(),
+            running_statements: RunningStatements::default(),
         })
     }
 
@@ -226,37 +270,17 @@ impl StackLogger {
             return caller.call_stack(&names);
         }
         let calls = self.calls.values().filter(|call| call.fits(port, sql));
-        let stacks = calls.clone().filter_map(|call| call.stack.as_deref());
-        let common =
-            stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
-        let frames = common.unwrap_or_default();
-        let mut stack = CallStack::new();
-        for (path, line, function, first) in frames {
-            let Some(mut frame) = file_frame(Path::new(path), *line, function.clone()) else {
-                break;
-            };
-            // Nothing of the text is kept, so the file may be one of a package outside the project.
-            if let Ok(source) = fs::read(path) {
-                let source = String::from_utf8_lossy(&source);
-                if is_relay(&source, *line) {
-                    continue;
-                }
-                frame.mention = names.mention(&source, *first, *line);
-            }
-            stack.push(frame);
+        common_stack(&Vec::from_iter(calls), &names)
+    }
+
+    /// See [`Instance::sqlite_statements`](crate::Instance::sqlite_statements).
+    pub(crate) fn sqlite_statements(&mut self) -> Vec<SqliteStatement> {
+        let lines = std::iter::from_fn(|| self.sqlite_log.next());
+        let mut statements = self.running_statements.read(lines);
+        if self.sqlite_log.is_damaged {
+            statements.retain(|statement| statement.end.is_some());
         }
-        if let Some(innermost) = stack.first_mut() {
-            let libraries = calls.clone().map(|call| call.library.as_ref());
-            let library = libraries.reduce(|a, b| a.filter(|_| a == b));
-            innermost.library = library.flatten().cloned();
-            let orms = calls.clone().map(|call| call.orm);
-            innermost.orm = orms.reduce(|a, b| a.filter(|_| a == b)).flatten();
-        }
-        let views = calls.map(|call| call.view.as_ref());
-        let view = views.reduce(|a, b| a.filter(|_| a == b)).flatten();
-        let view = view.filter(|view| stack.is_empty() || view.is_bypassed);
-        stack.extend(view.and_then(View::frame));
-        stack
+        statements
     }
 
     fn read_logs(&mut self) {

@@ -1,9 +1,10 @@
-"""The stack logger for Python. mod.rs describes its log.
+"""The stack logger for Python. mod.rs and sqlite.rs describe its logs.
 
 The interpreter loads it through PYTHONPATH. A forked function executes it with OUTERMOST set to the
 globals of the module that calls the function. It must work on old versions of Python too.
 """
 
+import _thread
 import io
 import os
 import sys
@@ -11,14 +12,15 @@ import weakref
 
 DIRECTORY = os.path.abspath(os.environ["ROWLOCK_STACK_LOGGER"])
 SERVER_PORT = int(os.environ["ROWLOCK_STACK_LOGGER_PORT"])
+SQLITE_PATH = os.environ.get("ROWLOCK_STACK_LOGGER_SQLITE")
 OUTERMOST = globals().get("OUTERMOST")
 FRAMES_MAX = 16
 
 # The packages that send statements on behalf of their callers, or only pass calls on.
 INTERMEDIARIES = frozenset(
-    """MySQLdb aiomysql aiopg anyio asgiref asyncmy asyncpg databases django flask gevent greenlet
-    mysql peewee pg8000 playhouse pony psycopg psycopg2 psycopg_pool pymysql sqlalchemy sqlmodel
-    tortoise""".split()
+    """MySQLdb aiomysql aiopg aiosqlite anyio asgiref asyncmy asyncpg databases django flask gevent
+    greenlet mysql peewee pg8000 playhouse pony psycopg psycopg2 psycopg_pool pymysql sqlalchemy
+    sqlmodel tortoise""".split()
 )
 
 # Those of them that an application may have too, and that count only if they are installed.
@@ -71,6 +73,15 @@ FLUSHES = {
 # The origins of the changes to each object of SQLAlchemy: by the name of an attribute, or for the
 # whole object, by the function of `FLUSHES` that sends the change.
 CHANGES = weakref.WeakKeyDictionary()
+
+# Whether each connection of sqlite3 leads to `SQLITE_PATH`, by its `id`. It has no weak references.
+IS_CHECKED = {}
+
+# The text and the parameters of each write with RETURNING, by the `id` of its cursor.
+RETURNING_WRITES = {}
+
+# On a thread of aiosqlite, the attribute `origin` is that of the coroutine which awaits the thread.
+AIOSQLITE_THREAD = _thread._local()
 
 
 def callers():
@@ -243,11 +254,11 @@ def orm():
     return None
 
 
-def log(key, **call):
+def log(key, file="log", **call):
     import json
 
     line = json.dumps(dict(call, id="%d %s" % (os.getpid(), key))) + "\n"
-    descriptor = os.open(os.path.join(DIRECTORY, "log"), os.O_WRONLY | os.O_APPEND)
+    descriptor = os.open(os.path.join(DIRECTORY, file), os.O_WRONLY | os.O_APPEND)
     try:
         os.write(descriptor, line.encode())
     finally:
@@ -404,6 +415,303 @@ def watch_sqlalchemy_state(module):
     module.InstanceState._modified_event = modified
 
 
+def valid_text(text):
+    """Replaces lone surrogates, which would make the log unreadable."""
+    return str.encode(text, errors="replace").decode()
+
+
+def first_keyword(sql):
+    import re
+
+    return re.match(r"(?:\s|--[^\n]*|/\*.*?\*/)*(\w*)", sql, re.DOTALL).group(1).upper()
+
+
+def sqlite_argument(value):
+    """Describes the value of a parameter, without calling an adapter of the program."""
+    sqlite3 = sys.modules["sqlite3"]
+    adapter = sqlite3.adapters.get((type(value), sqlite3.PrepareProtocol))
+    # The default adapters for dates and times have the same result as `str`.
+    if adapter is str or getattr(adapter, "__module__", None) == "sqlite3.dbapi2":
+        value = str(value)
+    elif adapter or hasattr(type(value), "__conform__"):
+        return "unknown"
+    for number in (int, float):
+        if issubclass(type(value), number):
+            return {"number": number.__repr__(value)}
+    if issubclass(type(value), str):
+        return {"text": valid_text(value)}
+    if type(value) in (bytes, bytearray, memoryview):
+        return {"blob": list(bytes(value))}
+    return "null" if value is None else "unknown"
+
+
+def sqlite_arguments(parameters):
+    if isinstance(parameters, dict):
+        items = parameters.items()
+        return {"named": {valid_text(str(name)): sqlite_argument(value) for name, value in items}}
+    if isinstance(parameters, (tuple, list)):
+        return {"positional": [sqlite_argument(value) for value in parameters]}
+    return {}
+
+
+class SqliteCall:
+    """A call of a method of sqlite3. Its statement is in progress from `begin` until `end`.
+
+    Leaving the context with an exception ends the statement. Leaving it otherwise withdraws it.
+    """
+
+    def __init__(self, connection):
+        self.connection = connection
+        self.origin = getattr(AIOSQLITE_THREAD, "origin", None) or origin()
+        self.running = set()
+
+    def log(self, role, event, **details):
+        if event == "begin":
+            self.running.add(role)
+        elif role in self.running:
+            self.running.remove(role)
+        else:
+            return
+        log("%d %s" % (id(self), role), "sqlite-log", event=event, **details)
+
+    def begin_implicit(self, sql):
+        """Logs the BEGIN or COMMIT that sqlite3 is going to run before the statement."""
+        self.was_in_transaction = is_in_transaction(self.connection)
+        self.log("implicit", "begin", sql=sql, **self.origin)
+
+    def end_implicit(self):
+        self.log("implicit", "end")
+
+    def begin(self, sql, parameters=()):
+        self.log(
+            "main", "begin", sql=valid_text(sql), **sqlite_arguments(parameters), **self.origin
+        )
+
+    def end(self, rows=None):
+        self.end_implicit()
+        self.log("main", "end", rows=rows)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, _kind, error, _traceback):
+        if "implicit" in self.running:
+            has_run = is_in_transaction(self.connection) != self.was_in_transaction
+            self.log("implicit", "end" if has_run else "withdraw")
+        if error is None or isinstance(error, StopIteration):
+            self.log("main", "withdraw")
+        else:
+            # Python has the code since version 3.11.
+            code = getattr(error, "sqlite_errorcode", None)
+            self.log("main", "end", error={"code": code, "message": valid_text(str(error))})
+
+
+def sqlite_attribute(instance, name):
+    """Reads an attribute of a connection or a cursor, even if a subclass hides it.
+
+    Returns None if this version of Python lacks the attribute, or if the connection is unusable.
+    """
+    sqlite3 = sys.modules["sqlite3"]
+    cls = sqlite3.Cursor if isinstance(instance, sqlite3.Cursor) else sqlite3.Connection
+    try:
+        return getattr(cls, name).__get__(instance)
+    except (AttributeError, sqlite3.Error):
+        return None
+
+
+def is_in_transaction(connection):
+    return sqlite_attribute(connection, "in_transaction")
+
+
+def has_implicit_transactions(connection):
+    """See "Transaction control" in the documentation of sqlite3."""
+    return not isinstance(sqlite_attribute(connection, "autocommit"), bool)
+
+
+def log_automatic_begin(connection):
+    """With `autocommit=False`, a new transaction follows connecting, a commit and a rollback."""
+    if sqlite_attribute(connection, "autocommit") is False:
+        with SqliteCall(connection) as call:
+            call.begin("BEGIN")
+            call.end()
+
+
+def is_checked_file(database):
+    name = os.fsdecode(database)
+    if name.startswith("file:"):
+        from urllib.parse import parse_qsl, unquote, urlsplit
+
+        uri = urlsplit(name)
+        name = "" if ("mode", "memory") in parse_qsl(uri.query) else unquote(uri.path)
+    try:
+        return os.path.samefile(name, SQLITE_PATH)
+    except OSError:
+        return False
+
+
+def sqlite_connect(original, connection, *args, **kwargs):
+    original(connection, *args, **kwargs)
+    IS_CHECKED[id(connection)] = is_checked_file(args[0] if args else kwargs["database"])
+    if IS_CHECKED[id(connection)]:
+        log_automatic_begin(connection)
+
+
+def sqlite_end_transaction(original, connection, *args):
+    """Wraps `commit`, `rollback`, `close` and `__exit__`. They run SQL only in a transaction."""
+    name = original.__name__
+    is_ignored = name != "close" and sqlite_attribute(connection, "autocommit") is True
+    if is_ignored or not IS_CHECKED.get(id(connection)) or not is_in_transaction(connection):
+        return original(connection, *args)
+    commits = name == "commit" or (name == "__exit__" and all(each is None for each in args))
+    with SqliteCall(connection) as call:
+        call.begin("COMMIT" if commits else "ROLLBACK")
+        result = original(connection, *args)
+        call.end()
+    log_automatic_begin(connection)
+    return result
+
+
+def sqlite_shortcut(original, connection, *args):
+    """Makes `Connection.execute` and the like call the wrapped method of a new cursor."""
+    return getattr(original.__objclass__.cursor(connection), original.__name__)(*args)
+
+
+def implicit_statement(connection, method, sql):
+    """Returns the statement that a method of a cursor runs before `sql`, if any."""
+    if not has_implicit_transactions(connection):
+        return None
+    if method == "executescript":
+        # Python 3.10 calls the method `commit`, which is logged anyway.
+        return "COMMIT" if is_in_transaction(connection) and sys.version_info >= (3, 11) else None
+    level = sqlite_attribute(connection, "isolation_level")
+    is_write = first_keyword(sql) in ("INSERT", "UPDATE", "DELETE", "REPLACE")
+    if is_write and level is not None and not is_in_transaction(connection):
+        return ("BEGIN " + level).strip()
+    return None
+
+
+def matched_rows(cursor, earlier=0):
+    """The count of a statement that returns rows is unknown until they have been fetched."""
+    count = sqlite_attribute(cursor, "rowcount")
+    return None if count < earlier or sqlite_attribute(cursor, "description") else count - earlier
+
+
+def logged_parameters(call, cursor, sql, iterator):
+    """Yields the parameters of `executemany`, which asks for more after each execution."""
+    call.end_implicit()
+    for parameters in iterator:
+        earlier = matched_rows(cursor) or 0
+        call.begin(sql, parameters)
+        yield parameters
+        call.end(matched_rows(cursor, earlier))
+
+
+def sqlite_execute(original, cursor, *args):
+    """Wraps `execute`, `executemany` and `executescript`."""
+    RETURNING_WRITES.pop(id(cursor), None)
+    connection = sqlite_attribute(cursor, "connection")
+    if not IS_CHECKED.get(id(connection)) or not args or not isinstance(args[0], str):
+        return original(cursor, *args)
+    sql = args[0]
+    with SqliteCall(connection) as call:
+        implicit = implicit_statement(connection, original.__name__, sql)
+        if implicit:
+            call.begin_implicit(implicit)
+        if original.__name__ == "executemany" and len(args) == 2:
+            call.begin(sql)
+            return original(cursor, sql, logged_parameters(call, cursor, sql, iter(args[1])))
+        call.begin(*args[:2])
+        result = original(cursor, *args)
+        call.end(matched_rows(cursor) if original.__name__ == "execute" else None)
+    if sqlite_attribute(cursor, "description") and first_keyword(sql) != "SELECT":
+        RETURNING_WRITES[id(cursor)] = args
+    return result
+
+
+def sqlite_fetch(original, cursor, *args, **kwargs):
+    """Outside a transaction, a write with RETURNING commits only when its last row is fetched."""
+    if id(cursor) not in RETURNING_WRITES:
+        return original(cursor, *args, **kwargs)
+    with SqliteCall(sqlite_attribute(cursor, "connection")) as call:
+        call.begin(*RETURNING_WRITES[id(cursor)])
+        return original(cursor, *args, **kwargs)
+
+
+def wrap_builtin_methods(cls, wrapper, *names):
+    """Makes methods of a class that is written in C call `wrapper`, with the original method first.
+
+    CPython forbids that with a flag of the class, which this function lifts for a moment. It does
+    nothing if that flag is not at the expected address, as before Python 3.10.
+    """
+    import ctypes
+    import functools
+
+    is_finalizing = sys.is_finalizing
+
+    def wrapped(original):
+        @functools.wraps(original)
+        def method(*args, **kwargs):
+            # A `__del__` may still commit when the modules that the logger needs are gone.
+            if is_finalizing():
+                return original(*args, **kwargs)
+            return wrapper(original, *args, **kwargs)
+
+        return method
+
+    # See `tp_flags` in "Type Objects" of the Python/C API Reference Manual.
+    immutable_type = 1 << 8
+    preceding_fields = 19
+    offset = object.__basicsize__ + preceding_fields * ctypes.sizeof(ctypes.c_void_p)
+    flags = ctypes.c_ulong.from_address(id(cls) + offset)
+    if flags.value != cls.__flags__ or not flags.value & immutable_type:
+        return
+    flags.value &= ~immutable_type
+    try:
+        for name in names:
+            setattr(cls, name, wrapped(getattr(cls, name)))
+    finally:
+        flags.value |= immutable_type
+
+
+def watch_sqlite3(module):
+    """Changes the classes of sqlite3 themselves.
+
+    Subclasses would miss a program's own factories, and names that it has imported before a fork.
+    A trace callback is not told when a statement ends, and can deadlock threads that share a
+    connection.
+    """
+    if sys.implementation.name != "cpython" or hasattr(module.Cursor.execute, "__wrapped__"):
+        return
+    executions = ("execute", "executemany", "executescript")
+    fetches = ("fetchone", "fetchmany", "fetchall", "__next__", "close")
+    endings = ("commit", "rollback", "close", "__exit__")
+    wrap_builtin_methods(module.Cursor, sqlite_execute, *executions)
+    wrap_builtin_methods(module.Cursor, sqlite_fetch, *fetches)
+    wrap_builtin_methods(module.Connection, sqlite_connect, "__init__")
+    wrap_builtin_methods(module.Connection, sqlite_end_transaction, *endings)
+    # In earlier versions, the shortcuts look up the methods of the cursor by name.
+    if sys.version_info >= (3, 11):  # noqa: UP036
+        wrap_builtin_methods(module.Connection, sqlite_shortcut, *executions)
+
+
+def watch_aiosqlite(module):
+    original = module.Connection._execute
+
+    async def execute(self, function, *args, **kwargs):
+        awaiting = origin()
+
+        def call():
+            AIOSQLITE_THREAD.origin = awaiting
+            try:
+                return function(*args, **kwargs)
+            finally:
+                AIOSQLITE_THREAD.origin = None
+
+        return await original(self, call)
+
+    module.Connection._execute = execute
+
+
 WATCHERS = {
     "sqlalchemy.orm.session": watch_sqlalchemy_session,
     "sqlalchemy.orm.state": watch_sqlalchemy_state,
@@ -414,12 +722,14 @@ WATCHERS = {
     "psycopg2": watch_psycopg2,
     "MySQLdb.connections": watch_mysqlclient,
 }
+if SQLITE_PATH:
+    WATCHERS.update(sqlite3=watch_sqlite3, aiosqlite=watch_aiosqlite)
 
 
 def watch(name, module):
     try:
         WATCHERS[name](module)
-    except AttributeError:
+    except (AttributeError, ImportError):
         pass  # The statements of an unknown version get no location.
 
 

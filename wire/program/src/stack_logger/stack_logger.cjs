@@ -1,4 +1,4 @@
-// The stack logger for Node.js, which loads it through NODE_OPTIONS. mod.rs describes its log.
+// The stack logger for Node.js, which loads it through NODE_OPTIONS. mod.rs and sqlite.rs describe its logs.
 //
 // An ORM calls the driver many promises after the user's `await`. So each promise remembers the
 // stack on which it was made, and a call without the user's frames has that of the promise whose
@@ -15,12 +15,13 @@ const { threadId } = require('worker_threads')
 
 const FRAMES_MAX = 16
 const SERVER_PORT = Number(process.env.ROWLOCK_STACK_LOGGER_PORT)
+const SQLITE_PATH = process.env.ROWLOCK_STACK_LOGGER_SQLITE
 
 // The packages that send statements on behalf of their callers, or only pass calls on.
 const INTERMEDIARIES = new Set(
-  `.prisma @mikro-orm @prisma @sequelize bluebird denque drizzle-orm knex kysely mariadb mysql mysql2
-  objection pg pg-cursor pg-pool pg-promise pg-protocol postgres retry-as-promised sequelize
-  sequelize-pool slonik tarn tslib typeorm`.split(/\s+/),
+  `.prisma @mikro-orm @prisma @sequelize better-sqlite3 bluebird denque drizzle-orm knex kysely mariadb
+  mysql mysql2 objection pg pg-cursor pg-pool pg-promise pg-protocol postgres retry-as-promised
+  sequelize sequelize-pool slonik sqlite sqlite3 tarn tslib typeorm`.split(/\s+/),
 )
 
 // The files that hand a request to a handler. Their callers are middleware.
@@ -105,11 +106,12 @@ function origin() {
 }
 
 let calls = 0
+const nextId = () => `${process.pid} ${threadId} ${calls++}`
+const log = (line, file = 'log') => fs.appendFileSync(path.join(__dirname, file), `${JSON.stringify(line)}\n`)
 
 // Logs the beginning of a call, and returns a function that logs its end.
 function begin(text, port, { stack, orm, library }) {
-  const id = `${process.pid} ${threadId} ${calls++}`
-  const log = (line) => fs.appendFileSync(path.join(__dirname, 'log'), `${JSON.stringify(line)}\n`)
+  const id = nextId()
   log({ id, text, port, stack, orm, library })
   return () => log({ id })
 }
@@ -189,6 +191,208 @@ function watchMysqlCommand([command], proceed) {
   return proceed()
 }
 
+// The names of SQLite's result codes, numbered from 1 (SQLite documentation, "Result and Error Codes").
+const PRIMARY_CODES = `ERROR INTERNAL PERM ABORT BUSY LOCKED NOMEM READONLY INTERRUPT IOERR CORRUPT NOTFOUND
+  FULL CANTOPEN PROTOCOL EMPTY SCHEMA TOOBIG CONSTRAINT MISMATCH MISUSE NOLFS AUTH FORMAT RANGE NOTADB`.split(/\s+/)
+const EXTENDED_CODES = {
+  BUSY: 'RECOVERY SNAPSHOT TIMEOUT'.split(' '),
+  LOCKED: 'SHAREDCACHE VTAB'.split(' '),
+  CONSTRAINT: 'CHECK COMMITHOOK FOREIGNKEY FUNCTION NOTNULL PRIMARYKEY TRIGGER UNIQUE VTAB ROWID PINNED DATATYPE'.split(' '),
+}
+
+// Replaces lone surrogates, which would make the log unreadable.
+const validText = (text) => Buffer.from(text).toString()
+
+// node:sqlite gives the number of a result code, and the packages give its name. An extended code that
+// is not listed above becomes its primary code.
+function sqliteError(error) {
+  const [, primary, extension] = /^SQLITE_([A-Z]+)_?(.*)/.exec(error?.code) ?? []
+  const numberOf = (name, names = []) => names.indexOf(name) + 1
+  const code = numberOf(primary, PRIMARY_CODES) + 256 * numberOf(extension, EXTENDED_CODES[primary])
+  const message = String(error?.message).replace(`${error?.code}: `, '')
+  return { code: error?.errcode ?? (code || null), message: validText(message) }
+}
+
+function sqliteArgument(value) {
+  if (value === null) return 'null'
+  if (typeof value === 'number' || typeof value === 'bigint') return { number: String(value) }
+  if (typeof value === 'string') return { text: validText(value) }
+  return value instanceof Uint8Array ? { blob: [...value] } : 'unknown'
+}
+
+// The drivers take values, arrays of values, and an object with the values of named parameters.
+function sqliteArguments(args) {
+  const positional = []
+  const named = {}
+  for (const argument of args.flat()) {
+    if (Object.prototype.toString.call(argument) === '[object Object]') {
+      // Reading a property in the usual way could call a getter of the program.
+      for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(argument))) {
+        named[validText(name)] = sqliteArgument(value)
+      }
+    } else if (typeof argument !== 'function') positional.push(sqliteArgument(argument))
+  }
+  return { positional, named }
+}
+
+// Logs the beginning of a statement, and returns a function that logs one of the following outcomes.
+function beginSqlite(sql, args) {
+  const id = nextId()
+  const { stack, orm, library } = origin()
+  log({ id, event: 'begin', sql: validText(sql), ...sqliteArguments(args), stack, orm, library }, 'sqlite-log')
+  return (outcome) => log({ id, ...outcome }, 'sqlite-log')
+}
+
+const ended = () => ({ event: 'end' })
+const endedWithCount = (result) => ({ event: 'end', rows: Number(result?.changes) })
+const failed = (error) => ({ event: 'end', error: sqliteError(error) })
+const withdrawn = () => ({ event: 'withdraw' })
+
+// The methods that run a prepared statement, each with a function from its result to its outcome.
+const EXECUTIONS = Object.entries({ run: endedWithCount, get: ended, all: ended })
+
+// Whether each connection leads to SQLITE_PATH.
+const checkedConnections = new WeakMap()
+
+// The text and the bound values of each prepared statement of those connections.
+const preparedStatements = new WeakMap()
+
+// `file` is undefined if the driver does not tell it, and the connection is then logged.
+function isCheckedFile(file) {
+  if (file === undefined) return true
+  try {
+    const name = file.startsWith('file:') ? decodeURIComponent(file.slice('file:'.length).split('?')[0]) : file
+    if (path.resolve(name) === SQLITE_PATH) return true
+    const [opened, checked] = [name, SQLITE_PATH].map((each) => fs.statSync(each, { bigint: true }))
+    return opened.dev === checked.dev && opened.ino === checked.ino
+  } catch {
+    return false
+  }
+}
+
+// Wraps a method of a connection whose first argument is SQL, for the connections to SQLITE_PATH.
+function wrapConnection(prototype, name, fileOf, wrapper) {
+  wrap(prototype, name, function (args, proceed) {
+    if (!checkedConnections.has(this)) checkedConnections.set(this, isCheckedFile(fileOf(this)))
+    return checkedConnections.get(this) && typeof args[0] === 'string' ? wrapper(args, proceed) : proceed()
+  })
+}
+
+// Wraps a method of their prepared statements. The wrapper also gets the entry of `preparedStatements`.
+function wrapStatement(prototype, name, wrapper) {
+  wrap(prototype, name, function (args, proceed) {
+    const prepared = preparedStatements.get(this)
+    return prepared ? wrapper(prepared, args, proceed) : proceed()
+  })
+}
+
+function runBlocking(sql, args, proceed, outcomeOf) {
+  const finish = beginSqlite(sql, args)
+  try {
+    const result = proceed()
+    finish(outcomeOf(result))
+    return result
+  } catch (error) {
+    finish(failed(error))
+    throw error
+  }
+}
+
+const watchedIterators = new WeakSet()
+
+// A statement runs when its iterator is asked for the first row. A query takes no lock after that, but
+// outside a transaction, a write with RETURNING commits when its iterator ends.
+function watchIterate({ sql, bound }, args, proceed) {
+  const iterator = proceed()
+  // The iterators of better-sqlite3 are frozen, so their prototype is wrapped.
+  const owner = Object.hasOwn(iterator, 'next') ? iterator : Object.getPrototypeOf(iterator)
+  preparedStatements.set(iterator, { sql, bound: bound ?? args, hasRun: false })
+  if (watchedIterators.has(owner)) return iterator
+  watchedIterators.add(owner)
+  for (const name of ['next', 'return']) {
+    wrapStatement(owner, name, (prepared, _, step) => {
+      const isFirst = name === 'next' && !prepared.hasRun
+      prepared.hasRun = true
+      if (!isFirst && /^\s*select\b/i.test(prepared.sql)) return step()
+      return runBlocking(prepared.sql, prepared.bound, step, isFirst ? ended : withdrawn)
+    })
+  }
+  return iterator
+}
+
+// Watches node:sqlite, or the native classes of better-sqlite3, which its `transaction` and `pragma` use too.
+function watchBlockingSqlite(Database, Statement, fileOf) {
+  wrapConnection(Database?.prototype, 'exec', fileOf, ([sql], proceed) => runBlocking(sql, [], proceed, ended))
+  wrapConnection(Database?.prototype, 'prepare', fileOf, ([sql], proceed) => {
+    const statement = runBlocking(sql, [], proceed, withdrawn)
+    preparedStatements.set(statement, { sql })
+    return statement
+  })
+  wrapStatement(Statement?.prototype, 'bind', (prepared, args, proceed) => {
+    const result = proceed()
+    prepared.bound = args
+    return result
+  })
+  wrapStatement(Statement?.prototype, 'iterate', watchIterate)
+  for (const [name, outcomeOf] of EXECUTIONS) {
+    wrapStatement(Statement?.prototype, name, ({ sql, bound }, args, proceed) =>
+      runBlocking(sql, bound ?? args, proceed, outcomeOf),
+    )
+  }
+}
+
+// No hook sees the import of a built-in module, so node:sqlite is loaded before the program. Its warning
+// that it is experimental must not reach a program that does not use it.
+function watchBuiltinSqlite() {
+  const { emitWarning } = process
+  process.emitWarning = () => {}
+  try {
+    const sqlite = process.getBuiltinModule?.('node:sqlite')
+    watchBlockingSqlite(sqlite?.DatabaseSync, sqlite?.StatementSync, (database) => database.location?.())
+  } finally {
+    process.emitWarning = emitWarning
+  }
+}
+
+// Logs a call of the package sqlite3, which is in progress until its callback, the last of `args`, is called.
+function runWithCallback(finish, args, proceed, outcomeOf) {
+  const callback = typeof args[args.length - 1] === 'function' ? args.pop() : undefined
+  args.push(function (...results) {
+    const [error] = results
+    finish(error ? failed(error) : outcomeOf(this))
+    if (callback) return callback.apply(this, results)
+    // This is what the package does without a callback.
+    if (error) this.emit('error', error)
+  })
+  try {
+    return proceed()
+  } catch (error) {
+    finish(failed(error))
+    throw error
+  }
+}
+
+// Watches the methods of the package sqlite3 that take SQL and call back once. Its prepared statements
+// are left out, because they drop their callbacks if the preparation fails.
+function watchCallbackSqlite(Database) {
+  const fileOf = (database) => database.filename
+  for (const [name, outcomeOf] of [...EXECUTIONS, ['exec', ended]]) {
+    wrapConnection(Database?.prototype, name, fileOf, (args, proceed) => {
+      // `exec` takes only its second argument for a callback.
+      if (name === 'exec') args.length = args[1] === undefined ? 1 : 2
+      return runWithCallback(beginSqlite(args[0], args.slice(1)), args, proceed, outcomeOf)
+    })
+  }
+}
+
+function watchSqliteModule([file], proceed) {
+  const result = proceed()
+  if (file.endsWith('/better_sqlite3.node')) {
+    watchBlockingSqlite(this.exports.Database, this.exports.Statement, (database) => database.name)
+  } else if (file.endsWith('/sqlite3/lib/sqlite3.js')) watchCallbackSqlite(this.exports.Database)
+  return result
+}
+
 const WATCHERS = [
   [/\/pg\/lib\/client\.js$/, 'query', watchPgQuery],
   [/\/pg-pool\/index\.js$/, 'connect', keepOrigin],
@@ -227,6 +431,10 @@ if (promiseHooks) {
   wrap(Module.prototype, 'load', watchModule)
   wrap(net.Socket.prototype, 'write', watchWrite)
   wrap(process, 'nextTick', watchTick)
+  if (SQLITE_PATH) {
+    wrap(Module.prototype, 'load', watchSqliteModule)
+    watchBuiltinSqlite()
+  }
   promiseHooks.createHook({
     init(promise) {
       origins.set(promise, origin())
