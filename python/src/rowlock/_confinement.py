@@ -1,5 +1,6 @@
 """Hands a forked child over to the supervisor, as ``wire/program/src/fork.rs`` describes."""
 
+import array  # noqa: F401 (`socket.recv_fds` would otherwise import it under the filter)
 import contextlib
 import ctypes
 import errno
@@ -41,7 +42,8 @@ def submit(request: Mapping[str, Any], connection: socket.socket) -> None:
     with contextlib.suppress(OSError):
         _system_call(_SYS_PRCTL, _PR_SET_PTRACER, supervisor["pid"])
     install_filter(supervisor["filter"])
-    os.write(connection.fileno(), b"\0")
+    # Until the reply, the filter may make `write`, `close` and `fstat` fail, and so any import.
+    connection.send(b"\0")
     reply, entrance, _, _ = socket.recv_fds(connection, 1, _DESCRIPTORS_MAX)
     if not reply:
         raise ConnectionError("Rowlock did not take over the process")

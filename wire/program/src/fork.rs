@@ -15,7 +15,8 @@
 //! A request with `"supervisor": {"pid": PID, "filter": [BYTE, ..], "virtual_time": BOOL}` puts the
 //! child under supervision. Before anything else, the child lets that process trace it, installs the
 //! seccomp filter, writes a null byte to the third connection, and waits for a byte in return. It
-//! must not wait with `read`, which the filter may stop. It then bypasses the vDSO if time is virtual,
+//! must use `send` and `recvmsg` for this, because the filter may stop `read`, `write`, `close` and
+//! `fstat`, which fail until that byte arrives. It then bypasses the vDSO if time is virtual,
 //! and seeds its random number generator again.
 //!
 //! If the request also has `"view": {"copy_on_write": BOOL, "directory": PATH}`, that byte comes with
