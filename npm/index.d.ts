@@ -74,7 +74,10 @@ export interface Options {
 
   /** The default isolation level, such as `repeatable read`. */
   isolation?: string;
-  /** Another simulator (`sim:mysql`), a temporary real server (`postgres`), or the URL of a disposable database. */
+  /**
+   * Another simulator (`sim:mysql`), a temporary real server (`postgres`), or the URL of a disposable database.
+   * With `sqlite`, the instances share a temporary file, whose path is in `DATABASE_PATH`.
+   */
   on?: string;
   /** Reruns any counterexample on a temporary real server. */
   confirm?: boolean;

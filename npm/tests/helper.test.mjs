@@ -37,6 +37,26 @@ test("its fix holds", async () => {
   assert.equal(result.htmlReport, undefined);
 });
 
+test("on SQLite, a claim needs BEGIN IMMEDIATE", { skip: !hasVirtualTime && "needs the supervisor" }, async () => {
+  // The program is in Python, because Node.js has no built-in SQLite before version 22.
+  const program = `
+import os, sqlite3, sys
+db = sqlite3.connect(os.environ["DATABASE_PATH"])
+if "--lock" in sys.argv:
+    db.execute("BEGIN IMMEDIATE")
+for job in db.execute("SELECT id FROM job WHERE runs = 0").fetchall():
+    db.execute("UPDATE job SET runs = runs + 1 WHERE id = ?", job)
+db.commit()`;
+  const options = {
+    on: "sqlite",
+    rows: "CREATE TABLE job (id int PRIMARY KEY, runs int); INSERT INTO job VALUES (1, 0)",
+    never: claim.never,
+  };
+  const { htmlReport } = await assertViolated({ ...options, command: ["python3", "-c", program] });
+  rmSync(dirname(htmlReport), { recursive: true });
+  await assertHolds({ ...options, command: ["python3", "-c", program, "--lock"] });
+});
+
 test("an inconclusive verdict fails both assertions", async () => {
   const limited = { ...locked, options: ["--max-states=1"] };
   await assert.rejects(assertHolds(limited), { message: /^expected holds, found incomplete/ });

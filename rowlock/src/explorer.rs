@@ -28,9 +28,16 @@ pub fn mariadb() -> Explorer {
     Explorer::new("mariadb")
 }
 
+/// Begins a check on a temporary SQLite file, which each client opens with its own SQLite library.
+///
+/// Pass [`Database::url`] to sqlx or Diesel, and [`Database::path`] to rusqlite.
+pub fn sqlite() -> Explorer {
+    Explorer::new("sqlite")
+}
+
 /// A check: the initial state of a database, its clients, the permitted faults, and the properties.
 ///
-/// [`postgres`], [`mysql`] and [`mariadb`] create one. Nothing runs until you call
+/// [`postgres`], [`mysql`], [`mariadb`] and [`sqlite`] create one. Nothing runs until you call
 /// [`check`](Self::check) or an assertion, which also report any mistake in the earlier calls.
 #[derive(Clone)]
 #[must_use = "nothing is checked until you call `assert_holds`, another assertion, or `check`"]

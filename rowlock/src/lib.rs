@@ -1,4 +1,4 @@
-//! Finds race conditions in Rust code that talks to PostgreSQL, MySQL or MariaDB.
+//! Finds race conditions in Rust code that talks to PostgreSQL, MySQL, MariaDB or SQLite.
 //!
 //! A test names some clients and a property. Rowlock runs the clients against a simulated server, in
 //! every order of their statements that can matter, and fails with a run that violates the property.
@@ -19,8 +19,8 @@
 //! ```
 //!
 //! [`Explorer`] has all the methods. Without a property, Rowlock compares each run with running the
-//! clients one after another. For code that is written against Rowlock's own `Session` trait, or for
-//! SQLite, use the crate `rowlock-embedded` instead.
+//! clients one after another. For code that is written against Rowlock's own `Session` trait,
+//! use the crate `rowlock-embedded` instead.
 //!
 //! # The command
 //!
@@ -147,7 +147,7 @@ mod stack_logger {
 }
 mod start;
 
-pub use explorer::{Explorer, mariadb, mysql, postgres};
+pub use explorer::{Explorer, mariadb, mysql, postgres, sqlite};
 pub use function::Function;
 pub use outcome::{Confirmation, Error, Location, Outcome, Verdict};
 pub use process::{Database, report};

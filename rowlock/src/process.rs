@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +18,7 @@ const PANICKED: i32 = 101;
 #[derive(Clone)]
 pub struct Database {
     url: String,
+    path: Option<PathBuf>,
 }
 
 /// Leaves out the URL, which can contain a password.
@@ -27,11 +29,24 @@ impl std::fmt::Debug for Database {
 }
 
 impl Database {
-    /// Returns the URL to connect to, which begins with `postgresql://` or `mysql://`.
+    /// Returns the URL to connect to, which begins with `postgresql://`, `mysql://` or `sqlite://`.
     ///
     /// The environment variable `DATABASE_URL` of the process has the same value.
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    /// Returns the path of the SQLite file, for a driver that takes no URL, such as rusqlite.
+    ///
+    /// The environment variable `DATABASE_PATH` of the process has the same value.
+    ///
+    /// # Panics
+    ///
+    /// If the check did not begin with [`sqlite`](crate::sqlite).
+    #[track_caller]
+    pub fn path(&self) -> &Path {
+        let path = self.path.as_deref();
+        path.expect("only a SQLite database has a path; use `url` for a server")
     }
 
     /// Returns a future that completes when this client has no request outstanding, and would next
@@ -125,8 +140,12 @@ fn run(body: impl FnOnce(Database) -> Result<(), Failure>) -> i32 {
         eprintln!("Error: DATABASE_URL is not set");
         return 1;
     };
+    // On another database, the variable could only name a file of the user.
+    let path = std::env::var_os("DATABASE_PATH")
+        .filter(|_| url.starts_with("sqlite:"))
+        .map(PathBuf::from);
     crate::stack_logger::watch_sockets();
-    match catch_unwind(AssertUnwindSafe(|| body(Database { url }))) {
+    match catch_unwind(AssertUnwindSafe(|| body(Database { url, path }))) {
         Ok(Ok(())) => 0,
         Ok(Err(Failure(error))) => {
             eprintln!("Error: {error}");

@@ -8,6 +8,7 @@ mod interface;
 mod mysql;
 mod programs;
 mod source_lines;
+mod sqlite;
 mod time;
 
 use rowlock::{Database, Explorer};

@@ -1,4 +1,4 @@
-"""Finds race conditions in Python code that talks to PostgreSQL, MySQL or MariaDB.
+"""Finds race conditions in Python code that talks to PostgreSQL, MySQL, MariaDB or SQLite.
 
 Under pytest, the fixture ``rowlock`` provides an `Explorer`. Elsewhere, create one directly.
 """

@@ -16,6 +16,7 @@ _VARIABLES = {
         "NAME": "MYSQL_DATABASE",
         "USER": "MYSQL_USER",
     },
+    "sqlite": {"NAME": "DATABASE_PATH"},
 }
 
 # Finalizing one of the parent's connections or pools could block, or affect the parent.
@@ -82,12 +83,13 @@ def _engine(settings: dict[str, Any], vendor: str) -> str:
     engine: str = settings["ENGINE"]
     if _wrapper(engine).vendor == vendor:
         return engine
+    builtin = "django.db.backends." + ("sqlite3" if vendor == "sqlite" else vendor)
     try:
-        _wrapper(f"django.db.backends.{vendor}")
+        _wrapper(builtin)
     except import_module("django.core.exceptions").ImproperlyConfigured:
         # The driver is missing. That matters only to code that uses Django, and this fails on use.
         return "django.db.backends.dummy"
-    return f"django.db.backends.{vendor}"
+    return builtin
 
 
 def _wrapper(engine: str) -> Any:

@@ -24,4 +24,6 @@ SERVER_OPTIONS = (
 
 def vendor_of(database: str) -> str:
     """Returns the frameworks' name for a database, given Rowlock's name or a URL."""
+    if database.startswith("sqlite"):
+        return "sqlite"
     return "mysql" if database.startswith(("mysql", "mariadb")) else "postgresql"

@@ -269,7 +269,8 @@ class Explorer:
         Args:
             database: ``"sim:mysql"``, ``"sim:mariadb"`` or ``"sim:postgres:16"`` for another
                 simulator, ``"postgres"``, ``"mysql"`` or ``"mariadb"`` for a temporary real
-                server, or the URL of a disposable database.
+                server, or the URL of a disposable database. With ``"sqlite"``, the processes share
+                a temporary file, whose path is in the environment variable ``DATABASE_PATH``.
         """
         self._options["--on"] = database
         return self
@@ -440,7 +441,8 @@ class Explorer:
     def _database(self) -> str:
         """Returns the name of the database product that `on` has selected."""
         target = self._options.get("--on", "").removeprefix("sim:")
-        return next((name for name in ("mysql", "mariadb") if target.startswith(name)), "postgres")
+        others = ("mysql", "mariadb", "sqlite")
+        return next((name for name in others if target.startswith(name)), "postgres")
 
     def _scenario(self, socket: Path) -> str:
         databases = [self._database()]

@@ -17,6 +17,8 @@ _DRIVERS = {
     ("postgresql", True): ("asyncpg", "psycopg_async"),
     ("mysql", False): ("mysqldb", "pymysql", "mysqlconnector"),
     ("mysql", True): ("asyncmy", "aiomysql"),
+    ("sqlite", False): ("pysqlite",),
+    ("sqlite", True): ("aiosqlite",),
 }
 
 # Finalizing one of the parent's pools or sessions could block, or affect the parent.
@@ -76,8 +78,12 @@ def _redirect(vendor: str, engines: list[Any], registries: list[Any]) -> None:
     sqlalchemy = import_module("sqlalchemy")
     engine_class = sqlalchemy.engine.Engine
     url = sqlalchemy.engine.make_url(os.environ["DATABASE_URL"])
+    if vendor == "sqlite":
+        connect = functools.partial(_open_file, [engine.dialect for engine in engines])
+    else:
+        connect = functools.partial(_connect, url)
     # This also covers the engines that the function creates from a URL that was read earlier.
-    sqlalchemy.event.listen(engine_class, "do_connect", functools.partial(_connect, url))
+    sqlalchemy.event.listen(engine_class, "do_connect", connect)
     _rebind_new_engines(engine_class, vendor, url)
     # An engine from `execution_options` shares the pool of its origin.
     for engine in engines:
@@ -126,8 +132,16 @@ def _connect(url: Any, dialect: Any, _record: Any, args: list[Any], params: dict
     params.update({name: value for name, value in ours.items() if name.startswith(SERVER_OPTIONS)})
 
 
+def _open_file(
+    inherited_dialects: list[Any], dialect: Any, _record: Any, args: list[Any], _params: Any
+) -> None:
+    """Like `_connect`, for SQLite. A database that the function creates in memory stays there."""
+    if _is_for(dialect, "sqlite") and (dialect in inherited_dialects or args[0] != ":memory:"):
+        args[0] = os.environ["DATABASE_PATH"]
+
+
 def _is_for(dialect: Any, vendor: str) -> bool:
-    return dialect.name in {"postgresql": ["postgresql"], "mysql": ["mysql", "mariadb"]}[vendor]
+    return dialect.name in (["mysql", "mariadb"] if vendor == "mysql" else [vendor])
 
 
 def has_own_creator(pool: Any) -> bool:
