@@ -227,9 +227,9 @@ impl args::Target {
     }
 }
 
-/// Returns whether a value of `--on` names a real server that programs can connect to.
+/// Returns whether a value of `--on` names a real database on which programs can run.
 pub(crate) fn is_real_server(on: &str) -> bool {
-    ["postgres", "mysql", "mariadb"]
+    ["postgres", "mysql", "mariadb", "sqlite"]
         .iter()
         .any(|name| on.starts_with(name))
 }

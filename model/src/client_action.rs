@@ -38,6 +38,8 @@ pub enum ClientAction {
     HoldReply,
     /// Delivers a reply that was held back.
     DeliverReply,
+    /// Uses its SQLite file as described, as an external program. An example is `read the database`.
+    UseFile(Arc<str>),
 }
 
 impl ClientAction {
@@ -109,6 +111,7 @@ impl fmt::Display for ClientAction {
             ClientAction::Receive(request) => write!(f, "(receive {request})"),
             ClientAction::Call(request) => write!(f, "(call {request})"),
             ClientAction::Enqueue(job) => write!(f, "(add job {job})"),
+            ClientAction::UseFile(description) => write!(f, "({description})"),
             ClientAction::HoldReply => f.write_str("(the next reply is delayed)"),
             ClientAction::DeliverReply => f.write_str("(the delayed reply arrives)"),
         }

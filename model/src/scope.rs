@@ -55,6 +55,9 @@ pub struct Scope {
     /// Whether the timers of all external programs were explored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_virtual_time: bool,
+    /// Whether the programs ran their own SQLite, and were scheduled at its file locks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub schedules_file_locks: bool,
     /// Whether a program has asked to be told when it is idle, and has been told. A worker stops then, so
     /// the search has not covered its later polls, or the retries that those would make.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -277,6 +280,15 @@ impl Scope {
                 clauses.push("pauses only for deadlines and timeouts".to_owned());
             }
         }
+        if self.schedules_file_locks {
+            clauses.push(
+                "no process delayed, so no lease expired unless a program slept past it".to_owned(),
+            );
+            let sleeps = counted(bounds.sleeps, "sleep", "sleeps");
+            clauses.push(format!(
+                "a process waits for the others after {sleeps} without a write"
+            ));
+        }
         if self.stops_when_idle {
             clauses.push("workers stop when idle, so no later polls or retries".to_owned());
         }
@@ -318,7 +330,7 @@ impl Scope {
         if let Some(count) = self.switches {
             clauses.push(counted(count, "switch", "switches") + " between processes");
         }
-        if self.backend.is_real() {
+        if self.backend.is_real() && !self.schedules_file_locks {
             clauses.push("the real server chose among waiters".to_owned());
         }
         if self.delayed_purge {

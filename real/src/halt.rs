@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use rowlock_model::DbError;
+use rowlock_program::sqlite::StopLevel;
 use rowlock_scenarios::harness::HarnessError;
 
 /// An error that prevented a run. It says nothing about the programs' correctness.
@@ -100,6 +101,10 @@ pub(crate) enum Retry {
     ReorderedDeadlines,
     /// Further serial runs have changed how the judge decides, as by showing that a column is random.
     ChangedOracle,
+    /// A SQLite connection has not waited for a lock, so the programs must stop at this level.
+    RefusedLock(StopLevel),
+    /// The programs need their SQLite file at another path, or in WAL mode.
+    ChangedFile,
     /// A statement has locked a table or changed the schema, so it matters when the others are parsed.
     LockedTable,
     /// A statement can read a large table that was left empty.
@@ -126,10 +131,13 @@ impl Retry {
         match self {
             Retry::ExhaustedReactions(_) => Discarded::Run,
             Retry::WarmUp => Discarded::ConcurrentRuns,
-            Retry::VaryingReaction | Retry::ReorderedDeadlines | Retry::ChangedOracle => {
-                Discarded::Findings
+            Retry::VaryingReaction
+            | Retry::ReorderedDeadlines
+            | Retry::ChangedOracle
+            | Retry::RefusedLock(_) => Discarded::Findings,
+            Retry::ChangedFile | Retry::LockedTable | Retry::MissingTable | Retry::Memory(_) => {
+                Discarded::Everything
             }
-            Retry::LockedTable | Retry::MissingTable | Retry::Memory(_) => Discarded::Everything,
         }
     }
 }

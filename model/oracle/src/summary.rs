@@ -205,6 +205,21 @@ impl StatementSummary {
         }
     }
 
+    /// Records a committed change of a table for which no statement is known. A program on SQLite shows its
+    /// statements only in some languages, and its changes are found by comparing the rows.
+    pub fn record_change(&mut self, table: &str, has_deleted: bool) {
+        let table = TableName {
+            schema: None,
+            name: fold(table),
+        };
+        let writes = Writes {
+            matched: 1,
+            unmatched: 0,
+            has_deleted,
+        };
+        self.committed.entry(table).or_default().add(writes);
+    }
+
     fn record_reply(
         &mut self,
         exchange: &Exchange<'_>,

@@ -97,7 +97,9 @@ impl Checker<'_> {
         // Each change would take all episodes of the live mode.
         let is_live = report.exploration().is_some_and(|e| e.scope.live.is_some());
         // A merge has the results of programs that it may not be allowed to run.
-        if !is_wanted || is_live || (selected.case.has_programs() && !explore.allow_programs) {
+        let is_forbidden = selected.case.has_programs() && !explore.allow_programs;
+        // The statements of a program on SQLite never leave its process, so nothing can rewrite them.
+        if !is_wanted || is_live || is_forbidden || selected.case.has_programs_on_sqlite() {
             return Ok(());
         }
         let advice = report.fixes.replace(Fixes::default());

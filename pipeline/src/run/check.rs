@@ -90,11 +90,12 @@ impl<'a> Checker<'a> {
     pub(crate) fn complete(&mut self, selected: &SelectedCase<'_>, search: Search) -> CaseReport {
         let mut report = CaseReport::new(selected.named.clone());
         report.is_explored = !selected.case.processes.is_empty();
-        let completed = supervise::catch(|| match (&self.config.real, search) {
-            (None, None) => self.add_all_pinned(selected, Duration::ZERO, &mut report),
-            (None, Some(search)) => self.add_attempt_or_older(selected, search, &mut report),
-            (Some(_), _) => self.explore_on_server(selected, &mut report),
-        });
+        let completed =
+            supervise::catch(|| match (self.config.needs_real(selected.case), search) {
+                (false, None) => self.add_all_pinned(selected, Duration::ZERO, &mut report),
+                (false, Some(search)) => self.add_attempt_or_older(selected, search, &mut report),
+                (true, _) => self.explore_on_server(selected, &mut report),
+            });
         if let Err(failure) = completed.flatten() {
             add_failure(&mut report, failure);
         }

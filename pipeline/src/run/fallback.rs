@@ -25,9 +25,9 @@ use crate::output::file::{self, Access};
 use crate::report::Diagnostic;
 use crate::{Granularity, Note, PlanMode, Scope, Setting, Verdict};
 
-/// The time limit of a search that has moved to a server, unless the user has set one. The number of
-/// orders can be far too large to wait for, and nobody has asked for this search.
-const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(300);
+/// The time limit of a search that has moved to a server, or that runs programs on SQLite, unless the user has set one. The number of
+/// orders can be far too large to wait for, and the user has not chosen this kind of search.
+pub(super) const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(300);
 
 /// The maximum width of the simulator's error in a note.
 const REASON_WIDTH_MAX: usize = 240;
@@ -104,7 +104,7 @@ impl Checker<'_> {
     fn may_fall_back(&self, case: &Case) -> bool {
         self.config.real_server != RealServer::Never
             && case.expect != Expectation::Unsupported
-            // The proxy serves neither.
+            // The proxy runs no SQL steps on SQLite, and has no pooler.
             && case.database != Dialect::Sqlite
             && case.pooler == 0
             && self.may_search_again(case)

@@ -57,6 +57,11 @@ pub struct CheckOptions {
 }
 
 impl CheckOptions {
+    /// Returns whether a case is searched on a real database from the start.
+    pub(crate) fn needs_real(&self, case: &super::Case) -> bool {
+        self.real.is_some() || case.has_programs_on_sqlite()
+    }
+
     /// Returns the options of the random search, if that is the mode.
     pub(crate) fn random(&self) -> Option<Random> {
         match self.explore.search {

@@ -7,6 +7,7 @@ use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_reports::check::CaseReport;
 
 use super::check::Checker;
+use super::fallback::DEFAULT_TIME_LIMIT;
 pub(crate) use super::servers::{Servers, target_for};
 use super::servers::{TimeLimit, get_or_open};
 use super::suite::SelectedCase;
@@ -48,9 +49,17 @@ impl Checker<'_> {
         if let Some(refusal) = refuse_programs(selected.scenario, selected.case, allows_programs) {
             return Err(Failure::Files(vec![refusal]));
         }
-        let searched = ServerCase::new(self.context(selected).checked_case());
+        let mut searched = ServerCase::new(self.context(selected).checked_case());
         let target = target_for(&searched.case, self.config.real.as_ref())?;
-        let options = SearchOptions::of_check(self.config, selected.case);
+        let mut options = SearchOptions::of_check(self.config, selected.case);
+        if searched.case.has_programs_on_sqlite() {
+            searched
+                .left_out
+                .extend((searched.case.bounds.delays > Some(0)).then(|| "delays".to_owned()));
+            if options.time_limit.is_zero() {
+                options.time_limit = DEFAULT_TIME_LIMIT;
+            }
+        }
         self.with_server(selected, &target, searched, |checker, backend| {
             let start = Instant::now();
             let attempt = backend.search(&options)?;
@@ -79,8 +88,13 @@ impl Checker<'_> {
         work: impl FnOnce(&mut Self, &mut dyn Backend) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         if selected.case.live.is_requested() {
-            let message = "episodes need the simulator, because the clock of a real server cannot \
-                           be moved; --confirm repeats a finding on a real server";
+            let message = if selected.case.has_programs_on_sqlite() {
+                "workers that never exit cannot be checked on SQLite; add the jobs in the setup, and let each worker \
+                 exit when it finds no work, or when ROWLOCK_IDLE_FILE tells it that it is idle"
+            } else {
+                "episodes need the simulator, because the clock of a real server cannot \
+                           be moved; --confirm repeats a finding on a real server"
+            };
             return Err(Failure::Usage(message.to_owned()));
         }
         let context = self.context(selected);

@@ -289,7 +289,7 @@ pub(crate) fn search_alone(
 
 /// Explores one case on the simulator until it finishes or is interrupted.
 fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer) -> Search {
-    if selected.case.processes.is_empty() || config.real.is_some() {
+    if selected.case.processes.is_empty() || config.needs_real(selected.case) {
         return None;
     }
     let start = limits::now();

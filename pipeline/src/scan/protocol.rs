@@ -47,7 +47,8 @@ struct Greeting {
 impl Greeting {
     fn new(database: Option<Dialect>) -> io::Result<Greeting> {
         let confined = is_confined().map_err(io::Error::other)?;
-        let filter = is_supervision_available().then(|| Supervisor::filter(None, confined));
+        let filter =
+            is_supervision_available().then(|| Supervisor::filter(&Default::default(), confined));
         Ok(Greeting {
             database: database.map(Dialect::name),
             filter: filter.transpose()?,

@@ -46,6 +46,8 @@ const TERMINATE: &[u8] = b"X\0\0\0\x04";
 pub(crate) enum Input {
     Send(ConnectionId, Arc<[u8]>),
     Close(ConnectionId),
+    /// Lets this thread go on, which has stopped at the lock of a SQLite file.
+    Proceed(usize),
     /// Sends the HTTP request with this title.
     Request(Arc<str>),
     /// Stops an HTTP server that has responded to its requests.
@@ -68,6 +70,8 @@ pub(crate) struct Reaction {
     pub(crate) events: Vec<Option<Report>>,
     /// Whether it was told that it is idle, as it had asked.
     is_told_idle: bool,
+    /// Whether one of its threads has stopped at the lock of a SQLite file.
+    pub(super) is_stopped: bool,
     /// The HTTP responses that it completed, in sorted order.
     pub(crate) responses: Vec<Response>,
     /// Its state afterward, if it is an HTTP server.
@@ -75,9 +79,9 @@ pub(crate) struct Reaction {
 }
 
 impl Reaction {
-    /// Returns whether the program has sent something that it may be awaiting a reply to.
+    /// Returns whether the program has sent something that it may be awaiting a reply to, or is stopped.
     pub(crate) fn awaits_reply(&self) -> bool {
-        self.data.keys().any(|id| !self.closed.contains(id))
+        self.is_stopped || self.data.keys().any(|id| !self.closed.contains(id))
     }
 
     /// Returns whether the program is an HTTP server that has nothing to do.
@@ -94,6 +98,7 @@ impl Reaction {
             stdout: _,
             events,
             is_told_idle,
+            is_stopped,
             responses,
             server,
         } = self;
@@ -102,6 +107,7 @@ impl Reaction {
             && *exit == other.exit
             && *events == other.events
             && *is_told_idle == other.is_told_idle
+            && *is_stopped == other.is_stopped
             && *server == other.server
             && responses
                 .iter()
@@ -151,6 +157,8 @@ enum Agreement {
 pub(crate) struct WhenIdle {
     /// Whether it is told so, if it has asked for that.
     pub(crate) is_told: bool,
+    /// Whether its virtual timers then expire, one after another, until it sends one.
+    pub(crate) skips_sleeps: bool,
     /// The time to wait for a request.
     pub(crate) patience: Duration,
 }
@@ -544,7 +552,14 @@ impl ProgramDriver {
 
     fn react(
         &mut self,
-        (input, WhenIdle { is_told, patience }): &Edge,
+        (
+            input,
+            WhenIdle {
+                is_told,
+                skips_sleeps,
+                patience,
+            },
+        ): &Edge,
         expected: Option<&Reaction>,
         interrupt: Interrupt<'_>,
     ) -> Result<Reaction, Halt> {
@@ -560,6 +575,7 @@ impl ProgramDriver {
         match input {
             Input::Send(id, bytes) => instance.send(*id, bytes),
             Input::Close(id) => instance.close(*id),
+            Input::Proceed(thread) => instance.proceed(*thread),
             Input::Request(title) => instance.send_request(title),
             Input::Stop => instance.stop_server(),
             Input::Wake | Input::Wait => {}
@@ -569,6 +585,7 @@ impl ProgramDriver {
                 SILENT_TIMERS_AFTER_RESPONSE
             }
             Input::Wake => SILENT_TIMERS_MAX,
+            _ if *skips_sleeps => SILENT_TIMERS_MAX,
             _ => 0,
         };
         let start = Instant::now();
@@ -621,6 +638,7 @@ impl ProgramDriver {
                     timeout = Duration::from_micros(100);
                     continue;
                 }
+                reaction.is_stopped = !self.program.stops().is_empty();
                 if *is_told
                     && !reaction.awaits_reply()
                     && start.elapsed() <= BUSY_TIMEOUT
@@ -631,12 +649,19 @@ impl ProgramDriver {
                     timeout = Duration::from_micros(100);
                     continue;
                 }
-                if timers > 0 && reaction == no_reaction && instance.expire_timer() {
+                let idle_for = first_idle.get_or_insert_with(Instant::now).elapsed();
+                let awaits_timer = if *skips_sleeps {
+                    !reaction.awaits_reply()
+                        && !reaction.is_server_unoccupied()
+                        && instance.awaits_only_timers(idle_for)
+                } else {
+                    reaction == no_reaction
+                };
+                if timers > 0 && awaits_timer && instance.expire_timer() {
                     timers -= 1;
                     timeout = Duration::from_micros(100);
                     continue;
                 }
-                let idle_for = first_idle.get_or_insert_with(Instant::now).elapsed();
                 let limit = match expected {
                     Some(whole) if reaction.is_proper_prefix_of(whole) => {
                         *patience + Duration::from_millis(500)

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::schedule::{Choice, Event, Loss, ProcessId, RequestId, SessionId, Statement};
-use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus};
+use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus, Value};
 use rowlock_program::ConnectionId;
+use rowlock_program::sqlite::StopRules;
 use rowlock_scenarios::replay::deadlines::{Timeouts, can_scale};
 use rowlock_scenarios::script::PropertyEvent;
 
@@ -18,6 +19,7 @@ use super::listener::Listeners;
 use super::process::{Member, Phase};
 use super::request::RequestEnd;
 use super::restore::SavedRows;
+use super::sqlite::FileRun;
 use super::swap::Swap;
 use super::{Halt, Interrupt, Totals, check_interrupt};
 use crate::activity::Activity;
@@ -144,6 +146,8 @@ pub(crate) struct Policy {
     pub(crate) rewriter: Option<Arc<dyn Rewriter>>,
     /// The swap of each process, as far as they have one.
     pub(crate) swaps: Vec<Swap>,
+    /// Where the programs stop, if their database is a SQLite file.
+    pub(crate) stop_rules: StopRules,
 }
 
 impl Policy {
@@ -187,20 +191,24 @@ impl Policy {
     }
 }
 
-/// The session for the queries of a run, which may pass it on when it ends.
+/// The session for the queries of a run, which may pass it on when it ends. A run on SQLite has none.
 pub(crate) struct Observer(Option<DbSession>);
 
 impl Deref for Observer {
     type Target = DbSession;
 
     fn deref(&self) -> &DbSession {
-        self.0.as_ref().expect("the run has not ended")
+        self.0
+            .as_ref()
+            .expect("the run is on a server, and has not ended")
     }
 }
 
 impl DerefMut for Observer {
     fn deref_mut(&mut self) -> &mut DbSession {
-        self.0.as_mut().expect("the run has not ended")
+        self.0
+            .as_mut()
+            .expect("the run is on a server, and has not ended")
     }
 }
 
@@ -210,6 +218,8 @@ pub(crate) struct Execution<'a> {
     pub(crate) members: Vec<Member>,
     pub(crate) connections: Vec<Connection>,
     pub(crate) observer: Observer,
+    /// Present if the database is a SQLite file.
+    pub(crate) file: Option<FileRun<'a>>,
     pub(crate) database: &'a Database,
     pub(crate) policy: Policy,
     pub(crate) histories: Histories,
@@ -245,13 +255,20 @@ impl<'a> Execution<'a> {
         policy: Policy,
         interrupt: Interrupt<'a>,
     ) -> Result<Execution<'a>, Halt> {
-        let kept = database.observer.take();
-        let observer = kept.map_or_else(|| database.connect_observer(), Ok)?;
+        let file = database
+            .dbms
+            .file()
+            .map(|dbms| FileRun::new(dbms, policy.stop_rules));
+        let observer = match database.observer.take() {
+            None if file.is_none() => Some(database.connect_observer()?),
+            kept => kept,
+        };
         Ok(Execution {
             suspended: SuspendedBackends::default(),
             members: Vec::new(),
             connections: Vec::new(),
-            observer: Observer(Some(observer)),
+            observer: Observer(observer),
+            file: file.transpose()?,
             database,
             policy,
             histories: Histories::default(),
@@ -288,10 +305,7 @@ impl<'a> Execution<'a> {
         } else {
             peer.0 as usize
         };
-        let label: Arc<str> = match earlier {
-            0 => Arc::clone(&member.label),
-            _ => format!("{}/{}", member.label, earlier + 1).into(),
-        };
+        let label = member.connection_label(earlier);
         self.connections[at].label = Some(Arc::clone(&label));
         label
     }
@@ -397,6 +411,7 @@ impl<'a> Execution<'a> {
         let actor = Arc::clone(&self.members[process].label);
         self.record(Choice::Crash(ProcessId(process as u8)), actor, None);
         self.members[process].kill();
+        self.attribute_file_step(process);
         self.observations.push(Observation::Ended(process));
         for at in self.connections_of(process) {
             self.connections[at].abandon();
@@ -444,10 +459,17 @@ impl<'a> Execution<'a> {
         self.connections.len() - 1
     }
 
+    /// Runs a query on the committed rows.
+    pub(crate) fn observe(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        match &mut self.file {
+            Some(file) => file.copy.query(sql, args),
+            None => self.observer.query(sql, args),
+        }
+    }
+
     /// Runs a query of the proxy itself.
     pub(crate) fn query(&mut self, sql: &str) -> Result<QueryResult, Halt> {
-        self.observer
-            .query(sql, &[])
+        self.observe(sql, &[])
             .map_err(Halt::server("cannot query the server"))
     }
 
@@ -468,7 +490,7 @@ impl<'a> Execution<'a> {
                 if self.policy.has_pools {
                     self.assign_numbers();
                 }
-                return Ok(());
+                return self.complete_file_step();
             }
         }
     }

@@ -83,6 +83,7 @@ impl Execution<'_> {
         let actor = Arc::clone(&self.members[process].label);
         let statement = ClientAction::Receive(Arc::clone(&title)).to_statement();
         self.record(Choice::Step(id, number), actor, Some(statement));
+        self.attribute_file_step(process);
         self.feed(process, Input::Request(title), true).map(drop)
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::connection::Running;
 use super::execution::Execution;
 use super::request::Request;
+use super::sqlite::FileStep;
 
 /// Follows the traffic of a run. It may query the server, but must not move a process.
 ///
@@ -18,6 +19,9 @@ pub(crate) trait Listener: Any {
     /// Requests have completed together, each on the connection with the given index. Their clients
     /// do not have the replies yet.
     fn on_completions(&mut self, _run: &mut Execution<'_>, _completed: &[(usize, Running)]) {}
+
+    /// The programs on a SQLite file have become idle. This is called once for each process.
+    fn on_file_step(&mut self, _run: &mut Execution<'_>, _step: &FileStep) {}
 
     /// The session of a connection is about to end.
     fn on_close(&mut self, _run: &Execution<'_>, _at: usize) {}

@@ -3,7 +3,7 @@
 //!
 //! The proxy forwards bytes, so all SQL works. It holds each request until it is released, and then
 //! asks the server whether the request is blocked. The order in which requests are released is
-//! decided by [`search`](crate::search).
+//! decided by [`search`](crate::search). Programs on SQLite are held at the locks of their file instead.
 
 mod activity;
 pub(crate) mod connection;
@@ -26,6 +26,7 @@ pub(crate) mod request;
 pub(crate) mod restore;
 pub(crate) mod rewriting;
 pub(crate) mod settings;
+pub(crate) mod sqlite;
 mod stacks;
 pub(crate) mod swap;
 pub(crate) mod tables;
@@ -71,7 +72,7 @@ impl Proxy {
     /// disposable.
     ///
     /// # Errors
-    /// Fails if the target is SQLite, if the server is not installed or is unreachable, or
+    /// Fails if the server is not installed or is unreachable, or
     /// if the database is not marked as disposable.
     pub fn open(target: &Target, sandbox: Sandbox) -> Result<Proxy, ProxyError> {
         let database = Database::open(target, sandbox)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::schedule::Choice;
-use rowlock_model::{DbError, ErrorClass, Isolation};
+use rowlock_model::{DbError, ErrorClass, Guarantee, Isolation};
 use rowlock_mysql_packets::Login;
 use rowlock_program::{ConnectionId, Environment, Exit, Files, Instance, Program};
 use rowlock_scenarios::Case;
@@ -115,6 +115,14 @@ impl Member {
     pub(crate) fn unchecked(label: Arc<str>, driver: ProgramDriver, database: &Database) -> Member {
         let isolation = default_isolation(database.dbms.dialect());
         Member::new(label, Client::Program(driver), isolation)
+    }
+
+    /// Returns the label of the connection that has `earlier` others before it, such as `worker-1/2`.
+    pub(super) fn connection_label(&self, earlier: usize) -> Arc<str> {
+        match earlier {
+            0 => Arc::clone(&self.label),
+            _ => format!("{}/{}", self.label, earlier + 1).into(),
+        }
     }
 
     pub(crate) fn driver_mut(&mut self) -> Option<&mut ProgramDriver> {
@@ -241,12 +249,20 @@ impl Execution<'_> {
                         .using(&external.services)
                         .with_idle_signal()
                         .speaking(self.database.dbms.info().protocol);
-                    if self.policy.logs_stacks {
+                    if let Some(file) = &mut self.file {
+                        program = file.attach(program, self.members.len(), &files)?;
+                    }
+                    let is_on_sqlite = self.file.is_some();
+                    // On SQLite, only the stack logger can show the judge which statements have matched a row.
+                    let is_judged = case.guarantees.contains(&Guarantee::NoRace);
+                    if self.policy.logs_stacks || (is_on_sqlite && is_judged) {
                         program = program.with_stack_logger();
                     }
                     let group = match self.histories.reuse {
                         // The requests of such a server depend on its earlier runs.
                         _ if self.keeps_servers() => None,
+                        // A recorded reaction would not change the file.
+                        _ if is_on_sqlite => None,
                         Reuse::Agreed => self.policy.tries_order().then_some(&process.group),
                         Reuse::Never | Reuse::Always => Some(&label),
                     };
@@ -260,7 +276,7 @@ impl Execution<'_> {
                     let seed = self.policy.seeds.get(self.members.len());
                     driver.environment = seed.filter(|_| is_virtual).map(|&seed| Environment {
                         seed,
-                        has_virtual_time: self.policy.controls_timers,
+                        has_virtual_time: self.policy.controls_timers || is_on_sqlite,
                         wall_micros: None,
                     });
                     Client::Program(driver)
@@ -305,13 +321,19 @@ impl Execution<'_> {
     ) -> Result<(), Halt> {
         let mut run = Execution::new(database, Policy::default(), interrupt)?;
         let label: Arc<str> = "the setup command".into();
-        let program = Program::from(command)
+        let mut program = Program::from(command)
             .using(&case.setup_services())
             .speaking(database.dbms.info().protocol);
+        let mut files = Files::real();
+        if let Some(file) = &mut run.file {
+            // With the real files, a command such as `manage.py migrate` would change the user's own database.
+            files = Files::default();
+            program = file.attach(program, 0, &files)?;
+        }
         let mut driver = ProgramDriver::new(Arc::clone(&label), program, None);
         driver.allows_network = case.setup_allows_network();
         driver.is_setup = true;
-        driver.files = Files::real();
+        driver.files = files;
         run.members.push(Member::unchecked(label, driver, database));
         run.settle()?;
         loop {
@@ -326,6 +348,10 @@ impl Execution<'_> {
                 let reason = format!("the setup command was idle for {seconds} s");
                 return Err(Halt::Limit(reason));
             }
+        }
+        if let Some(file) = &run.file {
+            file.check_file(false)?;
+            file.save_template()?;
         }
         for observation in std::mem::take(&mut run.observations) {
             if let Observation::Failed(_, reason) = observation {
@@ -356,8 +382,12 @@ impl Execution<'_> {
         }
     }
 
-    /// Returns whether a process is waiting for a reply.
+    /// Returns whether a process is waiting for a reply, or has stopped at the lock of a SQLite file.
     pub(crate) fn has_outstanding(&self, process: usize) -> bool {
+        self.awaits_server(process) || !self.stops(process).is_empty()
+    }
+
+    fn awaits_server(&self, process: usize) -> bool {
         let mut connections = self.connections_of(process).map(|at| &self.connections[at]);
         connections.any(|c| {
             let has_request = c.held.is_some()
@@ -376,7 +406,8 @@ impl Execution<'_> {
         input: Input,
         is_patient: bool,
     ) -> Result<bool, Halt> {
-        let has_outstanding = self.has_outstanding(process);
+        let has_outstanding = self.awaits_server(process);
+        let was_stopped = !self.stops(process).is_empty();
         let listens = self
             .connections_of(process)
             .any(|at| self.connections[at].listens && !self.connections[at].is_orphan);
@@ -408,6 +439,7 @@ impl Execution<'_> {
         }
         let when_idle = WhenIdle {
             is_told: !has_outstanding && !self.policy.withholds_idle_signal,
+            skips_sleeps: self.file.is_some() && is_patient && !self.policy.controls_timers,
             patience,
         };
         let mut reaction = driver.feed(input, when_idle, &mut self.histories, self.interrupt)?;
@@ -447,6 +479,7 @@ impl Execution<'_> {
             None if has_outstanding || reaction.awaits_reply() => Phase::Running,
             None => Phase::Asleep,
         };
+        reaction.is_stopped &= !was_stopped;
         let has_reacted = has_new_state || reaction != Reaction::default();
         for (peer, data) in reaction.data {
             let is_peer = |c: &Connection| c.process == process && c.peer == peer;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_scenarios::report::{Report, events_of_report};
 use rowlock_scenarios::script::PropertyEvent;
 
@@ -34,6 +35,12 @@ impl Execution<'_> {
                 is_call: matches!(report, Report::Call(..)),
                 idempotency_key: report.key().cloned(),
             };
+            let action = if effect.is_call {
+                ClientAction::Call
+            } else {
+                ClientAction::Report
+            };
+            self.record_effect(process, &action(Arc::clone(text)));
             self.notify(|listener, run| listener.on_report(run, process, text));
             self.members[process].reports.effects.push(effect);
             let member = &self.members[process];

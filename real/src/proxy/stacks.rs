@@ -63,6 +63,9 @@ impl Execution<'_> {
 
     /// Returns the call stack of each event that has one.
     pub(crate) fn stacks(&self) -> BTreeMap<usize, CallStack> {
+        if let Some(file) = &self.file {
+            return file.stacks.clone();
+        }
         let mut all = BTreeMap::new();
         for (process, member) in self.members.iter().enumerate() {
             let Some(driver) = member.driver() else {

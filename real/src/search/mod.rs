@@ -17,15 +17,16 @@ mod stopping;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::Guarantee;
 use rowlock_model::finding::Finding;
 use rowlock_model::note::Note;
 use rowlock_model::rewrite::Rewriter;
-use rowlock_model::scope::{BackendKind, Scope};
+use rowlock_model::scope::{BackendKind, BoundKind, Scope};
 use rowlock_model::verdict::{Bounds, Exploration, Verdict};
+use rowlock_model::{Dialect, Guarantee};
 use rowlock_oracle::SerialOutcomes;
+use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::{Process, StepAction};
+use rowlock_scenarios::scenario::{Body, Process, StepAction};
 
 use self::confirm::transcript;
 pub use self::confirm::transcript::{RecordingOptions, Transcript};
@@ -35,7 +36,7 @@ pub use self::options::{
     LazyTable, Orders, RacedRequest, RecordedRequest, RecordedTest, SearchLimits, SearchOptions,
     ServerCommand, ServerProfile, TimeSlice,
 };
-use self::run::retry;
+use self::run::{initial_seeds, retry};
 use self::server::checks::OBSERVABLE;
 pub use self::server::probe::{Layout, Layouts, Probe, ProbedTurn};
 use self::server::{ServerRunner, probe};
@@ -145,6 +146,14 @@ impl Proxy {
                 found.notes.extend(skipped_policies_note(runner.database));
             }
             found.notes.extend(notes);
+            found.notes.extend(
+                runner
+                    .database
+                    .dbms
+                    .file()
+                    .iter()
+                    .flat_map(|file| file.notes()),
+            );
             if let (true, Some(worst)) = (found.scope.stops_when_idle, found.verdict.violation()) {
                 let note = options.case.note_on_stopped_workers(&worst.property);
                 found.notes.extend(note.map(Note::hint));
@@ -308,6 +317,14 @@ fn with_runner<T>(
         deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
         ..Policy::default()
     };
+    if case.has_programs_on_sqlite() {
+        policy.seeds = initial_seeds(case, 0);
+        policy.stop_rules = StopRules {
+            level: StopLevel::Transactions,
+            probes: true,
+            sleeps: case.bounds.sleeps,
+        };
+    }
     if let Some(test) = test {
         policy.startup = Startup::Beforehand;
         policy.has_pools = test.command.is_some();
@@ -319,8 +336,37 @@ fn with_runner<T>(
     })
 }
 
+/// Rejects a case on SQLite that needs more than programs and crashes.
+fn check_supported_on_sqlite(case: &Case) -> Result<(), String> {
+    for process in &case.processes {
+        let name = &process.group;
+        if !matches!(process.body, Body::External(_)) {
+            return Err(format!(
+                "`{name}` consists of SQL steps, and only programs can be checked on a real SQLite file; a scenario \
+                 without any program or setup command runs on the simulator, with --on sim:sqlite"
+            ));
+        }
+        if process.connect.is_some() {
+            return Err(format!(
+                "`connect` cannot apply to `{name}`, because a program opens its SQLite file itself"
+            ));
+        }
+    }
+    let reason = if case.bounds.kills + case.bounds.drops > 0 {
+        "SQLite runs inside the program, so no connection can be lost and no session can be terminated; allow crashes instead"
+    } else if !rowlock_program::is_supervision_available() {
+        "programs on SQLite can be checked only on Linux on x86-64 with ptrace, and ROWLOCK_SUPERVISOR must not be `off`"
+    } else {
+        return Ok(());
+    };
+    Err(reason.to_owned())
+}
+
 /// Rejects the faults, steps and checks that need the simulator.
 fn check_supported(case: &Case) -> Result<(), String> {
+    if case.database == Dialect::Sqlite {
+        check_supported_on_sqlite(case)?;
+    }
     let keys = [
         ("bounds.kills", case.bounds.kills),
         ("bounds.clock", case.bounds.clock),
@@ -354,7 +400,12 @@ fn check_supported(case: &Case) -> Result<(), String> {
 fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
     let case = runner.case;
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
+    let is_on_sqlite = case.has_programs_on_sqlite();
+    let unused = [BoundKind::Preemptions, BoundKind::Plans];
     Scope {
+        schedules_file_locks: is_on_sqlite,
+        seeds: is_on_sqlite.then_some(1),
+        unused: unused.into_iter().filter(|_| is_on_sqlite).collect(),
         server: runner.database.dbms.version(),
         switches: match orders {
             Orders::Preemptions(count) => Some(count),

@@ -35,7 +35,7 @@ pub(super) fn outcomes(
     }
 }
 
-/// Describes the results that each session has received, and the final rows.
+/// Describes the results that each session has received, the output of each program, and the final rows.
 fn describe(run: &mut Execution<'_>, events: &[Event]) -> Result<String, Halt> {
     let mut lines = Vec::new();
     for event in events {
@@ -45,6 +45,12 @@ fn describe(run: &mut Execution<'_>, events: &[Event]) -> Result<String, Halt> {
             _ => continue,
         };
         lines.push((event.actor.to_string(), result));
+    }
+    for member in run.members.iter().filter(|member| member.is_program()) {
+        lines.push((
+            format!("{} prints", member.label),
+            member.stdout.trim().to_owned(),
+        ));
     }
     lines.sort_by(|a, b| a.0.cmp(&b.0));
     for mut table in run.tables()? {

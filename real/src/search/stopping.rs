@@ -7,8 +7,8 @@ use rowlock_model::Outcome;
 use rowlock_model::schedule::{Event, StatementKind, final_outcome};
 use rowlock_program::{LATER_WAKEUPS, LaterStatement, SearchedStatements, StopFinding};
 
-use super::confirm::{initial_seeds, shape};
-use super::run::{Processes, retry};
+use super::confirm::shape;
+use super::run::{Processes, initial_seeds, retry};
 use super::server::ServerRunner;
 use crate::halt::{Discarded, Halt};
 use crate::proxy::execution::{Execution, Policy};

@@ -7,11 +7,12 @@ mod anomalies;
 mod corpus;
 mod live;
 mod mysqltest;
+mod sqlite_programs;
 
 use libtest_mimic::Arguments;
 
 fn main() {
-    if live::run_as_child() {
+    if sqlite_programs::run_as_program() || live::run_as_child() {
         return;
     }
     let arguments = Arguments::from_args();
@@ -20,6 +21,7 @@ fn main() {
     trials.extend(corpus::trials(&found));
     trials.extend(live::trials(&found));
     trials.extend(mysqltest::trials(&found));
+    trials.extend(sqlite_programs::trials());
     let conclusion = libtest_mimic::run(&arguments, trials);
     // The servers of the other modules are owned by their trials, and have stopped with them.
     live::stop_servers();

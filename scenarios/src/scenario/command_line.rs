@@ -193,7 +193,6 @@ impl ProgramScenario {
         reader: &mut Reader,
     ) -> Case {
         let database = version.dialect();
-        external::check_database(database, texts.title.clone(), reader);
         check_isolation(database, isolation, texts.title.clone(), reader);
         let mut processes = self.processes(isolation, texts, reader);
         let mut groups = Groups::new(&processes);

@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rowlock_model::Dialect;
 use rowlock_model::http::Request;
 use rowlock_model::live::JOB_PLACEHOLDER;
 use rowlock_model::program::{REPORT_STEP, REPORT_WORDS_MAX, Supervision};
@@ -94,14 +93,10 @@ impl fmt::Display for CommandLine {
 }
 
 /// Parses the keys of a process that make it an external program, if it has any.
-pub(super) fn external(
-    table: &mut Table<'_>,
-    database: Dialect,
-    reader: &mut Reader,
-) -> Option<External> {
-    let command = command_line(table, "command", database, reader);
+pub(super) fn external(table: &mut Table<'_>, reader: &mut Reader) -> Option<External> {
+    let command = command_line(table, "command", reader);
     let fork_span = table.key_span("fork");
-    let fork = fork(table, "fork", database, reader);
+    let fork = fork(table, "fork", reader);
     if command.is_some() && fork.is_some() {
         reader.problem(fork_span, "a process cannot have both `command` and `fork`");
     }
@@ -135,30 +130,20 @@ pub(super) fn external(
 }
 
 /// Parses the key `setup_command`, which has the form of either `command` or `fork`.
-pub(super) fn setup_command(
-    table: &mut Table<'_>,
-    database: Dialect,
-    reader: &mut Reader,
-) -> Option<Launch> {
+pub(super) fn setup_command(table: &mut Table<'_>, reader: &mut Reader) -> Option<Launch> {
     if table.holds_table("setup_command") {
-        fork(table, "setup_command", database, reader)
+        fork(table, "setup_command", reader)
     } else {
-        command_line(table, "setup_command", database, reader).map(Launch::Command)
+        command_line(table, "setup_command", reader).map(Launch::Command)
     }
 }
 
-fn fork(
-    table: &mut Table<'_>,
-    key: &'static str,
-    database: Dialect,
-    reader: &mut Reader,
-) -> Option<Launch> {
+fn fork(table: &mut Table<'_>, key: &'static str, reader: &mut Reader) -> Option<Launch> {
     let span = table.key_span(key);
     let mut fork = table.table(reader, key, key)?;
     let socket = fork.required_text(reader, "socket");
     let function = fork.required_text(reader, "function");
     fork.finish(reader);
-    check_database(database, span.clone(), reader);
     Some(Launch::Fork {
         socket: PathBuf::from(&*socket?.text),
         function: function?.text.to_string(),
@@ -219,7 +204,6 @@ pub(super) fn report_event(pattern: &Text, reader: &mut Reader) -> Text {
 pub(super) fn command_line(
     table: &mut Table<'_>,
     key: &'static str,
-    database: Dialect,
     reader: &mut Reader,
 ) -> Option<CommandLine> {
     let span = table.key_span(key);
@@ -228,7 +212,6 @@ pub(super) fn command_line(
         reader.problem(span, format!("`{key}` must name a program"));
         return None;
     }
-    check_database(database, span.clone(), reader);
     let directory = Path::new(&*reader.source.path).parent();
     Some(CommandLine {
         argv: argv.iter().map(|word| word.text.to_string()).collect(),
@@ -237,13 +220,4 @@ pub(super) fn command_line(
             .map(Path::to_path_buf),
         span,
     })
-}
-
-pub(super) fn check_database(database: Dialect, span: Range<usize>, reader: &mut Reader) {
-    if database == Dialect::Sqlite {
-        let message = format!(
-            "external programs can connect to postgres, mysql and mariadb, but not to {database}"
-        );
-        reader.problem(span, message);
-    }
 }

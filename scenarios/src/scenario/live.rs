@@ -43,7 +43,7 @@ impl Live {
 
     pub(super) fn read(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Live {
         let sql = table.text_for_database(reader, "enqueue", database);
-        let command = command_line(table, "enqueue_command", database, reader);
+        let command = command_line(table, "enqueue_command", reader);
         if let (Some(sql), Some(_)) = (&sql, &command) {
             let message = "a scenario cannot have both `enqueue` and `enqueue_command`";
             reader.problem(sql.span.clone(), message);

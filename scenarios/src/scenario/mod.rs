@@ -221,6 +221,11 @@ impl Case {
         !self.setup_steps.is_empty() || self.processes.iter().any(is_external)
     }
 
+    /// Returns whether it has programs that run their own SQLite, which no simulator can replace.
+    pub fn has_programs_on_sqlite(&self) -> bool {
+        self.database == Dialect::Sqlite && self.has_programs()
+    }
+
     /// Returns whether the setup command may use the network, which it may if one of the programs may.
     pub fn setup_allows_network(&self) -> bool {
         self.processes.iter().any(|process| {

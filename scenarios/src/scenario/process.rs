@@ -161,7 +161,7 @@ fn body(
     let file_steps = sql_file::steps(table, context.database, reader);
     let has_steps =
         !steps.is_empty() || file_steps.is_some() || vars.is_some() || repeat || until.is_some();
-    if let Some(external) = external(table, context.database, reader) {
+    if let Some(external) = external(table, reader) {
         if has_steps || actor.is_some() || params.is_some() {
             let message = "a process cannot have both a `command` and steps or an `actor`";
             reader.problem(span.clone(), message);

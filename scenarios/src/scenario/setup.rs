@@ -56,7 +56,7 @@ pub(super) fn read(
         }
     }
     let script = script(table, database, reader);
-    let program = setup_command(table, database, reader);
+    let program = setup_command(table, reader);
     let tables = table.tables(reader, "setup_step", "a step of the setup");
     if has_steps {
         steps(tables, database, reader)
@@ -88,7 +88,7 @@ fn steps(
                 .iter()
                 .map(|file| Piece::file(file, directory(&source))),
         );
-        if let Some(line) = command_line(&mut table, "command", database, reader) {
+        if let Some(line) = command_line(&mut table, "command", reader) {
             let script = Setup::join(std::mem::take(&mut pieces), database);
             steps.extend(script.map(SetupStep::Script));
             steps.push(SetupStep::Program(Launch::Command(line)));

@@ -683,6 +683,7 @@ impl Explorer {
             .peekable();
         let preempts = self.granularity == Granularity::Row && self.db.is_preemptible();
         Scope {
+            schedules_file_locks: false,
             server: self.db.server_version().to_string(),
             backend: BackendKind::Simulator,
             switches: None,

@@ -1,4 +1,4 @@
-//! Recognizes a program whose only database is a SQLite file, whose statements Rowlock cannot see.
+//! Recognizes a program whose only database is a SQLite file, although it is being checked on a server.
 
 use std::fmt;
 use std::io::Read;
@@ -15,7 +15,7 @@ pub enum DatabaseUse {
     Unknown,
     /// It has not connected to Rowlock, and has opened this file.
     OnlySqlite(SqliteFile),
-    /// It has connected to Rowlock.
+    /// It has connected to Rowlock, or Rowlock schedules its SQLite file.
     Connected,
 }
 
@@ -26,7 +26,8 @@ pub struct SqliteFile(pub(crate) PathBuf);
 
 impl SqliteFile {
     /// The advice for the user.
-    pub const ADVICE: &str = "let it connect to the PostgreSQL or MySQL database in DATABASE_URL, \
+    pub const ADVICE: &str = "check it with `rowlock run --on sqlite`, or let it connect to the \
+        PostgreSQL or MySQL database in DATABASE_URL, \
         which Rowlock provides; a pytest suite on SQLite can be scanned as it is, with \
         `pytest --rowlock-scan`";
 
@@ -40,7 +41,7 @@ impl fmt::Display for SqliteFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "uses the SQLite file {} instead of Rowlock's database, which is not supported",
+            "uses the SQLite file {} instead of Rowlock's database server",
             self.0.display()
         )
     }

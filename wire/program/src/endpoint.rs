@@ -1,6 +1,8 @@
 //! How a program finds its server.
 
+use std::ffi::OsString;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::process::Command;
 
 use rowlock_model::Dialect;
@@ -183,6 +185,25 @@ impl Endpoint {
             command.env("DATABASE_URL", format!("{scheme}://{rest}"));
         }
     }
+}
+
+/// Returns the variables that direct a program to the SQLite file at an absolute path. The URL keeps the
+/// scheme of the user's `inherited` one if that is for SQLite too, such as `sqlite+aiosqlite` or Prisma's `file`.
+pub(crate) fn sqlite_variables(path: &Path, inherited: &str) -> [(&'static str, OsString); 3] {
+    let file = path.display();
+    let scheme = inherited.split_once(':').map(|(scheme, _)| scheme);
+    // sqlx removes two slashes, and SQLAlchemy three. Diesel makes a `file:` URL of the rest, in which exactly
+    // two slashes would start the name of a host. With six, all of them get an absolute path.
+    let url = match scheme {
+        Some("file") => format!("file:{file}"),
+        Some(scheme) if scheme.starts_with("sqlite") => format!("{scheme}://///{file}"),
+        _ => format!("sqlite://///{file}"),
+    };
+    [
+        ("DATABASE_URL", url.into()),
+        ("DATABASE_PATH", path.into()),
+        ("JDBC_DATABASE_URL", format!("jdbc:sqlite:{file}").into()),
+    ]
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 use rowlock_supervisor::{Layer, View, ViewConfig};
 use tempfile::TempDir;
 
-use crate::{ProgramError, Scanning, watchdog};
+use crate::{Program, ProgramError, Scanning, watchdog};
 
 /// The variable with which the user lets repeated programs change real files.
 const CONSENT_VARIABLE: &str = "ROWLOCK_UNCONFINED";
@@ -77,6 +77,23 @@ impl Files {
         undone.map_err(ProgramError::View)
     }
 
+    /// Opens the private copy of a directory, which is created if it is missing. `first` is the first program
+    /// that is going to run with these files.
+    ///
+    /// # Errors
+    /// Fails if programs get no private copy of that directory, as on a system without user namespaces.
+    pub fn open_private_copy(
+        &self,
+        directory: &Path,
+        first: &Program,
+    ) -> Result<fs::File, ProgramError> {
+        let private = self
+            .view(first.directory())?
+            .ok_or(io::ErrorKind::Unsupported.into());
+        let opened = private.and_then(|private| private.view.create_directory(directory));
+        opened.map_err(ProgramError::View)
+    }
+
     /// Returns the view for a program that runs in `directory`, or `None` if it gets the real files.
     pub(crate) fn view(
         &self,
@@ -136,6 +153,32 @@ impl OwnDirectory {
 
     fn mount_point(&self) -> PathBuf {
         self.path().join("layers")
+    }
+}
+
+/// A temporary directory in which confined programs make real changes, which this process sees too.
+#[derive(Debug)]
+pub struct SharedDirectory {
+    directory: TempDir,
+    _parent: Arc<OwnDirectory>,
+}
+
+impl SharedDirectory {
+    /// Creates an empty directory, which is removed when the value is dropped.
+    ///
+    /// # Errors
+    /// Fails if the system's temporary directory cannot be written.
+    pub fn create() -> io::Result<SharedDirectory> {
+        let parent = OwnDirectory::get()?;
+        Ok(SharedDirectory {
+            directory: TempDir::with_prefix_in("", fs::canonicalize(parent.path())?)?,
+            _parent: parent,
+        })
+    }
+
+    /// Returns its absolute path, which has no symbolic links.
+    pub fn path(&self) -> &Path {
+        self.directory.path()
     }
 }
 

@@ -76,7 +76,6 @@ impl ForkRequest<'_> {
         let mut request = serde_json::json!({ "function": self.function, "unset": [] });
         let mut environment = BTreeMap::new();
         if let Some(addresses) = self.addresses {
-            request["url"] = addresses.database.program_url().into();
             request["unset"] = addresses.database.removed_variables().into();
             environment.extend(addresses.database.environment());
             environment.extend(
@@ -88,11 +87,14 @@ impl ForkRequest<'_> {
         for (name, value) in &self.variables {
             environment.insert((*name).to_owned(), (*value).to_owned());
         }
+        if self.addresses.is_some() {
+            request["url"] = environment["DATABASE_URL"].clone().into();
+        }
         request["environment"] = serde_json::json!(environment);
         if !config.is_empty() {
             request["supervisor"] = serde_json::json!({
                 "pid": std::process::id(),
-                "filter": Supervisor::filter(config.environment, config.view.is_some())?,
+                "filter": Supervisor::filter(config, config.view.is_some())?,
                 "virtual_time": config.environment.is_some_and(|e| e.has_virtual_time),
             });
         }

@@ -15,6 +15,7 @@ use rustix::io::Errno;
 
 use self::server_clock::ServerClock;
 use crate::database_use::{DatabaseUse, SqliteFile, is_sqlite};
+use crate::endpoint::sqlite_variables;
 use crate::files::PrivateView;
 use crate::http::{Client, ServerState};
 use crate::idle::{Change, Detector, QUIET_PERIOD, SHORT_GRACE};
@@ -75,7 +76,8 @@ pub struct Instance {
     is_settled: bool,
     has_exited: bool,
     has_failed: bool,
-    sqlite_file: Option<SqliteFile>,
+    /// The database that it is known to use although it has not connected.
+    database: DatabaseUse,
 }
 
 impl Instance {
@@ -92,6 +94,7 @@ impl Instance {
             services,
             stack_logging,
             has_idle_signal,
+            sqlite,
         } = program;
         if let Some(scanning) = Scanning::current().filter(|_| !services.is_empty()) {
             scanning.examine(services);
@@ -105,18 +108,21 @@ impl Instance {
             Kind::Server(kind, requests) => (&**kind, Some(Client::new(requests)?)),
             kind => (kind, None),
         };
-        let view = match kind {
-            Kind::Command { directory, .. } => files.view(directory.as_deref())?,
-            _ => files.view(None)?,
-        };
+        let view = files.view(program.directory())?;
         let (mut relay, routes) = Relay::listen(services)?;
         let shared = view.as_deref().map(PrivateView::directory);
         let stack_logger = (*stack_logging == StackLogging::On)
-            .then(|| StackLogger::create(shared, protocol.dialect()))
+            .then(|| StackLogger::create(shared, program.dialect()))
             .transpose()?;
         let mut variables = stack_logger
             .as_ref()
             .map_or(Vec::new(), |p| p.variables(endpoint));
+        if let Some((file, _)) = sqlite {
+            let inherited = std::env::var("DATABASE_URL").unwrap_or_default();
+            variables.extend(sqlite_variables(&file.path, &inherited));
+            let logged = ("ROWLOCK_STACK_LOGGER_SQLITE", file.path.clone().into());
+            variables.extend(stack_logger.as_ref().map(|_| logged));
+        }
         let idle_signal = (*has_idle_signal && http.is_none())
             .then(IdleSignal::create)
             .transpose()?;
@@ -148,6 +154,7 @@ impl Instance {
             environment,
             has_virtual_timers,
             network,
+            sqlite: sqlite.clone(),
             ..Config::default()
         };
         let process = Process::start(kind, addresses, config, view, &variables)?;
@@ -169,7 +176,9 @@ impl Instance {
             is_settled: false,
             has_exited: false,
             has_failed: false,
-            sqlite_file: None,
+            database: sqlite
+                .as_ref()
+                .map_or(DatabaseUse::Unknown, |_| DatabaseUse::Connected),
         })
     }
 
@@ -237,8 +246,7 @@ impl Instance {
         if self.sockets.has_accepted() {
             return DatabaseUse::Connected;
         }
-        let file = self.sqlite_file.clone();
-        file.map_or(DatabaseUse::Unknown, DatabaseUse::OnlySqlite)
+        self.database.clone()
     }
 
     /// Looks for a SQLite database among the files of a command that has not connected. This happens
@@ -248,8 +256,10 @@ impl Instance {
             return;
         }
         // The tests of a forked function may use SQLite, which its ORM is then redirected from.
-        if !self.process.is_function() {
-            self.sqlite_file = self.process.find_written_file(is_sqlite).map(SqliteFile);
+        if !self.process.is_function()
+            && let Some(path) = self.process.find_written_file(is_sqlite)
+        {
+            self.database = DatabaseUse::OnlySqlite(SqliteFile(path));
         }
     }
 
@@ -270,6 +280,12 @@ impl Instance {
     /// Returns whether a thread of the idle program waits for a file lock.
     pub fn awaits_file_lock(&self) -> bool {
         self.detector.has_wait(Wait::FileLock)
+    }
+
+    /// Returns whether only a timer can wake a program that has been idle for this long. Otherwise it may be
+    /// waiting for a file lock or for a response from the network, and its timer may be the timeout of that wait.
+    pub fn awaits_only_timers(&self, idle_for: Duration) -> bool {
+        !self.awaits_file_lock() && (!self.has_peers() || idle_for >= RESPONSE_PATIENCE)
     }
 
     /// Returns whether the program holds an exclusive lock on a file that a program in another view
@@ -523,6 +539,16 @@ impl Instance {
         }
         self.sockets.send(connection, bytes);
         self.note_input();
+    }
+
+    /// Lets a [stopped](Program::stops) thread of the idle program go on.
+    pub fn proceed(&mut self, thread: usize) {
+        if self.http.is_none() {
+            self.begin_work();
+        }
+        self.note_input();
+        self.supervisor()
+            .inspect(|supervisor| supervisor.proceed(thread));
     }
 
     /// Closes a connection after the bytes already sent. Later input on it is discarded.

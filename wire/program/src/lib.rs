@@ -57,6 +57,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rowlock_model::Dialect;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::{Request, Response};
 use rowlock_scenarios::scenario::{Launch, Services};
@@ -68,7 +69,7 @@ pub use database_use::{DatabaseUse, SqliteFile};
 pub use debugged::Debugged;
 pub use early_stop::{LATER_WAKEUPS, LaterStatement, SearchedStatements, StopFinding, has_rows};
 pub use endpoint::{Endpoint, WireProtocol};
-pub use files::{Files, is_confined};
+pub use files::{Files, SharedDirectory, is_confined};
 pub use http::ServerState;
 pub use http::call::{Call, CallResponse};
 pub use http::credential::Credential;
@@ -78,7 +79,7 @@ pub use idle_signal::START_UP_ADVICE;
 pub use instance::Instance;
 pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;
-pub use rowlock_supervisor::{Address, Environment, Supervisor};
+pub use rowlock_supervisor::{Address, Environment, Supervisor, sqlite};
 pub use scanning::{DatabaseService, Scanning};
 pub use stack_logger::SqliteStatement;
 pub use supervised::Supervised;
@@ -95,6 +96,8 @@ pub struct Program {
     stack_logging: StackLogging,
     /// See [`Program::with_idle_signal`].
     has_idle_signal: bool,
+    /// See [`Program::on_sqlite`].
+    sqlite: Option<(sqlite::ScheduledFile, usize)>,
 }
 
 /// Whether the instances of a program load a stack logger.
@@ -203,6 +206,7 @@ impl Program {
             services: Vec::new(),
             stack_logging: StackLogging::Off,
             has_idle_signal: false,
+            sqlite: None,
         }
     }
 
@@ -232,6 +236,35 @@ impl Program {
     pub fn speaking(mut self, protocol: WireProtocol) -> Program {
         self.protocol = protocol;
         self
+    }
+
+    /// Gives the program a SQLite file as its database, in `DATABASE_URL` and `DATABASE_PATH`. `index` tells it
+    /// from the other programs that share the file. It must be started under a supervisor.
+    #[must_use]
+    pub fn on_sqlite(mut self, file: sqlite::ScheduledFile, index: usize) -> Program {
+        self.sqlite = Some((file, index));
+        self
+    }
+
+    /// Returns the threads that wait at the locks of [its SQLite file](Self::on_sqlite). There are none for any other database.
+    pub fn stops(&self) -> Vec<sqlite::Stop> {
+        let file = self.sqlite.iter();
+        file.flat_map(|(file, index)| file.scheduler().stops(*index))
+            .collect()
+    }
+
+    fn dialect(&self) -> Dialect {
+        self.sqlite
+            .as_ref()
+            .map_or(self.protocol.dialect(), |_| Dialect::Sqlite)
+    }
+
+    /// Returns the directory in which a command runs, unless that is the current one.
+    fn directory(&self) -> Option<&Path> {
+        match self.launch() {
+            Kind::Command { directory, .. } => directory.as_deref(),
+            _ => None,
+        }
     }
 
     /// Returns the protocol that the program is told to speak.
@@ -265,12 +298,11 @@ impl Program {
 
     /// Returns the place in the program that a sqlcommenter comment in `sql` names, if it exists.
     pub fn stack_in_comment(&self, sql: &str) -> CallStack {
-        let directory = match self.launch() {
-            Kind::Command { directory, .. } => directory.as_deref(),
-            _ => None,
-        };
-        let dialect = self.protocol.dialect();
-        stack_logger::stack_in_comment(sql, dialect, directory.unwrap_or(Path::new("")))
+        stack_logger::stack_in_comment(
+            sql,
+            self.dialect(),
+            self.directory().unwrap_or(Path::new("")),
+        )
     }
 
     /// Returns how the program is started, whether or not it is an HTTP server.

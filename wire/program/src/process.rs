@@ -106,13 +106,19 @@ impl Process {
         let with_port = |word: &String| word.replace("{port}", port.as_deref().unwrap_or("{port}"));
         let argv: Vec<String> = argv.iter().map(with_port).collect();
         let (executable, arguments) = argv.split_first().ok_or(ProgramError::EmptyCommand)?;
-        let mut command = match directory {
+        let executable = match directory {
             // Platforms differ in which directory a relative executable is resolved against.
-            Some(d) if executable.contains('/') => {
-                Command::new(path::absolute(d.join(executable))?)
-            }
-            _ => Command::new(executable),
+            Some(d) if executable.contains('/') => path::absolute(d.join(executable))?,
+            _ => PathBuf::from(executable),
         };
+        let mut command = Command::new(&executable);
+        if config.sqlite.is_some() {
+            // This executable exists, as the supervisor requires, and reports it if the user's does not.
+            command = Command::new("/bin/sh");
+            command
+                .args(["-c", r#"exec "$@""#, "rowlock"])
+                .arg(executable);
+        }
         // `Path::parent` returns the empty path for a file in the current directory.
         if let Some(directory) = directory.filter(|d| !d.as_os_str().is_empty()) {
             if !directory.is_dir() {
@@ -141,6 +147,7 @@ impl Process {
         }
         events.configure(&mut command)?;
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));
+        config.event_pipe = Some(events.path.clone());
         let mut process = Process::launch(command, config, events)?;
         process.view = view;
         process.with_output(Pipes {
@@ -216,6 +223,7 @@ impl Process {
         let events = Events::create(directory)?;
         let path = events.path.to_string_lossy().into_owned();
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));
+        config.event_pipe = Some(events.path.clone());
         let ((control, pipes), tree) = watchdog::register(|name, value| {
             let mut all = vec![(name, value), (events::PATH_VARIABLE, &path)];
             let others = view

@@ -20,6 +20,7 @@ mod platform;
 #[cfg(not(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled"))))]
 #[path = "unavailable.rs"]
 mod platform;
+pub mod sqlite;
 mod sys;
 
 use std::collections::BTreeMap;
@@ -47,6 +48,11 @@ pub struct Config {
     pub network: Option<Network>,
     /// The files that it sees, or `None` to let it change the real ones and signal any process.
     pub view: Option<Arc<View>>,
+    /// The SQLite database whose locks are scheduled, and the program's index among those that share it. The
+    /// executable of such a program must exist, because its process cannot report a failure to execute it.
+    pub sqlite: Option<(sqlite::ScheduledFile, usize)>,
+    /// The pipe to which the program reports events. A program on SQLite stops before each write to it.
+    pub event_pipe: Option<PathBuf>,
 }
 
 impl Config {
@@ -56,6 +62,7 @@ impl Config {
             && !self.has_virtual_timers
             && self.network.is_none()
             && self.view.is_none()
+            && self.sqlite.is_none()
     }
 }
 

@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Config, Environment, Usage, ViewConfig};
+use crate::{Config, Usage, ViewConfig};
 
 pub(crate) fn can_access_memory() -> bool {
     false
@@ -66,6 +66,10 @@ impl View {
         match self.0 {}
     }
 
+    pub fn create_directory(&self, _: &Path) -> io::Result<File> {
+        match self.0 {}
+    }
+
     pub fn open(&self, _: &Path) -> io::Result<File> {
         match self.0 {}
     }
@@ -81,7 +85,7 @@ impl Supervisor {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub fn filter(_: Option<Environment>, _: bool) -> io::Result<Vec<u8>> {
+    pub fn filter(_: &Config, _: bool) -> io::Result<Vec<u8>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -146,6 +150,10 @@ impl Supervisor {
     }
 
     pub fn expire_next(&self) {
+        match self.0 {}
+    }
+
+    pub fn proceed(&self, _: usize) {
         match self.0 {}
     }
 

@@ -6,6 +6,7 @@
 
 mod mysql;
 mod postgres;
+pub(crate) mod sqlite;
 
 use std::sync::Arc;
 
@@ -56,10 +57,7 @@ pub(super) fn open(
         Target::MySqlUrl(url, dialect) => {
             mysql::new(runtime.block_on(MySqlHarness::on_url(url, *dialect))?)
         }
-        Target::Sqlite(_) => {
-            let message = "external programs cannot connect to SQLite";
-            return Err(ProxyError::Unsupported(message.to_owned()));
-        }
+        Target::Sqlite(journal) => sqlite::new(*journal, sandbox, runtime)?,
     };
     Ok((dbms, admin))
 }
@@ -90,6 +88,12 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
 
     /// Returns the timeouts of a new session, if the server looks for deadlocks only after a delay.
     fn default_timeouts(&self) -> Option<Timeouts> {
+        None
+    }
+
+    /// Returns the DBMS itself if its programs open a file. It then has no sessions, and each run has a
+    /// [`FileRun`](super::sqlite::FileRun) instead.
+    fn file(&self) -> Option<&sqlite::Sqlite> {
         None
     }
 

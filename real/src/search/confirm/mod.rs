@@ -30,7 +30,7 @@ use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 pub(super) use self::differences::shape;
 use self::differences::{Differences, OtherValues};
-use super::run::{Breach, retry};
+use super::run::{Breach, initial_seeds, retry};
 use super::server::ServerRunner;
 use super::server::checks::{Checks, OBSERVABLE};
 use super::stages::{SerialRuns, breach_of, find_serial_failures, is_judged, run_serial_orders};
@@ -119,16 +119,6 @@ struct SimulatedViolation<'a> {
     server_ids: &'a [(ServerIdKind, i64)],
     /// The seed of the check that found it.
     seed: u64,
-}
-
-/// Returns the seed that each process starts with in a check with the seed `seed`.
-pub(super) fn initial_seeds(case: &Case, seed: u64) -> Vec<u64> {
-    let groups = case.processes.chunk_by(|a, b| a.group == b.group);
-    let mut seeds = Vec::new();
-    for (position, group) in groups.enumerate() {
-        seeds.extend((1..=group.len() as u64).map(|n| seed::nth(seed, position, n)));
-    }
-    seeds
 }
 
 impl SimulatedViolation<'_> {

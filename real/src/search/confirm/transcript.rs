@@ -8,13 +8,12 @@ use rowlock_model::BatchResult;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
-use super::initial_seeds;
 use crate::halt::{Halt, Interrupt};
 use crate::proxy::connection::Connection;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::recording::{Entry, TimedEntry, now_micros, take_entries};
-use crate::search::run::distinct_orders;
+use crate::search::run::{distinct_orders, initial_seeds};
 
 /// The options of [`Proxy::record_serial_runs`](crate::proxy::Proxy::record_serial_runs).
 #[derive(Clone, Copy, Debug)]

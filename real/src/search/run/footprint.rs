@@ -17,6 +17,8 @@ pub(crate) enum Object {
     Sequence(Arc<str>),
     /// PostgreSQL's advisory locks, or MySQL's named locks.
     NamedLocks,
+    /// A SQLite file, with all its tables and its locks.
+    File,
     /// The graph of waits, which decides on deadlocks.
     Waits,
     /// The dependencies between PostgreSQL's serializable transactions.

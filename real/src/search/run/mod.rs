@@ -16,9 +16,11 @@ use rowlock_model::inspection::Trace;
 use rowlock_model::observed::Observed;
 use rowlock_model::schedule::Event;
 use rowlock_oracle::{Access, KnownTurn, Oracle, Run, judge};
+use rowlock_program::seed;
+use rowlock_scenarios::Case;
 
 pub(crate) use self::footprint::{Footprint, Object, Pattern};
-pub(crate) use self::path::{EnabledMoves, Move, Order, Path, Step};
+pub(crate) use self::path::{EnabledMoves, Move, Order, Path, Step, possible_work};
 pub(crate) use self::turns::{Turn, all_orders, distinct_orders};
 use super::options::SearchOptions;
 use crate::activity::{Activity, Errors};
@@ -75,6 +77,16 @@ pub(crate) fn optional<T>(result: Result<T, Halt>) -> Result<Option<T>, Halt> {
         Err(retry @ Halt::Retry(_)) => Err(retry),
         other => Ok(other.ok()),
     }
+}
+
+/// Returns the seed that each process starts with in a check with the seed `seed`.
+pub(crate) fn initial_seeds(case: &Case, seed: u64) -> Vec<u64> {
+    let groups = case.processes.chunk_by(|a, b| a.group == b.group);
+    let mut seeds = Vec::new();
+    for (position, group) in groups.enumerate() {
+        seeds.extend((1..=group.len() as u64).map(|n| seed::nth(seed, position, n)));
+    }
+    seeds
 }
 
 /// The processes that serve a run.

@@ -10,6 +10,8 @@ use super::Footprint;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Move {
     Release(usize),
+    /// The process with the first index goes on from its stop at a SQLite file that has the second one.
+    Proceed(usize, usize),
     /// The server detects that the client has disconnected.
     Disconnect(usize),
     /// The script with this index sleeps or does application work.
@@ -44,12 +46,39 @@ pub(crate) type Order = Vec<(usize, Move)>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EnabledMoves {
     pub(crate) work: Vec<Move>,
+    /// The moves of threads that poll or wait for the others, each with its
+    /// [postponement](rowlock_program::sqlite::Stop::postponement).
+    pub(crate) postponed: Vec<(u32, Move)>,
     /// The faults that can happen to it while the budget lasts.
     pub(crate) faults: Vec<Move>,
     /// Whether one of its statements is waiting for a lock.
     pub(crate) is_blocked: bool,
     /// Whether it is a program that is neither asleep nor finished.
     pub(crate) is_running_program: bool,
+}
+
+/// Returns the moves that make progress in a state, each with its process. `enabled` has those of each process.
+/// If there are only postponed moves, it returns those that are postponed least.
+pub(crate) fn possible_work<'a>(enabled: impl IntoIterator<Item = &'a EnabledMoves>) -> Order {
+    let mut work = Order::new();
+    let mut postponed = Vec::new();
+    for (process, moves) in enabled.into_iter().enumerate() {
+        work.extend(moves.work.iter().map(|next| (process, *next)));
+        postponed.extend(
+            moves
+                .postponed
+                .iter()
+                .map(|(rank, next)| (*rank, (process, *next))),
+        );
+    }
+    let ranks = postponed.iter().map(|(rank, _)| *rank);
+    let due = ranks.min().filter(|_| work.is_empty());
+    work.extend(
+        postponed
+            .into_iter()
+            .filter_map(|(rank, choice)| (Some(rank) == due).then_some(choice)),
+    );
+    work
 }
 
 /// A move of a process, and all that follows until the next choice.
@@ -97,8 +126,9 @@ impl Path {
                 return Some((process, *next));
             }
         }
-        let ready = (0..enabled.len()).filter(|process| !enabled[*process].work.is_empty());
-        let process = ready.min_by_key(|p| steps.iter().rposition(|step| step.choice.0 == *p))?;
-        Some((process, enabled[process].work[0]))
+        let last_step = |process: usize| steps.iter().rposition(|step| step.choice.0 == process);
+        possible_work(enabled)
+            .into_iter()
+            .min_by_key(|(process, _)| last_step(*process))
     }
 }

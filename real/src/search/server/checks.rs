@@ -1,5 +1,6 @@
 //! Evaluates the properties of a case during a run.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
@@ -32,6 +33,9 @@ pub(crate) struct Checks<'a> {
     pub(crate) failed: Option<usize>,
     monitors: Vec<(EventMonitor, EventState)>,
     breach: Option<Breach>,
+    /// The error of each property whose query has been invalid so far, or `None` once it has run. A program on
+    /// SQLite usually creates its tables itself, so the error counts only if it lasts until the end.
+    invalid: BTreeMap<String, Option<Halt>>,
 }
 
 impl<'a> Checks<'a> {
@@ -55,6 +59,7 @@ impl<'a> Checks<'a> {
             failed: None,
             monitors: monitors.map(|m| (m.clone(), m.start())).collect(),
             breach: None,
+            invalid: BTreeMap::new(),
         })
     }
 
@@ -147,6 +152,9 @@ impl<'a> Checks<'a> {
     /// Checks the state in which every process has ended.
     pub(crate) fn at_end(&mut self, run: &mut Execution<'_>) -> Result<Option<Breach>, Halt> {
         self.run_queries(run, |when| when == When::AtEnd)?;
+        if let Some(error) = self.invalid.values_mut().find_map(Option::take) {
+            return Err(error);
+        }
         for at in 0..self.monitors.len() {
             let (monitor, state) = &self.monitors[at];
             self.report_monitor(run, at, monitor.at_end(state));
@@ -215,9 +223,10 @@ impl<'a> Checks<'a> {
         args: &[Value],
     ) -> Result<Vec<Row>, Halt> {
         let context = || format!("the query of property `{property}`");
-        match run.observer.query(sql, args) {
+        match run.observe(sql, args) {
             Ok(result) => {
                 redact::remember(|secrets| secrets.add_result(&result));
+                self.invalid.insert(property.to_owned(), None);
                 Ok(result.rows.to_vec())
             }
             Err(error) if matches!(&*error.code, "55P03" | "1205") => {
@@ -228,7 +237,14 @@ impl<'a> Checks<'a> {
             Err(error) if error.class == ErrorClass::ConnectionLost => {
                 Err(Halt::server(&context())(error))
             }
-            Err(error) => Err(Halt::invalid(format!("{}: {error}", context()))),
+            Err(error) => {
+                let invalid = Halt::invalid(format!("{}: {error}", context()));
+                if run.file.is_none() || matches!(self.invalid.get(property), Some(None)) {
+                    return Err(invalid);
+                }
+                self.invalid.insert(property.to_owned(), Some(invalid));
+                Ok(Vec::new())
+            }
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::proxy::connection::Running;
 use crate::proxy::execution::Execution;
 use crate::proxy::listener::Listener;
 use crate::proxy::request::{Request, RequestEnd};
+use crate::proxy::sqlite::FileStep;
 
 /// A statement with its result.
 #[derive(Clone, Debug)]
@@ -166,6 +167,50 @@ impl CommitLog {
     }
 }
 
+/// Adds a step on SQLite to the summary of its process. `has_logged_write` tells whether a statement of the
+/// current transaction is known to have matched a row. If none is, the changed rows stand for the statements.
+fn summarize_file_step(
+    summary: &mut StatementSummary,
+    step: &FileStep,
+    has_logged_write: &mut bool,
+) {
+    let refusal = step.unlogged_refusal();
+    let end = Exchange {
+        connection: 0,
+        sql: "",
+        replies: &[],
+        error: None,
+        accepts_error: false,
+        has_matched: false,
+        is_in_transaction: step.is_writing,
+    };
+    for (statement, result) in step.results() {
+        // A write that has matched no row can excuse its process, so an unknown count must not pass for 0.
+        let has_matched = matches!(statement.end, Some(Ok(None | Some(1..))));
+        *has_logged_write |= has_matched && Verb::of(&statement.sql, Dialect::Sqlite).is_write();
+        let exchange = Exchange {
+            sql: &statement.sql,
+            replies: result.as_ref().map_or(&[], std::slice::from_ref),
+            error: result.as_ref().err(),
+            has_matched,
+            is_in_transaction: true,
+            ..end
+        };
+        summary.record(&exchange, Dialect::Sqlite);
+    }
+    summary.record(
+        &Exchange {
+            error: refusal.as_ref(),
+            ..end
+        },
+        Dialect::Sqlite,
+    );
+    for change in step.changes.iter().filter(|_| !*has_logged_write) {
+        summary.record_change(&change.table.name, change.has_deleted());
+    }
+    *has_logged_write &= step.is_writing;
+}
+
 /// Returns whether a process is an HTTP server that has not received a request yet.
 fn is_starting(run: &Execution<'_>, process: usize) -> bool {
     let state = run.members[process].server.state.as_ref();
@@ -199,6 +244,42 @@ impl Listener for CommitLog {
             self.extent = extent(run);
             self.data_version = run.written_version();
         }
+    }
+
+    /// Only one connection of a SQLite file can write at a time, so all those of a process count as one.
+    fn on_file_step(&mut self, run: &mut Execution<'_>, step: &FileStep) {
+        let process = step.process;
+        let errors = step
+            .results()
+            .filter_map(|(_, result)| result.err())
+            .chain(step.unlogged_refusal());
+        run.members[process]
+            .errors
+            .extend(errors.map(|error| error.message.to_string().into()));
+        if is_starting(run, process) {
+            return;
+        }
+        let open = self.open.entry(process).or_default();
+        summarize_file_step(
+            self.summaries.entry(process).or_default(),
+            step,
+            &mut open.has_written,
+        );
+        if !step.changes.is_empty() {
+            self.committed.push(Transaction {
+                process,
+                has_written: true,
+                ..Transaction::default()
+            });
+        }
+        if !self.watched.is_empty() {
+            let succeeded = step.results().filter(|(_, result)| result.is_ok());
+            let access = |sql| Access::Statement((process, 0), Arc::clone(sql), Vec::new());
+            self.accesses
+                .extend(succeeded.map(|(statement, _)| access(&statement.sql)));
+            self.log_accesses(run, &[]);
+        }
+        self.seen = self.committed.len();
     }
 
     /// Records the end of the session, because it releases its locks.

@@ -9,10 +9,13 @@ use rowlock_scenarios::Case;
 
 use super::accesses::Tracker;
 use super::checks::Checks;
+use super::sqlite::FileTracker;
 use crate::halt::Halt;
 use crate::proxy::execution::Execution;
 use crate::proxy::process::{Member, Phase};
-use crate::search::run::{Breach, EnabledMoves, Footprint, Move, Prefix, RunPlan, RunRecord, Step};
+use crate::search::run::{
+    Breach, EnabledMoves, Footprint, Move, Prefix, RunPlan, RunRecord, Step, possible_work,
+};
 
 /// How long to wait before blocked statements that have no timeout count as stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,13 +45,25 @@ impl Execution<'_> {
         for process in 0..self.members.len() {
             let arrivals = 0..self.arrivals(process).len();
             moves.extend(arrivals.map(|at| (process, Move::Receive(process, at))));
+            let stops = self.stops(process).into_iter().enumerate();
+            let ready = stops.filter(|(_, stop)| stop.postponement.is_none());
+            moves.extend(ready.map(|(at, _)| (process, Move::Proceed(process, at))));
         }
         moves
+    }
+
+    /// Returns the [postponed](EnabledMoves::postponed) moves of a process.
+    pub(super) fn postponed_work(&self, process: usize) -> Vec<(u32, Move)> {
+        let stops = self.stops(process).into_iter().enumerate();
+        stops
+            .filter_map(|(at, stop)| Some((stop.postponement?, Move::Proceed(process, at))))
+            .collect()
     }
 
     pub(crate) fn perform(&mut self, chosen: Move) -> Result<(), Halt> {
         match chosen {
             Move::Release(at) => self.release(at),
+            Move::Proceed(process, at) => self.proceed(process, at),
             Move::Disconnect(at) => self.disconnect(at),
             Move::Local(process) => self.run_local_step(process, true),
             Move::Receive(process, at) => {
@@ -96,6 +111,7 @@ fn enabled_moves(case: &Case, run: &Execution<'_>) -> Vec<EnabledMoves> {
         if case.may_crash(&case.processes[process]) && member.phase != Phase::Ended {
             enabled.faults.push(Move::Crash(process));
         }
+        enabled.postponed = run.postponed_work(process);
         enabled.is_blocked = run
             .connections_of(process)
             .any(|at| run.connections[at].is_busy());
@@ -118,6 +134,9 @@ pub(super) fn follow(
     let lacks_added_statements = matches!(plan.prefix, Prefix::BeforeRewriting(_));
     run.start_processes(case)?;
     run.take_step(None);
+    if run.file.is_some() {
+        run.listeners.attach(FileTracker::new(case));
+    }
     let mut current = enabled_moves(case, run);
     let mut record = RunRecord::default();
     let path = &mut record.path;
@@ -139,9 +158,15 @@ pub(super) fn follow(
             since = Instant::now();
         }
         if path.steps.len() > limits.depth.min(MAX_CHOICES) as usize || since.elapsed() > timeout {
-            let reason = "a run did not end; a program may be polling forever, and such \
-                              workers can be checked only on the simulator";
-            return Err(Halt::Limit(reason.to_owned()));
+            let remedy = match run.file {
+                Some(_) => {
+                    "on SQLite a worker must exit, for example once ROWLOCK_IDLE_FILE tells it that it is idle"
+                }
+                None => "such workers can be checked only on the simulator",
+            };
+            return Err(Halt::Limit(format!(
+                "a run did not end; a program may be polling forever, and {remedy}"
+            )));
         }
         let Some(default) = path.default_choice(&current) else {
             if run.is_finished() {
@@ -164,9 +189,8 @@ pub(super) fn follow(
             }
             continue;
         };
-        let is_possible = |(process, chosen): &(usize, Move)| {
-            let EnabledMoves { work, faults, .. } = &current[*process];
-            work.contains(chosen) || faults.contains(chosen)
+        let is_possible = |choice: &(usize, Move)| {
+            possible_work(&current).contains(choice) || current[choice.0].faults.contains(&choice.1)
         };
         let is_added = |(process, chosen): &(usize, Move)| {
             let chosen = chosen.map_connection(|nth| run.connection_at(*process, nth));
@@ -188,6 +212,10 @@ pub(super) fn follow(
         let mut waiters = Vec::from_iter(waiters.map(|connection| connection.process));
         run.perform(chosen)?;
         let (footprint, involved) = run.take_step(Some(chosen));
+        let of_file =
+            run.with_listener(|tracker: &mut FileTracker, run| tracker.take_step(run, choice));
+        let (footprint, signature) =
+            of_file.unwrap_or((footprint, signature(&run.events[first_event..])));
         waiters.retain(|process| run.tracker().is_none() || involved.contains(process));
         // The order in which several waiters have resumed may show only in a later step.
         has_had_several_waiters |= waiters.len() > 1;
@@ -200,7 +228,7 @@ pub(super) fn follow(
             default,
             events: first_event..run.events.len(),
             footprint,
-            signature: signature(&run.events[first_event..]),
+            signature,
             may_vary: has_had_several_waiters || !waiters.is_empty(),
             enabled: Vec::from_iter(current.iter().cloned().enumerate().filter(took_part)),
         });
@@ -226,8 +254,10 @@ pub(super) fn complete(run: &mut Execution<'_>, record: &mut RunRecord) {
         );
     }
     activity.inner_race = run.inner_race();
-    activity.may_have_contention =
-        run.waits > 0 || run.tracker().is_none_or(Tracker::may_have_contention);
+    activity.may_have_contention = match &run.file {
+        Some(file) => file.connections.len() > 1 && activity.has_sent_write,
+        None => run.waits > 0 || run.tracker().is_none_or(Tracker::may_have_contention),
+    };
     for (process, member) in run.members.iter().enumerate() {
         if member.requests > 0 {
             activity.active.insert(process);

@@ -8,6 +8,7 @@ mod lazy;
 mod outcome;
 pub(super) mod probe;
 mod serial;
+mod sqlite;
 mod start;
 mod tracer;
 mod warm;
@@ -18,13 +19,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use rowlock_oracle::Run;
+use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
 
 use self::checks::Checks;
 use self::lazy::InitialRows;
 use super::memory::MemoryWatch;
 use super::options::RecordedTest;
-use super::run::{Processes, Reach, RunPlan, RunRecord, Runner, SerialPlan, SerialRecord};
+use super::run::{
+    Processes, Reach, RunPlan, RunRecord, Runner, SerialPlan, SerialRecord, distinct_orders,
+    initial_seeds, optional,
+};
 use crate::halt::{Discarded, Halt, Interrupt, Retry};
 use crate::proxy::database::Database;
 use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories, Reuse};
@@ -53,6 +58,8 @@ pub(super) struct ServerRunner<'a> {
     longest_run: usize,
     /// Whether a run may have changed the data, so that later ones need not find that out.
     may_have_written: bool,
+    /// The number of serial runs since the search has last started over.
+    serial_runs: u64,
 }
 
 impl<'a> ServerRunner<'a> {
@@ -82,6 +89,7 @@ impl<'a> ServerRunner<'a> {
             statements: BTreeSet::new(),
             longest_run: 0,
             may_have_written: false,
+            serial_runs: 0,
         };
         runner.start_over();
         runner
@@ -90,6 +98,7 @@ impl<'a> ServerRunner<'a> {
     /// Forgets the earlier runs, and adds the tables that they have missed to the initial rows.
     fn start_over(&mut self) {
         self.histories = Histories::default();
+        self.serial_runs = 0;
         self.watch.iter_mut().for_each(MemoryWatch::forget_runs);
         if let Some(test) = self.test {
             self.rows = InitialRows::new(&test.rows, &test.lazy_tables);
@@ -105,6 +114,11 @@ impl<'a> ServerRunner<'a> {
     pub(super) fn serial_policy(&self) -> Policy {
         Policy {
             is_serial: true,
+            stop_rules: StopRules {
+                level: StopLevel::Transactions,
+                probes: false,
+                ..self.policy.stop_rules
+            },
             ..self.policy.clone()
         }
     }
@@ -150,7 +164,12 @@ impl Execution<'_> {
 impl Runner for ServerRunner<'_> {
     fn run_serial(&mut self, plan: &SerialPlan<'_>) -> Result<SerialRecord, Halt> {
         let case = self.case;
-        let policy = self.serial_policy();
+        let mut policy = self.serial_policy();
+        // The judge learns which values are random by comparing serial runs.
+        if !policy.seeds.is_empty() {
+            policy.seeds = initial_seeds(case, self.serial_runs);
+        }
+        self.serial_runs += 1;
         // Only a scan records the reactions of its serial runs, since it reuses every reaction at once.
         let processes = self.test.map_or(Processes::Unrecorded, |_| plan.processes);
         self.histories.reuse = Reuse::Never;
@@ -161,6 +180,13 @@ impl Runner for ServerRunner<'_> {
 
     fn run(&mut self, plan: &RunPlan<'_>) -> Result<RunRecord, Halt> {
         let case = self.case;
+        if case.has_programs_on_sqlite() && self.serial_runs == 0 {
+            // This run shows which file the programs open, and in which journal mode they leave it.
+            optional(self.run_serial(&SerialPlan::new(
+                &distinct_orders(case)[0],
+                Processes::Usual,
+            )))?;
+        }
         let interrupt = plan.options.interrupt;
         let longest_run = self.longest_run;
         let may_have_written = self.may_have_written;
@@ -222,6 +248,7 @@ impl Runner for ServerRunner<'_> {
         match reason {
             Retry::ExhaustedReactions(label) => drop(self.histories.exhausted.insert(label)),
             Retry::LockedTable => self.policy.unscheduled.parses = false,
+            Retry::RefusedLock(level) => self.policy.stop_rules.level = level,
             Retry::Memory(symptom) => {
                 self.treat(symptom);
                 self.check_time_slice()?;
@@ -231,6 +258,7 @@ impl Runner for ServerRunner<'_> {
             | Retry::VaryingReaction
             | Retry::ReorderedDeadlines
             | Retry::ChangedOracle
+            | Retry::ChangedFile
             | Retry::MissingTable => {}
         }
         Ok(())

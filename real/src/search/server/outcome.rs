@@ -93,13 +93,17 @@ impl Execution<'_> {
             }
             processes.push(participant);
         }
+        let lead = self
+            .file
+            .as_ref()
+            .map(|file| file.scheduled.scheduler().clock_lead());
         Ok(Run {
             initial: Arc::clone(&start.tables),
             tables: self.tables()?,
             events,
             processes,
             start_micros: start.micros,
-            end_micros: now_micros(),
+            end_micros: now_micros() + lead.unwrap_or_default().as_micros() as i64,
         })
     }
 }

@@ -136,6 +136,14 @@ impl Execution<'_> {
                 return Ok(true);
             }
             sleeps += 1;
+            let postponed = self
+                .postponed_work(process)
+                .into_iter()
+                .min_by_key(|(rank, _)| *rank);
+            if let Some((_, work)) = postponed.filter(|_| sleeps <= MAX_SLEEPS) {
+                self.perform(work)?;
+                continue;
+            }
             let may_wake = self.policy.controls_timers && !is_busy;
             if sleeps > MAX_SLEEPS
                 || !((may_wake && self.wake(process)?) || self.await_activity(patience)?)

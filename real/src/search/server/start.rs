@@ -20,7 +20,7 @@ impl Database {
     /// Does `work`, whose runs [`restore`](Self::restore) the database and share an [`Analysis`].
     pub(crate) fn searching<T>(&mut self, work: impl FnOnce(&mut Database) -> T) -> T {
         self.restores_tables.set(true);
-        self.needs_analysis = true;
+        self.needs_analysis = self.dbms.file().is_none();
         let result = work(self);
         self.restores_tables.set(false);
         self.needs_analysis = false;
@@ -92,7 +92,10 @@ impl Database {
         run.listeners.attach(rows.clone());
         let result = run.prepare(case).and_then(|()| work(&mut run));
         *histories = std::mem::take(&mut run.histories);
-        // A missing table may be the cause of any other result.
+        // A wrong file or a missing table may be the cause of any other result.
+        if let Some(file) = &run.file {
+            file.check_file(run.policy.is_serial)?;
+        }
         rows.check().and(result)
     }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use rowlock_scenarios::Case;
 
 use crate::halt::{Halt, Interrupt, check_interrupt};
-use crate::search::run::{EnabledMoves, Footprint, Move, Order, Path, Step};
+use crate::search::run::{EnabledMoves, Footprint, Move, Order, Path, Step, possible_work};
 
 /// The index of a process's last event, if it has one.
 type Last = Option<usize>;
@@ -316,15 +316,11 @@ impl Unfolding {
     /// Returns the moves of a state. The faults come last.
     fn moves(&self, state: &State) -> Vec<(usize, Move)> {
         let processes = 0..self.twins.len();
-        let mut moves = Vec::new();
-        for process in processes.clone() {
-            moves.extend(
-                self.enabled(state, process)
-                    .work
-                    .iter()
-                    .map(|m| (process, *m)),
-            );
-        }
+        let mut moves = possible_work(
+            processes
+                .clone()
+                .map(|process| self.enabled(state, process)),
+        );
         if moves.is_empty() || self.max_crashes + self.max_drops == 0 {
             return moves;
         }
@@ -353,7 +349,11 @@ impl Unfolding {
     fn has_earlier_twin(&self, state: &State, process: usize) -> bool {
         let is_fresh = |process: usize| {
             let is_private = |event: &usize| {
-                !self.is_visible(*event) && matches!(self.step(*event).choice.1, Move::Release(0))
+                !self.is_visible(*event)
+                    && matches!(
+                        self.step(*event).choice.1,
+                        Move::Release(0) | Move::Proceed(_, 0)
+                    )
             };
             self.paths[0].start[process].is_running_program
                 && state.histories[process].iter().all(is_private)
@@ -434,6 +434,7 @@ impl Unfolding {
         let is_invisible = |choice: &&(usize, Move)| {
             let enabled = self.enabled(state, choice.0);
             enabled.work.len() == 1
+                && enabled.postponed.is_empty()
                 && !enabled.is_blocked
                 && self
                     .predict(state, **choice)

@@ -137,6 +137,12 @@ pub(super) fn is_change(number: i64) -> bool {
     CHANGES.iter().any(|change| change.0 == number)
 }
 
+/// Returns the absolute path of the file that a call names, if the call is one of [`CHANGES`].
+pub(super) fn changed_path(call: &Call) -> Option<PathBuf> {
+    let (.., operand) = CHANGES.iter().find(|change| change.0 == call.number)?;
+    operand.read(call)
+}
+
 /// What a program has done with the files of its view.
 #[derive(Debug, Default)]
 pub(super) struct FileLog {
@@ -390,7 +396,12 @@ impl State {
     }
 
     fn note_change(&mut self, path: &Path) {
-        if self.is_working && self.usage.changed_file.is_none() {
+        let is_scheduled = self
+            .config
+            .sqlite
+            .iter()
+            .any(|(file, _)| file.part(path).is_some());
+        if self.is_working && !is_scheduled && self.usage.changed_file.is_none() {
             self.usage.changed_file = Some(path.to_owned());
         }
     }

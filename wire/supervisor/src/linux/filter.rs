@@ -12,8 +12,9 @@ use seccompiler::{
 use super::files::{CHANGES, FLAG_REQUESTS, LOCK_COMMANDS, OPEN_FLAGS, Operation};
 use super::identity::TAKES_PID;
 use super::ipc::{IPC, SIGNALS};
+use super::sqlite;
 use super::time::{Timeout, UNAVAILABLE, WAITS};
-use crate::Environment;
+use crate::Config;
 
 const CLOCKS: [i64; 3] = [
     libc::SYS_clock_gettime,
@@ -48,13 +49,14 @@ const IDENTITY: [i64; 5] = [
     libc::SYS_waitid,
 ];
 
-/// Compiles the filter for the network, and for the virtual environment, the virtual timers and the view
-/// if there are any.
-pub(super) fn compile(
-    environment: Option<Environment>,
-    has_virtual_timers: bool,
-    has_view: bool,
-) -> Result<BpfProgram, BackendError> {
+/// Compiles the filter for the network, for a view if there is going to be one, and for each other
+/// feature that `config` asks for.
+pub(super) fn compile(config: &Config, has_view: bool) -> Result<BpfProgram, BackendError> {
+    let Config {
+        environment,
+        has_virtual_timers,
+        ..
+    } = *config;
     let differs =
         |at: usize, length, value| SeccompCondition::new(at as u8, length, SeccompCmpOp::Ne, value);
     let is_given = |at| SeccompRule::new(vec![differs(at, SeccompCmpArgLen::Qword, 0)?]);
@@ -68,6 +70,15 @@ pub(super) fn compile(
     ]);
     if has_view {
         rules.extend(view_rules()?);
+    }
+    if config.sqlite.is_some() {
+        rules.extend(sqlite::CALLS.map(|number| (number, vec![])));
+        let commands = LOCK_COMMANDS.into_iter().chain([libc::F_GETLK]);
+        let locks = commands.map(|command| rule(1, SeccompCmpOp::Eq, command));
+        rules.insert(libc::SYS_fcntl, locks.collect::<Result<_, _>>()?);
+        // Some versions of the C library implement `fstat` in this way.
+        let of_descriptor = rule(3, SeccompCmpOp::Eq, libc::AT_EMPTY_PATH)?;
+        rules.insert(libc::SYS_newfstatat, vec![of_descriptor]);
     }
     if environment.is_some() {
         let always = IDENTITY.into_iter().chain(TAKES_PID);

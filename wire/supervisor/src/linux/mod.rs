@@ -2,7 +2,7 @@
 //!
 //! * `filter` selects the system calls at which a program stops.
 //! * `tracer` follows its threads and processes from stop to stop.
-//! * `time`, `timerfd`, `identity`, `network`, `files` and `ipc` answer the calls.
+//! * `time`, `timerfd`, `identity`, `network`, `files`, `ipc` and `sqlite` answer the calls.
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
 //! * `ports` moves the fixed ports of a server.
 //! * `listeners` finds out who listens at an address.
@@ -21,6 +21,7 @@ mod network;
 mod overlay;
 mod ports;
 mod runtimes;
+mod sqlite;
 mod time;
 mod timerfd;
 mod tracer;
@@ -42,7 +43,7 @@ use rustix::event::{EventfdFlags, eventfd};
 pub use self::overlay::Layer;
 use self::tracer::State;
 pub use self::view::{View, can_confine};
-use crate::{Config, Environment, Usage, sys};
+use crate::{Config, Usage, sys};
 
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
 /// end of this process, however it ends.
@@ -75,12 +76,7 @@ impl Supervisor {
     /// # Errors
     /// Fails as [`Command::spawn`] does, or if the system does not permit supervision.
     pub fn spawn(mut command: Command, config: Config) -> io::Result<Supervisor> {
-        let filter = filter::compile(
-            config.environment,
-            config.has_virtual_timers,
-            config.view.is_some(),
-        );
-        let filter = filter.map_err(io::Error::other)?;
+        let filter = filter::compile(&config, config.view.is_some()).map_err(io::Error::other)?;
         if let Some(view) = &config.view {
             view.enter_on_exec(&mut command)?;
         }
@@ -94,15 +90,14 @@ impl Supervisor {
 
     /// Returns the seccomp filter that [`attach`](Self::attach) needs, as an array of `sock_filter`.
     /// Until a process that has installed it is supervised, it can reach no socket, and if the filter
-    /// is for a program that `has_view`, it can open no file for writing.
+    /// is for a program that `has_view`, it can open no file for writing. The view of `config` need not exist yet.
+    /// On SQLite, it cannot write to or close one.
     ///
     /// # Errors
     /// Fails if the filter cannot be compiled.
-    pub fn filter(environment: Option<Environment>, has_view: bool) -> io::Result<Vec<u8>> {
+    pub fn filter(config: &Config, has_view: bool) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        for instruction in
-            filter::compile(environment, false, has_view).map_err(io::Error::other)?
-        {
+        for instruction in filter::compile(config, has_view).map_err(io::Error::other)? {
             bytes.extend(instruction.code.to_ne_bytes());
             bytes.extend([instruction.jt, instruction.jf]);
             bytes.extend(instruction.k.to_ne_bytes());
@@ -246,6 +241,11 @@ impl Supervisor {
     /// does not move.
     pub fn expire_next(&self) {
         lock(&self.state).expire_next();
+    }
+
+    /// Lets a [stopped](crate::sqlite::Stop) thread of a program on SQLite go on. The program must be idle.
+    pub fn proceed(&self, thread: usize) {
+        lock(&self.state).proceed(thread);
     }
 
     /// Sets whether the timed waits that are now in progress are held. One that is held does not count as

@@ -110,6 +110,9 @@ pub(super) struct Clock {
     pub(super) elapsed: Duration,
     /// `None` for the real wall clock.
     wall: Option<Duration>,
+    /// If set, the real wall clock is put forward by this much and by `elapsed`, so that sleeps show on it. That
+    /// is right only for a program on SQLite, which shares no clock with a server.
+    pub(super) lead: Option<Duration>,
     /// The number of readings by each thread since the wall clock was set.
     wall_ticks: BTreeMap<Pid, u64>,
     pub(super) is_wall_read: bool,
@@ -131,7 +134,8 @@ impl Clock {
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default()
         };
-        self.wall.unwrap_or_else(real)
+        let lead = self.lead.map_or(Duration::ZERO, |lead| lead + self.elapsed);
+        self.wall.unwrap_or_else(|| real() + lead)
     }
 
     fn read_wall(&mut self, tid: Pid) -> Duration {

@@ -10,6 +10,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitStatus;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::libc::{self, user_regs_struct};
@@ -25,6 +26,7 @@ use super::ipc::IPC;
 use super::listeners::{SocketId, numbered_entries};
 use super::lock;
 use super::memory::Memory;
+use super::sqlite::separate_connection;
 use super::time::{Clock, UNAVAILABLE, Wait, create_timer};
 use super::timerfd::TimerPipe;
 use super::turns::{Scheduling, Turn};
@@ -40,6 +42,8 @@ const OPTIONS: Options = Options::PTRACE_O_EXITKILL
 
 /// The signal that `PTRACE_O_TRACESYSGOOD` reports at the exit of a system call.
 const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
+
+const SYSCALL_INSTRUCTION_BYTES: u64 = 2;
 
 /// The number of distinct denied attempts of each importance that are kept.
 const ATTEMPTS_MAX: usize = 32;
@@ -98,6 +102,10 @@ pub(super) enum OnExit {
     EndBind,
     /// The call was a `bind` whose port has been overwritten, and was this one.
     EndMovedBind(u16),
+    /// The thread has waited instead of making the call, and now makes it again.
+    Repeat,
+    /// The call was an `fstat` on a SQLite database.
+    SeparateConnection,
 }
 
 #[derive(Debug)]
@@ -154,7 +162,7 @@ impl Thread {
     }
 
     fn is_waiting(&self) -> bool {
-        self.is_held() || matches!(self.pending, Some((_, OnExit::EndWait(_))))
+        self.is_held() || matches!(self.pending, Some((_, OnExit::EndWait(_) | OnExit::Repeat)))
     }
 }
 
@@ -184,6 +192,7 @@ pub(super) fn run(state: &Mutex<State>, bell: &OwnedFd) {
 impl State {
     pub(super) fn new(config: Config) -> State {
         let mut clock = Clock::default();
+        clock.lead = config.sqlite.as_ref().map(|_| Duration::ZERO);
         if let Some(micros) = config.environment.and_then(|e| e.wall_micros) {
             clock.set_wall(micros);
         }
@@ -272,6 +281,7 @@ impl State {
 
     fn handle(&mut self, tid: Pid, status: i32) {
         if !libc::WIFSTOPPED(status) {
+            self.end_sqlite_thread(tid);
             self.threads.remove(&tid);
             self.unannounced.remove(&tid);
             self.leaving.remove(&tid);
@@ -316,6 +326,7 @@ impl State {
     }
 
     fn start_program(&mut self, tid: Pid) -> nix::Result<()> {
+        self.end_sqlite_thread(tid);
         // The thread that called `execve` has taken over the ID of its process, and is alone.
         self.threads
             .retain(|other, thread| *other == tid || thread.process != tid);
@@ -380,6 +391,9 @@ impl State {
         let streak = std::mem::take(&mut thread.clock_streak);
         thread.interrupted.take_if(|(earlier, _)| earlier != call);
         self.check_signal(call)?;
+        if let Some(answer) = self.answer_for_sqlite(call)? {
+            return Ok(answer);
+        }
         match call.number {
             libc::SYS_bind => Ok(self.begin_bind(call)),
             libc::SYS_flock | libc::SYS_fcntl => Ok(self.note_lock()),
@@ -419,6 +433,11 @@ impl State {
         registers.rax = match on_exit {
             OnExit::EndWait(wait) => self.end_wait(&call, wait, result),
             OnExit::Keep => result,
+            OnExit::Repeat => {
+                registers.rip -= SYSCALL_INSTRUCTION_BYTES;
+                call.number
+            }
+            OnExit::SeparateConnection => separate_connection(&call, result),
             OnExit::RestoreAddress(bytes, length) => {
                 if self.overwritten_address(&call).is_none() {
                     let _ = call.memory().write(call.args[1], &bytes[..length]);

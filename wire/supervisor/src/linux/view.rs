@@ -202,6 +202,24 @@ impl View {
         open_in(self.root.as_fd(), path, flags)
     }
 
+    /// Opens a directory of the view, after creating it and its parents if necessary. Changes that are made
+    /// through the descriptor stay in the view.
+    ///
+    /// # Errors
+    /// Fails unless the view [copies](Self::copies) the directory.
+    pub fn create_directory(&self, path: &Path) -> io::Result<File> {
+        let real = path.ancestors().find(|ancestor| ancestor.exists());
+        if !real.is_some_and(|real| self.copies(real)) {
+            return Err(io::ErrorKind::ReadOnlyFilesystem.into());
+        }
+        let open = || self.open_with(path, OFlag::O_PATH | OFlag::O_DIRECTORY);
+        if let (Err(_), Some(parent), Some(name)) = (open(), path.parent(), path.file_name()) {
+            let parent = self.create_directory(parent)?;
+            fs::create_dir(descriptor_path(&parent).join(name))?;
+        }
+        open()
+    }
+
     /// Keeps the process that `command` starts from using the descriptors that this process has
     /// inherited, which lead out of the view. Call it before the command is given any on purpose.
     ///

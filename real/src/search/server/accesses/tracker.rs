@@ -483,6 +483,10 @@ impl Execution<'_> {
 
     /// Describes a statement of the run that could race with another while it runs, if there is one.
     pub(in crate::search) fn inner_race(&self) -> Option<String> {
+        // SQLite has one lock for the whole database.
+        if self.file.is_some() {
+            return None;
+        }
         self.race_between_rows()
             .or_else(|| self.race_between_table_locks())
     }

@@ -180,6 +180,7 @@ impl<'a> Application<'a> {
         let enabled = |process| EnabledMoves {
             work: Vec::from_iter(self.pending(process).map(|_| Move::Release(0))),
             faults: Vec::from_iter(self.pending(process).map(|_| Move::Crash(process))),
+            postponed: Vec::new(),
             is_blocked: self.is_blocked(process),
             is_running_program: self.status(process).is_none(),
         };

@@ -1,16 +1,20 @@
 //! The reasons to make runs again.
 
+use rowlock_program::sqlite::StopLevel;
+
 use super::*;
 use crate::search::run::optional;
 
 /// Lists each reason with the first call after its remedy, and whether the findings survive it.
-fn reasons() -> [(Retry, Call, bool); 8] {
+fn reasons() -> [(Retry, Call, bool); 10] {
     [
         (Retry::ExhaustedReactions("a-1".into()), Ordered, true),
         (Retry::WarmUp, Lockstep, true),
         (Retry::VaryingReaction, Lockstep, false),
         (Retry::ReorderedDeadlines, Lockstep, false),
         (Retry::ChangedOracle, Lockstep, false),
+        (Retry::RefusedLock(StopLevel::WriteLocks), Lockstep, false),
+        (Retry::ChangedFile, Serial, false),
         (Retry::LockedTable, Serial, false),
         (Retry::MissingTable, Serial, false),
         (Retry::Memory(MemorySymptom::Effects), Serial, false),

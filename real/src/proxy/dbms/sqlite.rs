@@ -1,0 +1,305 @@
+//! SQLite, whose initial state is a template file that each [run](crate::proxy::sqlite) copies.
+
+use std::cell::{Cell, RefCell};
+use std::path::{Path, PathBuf};
+
+use rowlock_model::note::Note;
+use rowlock_model::{DbError, Dialect, Isolation};
+use rowlock_program::{SharedDirectory, WireProtocol};
+use tokio::runtime::{Handle, Runtime};
+
+use super::{Dbms, DbmsInfo, Handshake, Setup};
+use crate::client::DbSession;
+use crate::proxy::connection::Connection;
+use crate::proxy::database::Database;
+use crate::proxy::execution::Execution;
+use crate::proxy::sqlite::{DatabaseCopy, FileRun};
+use crate::proxy::{Halt, Place, ProxyError};
+use crate::sandbox::Sandbox;
+use crate::session::LiveSession;
+use crate::sqlite::Journal;
+
+/// The reason that an operation on a server's session fails. A program gets it if it connects to a server.
+const NO_SERVER: &str = "this check runs on a SQLite file, so there is no server to connect to";
+
+/// Only a search runs on SQLite, so the queries for confirmations, dumps and scans are empty.
+static INFO: DbmsInfo = DbmsInfo {
+    // A program that tries to reach PostgreSQL is told why it cannot.
+    protocol: WireProtocol::Postgres,
+    has_templates: true,
+    has_pipelines: false,
+    can_defer_commit: false,
+    close_waits: false,
+    identity: "",
+    databases: "",
+    // A virtual table can be read if its module is built in, which makes the tables behind it shadow tables.
+    // The layout of those depends on the order of the writes.
+    tables: r#"SELECT name, format('"%w"', name) FROM pragma_table_list t
+        WHERE schema = 'main' AND name NOT GLOB 'sqlite_*' AND (type = 'table' OR type = 'virtual' AND EXISTS (
+            SELECT 1 FROM pragma_table_list WHERE type = 'shadow' AND instr(name, t.name || '_') = 1))
+        ORDER BY name"#,
+    columns: "",
+    sequences: None,
+    advance_sequences: None,
+    state_besides_rows: "",
+    begin_snapshot: &[],
+    begin_borrowing: &[],
+    end_borrowing: &[],
+    // The steps of a run show every change of the rows, so no version has to.
+    data_version: |_| "SELECT 0, 0".to_owned(),
+    locked_table: None,
+    checksums: |_| Err(NO_SERVER.to_owned()),
+};
+
+/// The choices of the programs of the current case, as far as their runs have shown them.
+#[derive(Debug, Default)]
+struct Adopted {
+    /// The file that they open instead of the one in `DATABASE_URL`.
+    path: Option<PathBuf>,
+    /// Whether they switch the file to WAL mode.
+    wal_mode: bool,
+}
+
+/// The source of the contents of the template.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// Nothing has been put into it.
+    Empty,
+    Setup,
+    /// The case has no setup, and the user has a file at the adopted path.
+    UserFile,
+}
+
+#[derive(Debug)]
+pub(crate) struct Sqlite {
+    template: RefCell<DatabaseCopy>,
+    /// `None` while the template has yet to be made.
+    origin: Cell<Option<Origin>>,
+    adopted: RefCell<Adopted>,
+    journal: Journal,
+    sandbox: Sandbox,
+    runtime: Handle,
+    directory: SharedDirectory,
+}
+
+pub(super) fn new(
+    journal: Journal,
+    sandbox: Sandbox,
+    runtime: &Runtime,
+) -> Result<Box<dyn Dbms>, ProxyError> {
+    let directory = SharedDirectory::create();
+    let directory = directory.map_err(|error| {
+        ProxyError::Server(format!("cannot create a directory for SQLite: {error}"))
+    })?;
+    let runtime = runtime.handle().clone();
+    let template = DatabaseCopy::new(
+        directory.path().join("template.db"),
+        runtime.clone(),
+        sandbox,
+    );
+    Ok(Box::new(Sqlite {
+        template: RefCell::new(template),
+        origin: Cell::new(None),
+        adopted: RefCell::default(),
+        journal,
+        sandbox,
+        runtime,
+        directory,
+    }))
+}
+
+/// Converts the failure of an operation on Rowlock's own copies of the database.
+pub(crate) fn unusable(error: DbError) -> Halt {
+    Halt::server("cannot prepare a copy of the SQLite file")(error)
+}
+
+fn no_server<T>() -> Result<T, DbError> {
+    Err(DbError::postgres("08004", NO_SERVER))
+}
+
+impl Sqlite {
+    /// Returns the path at which the programs find the database.
+    pub(crate) fn path(&self) -> PathBuf {
+        let adopted = self.adopted.borrow().path.clone();
+        adopted.unwrap_or_else(|| self.directory.path().join("database.db"))
+    }
+
+    pub(crate) fn has_adopted_path(&self) -> bool {
+        self.adopted.borrow().path.is_some()
+    }
+
+    /// Makes later runs put the database at a path that the programs have chosen, in their private view of the
+    /// files. Returns false if they have chosen one before.
+    pub(crate) fn adopt_path(&self, path: &Path) -> bool {
+        let is_first = !self.has_adopted_path();
+        if is_first {
+            self.adopted.borrow_mut().path = Some(path.to_owned());
+            self.origin.set(None);
+        }
+        is_first
+    }
+
+    /// Makes later runs start in WAL mode, and returns whether that is a change.
+    ///
+    /// Nearly every application asks for that mode when it connects. The switch happens once in the life of a
+    /// file, and fails if two connections make it at once. That failure would hide every other race.
+    pub(crate) fn adopt_wal_mode(&self) -> Result<bool, Halt> {
+        let template = self.template.borrow();
+        // The programs create this file themselves, and may rely on its absence.
+        let is_absent = self.has_adopted_path() && template.is_empty();
+        let is_change = !template.is_in_wal_mode() && !is_absent && !self.adopted.borrow().wal_mode;
+        drop(template);
+        if is_change {
+            self.adopted.borrow_mut().wal_mode = true;
+            self.enter_wal_mode()?;
+        }
+        Ok(is_change)
+    }
+
+    fn enter_wal_mode(&self) -> Result<(), Halt> {
+        self.template
+            .borrow_mut()
+            .run_script("PRAGMA journal_mode = WAL")
+            .map_err(unusable)
+    }
+
+    /// Returns a new copy of the initial state. The previous copy must have been dropped.
+    pub(crate) fn copy_template(&self) -> Result<DatabaseCopy, Halt> {
+        let path = self.directory.path().join("committed.db");
+        self.template.borrow_mut().save(&path).map_err(unusable)?;
+        Ok(DatabaseCopy::new(path, self.runtime.clone(), self.sandbox))
+    }
+
+    /// Replaces the initial state with the database at a path.
+    pub(crate) fn load_template(&self, path: &Path) -> Result<(), Halt> {
+        let mut template = self.template.borrow_mut();
+        // The query completes a recovery, which each run would otherwise begin with.
+        template
+            .load(path)
+            .and_then(|()| template.run_script("PRAGMA schema_version"))
+            .map_err(unusable)
+    }
+
+    /// Returns the notes on the file from which the runs have started.
+    pub(crate) fn notes(&self) -> Vec<Note> {
+        let adopted = self.adopted.borrow();
+        let mut notes = Vec::from_iter(adopted.path.as_ref().map(|path| {
+            let start = match self.origin.get() {
+                Some(Origin::Setup) => "a private file there, with the result of the setup",
+                Some(Origin::UserFile) => "a private copy of it",
+                Some(Origin::Empty) | None => "no file there; to start from some rows, add a setup",
+            };
+            Note::hint(format!(
+                "the program opens {}, and each run began with {start}",
+                path.display()
+            ))
+        }));
+        let text = "the program switches the file to WAL mode; each run began in that mode, so the first switch was not raced";
+        notes.extend(adopted.wal_mode.then(|| Note::assumption(text)));
+        notes
+    }
+}
+
+impl Dbms for Sqlite {
+    fn info(&self) -> &'static DbmsInfo {
+        &INFO
+    }
+
+    fn dialect(&self) -> Dialect {
+        Dialect::Sqlite
+    }
+
+    /// Each program has its own version, which need not be that of Rowlock.
+    fn version(&self) -> String {
+        let is_in_wal_mode = self.template.borrow().is_in_wal_mode();
+        format!("SQLite{}", if is_in_wal_mode { " in WAL mode" } else { "" })
+    }
+
+    fn file(&self) -> Option<&Sqlite> {
+        Some(self)
+    }
+
+    fn connect(&self, _: &mut Execution<'_>, _: usize, _: &[String]) -> Result<DbSession, DbError> {
+        no_server()
+    }
+
+    fn reconnect(&self, _: &Handshake, _: Isolation) -> Result<DbSession, DbError> {
+        no_server()
+    }
+
+    fn find_blockers(&self, _: &mut Execution<'_>) -> Result<Vec<(i32, Vec<i32>)>, Halt> {
+        no_server().map_err(Halt::invalid)
+    }
+
+    fn held_resource(&self, _: &mut Execution<'_>, _: usize) -> Result<Option<&str>, Halt> {
+        no_server().map_err(Halt::invalid)
+    }
+
+    fn place(&self, _: &mut Connection) -> Option<Place> {
+        None
+    }
+
+    fn close(&self, _: &mut Execution<'_>, _: usize, _: DbSession) -> Result<(), Halt> {
+        no_server().map_err(Halt::invalid)
+    }
+
+    fn terminate(&self, _: &mut Execution<'_>, _: i32) -> Result<(), Halt> {
+        no_server().map_err(Halt::invalid)
+    }
+
+    fn connect_observer(&self, _: Option<&str>) -> Result<DbSession, DbError> {
+        no_server()
+    }
+
+    fn connect_keeper(&self, _: &mut Execution<'_>) -> Result<LiveSession, DbError> {
+        no_server()
+    }
+
+    fn skip_keys(&self, run: &mut Execution<'_>) -> Result<(), Halt> {
+        run.file.iter_mut().try_for_each(FileRun::skip_keys)
+    }
+
+    fn delays(&self, _: &mut Execution<'_>, _: bool) -> Result<Vec<String>, Halt> {
+        no_server().map_err(Halt::invalid)
+    }
+
+    fn dump(&self, _: &mut DbSession) -> Result<String, String> {
+        Err(NO_SERVER.to_owned())
+    }
+
+    fn run_script(&self, _: &Runtime, text: &str) -> Result<(), Halt> {
+        let result = self.template.borrow_mut().run_script(text);
+        result.map_err(|error| Halt::invalid(format!("the setup failed: {error}")))
+    }
+
+    fn set_up(&self, _: &Database, setup: Setup<'_>) -> Result<(), Halt> {
+        self.template.borrow_mut().clear().map_err(unusable)?;
+        setup()?;
+        let is_empty = self.template.borrow().is_empty();
+        let origin = if !is_empty {
+            Origin::Setup
+        } else if self.has_adopted_path() && self.path().exists() {
+            self.load_template(&self.path())?;
+            Origin::UserFile
+        } else {
+            Origin::Empty
+        };
+        if self.journal == Journal::Wal || self.adopted.borrow().wal_mode {
+            self.enter_wal_mode()?;
+        }
+        self.origin.set(Some(origin));
+        Ok(())
+    }
+
+    fn reset(&self, database: &Database, setup: Setup<'_>, _: bool) -> Result<(), Halt> {
+        self.origin
+            .get()
+            .map_or_else(|| self.set_up(database, setup), |_| Ok(()))
+    }
+
+    fn drop_template(&self, _: &Database) -> Result<(), ProxyError> {
+        self.origin.set(None);
+        self.adopted.take();
+        Ok(())
+    }
+}

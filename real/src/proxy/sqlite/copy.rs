@@ -1,0 +1,159 @@
+//! A private copy of a SQLite database, on which Rowlock runs its own SQL.
+//!
+//! Rowlock never opens the file that the programs use. Its locks would disturb them, and its connection would
+//! perform the recoveries and the checkpoints that theirs must perform.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
+use tokio::runtime::Handle;
+
+use crate::error::from_io;
+use crate::proxy::execution::STATEMENT_TIMEOUT;
+use crate::sandbox::Sandbox;
+use crate::session::DriverConnection;
+use crate::sqlite::{SqliteConn, SqliteTarget};
+
+/// The suffixes of the files that hold the contents of a database. SQLite rebuilds the `-shm` file from them.
+const CONTENTS: [&str; 3] = ["", "-wal", "-journal"];
+
+/// The offset of the "file format write version" in a database file, which is 2 in WAL mode. See "Database
+/// File Format" in the SQLite manual.
+const WRITE_VERSION_OFFSET: u64 = 18;
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Removes all files of a database, if it exists.
+pub(super) fn remove_database(path: &Path) -> io::Result<()> {
+    for suffix in CONTENTS.into_iter().chain(["-shm"]) {
+        unless_missing(fs::remove_file(with_suffix(path, suffix)))?;
+    }
+    Ok(())
+}
+
+/// Replaces the database at `to`. Opening the result rolls back any transaction that was in progress.
+fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
+    remove_database(to)?;
+    for suffix in CONTENTS {
+        if let Some(mut source) = unless_missing(File::open(with_suffix(from, suffix)))? {
+            io::copy(&mut source, &mut File::create_new(with_suffix(to, suffix))?)?;
+        }
+    }
+    Ok(())
+}
+
+#[derive(Debug)]
+pub(crate) struct DatabaseCopy {
+    path: PathBuf,
+    runtime: Handle,
+    sandbox: Sandbox,
+    /// It is opened by the first query after each change of the file.
+    connection: Option<SqliteConn>,
+}
+
+impl DatabaseCopy {
+    pub(crate) fn new(path: PathBuf, runtime: Handle, sandbox: Sandbox) -> DatabaseCopy {
+        DatabaseCopy {
+            path,
+            runtime,
+            sandbox,
+            connection: None,
+        }
+    }
+
+    /// Returns whether nothing has ever been written to it.
+    pub(crate) fn is_empty(&self) -> bool {
+        !fs::metadata(&self.path).is_ok_and(|file| file.len() > 0)
+    }
+
+    pub(crate) fn is_in_wal_mode(&self) -> bool {
+        let mut version = [0];
+        let read = File::open(&self.path)
+            .and_then(|file| file.read_at(&mut version, WRITE_VERSION_OFFSET));
+        read.is_ok() && version == [2]
+    }
+
+    /// Makes it an empty database.
+    pub(crate) fn clear(&mut self) -> Result<(), DbError> {
+        self.close()?;
+        remove_database(&self.path)
+            .and_then(|()| fs::write(&self.path, ""))
+            .map_err(from_io)
+    }
+
+    /// Replaces its contents with those of another database, or with nothing if that does not exist.
+    pub(crate) fn load(&mut self, from: &Path) -> Result<(), DbError> {
+        self.close()?;
+        copy_database(from, &self.path).map_err(from_io)
+    }
+
+    /// Replaces another database with its contents.
+    pub(crate) fn save(&mut self, to: &Path) -> Result<(), DbError> {
+        self.close()?;
+        copy_database(&self.path, to).map_err(from_io)
+    }
+
+    pub(crate) fn query(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        let target = SqliteTarget::file(&self.path)
+            .throwaway()
+            .with_sandbox(self.sandbox);
+        let opened = self.connection.take();
+        let mut connection = opened.map_or_else(|| self.runtime.block_on(target.connect()), Ok)?;
+        let limited =
+            async { tokio::time::timeout(STATEMENT_TIMEOUT, connection.execute(sql, args)).await };
+        // Dropping the connection interrupts its statement.
+        let result = self.runtime.block_on(limited).map_err(|_| {
+            let message = format!("the statement ran for {} s", STATEMENT_TIMEOUT.as_secs());
+            DbError::new(ErrorClass::Cancelled, "9", message)
+        })?;
+        self.connection = Some(connection);
+        result
+    }
+
+    /// Runs a script in a session of its own.
+    pub(crate) fn run_script(&mut self, sql: &str) -> Result<(), DbError> {
+        let result = self.query(sql, &[]);
+        self.close().and(result.map(drop))
+    }
+
+    /// Passes a second handle to `work`, on which SQL may also edit the table `sqlite_schema`.
+    pub(super) fn without_sandbox(
+        &mut self,
+        work: impl FnOnce(&mut DatabaseCopy) -> Result<(), DbError>,
+    ) -> Result<(), DbError> {
+        self.close()?;
+        work(&mut DatabaseCopy::new(
+            self.path.clone(),
+            self.runtime.clone(),
+            Sandbox::Off,
+        ))
+    }
+
+    fn close(&mut self) -> Result<(), DbError> {
+        let open = self.connection.take();
+        open.map_or(Ok(()), |connection| {
+            self.runtime.block_on(connection.close())
+        })
+    }
+}
+
+/// Waits until the connection has closed, since that can write to a file which the next run replaces.
+impl Drop for DatabaseCopy {
+    fn drop(&mut self) {
+        let _ = self.close();
+    }
+}

@@ -1,0 +1,159 @@
+//! Describes the steps of programs on SQLite as the events of a schedule.
+//!
+//! A statement appears in the step in which it ends, or first waits. A program without a stack logger shows no
+//! statements, so its locks are described instead. The committed rows appear in either case.
+
+use std::sync::Arc;
+
+use rowlock_codec::command::command_tag;
+use rowlock_model::call_stack::CallStack;
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::schedule::{Choice, SessionId, Statement};
+use rowlock_model::sql_text::Verb;
+use rowlock_model::{DbError, Dialect, Outcome, QueryResult};
+use rowlock_program::SqliteStatement;
+
+use super::{FileStep, TableChange};
+use crate::proxy::execution::Execution;
+
+impl FileStep {
+    /// Returns the statements that have ended, each with its result. No result has rows.
+    pub(crate) fn results(
+        &self,
+    ) -> impl Iterator<Item = (&SqliteStatement, Result<QueryResult, DbError>)> {
+        self.statements.iter().filter_map(|statement| {
+            let tag = command_tag(&statement.sql, Dialect::Sqlite);
+            let result = statement.end.clone()?.map(|count| match count {
+                // With its tag, the write would be shown as one that has matched no row.
+                None if Verb::of_tag(&tag).is_write() => QueryResult::default(),
+                _ => QueryResult {
+                    affected: count.unwrap_or(0),
+                    tag,
+                    ..QueryResult::default()
+                },
+            });
+            Some((statement, result))
+        })
+    }
+
+    /// Describes its use of the locks, unless its statements or its changes show that.
+    fn describe_locks(&self) -> Option<&'static str> {
+        let accesses = &self.accesses;
+        if self.results().next().is_some() || !self.changes.is_empty() {
+            None
+        } else if accesses.has_write_locked && self.is_writing {
+            Some("take the write lock")
+        } else if !self.statements.is_empty() {
+            None
+        } else if accesses.has_write_locked {
+            Some("write, but change no row")
+        } else {
+            accesses.has_begun.then_some("read the database")
+        }
+    }
+}
+
+fn described(text: &str) -> Statement {
+    ClientAction::UseFile(text.into()).to_statement()
+}
+
+impl Execution<'_> {
+    pub(super) fn record_file_step(&mut self, step: &FileStep) {
+        let process = step.process;
+        let mover = self.file.as_mut().filter(|file| file.mover.0 == process);
+        let stop = mover.and_then(|file| file.mover.1.take());
+        let actor = self.file_label(process, stop.as_ref().and_then(|stop| stop.connection));
+        for (logged, result) in step.results() {
+            if let Err(error) = &result {
+                self.activity.last_errors.insert(process, error.clone());
+            }
+            self.record_statement(process, &actor, logged, Outcome::from_result(&result));
+        }
+        let mut stops = self.stops(process).into_iter();
+        let next = stop.and_then(|stop| stops.find(|next| next.thread == stop.thread));
+        let blockers = next.into_iter().flat_map(|next| next.blockers);
+        let blockers = Vec::from_iter(
+            blockers.map(|(owner, number)| self.file_label(owner, Some(number)).to_string()),
+        );
+        let describe = |run: &mut Self, text: &str, outcome| {
+            run.record_step(process, &actor, described(text), outcome, CallStack::new());
+        };
+        for text in step.changes.iter().flat_map(TableChange::describe) {
+            describe(self, &format!("committed: {text}"), None);
+        }
+        if let Some(error) = step.unlogged_refusal() {
+            describe(self, "lock the database", Some(Outcome::Failed(error)));
+        } else if !blockers.is_empty() && step.accesses.refusal.is_none() {
+            self.waits += 1;
+            let in_progress = step.statements.iter().filter(|logged| logged.end.is_none());
+            match Vec::from_iter(in_progress)[..] {
+                [only] => self.record_statement(process, &actor, only, Outcome::Waits(blockers)),
+                _ => describe(self, "lock the database", Some(Outcome::Waits(blockers))),
+            }
+        } else if let Some(text) = step.describe_locks() {
+            describe(self, text, None);
+        }
+    }
+
+    /// Adds the event of a logged statement, or resumes the one that has shown it waiting.
+    fn record_statement(
+        &mut self,
+        process: usize,
+        actor: &Arc<str>,
+        logged: &SqliteStatement,
+        outcome: Outcome,
+    ) {
+        let Some(file) = &mut self.file else {
+            return;
+        };
+        let key = (process, logged.id);
+        if file.waiting.contains(&key) {
+            let event = self.record(
+                Choice::Resume(SessionId(process as u8)),
+                Arc::clone(actor),
+                None,
+            );
+            self.events[event].outcome = Some(outcome);
+        } else {
+            file.waiting.extend(logged.end.is_none().then_some(key));
+            let statement = Statement::new(Arc::clone(&logged.sql), logged.args.clone());
+            self.record_step(
+                process,
+                actor,
+                statement,
+                Some(outcome),
+                logged.stack.clone(),
+            );
+        }
+    }
+
+    /// Adds the event of a reported line or of a call to a service, which on SQLite is a step of its own.
+    pub(in crate::proxy) fn record_effect(&mut self, process: usize, action: &ClientAction) {
+        if self.file.is_some() {
+            let actor = self.file_label(process, None);
+            self.record_step(
+                process,
+                &actor,
+                action.to_statement(),
+                None,
+                CallStack::new(),
+            );
+        }
+    }
+
+    fn record_step(
+        &mut self,
+        process: usize,
+        actor: &Arc<str>,
+        statement: Statement,
+        outcome: Option<Outcome>,
+        stack: CallStack,
+    ) {
+        let (id, number) = self.next_request(process);
+        let event = self.record(Choice::Step(id, number), Arc::clone(actor), Some(statement));
+        self.events[event].outcome = outcome;
+        if let Some(file) = self.file.as_mut().filter(|_| !stack.is_empty()) {
+            file.stacks.insert(event, stack);
+        }
+    }
+}

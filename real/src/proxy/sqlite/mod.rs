@@ -1,0 +1,307 @@
+//! Runs programs that use a SQLite file through their own copy of SQLite.
+//!
+//! Such programs send no requests that the proxy could hold. Instead, their supervisors
+//! [stop](rowlock_program::sqlite) them at the locks of the file. A stopped thread takes the place of a held
+//! request, and a [copy](DatabaseCopy) of the file takes the place of the observer's session.
+
+mod changes;
+mod copy;
+mod events;
+mod keys;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rowlock_model::call_stack::CallStack;
+use rowlock_model::{DbError, ErrorClass};
+use rowlock_oracle::Table;
+use rowlock_program::sqlite::{
+    Accesses, ConnectionName, FileUse, Refusal, ScheduledFile, Stop, StopRules,
+};
+use rowlock_program::{Files, Instance, Program, SqliteStatement};
+
+pub(crate) use self::changes::TableChange;
+pub(crate) use self::copy::DatabaseCopy;
+use super::dbms::sqlite::{Sqlite, unusable};
+use super::driver::Input;
+use super::execution::Execution;
+use super::process::Phase;
+use crate::error::from_io;
+use crate::halt::{Halt, ProxyError, Retry};
+
+/// The work of one process between two states in which all programs are idle.
+#[derive(Debug, Default)]
+pub(crate) struct FileStep {
+    pub(crate) process: usize,
+    pub(crate) accesses: Accesses,
+    /// The statements that have ended, and those in progress. Only a stack logger shows any.
+    pub(crate) statements: Vec<SqliteStatement>,
+    /// The changes that it has committed.
+    pub(crate) changes: Vec<TableChange>,
+    /// Whether the process holds the write lock afterward.
+    pub(crate) is_writing: bool,
+}
+
+impl FileStep {
+    /// Returns the error of a statement that has not got its lock, unless one of `statements` shows it.
+    pub(crate) fn unlogged_refusal(&self) -> Option<DbError> {
+        let code = match self.accesses.refusal? {
+            Refusal::Busy => 5,
+            Refusal::StaleSnapshot => 517,
+        };
+        let is_logged = self
+            .statements
+            .iter()
+            .any(|statement| matches!(statement.end, Some(Err(_))));
+        (!is_logged).then(|| {
+            DbError::new(
+                ErrorClass::from_sqlite_code(code),
+                &code.to_string(),
+                "database is locked",
+            )
+        })
+    }
+}
+
+/// The SQLite database of one run.
+#[derive(Debug)]
+pub(crate) struct FileRun<'a> {
+    dbms: &'a Sqlite,
+    pub(crate) scheduled: ScheduledFile,
+    /// The committed contents.
+    pub(super) copy: DatabaseCopy,
+    /// The path by which this process reaches the programs' file, once that has been put in place.
+    installed: Option<PathBuf>,
+    /// The descriptor with which that path begins, if the file is in a private view, and that view.
+    directory: Option<(File, Files)>,
+    /// The tables of `copy`, once they have been read.
+    tables: Option<Vec<Table>>,
+    /// The process that has moved last, and its stop if it had one.
+    mover: (usize, Option<Stop>),
+    /// The thread on which each connection has first proceeded, in that order.
+    pub(crate) connections: Vec<(ConnectionName, usize)>,
+    /// The statements whose event shows a wait, by their process and their ID.
+    waiting: Vec<(usize, u64)>,
+    /// The call stack of each event that has one.
+    pub(super) stacks: BTreeMap<usize, CallStack>,
+}
+
+impl<'a> FileRun<'a> {
+    /// Starts from the initial state of the database.
+    pub(super) fn new(dbms: &'a Sqlite, rules: StopRules) -> Result<FileRun<'a>, Halt> {
+        Ok(FileRun {
+            dbms,
+            scheduled: ScheduledFile::new(dbms.path(), rules),
+            copy: dbms.copy_template()?,
+            installed: None,
+            directory: None,
+            tables: None,
+            mover: (0, None),
+            connections: Vec::new(),
+            waiting: Vec::new(),
+            stacks: BTreeMap::new(),
+        })
+    }
+
+    /// Gives a program the database. The first call puts the initial state into the `files` of the run.
+    pub(super) fn attach(
+        &mut self,
+        program: Program,
+        process: usize,
+        files: &Files,
+    ) -> Result<Program, Halt> {
+        if self.installed.is_none() {
+            let path = self.reach(&program, files)?;
+            // A program that names a file itself may create its tables only if that does not exist.
+            if self.directory.is_some() && self.copy.is_empty() {
+                copy::remove_database(&path)
+                    .map_err(from_io)
+                    .map_err(unusable)?;
+            } else {
+                self.copy.save(&path).map_err(unusable)?;
+            }
+            self.installed = Some(path);
+        }
+        Ok(program.on_sqlite(self.scheduled.clone(), process))
+    }
+
+    /// Returns the path by which this process reaches the file that a program is going to see.
+    fn reach(&mut self, program: &Program, files: &Files) -> Result<PathBuf, Halt> {
+        let path = &self.scheduled.path;
+        let (Some(parent), Some(name), true) = (
+            path.parent(),
+            path.file_name(),
+            self.dbms.has_adopted_path(),
+        ) else {
+            return Ok(path.clone());
+        };
+        let directory = files.open_private_copy(parent, program).map_err(|_| {
+            Halt::Error(ProxyError::Unsupported(format!(
+                "the program opens the SQLite file {}, and on this system Rowlock cannot put a private copy in \
+                 its place; let the program open the file in DATABASE_PATH or DATABASE_URL",
+                path.display()
+            )))
+        })?;
+        let reached = Path::new("/proc/self/fd")
+            .join(directory.as_raw_fd().to_string())
+            .join(name);
+        self.directory = Some((directory, files.clone()));
+        Ok(reached)
+    }
+
+    /// See [`Dbms::skip_keys`](super::dbms::Dbms::skip_keys). No program may have started.
+    pub(super) fn skip_keys(&mut self) -> Result<(), Halt> {
+        keys::skip_keys(&mut self.copy).map_err(unusable)
+    }
+
+    /// Makes the result of a setup command the initial state.
+    pub(super) fn save_template(&self) -> Result<(), Halt> {
+        self.installed
+            .iter()
+            .try_for_each(|path| self.dbms.load_template(path))
+    }
+
+    /// Fails with [`Retry::ChangedFile`] if the programs of a run that has stopped need another file: one at a
+    /// path of their own, or, if the run `is_serial`, one that is already in WAL mode.
+    pub(crate) fn check_file(&self, is_serial: bool) -> Result<(), Halt> {
+        let file_use = self.scheduled.scheduler().file_use.clone();
+        let has_changed = match Vec::from_iter(file_use.other_databases).as_slice() {
+            [only] if !file_use.is_locked => self.dbms.adopt_path(only),
+            _ => is_serial && self.copy.is_in_wal_mode() && self.dbms.adopt_wal_mode()?,
+        };
+        if has_changed {
+            Err(Halt::Retry(Retry::ChangedFile))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Explains why a search proves nothing, if some transactions of its programs have not been scheduled.
+fn doubt(file_use: &FileUse) -> Option<String> {
+    if file_use.has_unknown_locking {
+        let reason = "the program does not lock its SQLite file in the standard way, so its transactions cannot be scheduled";
+        return Some(reason.to_owned());
+    }
+    let other = file_use.other_databases.first()?.display();
+    Some(format!(
+        "the programs use more than one SQLite file, and the transactions on {other} were not scheduled"
+    ))
+}
+
+impl Execution<'_> {
+    /// Returns the threads of a process that have stopped at the locks of the file.
+    pub(crate) fn stops(&self, process: usize) -> Vec<Stop> {
+        let member = &self.members[process];
+        let driver = member.driver().filter(|_| member.phase != Phase::Ended);
+        driver.map_or(Vec::new(), |driver| driver.program.stops())
+    }
+
+    /// Lets one of the [`stops`](Self::stops) of a process go on, and waits until everything is idle.
+    pub(crate) fn proceed(&mut self, process: usize, position: usize) -> Result<(), Halt> {
+        let (Some(stop), Some(file)) = (
+            self.stops(process).into_iter().nth(position),
+            &mut self.file,
+        ) else {
+            return Ok(());
+        };
+        let thread = stop.thread;
+        let name = stop.connection.map(|number| (process, number));
+        let new = name.filter(|name| file.connections.iter().all(|(known, _)| known != name));
+        file.connections.extend(new.map(|name| (name, thread)));
+        file.mover = (process, Some(stop));
+        self.feed(process, Input::Proceed(thread), true)?;
+        self.settle()
+    }
+
+    /// Makes the next [`FileStep`] one of this process, although none of its threads has proceeded.
+    pub(super) fn attribute_file_step(&mut self, process: usize) {
+        self.file
+            .iter_mut()
+            .for_each(|file| file.mover = (process, None));
+    }
+
+    /// Records what the programs have done with the file since the last call. They must be idle.
+    pub(super) fn complete_file_step(&mut self) -> Result<(), Halt> {
+        // The kernel wakes a program that waits for the lock of another file, and tells nobody.
+        for process in 0..self.members.len() {
+            if self.file.is_some()
+                && self.members[process]
+                    .instance()
+                    .is_some_and(Instance::awaits_file_lock)
+            {
+                self.feed(process, Input::Wait, true)?;
+            }
+        }
+        let Some(file) = self.file.as_ref().filter(|_| self.policy.is_search()) else {
+            return Ok(());
+        };
+        let (scheduled, mover) = (file.scheduled.clone(), file.mover.0);
+        let mut accesses = scheduled.scheduler().take_accesses();
+        if let Some(level) = accesses.needed_level {
+            return Err(Halt::Retry(Retry::RefusedLock(level)));
+        }
+        if let Some(reason) = doubt(&scheduled.scheduler().file_use) {
+            self.histories.doubt_with(reason);
+        }
+        for process in 0..self.members.len() {
+            let instance = self.members[process].instance_mut();
+            let mut step = FileStep {
+                process,
+                statements: instance.map_or(Vec::new(), Instance::sqlite_statements),
+                is_writing: scheduled.scheduler().is_writing(process),
+                ..FileStep::default()
+            };
+            if process == mover {
+                step.accesses = std::mem::take(&mut accesses);
+            }
+            if step.accesses.has_written {
+                step.changes = self.read_changes()?;
+            }
+            self.activity.has_sent_write |= step.accesses.has_write_locked;
+            self.activity.may_have_written |= !step.changes.is_empty();
+            self.record_file_step(&step);
+            self.notify(|listener, run| listener.on_file_step(run, &step));
+        }
+        Ok(())
+    }
+
+    /// Copies the file again, and returns the rows that have been committed since the last copy.
+    fn read_changes(&mut self) -> Result<Vec<TableChange>, Halt> {
+        let known = self.file.as_mut().and_then(|file| file.tables.take());
+        let before = known.map_or_else(|| self.tables(), Ok)?;
+        if let Some(FileRun {
+            copy,
+            installed: Some(path),
+            ..
+        }) = &mut self.file
+        {
+            copy.load(path).map_err(unusable)?;
+        }
+        let after = self.tables()?;
+        let changes = changes::changes(&before, &after);
+        if let Some(file) = &mut self.file {
+            file.tables = Some(after);
+        }
+        Ok(changes)
+    }
+
+    /// Returns the label of a connection, such as `worker-1/2`. The connections of one thread share a label,
+    /// since many programs open a new one for each operation.
+    fn file_label(&self, process: usize, connection: Option<usize>) -> Arc<str> {
+        let mut threads = Vec::new();
+        let mut position = None;
+        for ((owner, number), thread) in self.file.iter().flat_map(|file| &file.connections) {
+            if *owner == process && !threads.contains(thread) {
+                threads.push(*thread);
+            }
+            if (*owner, Some(*number)) == (process, connection) {
+                position = threads.iter().position(|other| other == thread);
+            }
+        }
+        self.members[process].connection_label(position.unwrap_or(0))
+    }
+}

@@ -1,0 +1,273 @@
+//! Searches programs that run their own SQLite.
+
+mod enumeration;
+mod program;
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use libtest_mimic::Trial;
+use rowlock_model::verdict::Exploration;
+use rowlock_real::proxy::Proxy;
+use rowlock_real::search::{SearchLimits, SearchOptions};
+use rowlock_real::{Sandbox, Target};
+use rowlock_scenarios::{Case, Scenario, Source};
+use rowlock_testing::needs::needs_supervisor;
+use rowlock_testing::{deep, long};
+
+pub(crate) use self::program::run_as_program;
+
+const JOURNALS: [&str; 2] = ["DELETE", "WAL"];
+
+const SETUP: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 0)";
+
+const CLAIM: &str = "if SELECT 1 FROM t WHERE n = 0 | UPDATE t SET n = n + 1";
+const NEVER_TWICE: &str = "never = [{ name = 'twice', sql = 'SELECT n FROM t WHERE n > 1' }]";
+
+pub(crate) fn trials() -> Vec<Trial> {
+    fn trial(name: &str, test: impl FnOnce() + Send + 'static) -> Trial {
+        needs_supervisor(Trial::test(format!("sqlite_programs::{name}"), || {
+            test();
+            Ok(())
+        }))
+    }
+    macro_rules! in_both_modes {
+        ($($test:ident),* $(,)?) => {
+            vec![$(trial(stringify!($test), || JOURNALS.into_iter().for_each($test))),*]
+        };
+    }
+    let mut trials = in_both_modes![
+        only_an_immediate_transaction_protects_a_claim,
+        the_connections_of_one_process_race,
+        a_commit_is_found_between_two_reads_beside_an_open_cursor,
+        a_crash_separates_a_report_from_its_commit,
+        a_reader_without_a_busy_timeout_is_refused,
+        a_busy_timeout_expires_only_if_the_holder_sleeps_for_longer,
+        a_sleep_rules_out_no_order_and_polling_ends,
+        the_judge_compares_rows_apart_from_their_generated_keys,
+        a_file_that_the_program_names_is_replaced_and_never_changed,
+        transactions_that_are_not_scheduled_never_pass,
+    ];
+    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let first = number("ROWLOCK_SEED").unwrap_or(1_000);
+    let seeds = first..first + number("ROWLOCK_INPUTS").unwrap_or(200);
+    trials.extend([
+        trial(
+            "the_first_switch_to_wal_mode_is_not_raced",
+            the_first_switch_to_wal_mode_is_not_raced,
+        ),
+        long(trial("finds_the_outcomes_of_all_orders", || {
+            (0..12).for_each(enumeration::compare)
+        })),
+        deep(trial("deep_reduction", || {
+            seeds.for_each(enumeration::compare)
+        })),
+    ]);
+    trials
+}
+
+/// Returns a case with a [program] for each script. Equal neighbors are copies. `keys` are lines of TOML.
+fn parse(journal: &str, keys: &str, scripts: &[&str]) -> Case {
+    let executable = std::env::current_exe().unwrap();
+    let mut text = format!(
+        "title = 'test'\ndatabase = 'sqlite'\nsetup = 'PRAGMA journal_mode = {journal}; {SETUP}'\n{keys}\n"
+    );
+    for (at, copies) in scripts.chunk_by(|a, b| a == b).enumerate() {
+        let command = [executable.to_str().unwrap(), program::FLAG, copies[0]];
+        text += &format!(
+            "[[process]]\nname = 'p{at}'\ncount = {}\ncommand = {command:?}\n",
+            copies.len()
+        );
+    }
+    let scenario = Scenario::parse(Source::new("test.toml", text));
+    scenario.unwrap_or_else(|error| panic!("{error}")).cases[0].clone()
+}
+
+fn with_proxy<T>(case: &Case, work: impl FnOnce(&mut Proxy, &SearchOptions<'_>) -> T) -> T {
+    let limits = SearchLimits {
+        states: 1_000_000,
+        depth: 200,
+        program_timeout: Duration::from_secs(3_600),
+        is_interrupted: || false,
+    };
+    let mut proxy = Proxy::open(&"sqlite".parse::<Target>().unwrap(), Sandbox::On).unwrap();
+    work(
+        &mut proxy,
+        &SearchOptions::new(case, limits, &|| ControlFlow::Continue(())),
+    )
+}
+
+/// Searches a case, and checks that each text is in its verdict, in its counterexample or in its notes. Returns
+/// the number of runs of any kind.
+#[track_caller]
+fn expect(journal: &str, keys: &str, scripts: &[&str], texts: &[&str]) -> u64 {
+    let case = parse(journal, keys, scripts);
+    let (result, totals) = with_proxy(&case, |proxy, options| {
+        (proxy.explore(options), proxy.totals())
+    });
+    let Exploration { verdict, notes, .. } = result.unwrap().exploration;
+    let found = format!("{verdict:?} {notes:?}");
+    assert!(
+        texts.iter().all(|text| found.contains(text)),
+        "{journal}, {scripts:?}: {texts:?} in {found}"
+    );
+    println!("{} runs, {journal}: {texts:?}", totals.runs);
+    totals.runs
+}
+
+const HOLDS: &[&str] = &["Holds"];
+const TWICE: &[&str] = &["Violated", "update t where id = 1: n = 2, was 1"];
+const LOCKED: &[&str] = &["Violated", "database is locked"];
+
+fn only_an_immediate_transaction_protects_a_claim(journal: &str) {
+    let [deferred, immediate] =
+        ["", "IMMEDIATE"].map(|mode| format!("BEGIN {mode} | {CLAIM} | COMMIT"));
+    assert!(expect(journal, NEVER_TWICE, &[CLAIM; 2], TWICE) <= 15);
+    assert!(expect(journal, NEVER_TWICE, &[&*deferred; 2], LOCKED) <= 45);
+    assert!(expect(journal, NEVER_TWICE, &[&*immediate; 3], HOLDS) <= 3);
+}
+
+fn the_connections_of_one_process_race(journal: &str) {
+    for (begin, expected) in [
+        ("SELECT 1", TWICE),
+        ("BEGIN", LOCKED),
+        ("BEGIN IMMEDIATE", HOLDS),
+    ] {
+        let script = format!("{begin} | {CLAIM} | try COMMIT");
+        expect(
+            journal,
+            &format!("{NEVER_TWICE}\nallow_no_contention = true"),
+            &[&format!("{script} & {script}")],
+            expected,
+        );
+    }
+}
+
+fn a_commit_is_found_between_two_reads_beside_an_open_cursor(journal: &str) {
+    let keys = "never = [{ name = 'changed', report = 'changed' }]";
+    let reader = "cursor SELECT n FROM t | SELECT n FROM t | if SELECT 1 FROM t WHERE n <> $last | report changed";
+    // With a rollback journal, the writer waits for the cursor, and keeps the other connection out meanwhile.
+    let expected = if journal == "WAL" {
+        &["Violated", "(report changed)"]
+    } else {
+        LOCKED
+    };
+    expect(journal, keys, &[reader, "UPDATE t SET n = 1"], expected);
+}
+
+fn a_crash_separates_a_report_from_its_commit(journal: &str) {
+    let keys = |bound: &str| {
+        format!(
+            "bounds = {{ crashes = 1 }}\nat_end = [{{ name = 'once', report = 'sent', {bound} = 1 }}]"
+        )
+    };
+    let before = format!("BEGIN IMMEDIATE | {CLAIM} | report sent | COMMIT");
+    let after = format!("BEGIN IMMEDIATE | {CLAIM} | COMMIT | report sent");
+    for (script, violated, kept) in [
+        (before, "at_most", "at_least"),
+        (after, "at_least", "at_most"),
+    ] {
+        expect(
+            journal,
+            &keys(violated),
+            &[&*script; 2],
+            &["Violated", "Crash"],
+        );
+        expect(journal, &keys(kept), &[&*script; 2], HOLDS);
+    }
+}
+
+fn a_reader_without_a_busy_timeout_is_refused(journal: &str) {
+    let writer = "UPDATE t SET n = 1";
+    expect(
+        journal,
+        NEVER_TWICE,
+        &["PRAGMA busy_timeout = 0 | SELECT n FROM t", writer],
+        LOCKED,
+    );
+    expect(journal, NEVER_TWICE, &["SELECT n FROM t", writer], HOLDS);
+}
+
+fn a_busy_timeout_expires_only_if_the_holder_sleeps_for_longer(journal: &str) {
+    // The default timeout of rusqlite is five seconds.
+    for (ms, expected) in [(2_000, HOLDS), (6_000, LOCKED)] {
+        let script = format!("BEGIN IMMEDIATE | {CLAIM} | sleep {ms} | COMMIT");
+        expect(journal, NEVER_TWICE, &[&*script; 2], expected);
+    }
+}
+
+fn a_sleep_rules_out_no_order_and_polling_ends(journal: &str) {
+    expect(
+        journal,
+        NEVER_TWICE,
+        &[CLAIM, &format!("sleep 60000 | {CLAIM}")],
+        TWICE,
+    );
+    let mutex = "until UPDATE t SET n = n + 1 WHERE n = 0 RETURNING n | UPDATE t SET n = 0";
+    expect(journal, NEVER_TWICE, &[mutex; 2], HOLDS);
+}
+
+fn the_judge_compares_rows_apart_from_their_generated_keys(journal: &str) {
+    let keys = "guarantees = ['no race']";
+    expect(
+        journal,
+        keys,
+        &["INSERT INTO t (n) VALUES (3) | INSERT INTO t (n) VALUES (4)"; 2],
+        HOLDS,
+    );
+    let add = |amount: u32| format!("SELECT n FROM t | UPDATE t SET n = $last + {amount}");
+    expect(journal, keys, &[&add(1), &add(2)], &["Violated", "Lost"]);
+    // Without the statements, an update to the same value looks like one that has matched no row.
+    expect(journal, keys, &[&*add(1); 2], &["Review"]);
+}
+
+fn a_file_that_the_program_names_is_replaced_and_never_changed(journal: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("app.db");
+    rusqlite::Connection::open(&path)
+        .unwrap()
+        .execute_batch(SETUP)
+        .unwrap();
+    let original = std::fs::read(&path).unwrap();
+    let script = format!("open {} | {CLAIM}", path.display());
+    let case = parse(journal, NEVER_TWICE, &[&*script; 2]);
+    match with_proxy(&case, |proxy, options| proxy.explore(options)) {
+        Ok(result) => assert!(format!("{:?}", result.exploration.verdict).contains(TWICE[1])),
+        // The system has no user namespaces.
+        Err(error) => assert!(
+            error.to_string().contains("cannot put a private copy"),
+            "{error}"
+        ),
+    }
+    assert_eq!(std::fs::read(&path).unwrap(), original);
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
+}
+
+fn transactions_that_are_not_scheduled_never_pass(journal: &str) {
+    expect(journal, NEVER_TWICE, &["SELECT 1"; 2], &["Vacuous"]);
+    let second = "UPDATE t SET n = 1 | open $path.other | PRAGMA user_version";
+    expect(
+        journal,
+        NEVER_TWICE,
+        &[second; 2],
+        &["Incomplete", "more than one SQLite file"],
+    );
+    let other_locks =
+        "open file:$path?vfs=unix-none | PRAGMA locking_mode = EXCLUSIVE | UPDATE t SET n = 1";
+    expect(
+        journal,
+        NEVER_TWICE,
+        &[other_locks; 2],
+        &["Incomplete", "in the standard way"],
+    );
+}
+
+fn the_first_switch_to_wal_mode_is_not_raced() {
+    let script = format!("PRAGMA journal_mode = WAL | BEGIN IMMEDIATE | {CLAIM} | COMMIT");
+    expect(
+        "DELETE",
+        NEVER_TWICE,
+        &[&*script; 2],
+        &["Holds", "the first switch was not raced"],
+    );
+}

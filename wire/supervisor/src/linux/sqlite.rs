@@ -1,0 +1,249 @@
+//! Passes the system calls of a program's SQLite to the [scheduler](crate::sqlite), and applies its decisions.
+//!
+//! A thread stops as it does for a virtual timer: its call becomes `pause`, which the supervisor interrupts.
+//! The thread then makes its call again. So it counts as asleep, and gives up its turn.
+
+use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+
+use nix::errno::Errno;
+use nix::libc;
+use nix::unistd::Pid;
+
+use super::files::changed_path;
+use super::memory::TIMESPEC;
+use super::tracer::{Answer, Call, OnExit, State};
+use crate::sqlite::{
+    Caller, Decision, IndexHeader, LockRequest, Mode, Operation, PENDING_BYTE, Part, ScheduledFile,
+};
+use crate::sys;
+
+/// The calls at which a program on SQLite always stops. The filter adds some forms of `fcntl` and `newfstatat`.
+pub(super) const CALLS: [i64; 8] = [
+    libc::SYS_write,
+    libc::SYS_writev,
+    libc::SYS_pwrite64,
+    libc::SYS_fstat,
+    libc::SYS_close,
+    libc::SYS_flock,
+    libc::SYS_fsync,
+    libc::SYS_fdatasync,
+];
+
+/// A device number beyond the real ones, to which the number of a descriptor is added.
+const FIRST_DEVICE: u64 = 1 << 48;
+
+/// The values of `l_type` in `struct flock`.
+const MODES: [(i32, Mode); 3] = [
+    (libc::F_RDLCK, Mode::Shared),
+    (libc::F_WRLCK, Mode::Exclusive),
+    (libc::F_UNLCK, Mode::Unlocked),
+];
+
+impl ScheduledFile {
+    /// Returns the part of the database that a path names, if any.
+    pub(super) fn part(&self, path: &Path) -> Option<Part> {
+        let name = path.as_os_str().as_bytes();
+        match name.strip_prefix(self.path.as_os_str().as_bytes())? {
+            b"" => Some(Part::Database),
+            b"-wal" => Some(Part::Log),
+            b"-shm" => Some(Part::Index),
+            b"-journal" => Some(Part::Journal),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the link in `/proc` for the descriptor in the first argument of a call.
+fn descriptor_link(call: &Call) -> String {
+    format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32)
+}
+
+/// Returns the header of the `-shm` file that a call locks. It consists of zeros while the file is new.
+fn index_header(call: &Call) -> IndexHeader {
+    let mut header = [0; _];
+    let _ = File::open(descriptor_link(call)).and_then(|file| file.read_at(&mut header, 0));
+    header
+}
+
+/// Returns the mode, the start and the length in the `struct flock` of a call.
+fn read_lock(call: &Call) -> nix::Result<(Mode, u64, u64)> {
+    let field = |offset| call.memory().read_word(call.args[2].wrapping_add(offset));
+    let kind = i32::from(field(0)? as i16);
+    let (_, mode) = MODES
+        .iter()
+        .find(|(value, _)| *value == kind)
+        .ok_or(Errno::EINVAL)?;
+    Ok((*mode, field(8)?, field(16)?))
+}
+
+/// Changes the result of `fstat` on the database file, so that each descriptor seems to be on another device.
+///
+/// SQLite settles the locks between the connections of one process in memory, if their files have the same
+/// device and inode. Afterward, each connection makes its own system calls, as if it were another process.
+pub(super) fn separate_connection(call: &Call, result: i64) -> i64 {
+    let address = call.args[if call.number == libc::SYS_fstat { 1 } else { 2 }];
+    let device = FIRST_DEVICE + u64::from(call.args[0] as u32);
+    if result == 0 {
+        let _ = call.memory().write(address, &device.to_ne_bytes());
+    }
+    result
+}
+
+impl State {
+    /// Returns the scheduled file, and the description of a thread for its scheduler.
+    fn sqlite_caller(&self, tid: Pid) -> Option<(&ScheduledFile, Caller)> {
+        let (file, program) = self.config.sqlite.as_ref()?;
+        let thread = self.threads.get(&tid)?;
+        let caller = Caller {
+            program: *program,
+            process: thread.process.as_raw(),
+            thread: thread.number,
+            now: self.clock.elapsed,
+        };
+        Some((file, caller))
+    }
+
+    /// Answers a call that concerns the scheduler. Returns `None` if it is to be answered as usual.
+    pub(super) fn answer_for_sqlite(&self, call: &Call) -> nix::Result<Option<Answer>> {
+        let Some((file, caller)) = self.sqlite_caller(call.tid) else {
+            return Ok(None);
+        };
+        let descriptor = call.args[0] as i32;
+        let part = || file.part(&fs::read_link(descriptor_link(call)).ok()?);
+        let sleep = |at: usize| {
+            call.memory()
+                .read_time(call.args[at], TIMESPEC)
+                .map(Operation::Sleep)
+        };
+        let operation = match call.number {
+            // No machine crashes, so nothing has to reach the disk.
+            libc::SYS_fsync | libc::SYS_fdatasync => return Ok(Some(Answer::Return(0))),
+            libc::SYS_close => {
+                file.scheduler().close(caller.process, descriptor);
+                return Ok(None);
+            }
+            libc::SYS_fstat | libc::SYS_newfstatat if part() == Some(Part::Database) => {
+                file.scheduler().select(caller, descriptor);
+                return Ok(Some(Answer::Change(*call, OnExit::SeparateConnection)));
+            }
+            libc::SYS_write | libc::SYS_writev | libc::SYS_pwrite64 => match part() {
+                Some(part @ (Part::Database | Part::Log)) => Operation::Write(part),
+                None if self.writes_event(call) => Operation::Effect,
+                _ => return Ok(None),
+            },
+            libc::SYS_fcntl | libc::SYS_flock => return self.answer_lock(call, file, caller),
+            libc::SYS_nanosleep => sleep(0)?,
+            libc::SYS_clock_nanosleep if call.args[1] as i32 & libc::TIMER_ABSTIME == 0 => {
+                sleep(2)?
+            }
+            libc::SYS_connect if self.may_call_service(call) => Operation::Effect,
+            _ if changed_path(call).is_some_and(|path| file.part(&path).is_none()) => {
+                Operation::ChangeOtherFile
+            }
+            _ => return Ok(None),
+        };
+        apply(file.scheduler().decide(caller, operation), call)
+    }
+
+    fn answer_lock(
+        &self,
+        call: &Call,
+        file: &ScheduledFile,
+        caller: Caller,
+    ) -> nix::Result<Option<Answer>> {
+        let Ok(path) = fs::read_link(descriptor_link(call)) else {
+            return Ok(None);
+        };
+        let descriptor = call.args[0] as i32;
+        let command = (call.number == libc::SYS_fcntl).then_some(call.args[1] as i32);
+        let range = command.map(|_| read_lock(call)).transpose()?;
+        let mut scheduler = file.scheduler();
+        let operation = match (file.part(&path), command.zip(range)) {
+            (Some(part), Some((libc::F_GETLK, (mode, start, length)))) => {
+                let request = LockRequest::new(part, mode, start, length);
+                let found = scheduler.test(caller, descriptor, part, request);
+                for (kind, _) in MODES.iter().filter(|(_, mode)| *mode == found) {
+                    call.memory()
+                        .write(call.args[2], &(*kind as i16).to_ne_bytes())?;
+                }
+                return Ok(Some(Answer::Return(0)));
+            }
+            (Some(part), Some((libc::F_SETLK, (mode, start, length)))) => {
+                let header = (part == Part::Index).then(|| index_header(call));
+                Operation::Lock(
+                    descriptor,
+                    LockRequest::new(part, mode, start, length),
+                    header,
+                )
+            }
+            (Some(_), _) => {
+                scheduler.file_use.has_unknown_locking = true;
+                return Ok(None);
+            }
+            (None, Some((_, (_, PENDING_BYTE, _)))) => {
+                scheduler.file_use.other_databases.insert(path);
+                // Without a view, it is the user's real file, which SQLite does not touch without this lock.
+                return self.config.view.as_ref().map(|_| None).ok_or(Errno::EPERM);
+            }
+            // Such a run cannot pass, and a stop at each lock of that database would only make it long.
+            (None, _) if !scheduler.file_use.other_databases.is_empty() => return Ok(None),
+            (None, _) => Operation::LockOtherFile,
+        };
+        apply(scheduler.decide(caller, operation), call)
+    }
+
+    fn writes_event(&self, call: &Call) -> bool {
+        let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        let pipe = self.config.event_pipe.as_deref().and_then(identity);
+        pipe.is_some() && pipe == identity(descriptor_link(call).as_ref())
+    }
+
+    /// Returns whether a call of `connect` names an IP address, and the program has been given a service.
+    fn may_call_service(&self, call: &Call) -> bool {
+        let family = call.memory().read(call.args[1]).map(u16::from_ne_bytes);
+        let network = self.config.network.as_ref();
+        matches!(family.map(i32::from), Ok(libc::AF_INET | libc::AF_INET6))
+            && network.is_some_and(|network| !network.routes.is_empty())
+    }
+
+    /// See [`Supervisor::proceed`](super::Supervisor::proceed).
+    pub(super) fn proceed(&mut self, number: usize) {
+        let thread = self
+            .threads
+            .iter()
+            .find(|(_, thread)| thread.number == number);
+        if let (Some((tid, thread)), Some((file, program))) = (thread, &self.config.sqlite) {
+            self.clock.lead = Some(file.scheduler().allow(*program, number, self.clock.elapsed));
+            sys::interrupt(thread.process, *tid);
+        }
+    }
+
+    /// Tells the scheduler that a thread has ended, or has replaced the program of its process.
+    pub(super) fn end_sqlite_thread(&self, tid: Pid) {
+        if let Some((file, caller)) = self.sqlite_caller(tid) {
+            let mut scheduler = file.scheduler();
+            scheduler.end_thread(caller);
+            if caller.process == tid.as_raw() {
+                scheduler.close_all(caller.process);
+            }
+        }
+    }
+}
+
+fn apply(decision: Decision, call: &Call) -> nix::Result<Option<Answer>> {
+    match decision {
+        Decision::Execute => Ok(None),
+        Decision::Succeed => Ok(Some(Answer::Return(0))),
+        Decision::Refuse => Err(Errno::EAGAIN),
+        Decision::Stop => {
+            let number = libc::SYS_pause;
+            Ok(Some(Answer::Change(
+                Call { number, ..*call },
+                OnExit::Repeat,
+            )))
+        }
+    }
+}

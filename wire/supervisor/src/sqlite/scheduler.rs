@@ -1,0 +1,543 @@
+//! Answers the lock requests of all programs, and keeps their stopped threads.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::connection::{Attempts, Connection, IndexHeader, Role};
+use super::locks::{LockRequest, Mode, PENDING, Part, SHARED, WRITE_LOCKS};
+use super::{Accesses, FileUse, Refusal, Stop, StopLevel, StopRules};
+
+/// The least time that counts as a sleep. A virtual clock also moves by a few nanoseconds when it is read, and
+/// runtimes wait for their own threads with sleeps of some microseconds.
+const SHORTEST_SLEEP: Duration = Duration::from_micros(500);
+
+/// The thread that makes a system call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller {
+    pub(crate) program: usize,
+    /// The ID of its process.
+    pub(crate) process: i32,
+    /// See [`Stop::thread`].
+    pub(crate) thread: usize,
+    /// The time on the program's monotonic clock.
+    pub(crate) now: Duration,
+}
+
+/// A system call before which a thread may stop.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Operation {
+    /// A lock request on a descriptor. One for the `-shm` file comes with the current header of that file.
+    Lock(i32, LockRequest, Option<IndexHeader>),
+    /// A write to the database file or to its log.
+    Write(Part),
+    /// A sleep of this length.
+    Sleep(Duration),
+    /// A reported line, or a connection to a service.
+    Effect,
+    /// An operation on the lock of another file.
+    LockOtherFile,
+    /// An attempt to create or to change another file. After a sleep, it may be a poll for a lock file.
+    ChangeOtherFile,
+}
+
+/// The answer to an [`Operation`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    /// The call is executed as if there were no scheduler.
+    Execute,
+    /// The call succeeds without being executed.
+    Succeed,
+    /// The call fails with `EAGAIN`.
+    Refuse,
+    /// The thread waits, and makes the same call again when it may proceed.
+    Stop,
+}
+
+#[derive(Debug)]
+struct StoppedThread {
+    connection: Option<usize>,
+    /// The sleep of the busy handler in which it has stopped, if it has.
+    busy_delay: Option<Duration>,
+    /// The connection and the request whose refusal the program has answered with a sleep of its own.
+    retried: Option<(usize, LockRequest)>,
+    /// The program's number of [yields](Program::yields) if one has led to this stop, or else 0.
+    yields: u32,
+    may_proceed: bool,
+}
+
+#[derive(Debug, Default)]
+struct Program {
+    /// By the number of the thread.
+    stopped: BTreeMap<usize, StoppedThread>,
+    /// The connection that each thread has used last. SQLite uses a connection on one thread per call.
+    current: BTreeMap<usize, usize>,
+    /// The time up to which its sleeps have been accounted for.
+    clock: Duration,
+    /// Whether it has slept since its last stop.
+    has_slept: bool,
+    /// The connection and the request that have given it an error since its last stop.
+    refused: Option<(usize, LockRequest)>,
+    /// The number of its stops since its last write that have followed a sleep or such an error.
+    yields: u32,
+    /// How far its wall clock is ahead of the real one, in addition to its own sleeps.
+    lead: Duration,
+}
+
+/// The locks of one SQLite database, and the threads that have stopped. See the [module](super).
+#[derive(Debug, Default)]
+pub struct LockScheduler {
+    rules: StopRules,
+    programs: BTreeMap<usize, Program>,
+    connections: Vec<Connection>,
+    /// The connection and the file of each descriptor that has been locked, by process and number.
+    descriptors: BTreeMap<(i32, i32), (usize, Part)>,
+    accesses: Accesses,
+    /// The write locks of each connection that had any when the accesses were last taken.
+    writers: Vec<(usize, u16)>,
+    /// Whether the holder of the write lock has written pages.
+    is_dirty: bool,
+    /// How far the wall clock of the last program that has written was ahead of the real one.
+    lead_at_write: Duration,
+    /// The files that the programs have used so far.
+    pub file_use: FileUse,
+}
+
+impl LockScheduler {
+    pub(super) fn new(rules: StopRules) -> LockScheduler {
+        LockScheduler {
+            rules,
+            ..LockScheduler::default()
+        }
+    }
+
+    /// Returns the stopped threads of a program, in the order of their connections.
+    pub fn stops(&self, program: usize) -> Vec<Stop> {
+        let stopped = self
+            .programs
+            .get(&program)
+            .into_iter()
+            .flat_map(|program| &program.stopped);
+        let waiting = stopped.filter(|(_, stopped)| !stopped.may_proceed);
+        let mut stops =
+            Vec::from_iter(waiting.map(|(thread, stopped)| self.describe(*thread, stopped)));
+        stops.sort_by_key(|stop| stop.connection);
+        stops
+    }
+
+    fn describe(&self, thread: usize, stopped: &StoppedThread) -> Stop {
+        let awaited = match (stopped.connection, stopped.busy_delay) {
+            (Some(at), Some(delay)) => {
+                let attempts = self.connections[at].attempts;
+                attempts
+                    .filter(|attempts| attempts.lag < delay)
+                    .map(|attempts| (at, attempts.request))
+            }
+            // A holder that sleeps itself can outlast the sleep between two attempts.
+            _ => stopped
+                .retried
+                .filter(|(at, request)| self.age(*at, *request).is_zero()),
+        };
+        let holders = awaited
+            .into_iter()
+            .flat_map(|(at, request)| self.holders(at, request));
+        let blockers = Vec::from_iter(holders.map(|holder| (holder.program, holder.number)));
+        let is_blocked = !blockers.is_empty();
+        let postponement = if is_blocked && stopped.busy_delay.is_some() {
+            Some(u32::MAX)
+        } else {
+            (is_blocked || stopped.yields > self.rules.sleeps).then_some(stopped.yields)
+        };
+        Stop {
+            connection: stopped.connection.map(|at| self.connections[at].number),
+            thread,
+            blockers,
+            postponement,
+        }
+    }
+
+    /// Returns whether a stopped thread has been refused a lock, which it is going to ask for again.
+    pub fn has_waiter(&self) -> bool {
+        let mut stopped = self
+            .programs
+            .values()
+            .flat_map(|program| program.stopped.values());
+        stopped.any(|stopped| stopped.busy_delay.is_some() || stopped.retried.is_some())
+    }
+
+    /// Returns whether a connection of a program holds the write lock.
+    pub fn is_writing(&self, program: usize) -> bool {
+        let mut connections = self.connections.iter();
+        connections.any(|connection| connection.program == program && connection.is_writing())
+    }
+
+    /// Returns how far the times in the database can be ahead of the real clock, because sleeps were skipped.
+    pub fn clock_lead(&self) -> Duration {
+        self.lead_at_write
+    }
+
+    /// Returns the operations since the last call. All programs must be idle.
+    pub fn take_accesses(&mut self) -> Accesses {
+        (0..self.connections.len()).for_each(|at| self.end_unless_waiting(at));
+        let held = self
+            .connections
+            .iter()
+            .map(|connection| connection.locks.exclusive & WRITE_LOCKS);
+        let writers = Vec::from_iter(held.enumerate().filter(|(_, locks)| *locks != 0));
+        let has_changed = writers != self.writers;
+        self.accesses.conflicts_with_readers |= has_changed;
+        self.accesses.has_written |= self.is_dirty && has_changed;
+        self.is_dirty &= !writers.is_empty();
+        self.writers = writers;
+        std::mem::take(&mut self.accesses)
+    }
+
+    /// Lets a stopped thread pass when it repeats its call. Returns how far the program's wall clock must be
+    /// ahead of the real one in addition to `now`, so that it reads no row from its future.
+    pub(crate) fn allow(&mut self, program: usize, thread: usize, now: Duration) -> Duration {
+        let program = self.programs.entry(program).or_default();
+        // Only the background threads of a runtime have slept while this one was stopped.
+        program.clock = now;
+        if let Some(stopped) = program.stopped.get_mut(&thread) {
+            stopped.may_proceed = true;
+        }
+        program.lead = program.lead.max(self.lead_at_write.saturating_sub(now));
+        program.lead
+    }
+
+    /// Decides on a system call.
+    pub(crate) fn decide(&mut self, caller: Caller, operation: Operation) -> Decision {
+        let stopped = &mut self.program(caller).stopped;
+        // A signal has interrupted the wait.
+        if stopped
+            .get(&caller.thread)
+            .is_some_and(|stopped| !stopped.may_proceed)
+        {
+            return Decision::Stop;
+        }
+        let is_resumed = stopped.remove(&caller.thread).is_some();
+        let may_stop = !is_resumed && self.rules.level > StopLevel::None;
+        // The background threads of a runtime sleep all the time, which says nothing about the application.
+        if !matches!(operation, Operation::Sleep(_)) {
+            self.account_for_sleep(caller);
+        }
+        match operation {
+            Operation::Lock(descriptor, request, header) => {
+                let part = header.map_or(Part::Database, |_| Part::Index);
+                let at = self.connection(caller, descriptor, part);
+                self.lock(caller, at, request, header, may_stop)
+            }
+            Operation::Write(part) => self.write(caller, part, may_stop),
+            Operation::Sleep(duration) => self.sleep(caller, duration, is_resumed),
+            Operation::ChangeOtherFile if !self.program(caller).has_slept => Decision::Execute,
+            _ if may_stop => self.stop(caller, None, None),
+            _ => {
+                self.accesses.has_locked_other_file |=
+                    matches!(operation, Operation::LockOtherFile);
+                for connection in &mut self.connections {
+                    connection.stops_before_end |=
+                        connection.program == caller.program && connection.is_writing();
+                }
+                Decision::Execute
+            }
+        }
+    }
+
+    /// Answers `F_GETLK`: returns the mode of another connection's lock that is in the way of a request.
+    pub(crate) fn test(
+        &mut self,
+        caller: Caller,
+        descriptor: i32,
+        part: Part,
+        request: LockRequest,
+    ) -> Mode {
+        let at = self.connection(caller, descriptor, part);
+        match self.holders(at, request).next() {
+            None => Mode::Unlocked,
+            Some(holder) if holder.locks.exclusive & request.locks != 0 => Mode::Exclusive,
+            Some(_) => Mode::Shared,
+        }
+    }
+
+    /// Notes that a thread uses a descriptor of the database file. SQLite examines that descriptor just before
+    /// it opens the `-shm` file, which shows to which connection the new descriptor belongs.
+    pub(crate) fn select(&mut self, caller: Caller, descriptor: i32) {
+        if let Some(&(at, _)) = self.descriptors.get(&(caller.process, descriptor)) {
+            self.program(caller).current.insert(caller.thread, at);
+        }
+    }
+
+    /// Releases the locks of a descriptor that is being closed.
+    pub(crate) fn close(&mut self, process: i32, descriptor: i32) {
+        if let Some((at, part)) = self.descriptors.remove(&(process, descriptor)) {
+            let connection = &mut self.connections[at];
+            self.accesses.has_used_locks |= connection.locks.has(!0);
+            connection
+                .locks
+                .set(LockRequest::new(part, Mode::Unlocked, 0, 0));
+        }
+    }
+
+    /// Releases the locks of a process that has ended, or has executed another program.
+    pub(crate) fn close_all(&mut self, process: i32) {
+        let open = self
+            .descriptors
+            .keys()
+            .filter(|(owner, _)| *owner == process);
+        for (_, descriptor) in Vec::from_iter(open.copied()) {
+            self.close(process, descriptor);
+        }
+    }
+
+    /// Forgets the stop of a thread that has ended.
+    pub(crate) fn end_thread(&mut self, caller: Caller) {
+        self.program(caller).stopped.remove(&caller.thread);
+    }
+
+    fn program(&mut self, caller: Caller) -> &mut Program {
+        self.programs.entry(caller.program).or_default()
+    }
+
+    /// Returns the index of a descriptor's connection, which is added if it is new.
+    fn connection(&mut self, caller: Caller, descriptor: i32, part: Part) -> usize {
+        let key = (caller.process, descriptor);
+        let current = self.program(caller).current.get(&caller.thread).copied();
+        let known = self.descriptors.get(&key).map(|(at, _)| *at);
+        let at = known
+            .or(current.filter(|_| part == Part::Index))
+            .unwrap_or_else(|| {
+                let earlier = self
+                    .connections
+                    .iter()
+                    .filter(|other| other.program == caller.program);
+                self.connections
+                    .push(Connection::new(caller.program, earlier.count()));
+                self.connections.len() - 1
+            });
+        self.connections[at].is_in_wal_mode |= part == Part::Index;
+        self.descriptors.insert(key, (at, part));
+        self.program(caller).current.insert(caller.thread, at);
+        if let Some(previous) = current.filter(|previous| *previous != at) {
+            self.end_unless_waiting(previous);
+        }
+        self.file_use.is_locked = true;
+        at
+    }
+
+    /// Returns the connections that are in the way of a request of the connection `at`.
+    fn holders(&self, at: usize, request: LockRequest) -> impl Iterator<Item = &Connection> {
+        let others = self
+            .connections
+            .iter()
+            .enumerate()
+            .filter(move |(other, _)| *other != at);
+        others
+            .map(|(_, holder)| holder)
+            .filter(move |holder| holder.locks.conflicts(request) != 0)
+    }
+
+    /// Returns how long those connections have slept with their locks.
+    fn age(&self, at: usize, request: LockRequest) -> Duration {
+        let ages = self
+            .holders(at, request)
+            .map(|holder| holder.locks.age(request));
+        ages.max().unwrap_or_default()
+    }
+
+    /// Adds the time for which a program has slept since its last call to its locks, and to their waiters.
+    fn account_for_sleep(&mut self, caller: Caller) {
+        let program = self.program(caller);
+        let slept = caller
+            .now
+            .saturating_sub(std::mem::replace(&mut program.clock, caller.now));
+        if slept < SHORTEST_SLEEP {
+            return;
+        }
+        program.has_slept = true;
+        for at in 0..self.connections.len() {
+            let is_delayed = self.connections[at].attempts.is_some_and(|attempts| {
+                let mut holders = self.holders(at, attempts.request);
+                !attempts.is_expiring && holders.any(|holder| holder.program == caller.program)
+            });
+            let connection = &mut self.connections[at];
+            if let Some(attempts) = connection.attempts.as_mut().filter(|_| is_delayed) {
+                attempts.lag += slept;
+            }
+            if connection.program == caller.program && connection.blocks_commits() {
+                connection.locks.add_sleep(slept);
+                connection.stops_before_end = true;
+                self.accesses.conflicts_with_readers = true;
+            }
+        }
+    }
+
+    fn stop(
+        &mut self,
+        caller: Caller,
+        connection: Option<usize>,
+        busy_delay: Option<Duration>,
+    ) -> Decision {
+        if let Some(&at) = self.program(caller).current.get(&caller.thread) {
+            self.end_unless_waiting(at);
+        }
+        if let Some(at) = connection {
+            self.connections[at].stops_before_end = false;
+        }
+        let program = self.program(caller);
+        let has_slept = std::mem::take(&mut program.has_slept);
+        let refused = program.refused.take();
+        let has_yielded = has_slept || refused.is_some();
+        program.yields += u32::from(has_yielded);
+        let stopped = StoppedThread {
+            connection,
+            busy_delay,
+            retried: refused.filter(|_| has_slept),
+            yields: if has_yielded { program.yields } else { 0 },
+            may_proceed: false,
+        };
+        program.stopped.insert(caller.thread, stopped);
+        Decision::Stop
+    }
+
+    /// Concludes that a connection has given up a lock, unless its busy handler has slept since the refusal.
+    fn end_unless_waiting(&mut self, at: usize) {
+        let connection = &mut self.connections[at];
+        let Some(attempts) = connection.attempts.take_if(|attempts| !attempts.has_slept) else {
+            return;
+        };
+        if attempts.is_probe {
+            let needed = Connection::level_without_waiting(attempts.request, attempts.role);
+            self.accesses.needed_level = self.accesses.needed_level.max(needed);
+        } else if attempts.refusal.is_some() {
+            // A `COMMIT` that has failed can be tried again.
+            connection.stops_before_end = connection.is_writing();
+            self.accesses.refusal = attempts.refusal;
+            self.programs.entry(connection.program).or_default().refused =
+                Some((at, attempts.request));
+        }
+    }
+
+    fn lock(
+        &mut self,
+        caller: Caller,
+        at: usize,
+        request: LockRequest,
+        header: Option<IndexHeader>,
+        may_stop: bool,
+    ) -> Decision {
+        let StopRules { level, probes, .. } = self.rules;
+        let role = self.connections[at].role_of(request);
+        if request.mode != Mode::Unlocked && role != Role::Release {
+            self.end_unless_waiting(at);
+        }
+        let connection = &mut self.connections[at];
+        if may_stop && connection.stops_before(request, level) {
+            if role == Role::Begin {
+                connection.snapshot = header;
+            }
+            return self.stop(caller, Some(at), None);
+        }
+        if role == Role::Begin && !may_stop {
+            connection.begin_transaction(header);
+        }
+        let is_blocked = self.holders(at, request).next().is_some();
+        let connection = &mut self.connections[at];
+        // A connection in WAL mode that closes tries to keep readers out. Those that wait do not notice that.
+        let is_noticed = role == Role::Commit || level == StopLevel::AllLocks;
+        self.accesses.has_used_locks = true;
+        self.accesses.conflicts_with_readers |= role == Role::Checkpoint
+            || (is_noticed && request.is(Mode::Exclusive, PENDING | SHARED));
+        if is_blocked || (probes && connection.needs_probe(request, level)) {
+            let is_essential = matches!(role, Role::Write | Role::Commit)
+                || request.is(Mode::Shared, PENDING | SHARED);
+            self.add_attempt(
+                at,
+                request,
+                is_essential.then_some(Refusal::Busy),
+                !is_blocked,
+            );
+            return Decision::Refuse;
+        }
+        if role == Role::Write && header.is_some() && header != connection.snapshot {
+            // SQLite is going to see the new header, and to release the lock at once.
+            self.add_attempt(at, request, Some(Refusal::StaleSnapshot), false);
+            return Decision::Succeed;
+        }
+        self.accesses.has_begun |= role == Role::Begin;
+        self.accesses.has_write_locked |= role == Role::Write;
+        connection.grant(request, header, level);
+        Decision::Succeed
+    }
+
+    /// Records that a connection has not got a lock.
+    fn add_attempt(
+        &mut self,
+        at: usize,
+        request: LockRequest,
+        refusal: Option<Refusal>,
+        is_probe: bool,
+    ) {
+        let age = self.age(at, request);
+        let connection = &mut self.connections[at];
+        let earlier = connection.attempts;
+        // A busy handler that begins its transaction again may find a read mark in use, and takes another.
+        if earlier.is_some_and(|earlier| refusal.is_none() && earlier.refusal.is_some()) {
+            return;
+        }
+        connection.attempts = Some(Attempts {
+            request,
+            role: connection.role_of(request),
+            refusal,
+            count: earlier.map_or(1, |earlier| earlier.count + 1),
+            is_probe,
+            has_slept: false,
+            lag: earlier.map_or(age, |earlier| earlier.lag),
+            is_expiring: earlier.is_some_and(|earlier| earlier.is_expiring),
+        });
+    }
+
+    fn write(&mut self, caller: Caller, part: Part, may_stop: bool) -> Decision {
+        let is_callers = |connection: &Connection| connection.program == caller.program;
+        let mut connections = self.connections.iter();
+        let is_checkpoint = part == Part::Database
+            && connections
+                .any(|other| is_callers(other) && other.is_in_wal_mode && other.locks.has(SHARED));
+        let mut connections = self.connections.iter();
+        let writer = connections.position(|other| is_callers(other) && other.is_writing());
+        if may_stop && writer.is_some_and(|at| self.connections[at].stops_before_end) {
+            return self.stop(caller, writer, None);
+        }
+        if !is_checkpoint {
+            self.file_use.has_unknown_locking |= writer.is_none();
+            self.accesses.has_written = true;
+            self.is_dirty = true;
+            let program = self.program(caller);
+            program.yields = 0;
+            self.lead_at_write = program.lead + caller.now;
+        }
+        Decision::Execute
+    }
+
+    fn sleep(&mut self, caller: Caller, duration: Duration, is_resumed: bool) -> Decision {
+        let Some(&at) = self.program(caller).current.get(&caller.thread) else {
+            return Decision::Execute;
+        };
+        let is_busy = is_resumed || self.connections[at].recognize_busy_sleep(duration);
+        let Some(mut attempts) = self.connections[at].attempts.filter(|_| is_busy) else {
+            self.end_unless_waiting(at);
+            return Decision::Execute;
+        };
+        let decision = if self.holders(at, attempts.request).next().is_none() {
+            Decision::Succeed
+        } else if attempts.lag >= duration {
+            attempts.lag -= duration;
+            Decision::Succeed
+        } else if is_resumed || attempts.is_expiring || self.rules.level == StopLevel::None {
+            attempts.is_expiring = true;
+            Decision::Execute
+        } else {
+            self.stop(caller, Some(at), Some(duration))
+        };
+        self.connections[at].attempts = Some(attempts);
+        decision
+    }
+}
