@@ -159,6 +159,12 @@ impl Footprint {
         accesses.flat_map(|access| access.rows.values())
     }
 
+    /// Returns the values by which the step looks up rows, such as 7 for `WHERE id = 7`.
+    pub(crate) fn read_values(&self) -> BTreeSet<Arc<str>> {
+        let reads = self.accesses.values().flatten().filter(|a| !a.is_write);
+        reads.flat_map(|read| read.rows.values().cloned()).collect()
+    }
+
     /// Returns a copy whose patterns have only the values that satisfy `keeps`.
     pub(crate) fn with_values(&self, keeps: impl Fn(&str) -> bool) -> Footprint {
         let mut copy = Footprint {

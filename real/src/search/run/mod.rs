@@ -21,7 +21,7 @@ use rowlock_scenarios::Case;
 
 pub(crate) use self::footprint::{Footprint, Object, Pattern};
 pub(crate) use self::path::{EnabledMoves, Move, Order, Path, Step, possible_work};
-pub(crate) use self::turns::{Turn, all_orders, distinct_orders};
+pub(crate) use self::turns::{Turn, all_orders, distinct_orders, turn_names};
 use super::options::SearchOptions;
 use crate::activity::{Activity, Errors};
 use crate::halt::{Discarded, Halt, Retry};

@@ -35,6 +35,15 @@ fn turns(case: &Case) -> Vec<Turn> {
     turns
 }
 
+/// Returns the name of each turn, as in [`SerialRun::order`](rowlock_oracle::SerialRun::order).
+pub(crate) fn turn_names(case: &Case, order: &[Turn]) -> Vec<Arc<str>> {
+    let name = |turn: &Turn| {
+        let group = &case.processes[turn.process].group;
+        Arc::clone(turn.request.as_ref().unwrap_or(group))
+    };
+    order.iter().map(name).collect()
+}
+
 /// Returns the serial orders that differ in more than the exchange of identical processes. If there
 /// are many, each kind of turn comes first in one of them.
 pub(crate) fn distinct_orders(case: &Case) -> Vec<Vec<Turn>> {

@@ -22,6 +22,7 @@ mod serial;
 #[cfg(test)]
 mod tests;
 mod unfolding;
+mod variation;
 
 use std::ops::ControlFlow;
 

@@ -78,7 +78,10 @@ impl<'a> StageResults<'a> {
     fn verdict(&self, result: Result<Verdict, Halt>) -> Result<Verdict, Halt> {
         let has_unreproduced = self.findings.has_unreproduced;
         let verdict = match result {
-            Err(Halt::Limit(reason)) => return Ok(self.search.stopped(reason, has_unreproduced)),
+            Err(Halt::Limit(reason)) => {
+                let varies = self.serial.variation.evidence.is_some();
+                return Ok(self.search.stopped(reason, has_unreproduced || varies));
+            }
             // Neither the loss of the server nor Ctrl-C, which also ends the programs, may cost a finding.
             Err(Halt::Error(error))
                 if self.findings.violations().next().is_some()

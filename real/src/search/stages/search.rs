@@ -4,7 +4,8 @@
 //! moves the processes in lockstep. The [`Unfolding`] then chooses the runs that cover all orders with one
 //! preemption, with two, and with any number. A scan asks for one preemption, and starts with a serial order.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use rowlock_model::ErrorClass;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
@@ -16,6 +17,7 @@ use super::counterexample::Counterexample;
 use super::pauses::{PausedRuns, promising_orders};
 use super::serial::SerialRuns;
 use super::unfolding::Unfolding;
+use super::variation::diverging_keys;
 use crate::activity::Activity;
 use crate::halt::{Discarded, Halt, Retry};
 use crate::search::options::{Orders, SearchOptions};
@@ -48,6 +50,8 @@ pub(crate) struct Search<'a> {
     fruitless_runs: u32,
     /// Whether an order has had other results than an earlier run predicted.
     has_diverged: bool,
+    /// The [`diverging_keys`] of the lockstep.
+    diverging_keys: BTreeSet<Arc<str>>,
     warm_ups: u32,
     /// See [`RunRecord::doubt`].
     doubt: Option<String>,
@@ -65,6 +69,7 @@ impl<'a> Search<'a> {
             completed_bounds: 0,
             fruitless_runs: 0,
             has_diverged: false,
+            diverging_keys: BTreeSet::new(),
             warm_ups: 0,
             doubt: None,
         }
@@ -90,6 +95,7 @@ impl<'a> Search<'a> {
                 return Err(Halt::Retry(Retry::WarmUp));
             }
             let Some(prefix) = self.next_prefix()? else {
+                self.check_variation(runner, serial)?;
                 return Ok(None);
             };
             self.fruitless_runs += 1;
@@ -98,6 +104,26 @@ impl<'a> Search<'a> {
                 return Ok(Some(found));
             }
         }
+    }
+
+    /// Keeps a search that has run all its orders from passing if the processes [vary](super::variation).
+    fn check_variation(
+        &mut self,
+        runner: &mut dyn Runner,
+        serial: &mut SerialRuns,
+    ) -> Result<(), Halt> {
+        let SearchOptions { case, test, .. } = *self.options;
+        let variation = &mut serial.variation;
+        // A scan has many races, and uses only the serial runs that it has made anyway.
+        if test.is_none() && case.has_programs() {
+            let mut keys = self.diverging_keys.iter();
+            let has_diverging_copies = keys.any(|key| self.unfolding.is_stable(key));
+            variation.repeat_suspects(runner, self.options, has_diverging_copies)?;
+        }
+        if let Some(reason) = variation.evidence.clone() {
+            self.activity.add_gap(reason);
+        }
+        Ok(())
     }
 
     /// Returns the start of the next run, or `None` if the search is complete.
@@ -165,6 +191,9 @@ impl<'a> Search<'a> {
         self.pauses.add(runner, options, &run, found.last());
         if run.path.is_lockstep && options.orders == Orders::Promising {
             self.promising = promising_orders(runner, options, &run).into();
+        }
+        if run.path.is_lockstep {
+            self.diverging_keys = diverging_keys(options.case, &run);
         }
         let sent = run.events.iter().flat_map(|event| &event.statement);
         self.counts.statements += sent.count() as u64;
@@ -252,11 +281,11 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the verdict of a search that a limit has stopped, with the bound that it has completed.
-    /// It claims no bound if it `has_unreproduced` findings, since one of those may lie within that.
-    pub(super) fn stopped(&self, reason: String, has_unreproduced: bool) -> Verdict {
+    /// It claims no bound if it `has_unrepeatable` runs, since a violation may then lie within that.
+    pub(super) fn stopped(&self, reason: String, has_unrepeatable: bool) -> Verdict {
         let runs = SearchStage::AfterRuns(self.counts.executions);
         let reason = IncompleteReason::Stopped(reason).at(runs);
-        let is_sound = self.verdict() == Verdict::Holds && !has_unreproduced;
+        let is_sound = self.verdict() == Verdict::Holds && !has_unrepeatable;
         Verdict::Incomplete(match BOUNDS[..self.completed_bounds].last() {
             Some(bound) if is_sound => reason.at(SearchStage::AfterPreemptions(*bound)),
             _ => reason,

@@ -13,17 +13,14 @@ use rowlock_oracle::{
 };
 use rowlock_scenarios::Case;
 
+use super::variation::{EXTRA_REPETITIONS, VariationCheck};
 use crate::activity::Errors;
 use crate::halt::{Halt, Retry};
 use crate::search::options::RecordedTest;
 use crate::search::run::{
     Processes, Runner, SerialPlan, Turn, all_orders, describe_instability, distinct_orders,
-    optional,
+    optional, turn_names,
 };
-
-/// How often an order is repeated after the perturbed run if that has another outcome, or if a
-/// number with a fraction varies.
-const EXTRA_REPETITIONS: usize = 6;
 
 /// The results of running the processes of a case one after another.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +29,7 @@ pub(crate) struct SerialRuns {
     pub(crate) oracle: Option<Oracle>,
     /// The errors that the processes have received.
     pub(crate) errors: Errors,
+    pub(super) variation: VariationCheck,
     exemptions: &'static [Exemption<'static>],
     /// The outcome of each prefix of each order.
     prefixes: Vec<SerialRun>,
@@ -67,12 +65,13 @@ pub(crate) fn run_serial_orders(
         serial.add(runner, case, order, &expected)?;
     }
     if let Some(first) = serial.orders.first() {
-        let mut others = BTreeSet::from_iter(serial.orders.iter().map(|order| names(case, order)));
-        others.remove(&names(case, first));
+        let mut others =
+            BTreeSet::from_iter(serial.orders.iter().map(|order| turn_names(case, order)));
+        others.remove(&turn_names(case, first));
         serial.unperturbed = distinct_orders(case);
         serial
             .unperturbed
-            .retain(|order| others.remove(&names(case, order)));
+            .retain(|order| others.remove(&turn_names(case, order)));
         serial.exemptions = test.map_or(&[], |test| test.exemptions);
         serial.oracle = Some(serial.make_oracle(case, &[])?);
     }
@@ -116,27 +115,26 @@ fn with_expectations(
     orders.into_iter().map(pair).collect()
 }
 
-/// Returns the name of each turn, as in [`SerialRun::order`].
-fn names(case: &Case, order: &[Turn]) -> Vec<Arc<str>> {
-    let name = |turn: &Turn| {
-        let group = &case.processes[turn.process].group;
-        Arc::clone(turn.request.as_ref().unwrap_or(group))
-    };
-    order.iter().map(name).collect()
-}
-
 /// Returns the outcome of an order that has ended before.
-fn repeat(runner: &mut dyn Runner, order: &[Turn]) -> Result<Run, Halt> {
+fn repeat(
+    runner: &mut dyn Runner,
+    variation: &mut VariationCheck,
+    order: &[Turn],
+) -> Result<Run, Halt> {
     let plan = SerialPlan::new(order, Processes::Usual);
-    runner.run_serial(&plan)?.into_outcome()
+    variation.run(runner, &plan)?.into_outcome()
 }
 
 /// Returns the outcome of an order with other generated keys. There is none if a process then waits for a
 /// row that does not exist.
-fn repeat_perturbed(runner: &mut dyn Runner, order: &[Turn]) -> Result<Option<Run>, Halt> {
+fn repeat_perturbed(
+    runner: &mut dyn Runner,
+    variation: &mut VariationCheck,
+    order: &[Turn],
+) -> Result<Option<Run>, Halt> {
     let mut plan = SerialPlan::new(order, Processes::Usual);
     plan.is_perturbed = true;
-    Ok(runner.run_serial(&plan)?.into_outcome().ok())
+    Ok(variation.run(runner, &plan)?.into_outcome().ok())
 }
 
 /// Returns whether a value that varies can cause a finding. It cannot if the data is that of a serial run.
@@ -155,10 +153,10 @@ impl SerialRuns {
     ) -> Result<(), Halt> {
         let mut plan = SerialPlan::new(&order, Processes::Usual);
         plan.expected = expected;
-        let record = runner.run_serial(&plan)?;
+        let record = self.variation.run(runner, &plan)?;
         for (length, run) in record.outcomes.into_iter().enumerate() {
             self.prefixes.push(SerialRun {
-                order: names(case, &order[..length]),
+                order: turn_names(case, &order[..length]),
                 is_complete: length == order.len(),
                 run,
             });
@@ -252,13 +250,14 @@ impl SerialRuns {
         let Some(order) = self.orders.first().filter(|_| !self.is_perturbed) else {
             return Ok(());
         };
-        let perturbed = repeat_perturbed(runner, order)?;
-        let mut repetitions = vec![perturbed.map_or_else(|| repeat(runner, order), Ok)?];
+        let perturbed = repeat_perturbed(runner, &mut self.variation, order)?;
+        let mut repetitions =
+            vec![perturbed.map_or_else(|| repeat(runner, &mut self.variation, order), Ok)?];
         let mut oracle = self.make_oracle(case, &repetitions)?;
         // Unlike the simulator, a server draws new random numbers in every run.
         if oracle.has_varying_fractions() || oracle.instability().is_some() {
             for _ in 0..EXTRA_REPETITIONS {
-                repetitions.push(repeat(runner, order)?);
+                repetitions.push(repeat(runner, &mut self.variation, order)?);
             }
             // The oracle lets times differ by the period that ends with the first of them.
             repetitions[0].end_micros = repetitions[EXTRA_REPETITIONS].end_micros;
@@ -322,11 +321,12 @@ impl SerialRuns {
     fn perturb_other_orders(&mut self, runner: &mut dyn Runner, case: &Case) -> Result<bool, Halt> {
         let mut runs = Vec::new();
         for order in &self.unperturbed {
-            let Some(outcome) = optional(repeat_perturbed(runner, order))? else {
+            let Some(outcome) = optional(repeat_perturbed(runner, &mut self.variation, order))?
+            else {
                 break;
             };
             runs.extend(outcome.map(|run| SerialRun {
-                order: names(case, order),
+                order: turn_names(case, order),
                 is_complete: true,
                 run,
             }));
@@ -352,7 +352,7 @@ impl SerialRuns {
         // Only the first order can show that the oracle is stable after all.
         let closest = oracle.closest_order(outcome);
         let closest = closest.filter(|_| oracle.instability().is_none());
-        let is_closest = |order: &Vec<Turn>| closest == Some(&names(case, order)[..]);
+        let is_closest = |order: &Vec<Turn>| closest == Some(&turn_names(case, order)[..]);
         let order = distinct_orders(case).into_iter().find(is_closest);
         let order = order.unwrap_or_else(|| self.orders[0].clone());
         let end_micros = self.complete().last().map_or(0, |run| run.end_micros);
@@ -365,13 +365,13 @@ impl SerialRuns {
             needed = needed.max(known + 1);
         }
         while repetitions.len() < needed
-            && let Some(run) = optional(repeat(runner, &order))?
+            && let Some(run) = optional(repeat(runner, &mut self.variation, &order))?
         {
             repetitions.push(run);
         }
         let has_run = repetitions.len() > known;
         if let Some(oracle) = self.oracle.take_if(|_| has_run) {
-            let order = names(case, &order);
+            let order = turn_names(case, &order);
             self.oracle = Some(oracle.with_repetitions(&order, repetitions, case.database));
         }
         Ok(has_run)

@@ -127,6 +127,12 @@ impl Unfolding {
         self.model.ends.len() as u64
     }
 
+    /// Returns whether a value is taken to mean the same rows in every run, unlike a generated key.
+    pub(super) fn is_stable(&self, value: &str) -> bool {
+        let is_small = value.len() < 5 && value.parse::<i16>().is_ok();
+        is_small || self.stable_values.contains(value)
+    }
+
     /// Adds a run. Returns whether its results agree with the predictions, apart from those that may vary.
     pub(super) fn add(&mut self, path: Path) -> bool {
         let values = path.steps.iter().flat_map(|step| step.footprint.values());
@@ -170,10 +176,7 @@ impl Unfolding {
         let mut is_predicted = true;
         for at in 0..self.paths[path].steps.len() {
             let step = &self.paths[path].steps[at];
-            let is_small = |value: &str| value.len() < 5 && value.parse::<i16>().is_ok();
-            let footprint = step
-                .footprint
-                .with_values(|v| is_small(v) || self.stable_values.contains(v));
+            let footprint = step.footprint.with_values(|v| self.is_stable(v));
             let choice = step.choice;
             let known = self.candidates(&state, step.choice);
             let event = match known.iter().find(|event| self.has_result(**event, step)) {

@@ -26,6 +26,8 @@ pub(super) enum Operation {
     Write(&'static str),
     /// Adds one to `n` atomically.
     Increment(&'static str),
+    /// Does the same in the [second row](Application::add_second_rows).
+    IncrementSecond(&'static str),
     /// Sets `n` to a constant.
     Set(&'static str, i64),
     /// Sets `n` to a token that no other statement or run has.
@@ -56,7 +58,7 @@ impl Operation {
             Write(table) | Set(table, _) | SetToken(table) | SetFraction(table) => {
                 format!("UPDATE {table} SET n = $1")
             }
-            Increment(table) => format!("UPDATE {table} SET n = n + 1"),
+            Increment(table) | IncrementSecond(table) => format!("UPDATE {table} SET n = n + 1"),
             Insert(table, _) => format!("INSERT INTO {table} (n) VALUES ($1)"),
             Lock => "SELECT pg_advisory_lock(1)".to_owned(),
             Unlock => "SELECT pg_advisory_unlock(1)".to_owned(),
@@ -70,6 +72,7 @@ impl Operation {
             Read(table)
             | Write(table)
             | Increment(table)
+            | IncrementSecond(table)
             | Set(table, _)
             | SetToken(table)
             | SetFraction(table)
@@ -156,6 +159,14 @@ impl<'a> Application<'a> {
             breaches: Vec::new(),
             waits: 0,
         }
+    }
+
+    /// Makes every table start with the row `(0, 0)` too.
+    pub(super) fn add_second_rows(&mut self) {
+        for table in self.tables.values_mut() {
+            table.rows.push([Value::Int(0), Value::Int(0)].into());
+        }
+        self.initial = self.tables.values().cloned().collect();
     }
 
     pub(super) fn status(&self, process: usize) -> Option<u16> {
@@ -246,6 +257,9 @@ impl<'a> Application<'a> {
             match operation {
                 Write(_) => rows[0] = first_row(Value::Int(process.reads.last().unwrap_or(&0) + 1)),
                 Increment(_) => rows[0] = first_row(Value::Int(number(&rows[0][1]) + 1)),
+                IncrementSecond(_) => {
+                    rows[1] = [Value::Int(0), Value::Int(number(&rows[1][1]) + 1)].into()
+                }
                 Set(_, value) => rows[0] = first_row(Value::Int(value)),
                 SetToken(_) => {
                     let token = xxh3_128(&(self.micros + self.events.len() as i64).to_le_bytes());

@@ -13,6 +13,7 @@ mod retries;
 mod runner;
 mod search;
 mod serial;
+mod variation;
 
 use std::ops::ControlFlow;
 use std::rc::Rc;

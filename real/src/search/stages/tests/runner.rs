@@ -81,6 +81,8 @@ pub(super) struct ModelRunner {
     pub(super) programs: Vec<Vec<Operation>>,
     pub(super) test: Option<RecordedTest>,
     pub(super) is_warm: bool,
+    /// See [`Application::add_second_rows`].
+    pub(super) has_second_rows: bool,
     /// The errors that every serial run reports.
     pub(super) serial_errors: Errors,
     pub(super) micros_per_call: i64,
@@ -110,6 +112,7 @@ impl ModelRunner {
             programs: programs.iter().map(|program| program.to_vec()).collect(),
             test: None,
             is_warm: false,
+            has_second_rows: false,
             serial_errors: Errors::new(),
             micros_per_call: 1_000_000,
             edit: |_, _| {},
@@ -198,6 +201,9 @@ impl ModelRunner {
         let expected = plan.expected.iter().map(|turn| turn.process).collect();
         self.serial_orders.push((order.clone(), expected));
         let mut application = Application::new(&self.case, &programs, self.micros());
+        if self.has_second_rows {
+            application.add_second_rows();
+        }
         if plan.is_perturbed {
             application.last_key += 1_000;
         }
@@ -325,6 +331,9 @@ impl Runner for ModelRunner {
             other => panic!("a search has no use for {other:?}"),
         })?;
         let mut application = Application::new(&self.case, &programs, self.micros());
+        if self.has_second_rows {
+            application.add_second_rows();
+        }
         let mut record = follow(&mut application, plan);
         let statuses =
             Vec::from_iter((0..programs.len()).map(|process| application.status(process)));
