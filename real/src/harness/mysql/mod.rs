@@ -1,7 +1,7 @@
 //! The live harness for MySQL and MariaDB.
 //!
-//! Both servers detect deadlocks immediately and choose the victim by a fixed rule, so schedules do
-//! not plan victims here. The two report lock waits differently; see [`waits`].
+//! Both servers detect deadlocks without a timeout and choose the victim by a fixed rule, so schedules
+//! do not plan victims here. The two report lock waits differently; see [`waits`].
 
 mod waits;
 
@@ -267,7 +267,8 @@ impl MySqlHarness {
         Ok(Duration::from_secs(2))
     }
 
-    /// Returns the sessions in `busy` that the server does not report as blocked.
+    /// Returns the sessions in `busy` that the server does not report as blocked. All of them count as
+    /// running while the server has yet to choose the victim of a deadlock.
     pub(crate) async fn running(
         &mut self,
         busy: &[(SessionId, i64)],
@@ -283,9 +284,12 @@ impl MySqlHarness {
         if !running(&blocked).is_empty() {
             return Ok(running(&blocked));
         }
-        // MySQL detects cycles in a background thread shortly after a wait begins. Until then, a
-        // deadlock victim looks like any other blocked session.
+        // A session can be listed as waiting just before it checks for a deadlock itself.
         tokio::time::sleep(Duration::from_millis(5)).await;
+        // If the server chooses its victim before this query, the next one shows that session as running.
+        if busy.len() > 1 && waits::has_pending_deadlock(&mut self.observer).await? {
+            return Ok(running(&[]));
+        }
         Ok(running(
             &self.wait_tracker.blocked(&mut self.observer).await?,
         ))

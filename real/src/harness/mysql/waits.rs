@@ -283,6 +283,34 @@ async fn mysql_row_waits(observer: &mut MySqlConn) -> Result<Vec<Wait>, HarnessE
     Ok(waits)
 }
 
+/// Returns whether MySQL is certain to end some wait for a row with a deadlock error. It looks for cycles in a
+/// background thread, and until that thread has run, the victim looks like any other blocked session.
+/// MariaDB has no such thread.
+pub(super) async fn has_pending_deadlock(observer: &mut MySqlConn) -> Result<bool, HarnessError> {
+    if observer.dialect() == Dialect::MariaDb {
+        return Ok(false);
+    }
+    let sql = "SELECT requesting_engine_transaction_id, blocking_engine_transaction_id \
+        FROM performance_schema.data_lock_waits WHERE @@innodb_deadlock_detect";
+    let result = observer_query(observer, sql).await?;
+    let edges = Vec::from_iter(result.rows.iter().map(|row| (&row[0], &row[1])));
+    Ok(has_knot(edges))
+}
+
+/// Returns whether some transactions wait only for each other. Each edge is a waiter and one of its blockers.
+///
+/// A cycle is not enough. InnoDB follows only one blocker of each waiter, so it may overlook a cycle for as long
+/// as a member also waits for a transaction outside it.
+fn has_knot<T: Copy + PartialEq>(mut edges: Vec<(T, T)>) -> bool {
+    loop {
+        let is_waiting = |transaction| edges.iter().any(|(waiter, _)| *waiter == transaction);
+        let Some(&(excluded, _)) = edges.iter().find(|(_, blocker)| !is_waiting(*blocker)) else {
+            return !edges.is_empty();
+        };
+        edges.retain(|(waiter, _)| *waiter != excluded);
+    }
+}
+
 /// Adds blockers to the entry for `waiter`, creating it if necessary.
 fn add_blockers(
     waits: &mut Vec<Wait>,
@@ -410,6 +438,14 @@ fn ints(result: &QueryResult) -> Vec<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deadlock_is_pending_if_transactions_wait_only_for_each_other() {
+        assert!(has_knot(vec![(1, 2), (2, 1)]));
+        assert!(has_knot(vec![(1, 2), (2, 3), (3, 1), (4, 1), (4, 5)]));
+        assert!(!has_knot(vec![(1, 2), (2, 3)]));
+        assert!(!has_knot(vec![(1, 2), (2, 1), (2, 3)]));
+    }
 
     #[test]
     fn conflicts_are_symmetric() {
