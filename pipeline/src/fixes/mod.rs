@@ -130,6 +130,7 @@ impl Checker<'_> {
         })?;
         fixes.unchecked = advice.and_then(|advice| advice.unchecked);
         fixes.is_out_of_time = fixes.is_cut_short && deadline.is_some_and(|at| limits::now() >= at);
+        fixes.is_interrupted = fixes.is_cut_short && supervise::is_interrupted();
         report.fixes = Some(fixes);
         Ok(())
     }

@@ -41,6 +41,9 @@ pub struct Fixes {
     /// Whether the time limit has done so.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_out_of_time: bool,
+    /// Whether the user has stopped the trials, as with Ctrl-C.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_interrupted: bool,
     /// Whether a scan with a time budget has left the trials to a later race, which has not taken place.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_postponed: bool,

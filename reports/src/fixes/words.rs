@@ -282,6 +282,7 @@ impl Fixes {
                 "the rows of some tests are unknown, and might violate a unique index"
             }
             None if self.is_postponed => "the scan ended before its turn; repeat this race alone",
+            None if self.is_interrupted => "the search for a fix was interrupted",
             None if self.is_out_of_time => "the time limit ended the search for a fix",
             None if self.is_cut_short => "the search for a fix reached its limit",
             None if self.tried > 0 => "no change has passed its trial",
@@ -293,6 +294,17 @@ impl Fixes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_interrupted_search_is_not_said_to_have_reached_a_limit() {
+        let fixes = Fixes {
+            is_cut_short: true,
+            is_interrupted: true,
+            ..Fixes::default()
+        };
+        let reason = "the search for a fix was interrupted";
+        assert_eq!(fixes.shortfall().as_deref(), Some(reason));
+    }
 
     #[test]
     fn a_postponed_fix_is_not_said_to_have_failed_or_run_out_of_time() {
