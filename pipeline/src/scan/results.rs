@@ -115,7 +115,12 @@ impl Results {
     }
 
     fn store(&mut self, at: Position, spec: &RaceSpec, mut report: RaceReport) {
-        match (self.reports.remove(&at), report.coverage.clone()) {
+        let earlier = self.reports.remove(&at);
+        let mut cost = report.cost;
+        if let Some(earlier) = &earlier {
+            cost += earlier.cost;
+        }
+        match (earlier, report.coverage.clone()) {
             // By now the budget may be used up, or the tokens of the test may have expired.
             (Some(earlier), Coverage::Skipped(reason)) => {
                 report = earlier;
@@ -136,6 +141,7 @@ impl Results {
             }
             (None, _) => {}
         }
+        report.cost = cost;
         self.reports.insert(at, report);
     }
 
@@ -198,8 +204,12 @@ mod tests {
                 (1, 3, &expected)
             );
             assert_eq!(
-                [results.cost.all_runs, results.runs_by_basis["limit"]],
-                [10; 2]
+                [
+                    last.cost.all_runs,
+                    results.cost.all_runs,
+                    results.runs_by_basis["limit"]
+                ],
+                [10; 3]
             );
         }
     }
