@@ -212,8 +212,11 @@ impl Runner for ServerRunner<'_> {
             if plan.may_report(&record) {
                 // The loss of the server makes the programs fail too, which is no violation.
                 run.query("SELECT 1")?;
-                record.output = run.outputs()?;
-                record.stacks = run.stacks();
+                // The run that refutes a fix is not shown, and these two may start the programs again.
+                if policy.rewriter.is_none() {
+                    record.output = run.outputs()?;
+                    record.stacks = run.stacks();
+                }
             }
             let breach = record.breaches.last();
             let tracer = run.finish_tracing(case, breach.map(|b| &b.property), checks.failed);
