@@ -52,6 +52,14 @@ pub(crate) trait Backend {
         servers: &mut Servers,
     ) -> Result<Option<ConfirmationReport>, Failure>;
 
+    /// Checks that the backend can still be used. If it cannot, that explains why a search or a trial failed.
+    ///
+    /// # Errors
+    /// Fails if its database server has stopped.
+    fn check_alive(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Prepares to try fixes for the verdict of `found`, which the last search has returned.
     fn trials(&mut self, found: &Exploration, limits: &TrialLimits) -> Box<dyn Trials + '_>;
 }

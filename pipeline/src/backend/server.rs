@@ -231,7 +231,12 @@ impl Backend for Server<'_> {
             ..proxy_options(self.context, &self.searched, options, &stop)
         };
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
-        let outcome = match self.proxy.explore(&proxy_options) {
+        let result = self.proxy.explore(&proxy_options);
+        // Without a server, the setup and the programs fail too, through no fault of theirs.
+        if result.is_err() {
+            self.check_alive()?;
+        }
+        let outcome = match result {
             Ok(result) => {
                 let mut found = result.exploration.clone();
                 self.qualify(&mut found, result.inner_race.clone());
@@ -267,6 +272,10 @@ impl Backend for Server<'_> {
     ) -> Result<Option<ConfirmationReport>, Failure> {
         // It is the real server.
         Ok(None)
+    }
+
+    fn check_alive(&self) -> Result<(), Failure> {
+        real::check_alive(self.proxy)
     }
 
     fn trials(&mut self, found: &Exploration, limits: &TrialLimits) -> Box<dyn Trials + '_> {

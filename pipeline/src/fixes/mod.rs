@@ -128,6 +128,13 @@ impl Checker<'_> {
             let finding = (exploration, violation);
             find(selected.case, finding, surroundings, &mut *trials)
         })?;
+        // Every trial fails without a server, which says nothing about the changes.
+        if fixes.found.is_empty()
+            && let Err(failure) = backend.check_alive()
+        {
+            report.fixes = advice;
+            return Err(failure);
+        }
         fixes.unchecked = advice.and_then(|advice| advice.unchecked);
         fixes.is_out_of_time = fixes.is_cut_short && deadline.is_some_and(|at| limits::now() >= at);
         fixes.is_interrupted = fixes.is_cut_short && supervise::is_interrupted();

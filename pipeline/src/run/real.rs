@@ -15,12 +15,24 @@ use crate::backend::{Backend, SearchOptions, Server, ServerCase};
 use crate::live::Target as LiveTarget;
 use crate::run::{Case, CheckOptions, Failure, Observer};
 use crate::simulation::permission::refuse_programs;
+use crate::supervise;
 
 /// Chooses the server that Rowlock may use without being asked to, which is never an existing one.
 pub(crate) fn temporary_target(case: &Case) -> Result<LiveTarget, Failure> {
     let product = case.database.name().parse::<LiveTarget>();
     let product = product.map_err(|error| Failure::Internal(error.to_string()))?;
     target_for(case, Some(&product))
+}
+
+/// Fails if the server of a proxy has stopped. Ctrl-C can stop it too, which is no failure.
+pub(crate) fn check_alive(proxy: &Proxy) -> Result<(), Failure> {
+    if supervise::is_interrupted() || !proxy.is_lost() {
+        return Ok(());
+    }
+    Err(Failure::Environment(format!(
+        "the database server ({}) has stopped or can no longer be reached",
+        proxy.version()
+    )))
 }
 
 /// Returns a function that stops a run after Ctrl-C or at the time limit, if it is not zero.

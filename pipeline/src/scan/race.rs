@@ -28,7 +28,7 @@ use super::{ScanObserver, ScanOptions, lock};
 use crate::backend::{Backend, Orders, SearchOptions, Server, ServerCase, Simulator};
 use crate::fixes::Surroundings;
 use crate::run::check::Checker;
-use crate::run::real::{target_for, temporary_target};
+use crate::run::real::{check_alive, target_for, temporary_target};
 use crate::run::suite::SelectedCase;
 use crate::run::{Case, CaseOutcome, CheckOptions, Failure, Origin, RealServer};
 use crate::{Exploration, Granularity, Note, Verdict, Violation, supervise};
@@ -231,7 +231,8 @@ impl<'a> Racer<'a> {
                     shift: spec.state.shift.clone(),
                 })
             });
-            if let Err(ProxyError::Server(_)) = probed {
+            if matches!(probed, Err(ProxyError::Server(_))) || (probed.is_err() && proxy.is_lost())
+            {
                 racer.discard_server(spec);
             }
             let mismatches = Mismatch::of_probe(probed.as_ref().err(), spec, is_new);
@@ -241,9 +242,16 @@ impl<'a> Racer<'a> {
         probed.unwrap_or(Err(ProbeError::Impossible))
     }
 
-    /// Gives the next race a server in a known state.
+    /// Gives the next race a server in a known state. If the old one has stopped by itself, the report says so.
     pub(super) fn discard_server(&mut self, spec: &RaceSpec) {
-        self.servers.remove(spec.state.database.name());
+        if let Some(Some(proxy)) = self.servers.remove(spec.state.database.name())
+            && let Err(failure) = check_alive(&proxy)
+        {
+            let routes = spec.race.routes.join("` with `");
+            self.context.note(format!(
+                "Races or fixes of `{routes}` may be missing, because {failure}."
+            ));
+        }
     }
 
     /// Returns the case of a race, and starts its database server unless that is running.
@@ -375,13 +383,11 @@ impl RaceAttempt<'_> {
             ending
         });
         self.report.cost = work;
-        // A search that loses its server after a finding returns an incomplete verdict instead of an error.
-        match ending? {
-            Ok(Verdict::Incomplete(reason)) if proxy.query("SELECT 1").is_err() => {
-                Err(Failure::Environment(reason.cause().to_string()))
-            }
-            ending => Ok(ending),
+        // After a finding, neither the search nor the trials of fixes return the loss of the server as an error.
+        if matches!(ending, Ok(Ok(Verdict::Incomplete(_)))) || !self.report.occurrences.is_empty() {
+            check_alive(proxy)?;
         }
+        ending
     }
 
     /// Searches the case, adds its violations to the report, announces them, and then tries their fixes.

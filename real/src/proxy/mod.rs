@@ -95,6 +95,12 @@ impl Proxy {
         Ok(result?.rows.to_vec())
     }
 
+    /// Returns whether the server no longer accepts connections, as after a crash.
+    pub fn is_lost(&self) -> bool {
+        let answer = self.query("SELECT 1");
+        answer.is_err_and(|error| error.class == ErrorClass::ConnectionLost)
+    }
+
     /// Returns the work since it was opened.
     pub fn totals(&self) -> Totals {
         self.database.totals.get()

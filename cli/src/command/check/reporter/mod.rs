@@ -4,7 +4,7 @@ mod ci;
 mod human;
 mod json;
 
-use rowlock_pipeline::report::{CaseReport, Diagnostic, FileReport, RunReport};
+use rowlock_pipeline::report::{CaseReport, Diagnostic, FileReport, ProblemKind, RunReport};
 use rowlock_pipeline::run::{Failure, SelectedFile};
 
 use crate::args::CheckFormat;
@@ -64,7 +64,13 @@ pub(super) fn for_format<'a>(
 fn print_problems(earlier: &[CaseReport], report: &CaseReport, output: &Output) {
     let problems = report.problems.iter();
     let new = problems.filter(|p| !earlier.iter().any(|case| case.problems.contains(p)));
-    print_diagnostics(new.map(|problem| &problem.diagnostic), output);
+    // The name of the file is left out if the file is not at fault, as when a server has stopped.
+    let (external, in_file): (Vec<_>, Vec<_>) =
+        new.partition(|p| p.kind == ProblemKind::Environment);
+    print_diagnostics(in_file.iter().map(|problem| &problem.diagnostic), output);
+    for problem in external {
+        output.report_failure(&Failure::Environment(problem.diagnostic.title.clone()));
+    }
 }
 
 fn print_diagnostics<'a>(diagnostics: impl IntoIterator<Item = &'a Diagnostic>, output: &Output) {
