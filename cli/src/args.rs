@@ -96,7 +96,7 @@ pub(crate) struct CheckOptions {
     /// Check only this simulated database: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite,
     /// optionally with a version, such as sim:postgres:16 (repeatable). Or explore on a real
     /// server instead: postgres, mysql or mariadb, optionally with a version, or the URL of a
-    /// disposable database
+    /// disposable database. For programs that open a SQLite file, use sqlite or sqlite:wal
     #[arg(long, value_name = "DATABASE", help_heading = "Selection")]
     pub(crate) on: Vec<String>,
     /// Whether a temporary real server assists the simulator, for example with SQL that it does not

@@ -281,9 +281,15 @@ impl Scope {
             }
         }
         if self.schedules_file_locks {
-            clauses.push(
-                "no process delayed, so no lease expired unless a program slept past it".to_owned(),
-            );
+            clauses.push(match bounds.delays {
+                Some(count @ 1..) => format!(
+                    "{} of all processes by {}",
+                    counted(count, "delay", "delays"),
+                    duration_text(bounds.max_delay_ms)
+                ),
+                _ => "no process delayed, so no lease expired unless a program slept past it"
+                    .to_owned(),
+            });
             let sleeps = counted(bounds.sleeps, "sleep", "sleeps");
             clauses.push(format!(
                 "a process waits for the others after {sleeps} without a write"

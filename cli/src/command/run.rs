@@ -86,7 +86,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 0, alias = "losses")]
     drops: u8,
     /// Maximum number of delays in one run: replies that overtake others, and pauses of an
-    /// instance [default: 1, and more while that is cheap]
+    /// instance [default: 1, and more while that is cheap; 0 on SQLite]
     #[arg(long, value_name = "N")]
     delays: Option<u8>,
     /// Longest pause of an instance

@@ -12,6 +12,7 @@ mod index;
 mod keys;
 mod lookup;
 mod migration;
+mod sqlite;
 mod statement;
 mod trial;
 mod unchecked;
@@ -69,7 +70,12 @@ impl Checker<'_> {
     /// Adds the unchecked advice for the violation in `report`, if that is wanted.
     pub(crate) fn add_advice(&self, case: &Case, report: &mut CaseReport) {
         if let Some(violation) = self.violation_to_fix(report) {
-            let unchecked = unchecked::advice(&History::new(case, violation), case.database);
+            let history = History::new(case, violation);
+            let unchecked = if case.has_programs_on_sqlite() {
+                sqlite::advice(&history)
+            } else {
+                unchecked::advice(&history, case.database)
+            };
             report.fixes = unchecked.map(|advice| Fixes {
                 unchecked: Some(advice),
                 ..Fixes::default()

@@ -193,7 +193,7 @@ impl<'a> Checker<'a> {
         let limits = &self.config.explore.limits;
         let elapsed_ms = elapsed.as_millis() as u64;
         // They run only on the simulator.
-        if self.config.real.is_some() {
+        if self.config.needs_real(selected.case) {
             return Ok(());
         }
         // Pinned schedules do not depend on the seed, so they run only once.

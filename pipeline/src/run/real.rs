@@ -61,16 +61,11 @@ impl Checker<'_> {
         if let Some(refusal) = refuse_programs(selected.scenario, selected.case, allows_programs) {
             return Err(Failure::Files(vec![refusal]));
         }
-        let mut searched = ServerCase::new(self.context(selected).checked_case());
+        let searched = ServerCase::new(self.context(selected).checked_case());
         let target = target_for(&searched.case, self.config.real.as_ref())?;
         let mut options = SearchOptions::of_check(self.config, selected.case);
-        if searched.case.has_programs_on_sqlite() {
-            searched
-                .left_out
-                .extend((searched.case.bounds.delays > Some(0)).then(|| "delays".to_owned()));
-            if options.time_limit.is_zero() {
-                options.time_limit = DEFAULT_TIME_LIMIT;
-            }
+        if searched.case.has_programs_on_sqlite() && options.time_limit.is_zero() {
+            options.time_limit = DEFAULT_TIME_LIMIT;
         }
         self.with_server(selected, &target, searched, |checker, backend| {
             let start = Instant::now();

@@ -95,6 +95,15 @@ impl Shard {
         let cases = suite.cases();
         let config = suite.config;
         refuse_real_server(config)?;
+        if let Some(selected) = cases
+            .iter()
+            .find(|selected| config.needs_real(selected.case))
+        {
+            return Err(Failure::Usage(format!(
+                "{}: a search of programs on SQLite cannot be divided into shards",
+                selected.named.file
+            )));
+        }
         suite.require_cases()?;
         file::reserve(job.file)?;
         let results = tasks::run(&self.tasks(suite).0, &cases, config, progress);

@@ -462,7 +462,7 @@ impl<'a> Execution<'a> {
     /// Runs a query on the committed rows.
     pub(crate) fn observe(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         match &mut self.file {
-            Some(file) => file.copy.query(sql, args),
+            Some(file) => file.query(sql, args),
             None => self.observer.query(sql, args),
         }
     }

@@ -323,6 +323,7 @@ fn with_runner<T>(
             level: StopLevel::Transactions,
             probes: true,
             sleeps: case.bounds.sleeps,
+            may_start_late: case.bounds.delays > Some(0),
         };
     }
     if let Some(test) = test {

@@ -238,6 +238,8 @@ pub enum Need {
     LockOrder,
     /// A transaction on SQLite must take the write lock before it reads.
     BeginImmediate,
+    /// On SQLite, a check and its act must be in one transaction that has the write lock from its start.
+    ImmediateTransaction,
     /// The change must be made to a migration.
     #[serde(untagged)]
     Migration(MigrationNeed),

@@ -257,6 +257,15 @@ impl Unchecked {
                         .to_owned(),
                 ),
             ),
+            Need::ImmediateTransaction => (
+                "check and write in one transaction".to_owned(),
+                format!("so that nothing changes {table} {span}"),
+                Some(
+                    "Start it with BEGIN IMMEDIATE. After a plain BEGIN, the write can fail with \
+                     \"database is locked\"."
+                        .to_owned(),
+                ),
+            ),
             Need::Migration(need) => migration::need(need, self, &table),
         };
         Advice {

@@ -211,6 +211,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_url_of_a_sqlite_file_keeps_only_a_scheme_for_sqlite() {
+        for (inherited, url) in [
+            ("", "sqlite://////tmp/a.db"),
+            ("postgres://host/app", "sqlite://////tmp/a.db"),
+            (
+                "sqlite+aiosqlite:///app.db",
+                "sqlite+aiosqlite://////tmp/a.db",
+            ),
+            ("file:./dev.db", "file:/tmp/a.db"),
+        ] {
+            assert_eq!(
+                sqlite_variables(Path::new("/tmp/a.db"), inherited)[0],
+                ("DATABASE_URL", url.into())
+            );
+        }
+    }
+
+    #[test]
     fn a_program_gets_a_password_for_postgres() {
         let endpoint = Endpoint {
             protocol: WireProtocol::Postgres,

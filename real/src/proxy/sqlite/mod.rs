@@ -5,6 +5,7 @@
 //! request, and a [copy](DatabaseCopy) of the file takes the place of the observer's session.
 
 mod changes;
+mod clock;
 mod copy;
 mod events;
 mod keys;
@@ -14,9 +15,11 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rowlock_model::call_stack::CallStack;
-use rowlock_model::{DbError, ErrorClass};
+use rowlock_model::schedule::Choice;
+use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
 use rowlock_oracle::Table;
 use rowlock_program::sqlite::{
     Accesses, ConnectionName, FileUse, Refusal, ScheduledFile, Stop, StopRules,
@@ -72,7 +75,7 @@ pub(crate) struct FileRun<'a> {
     dbms: &'a Sqlite,
     pub(crate) scheduled: ScheduledFile,
     /// The committed contents.
-    pub(super) copy: DatabaseCopy,
+    copy: DatabaseCopy,
     /// The path by which this process reaches the programs' file, once that has been put in place.
     installed: Option<PathBuf>,
     /// The descriptor with which that path begins, if the file is in a private view, and that view.
@@ -152,6 +155,12 @@ impl<'a> FileRun<'a> {
         Ok(reached)
     }
 
+    /// Runs a query on the committed rows, at the time of the programs.
+    pub(super) fn query(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        let lead = self.scheduled.scheduler().clock_lead();
+        self.copy.query(&clock::put_forward(sql, lead), args)
+    }
+
     /// See [`Dbms::skip_keys`](super::dbms::Dbms::skip_keys). No program may have started.
     pub(super) fn skip_keys(&mut self) -> Result<(), Halt> {
         keys::skip_keys(&mut self.copy).map_err(unusable)
@@ -215,6 +224,18 @@ impl Execution<'_> {
         file.mover = (process, Some(stop));
         self.feed(process, Input::Proceed(thread), true)?;
         self.settle()
+    }
+
+    /// Puts the clocks of all programs forward.
+    pub(crate) fn delay(&mut self, duration: Duration) {
+        if let Some(file) = &self.file {
+            file.scheduled.scheduler().delay(duration);
+            self.record(
+                Choice::Advance(duration.as_micros() as i64),
+                "".into(),
+                None,
+            );
+        }
     }
 
     /// Makes the next [`FileStep`] one of this process, although none of its threads has proceeded.

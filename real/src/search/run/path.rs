@@ -1,6 +1,7 @@
 //! The choices that a concurrent run has had, and those that it has made.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use rowlock_model::schedule::Loss;
 
@@ -21,11 +22,13 @@ pub(crate) enum Move {
     Lose(usize, Loss),
     /// The process with this index crashes.
     Crash(usize),
+    /// The clocks of all programs on SQLite jump forward by this much. It counts as a move of the first process.
+    Delay(Duration),
 }
 
 impl Move {
     pub(crate) fn is_fault(self) -> bool {
-        matches!(self, Move::Lose(..) | Move::Crash(_))
+        matches!(self, Move::Lose(..) | Move::Crash(_) | Move::Delay(_))
     }
 
     /// Replaces the index of its connection, if it has one.

@@ -72,6 +72,10 @@ impl Execution<'_> {
             }
             Move::Lose(at, loss) => self.lose(at, loss),
             Move::Crash(process) => self.crash(process),
+            Move::Delay(duration) => {
+                self.delay(duration);
+                Ok(())
+            }
         }
     }
 }
@@ -116,6 +120,11 @@ fn enabled_moves(case: &Case, run: &Execution<'_>) -> Vec<EnabledMoves> {
             .connections_of(process)
             .any(|at| run.connections[at].is_busy());
         enabled.is_running_program = member.is_program() && member.phase == Phase::Running;
+    }
+    if run.file.is_some() {
+        all[0]
+            .faults
+            .push(Move::Delay(Duration::from_millis(case.bounds.max_delay_ms)));
     }
     all
 }

@@ -70,6 +70,8 @@ impl FileTracker {
                 .filter(|_| at == process || chosen.is_fault())
         });
         footprint.is_global |= has_waiter || had_waiter || instances.any(Instance::shares_files);
+        // Any later step may read the clock.
+        footprint.is_global |= matches!(chosen, Move::Delay(_));
         for observation in &run.observations {
             match observation {
                 Observation::Emitted(_, event) => {

@@ -10,8 +10,10 @@
 //! that is cut at the bound. No class of equivalent orders is run twice, whatever the bounds.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::mem::discriminant;
 use std::sync::Arc;
 
+use rowlock_model::verdict::Bounds;
 use rowlock_scenarios::Case;
 
 use crate::halt::{Halt, Interrupt, check_interrupt};
@@ -86,8 +88,8 @@ impl State {
 pub(super) struct Unfolding {
     /// For each process, the first one that is identical to it.
     twins: Vec<usize>,
-    max_crashes: u32,
-    max_drops: u32,
+    /// The number of faults of each kind that a run may have.
+    bounds: Bounds,
     /// See [`RecordedTest::cache`](crate::search::RecordedTest::cache).
     cache: Option<&'static str>,
     paths: Vec<Path>,
@@ -111,8 +113,7 @@ impl Unfolding {
         let twin = |at: usize| (0..at).find(|other| class(*other) == class(at));
         Unfolding {
             twins: Vec::from_iter((0..case.processes.len()).map(|at| twin(at).unwrap_or(at))),
-            max_crashes: case.bounds.crashes,
-            max_drops: case.bounds.drops,
+            bounds: case.bounds.clone(),
             cache,
             ..Unfolding::default()
         }
@@ -324,18 +325,20 @@ impl Unfolding {
                 .clone()
                 .map(|process| self.enabled(state, process)),
         );
-        if moves.is_empty() || self.max_crashes + self.max_drops == 0 {
+        if moves.is_empty() {
             return moves;
         }
-        let faults = Vec::from_iter(state.order.iter().filter(|(_, m)| m.is_fault()));
-        let is_crash = |fault: &Move| matches!(fault, Move::Crash(_));
-        let crashes = faults.iter().filter(|(_, fault)| is_crash(fault)).count() as u32;
         let is_allowed = |fault: &&Move| {
-            if is_crash(fault) {
-                crashes < self.max_crashes
-            } else {
-                faults.len() as u32 - crashes < self.max_drops
-            }
+            let limit = match fault {
+                Move::Crash(_) => self.bounds.crashes,
+                Move::Delay(_) => self.bounds.delays.unwrap_or(0),
+                _ => self.bounds.drops,
+            };
+            let earlier = state
+                .order
+                .iter()
+                .filter(|(_, chosen)| discriminant(chosen) == discriminant(fault));
+            limit > 0 && earlier.count() < limit as usize
         };
         for process in processes {
             let allowed = self

@@ -93,8 +93,9 @@ pub(super) fn compare(seed: u64) {
         .map(|script| format!("try {}", script.join("|try ")));
     let mut case = parse(journal, "", &[&texts[0], &texts[1]]);
     case.guarantees.clear();
-    let context = format!("seed {seed}, {journal}: {texts:#?}");
+    let context = format!("seed {seed}, {journal}: {texts:?}");
     let runs = with_proxy(&case, |proxy, options| proxy.outcomes(options, true)).expect(&context);
+    println!("{} runs for {context}", runs.len());
     let printed = |outcome: &String| {
         let mut lines = outcome
             .lines()

@@ -44,6 +44,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         a_reader_without_a_busy_timeout_is_refused,
         a_busy_timeout_expires_only_if_the_holder_sleeps_for_longer,
         a_sleep_rules_out_no_order_and_polling_ends,
+        a_lease_expires_only_with_a_delay,
         the_judge_compares_rows_apart_from_their_generated_keys,
         a_file_that_the_program_names_is_replaced_and_never_changed,
         transactions_that_are_not_scheduled_never_pass,
@@ -70,7 +71,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 fn parse(journal: &str, keys: &str, scripts: &[&str]) -> Case {
     let executable = std::env::current_exe().unwrap();
     let mut text = format!(
-        "title = 'test'\ndatabase = 'sqlite'\nsetup = 'PRAGMA journal_mode = {journal}; {SETUP}'\n{keys}\n"
+        "title = 'test'\ndatabases = ['sqlite']\nsetup = 'PRAGMA journal_mode = {journal}; {SETUP}'\n{keys}\n"
     );
     for (at, copies) in scripts.chunk_by(|a, b| a == b).enumerate() {
         let command = [executable.to_str().unwrap(), program::FLAG, copies[0]];
@@ -205,6 +206,32 @@ fn a_sleep_rules_out_no_order_and_polling_ends(journal: &str) {
     );
     let mutex = "until UPDATE t SET n = n + 1 WHERE n = 0 RETURNING n | UPDATE t SET n = 0";
     expect(journal, NEVER_TWICE, &[mutex; 2], HOLDS);
+}
+
+fn a_lease_expires_only_with_a_delay(journal: &str) {
+    // The worker reads the clock before it first uses the file.
+    let script = "SELECT unixepoch() | if UPDATE t SET n = $last + 86400 WHERE n < $last RETURNING n \
+                  | report handled | DELETE FROM t";
+    let once = "never = [{ name = 'once', report = 'handled', at_most = 1 }]";
+    let in_future =
+        "never = [{ name = 'future', sql = 'SELECT n FROM t WHERE n > unixepoch() + 86401' }]";
+    for (property, bounds, expected) in [
+        (once, "", HOLDS),
+        (once, "delays = 1", HOLDS),
+        (
+            once,
+            "delays = 1, max_delay = '25h'",
+            &["Violated", "Advance"],
+        ),
+        (in_future, "delays = 1", HOLDS),
+    ] {
+        expect(
+            journal,
+            &format!("{property}\nbounds = {{ {bounds} }}"),
+            &[script; 2],
+            expected,
+        );
+    }
 }
 
 fn the_judge_compares_rows_apart_from_their_generated_keys(journal: &str) {

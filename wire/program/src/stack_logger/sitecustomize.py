@@ -654,7 +654,13 @@ def wrap_builtin_methods(cls, wrapper, *names):
             # A `__del__` may still commit when the modules that the logger needs are gone.
             if is_finalizing():
                 return original(*args, **kwargs)
-            return wrapper(original, *args, **kwargs)
+            try:
+                return wrapper(original, *args, **kwargs)
+            except Exception as error:
+                # The traceback in a report should show only the frames of the program.
+                while error.__traceback__ and error.__traceback__.tb_frame.f_globals is globals():
+                    error.__traceback__ = error.__traceback__.tb_next
+                raise
 
         return method
 

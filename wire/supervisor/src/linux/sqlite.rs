@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::libc;
@@ -14,6 +15,7 @@ use nix::unistd::Pid;
 
 use super::files::changed_path;
 use super::memory::TIMESPEC;
+use super::time::reads_wall_clock;
 use super::tracer::{Answer, Call, OnExit, State};
 use crate::sqlite::{
     Caller, Decision, IndexHeader, LockRequest, Mode, Operation, PENDING_BYTE, Part, ScheduledFile,
@@ -139,6 +141,7 @@ impl State {
             libc::SYS_clock_nanosleep if call.args[1] as i32 & libc::TIMER_ABSTIME == 0 => {
                 sleep(2)?
             }
+            _ if reads_wall_clock(call) => Operation::ReadClock,
             libc::SYS_connect if self.may_call_service(call) => Operation::Effect,
             _ if changed_path(call).is_some_and(|path| file.part(&path).is_none()) => {
                 Operation::ChangeOtherFile
@@ -210,15 +213,21 @@ impl State {
     }
 
     /// See [`Supervisor::proceed`](super::Supervisor::proceed).
-    pub(super) fn proceed(&mut self, number: usize) {
+    pub(super) fn proceed(&self, number: usize) {
         let thread = self
             .threads
             .iter()
             .find(|(_, thread)| thread.number == number);
         if let (Some((tid, thread)), Some((file, program))) = (thread, &self.config.sqlite) {
-            self.clock.lead = Some(file.scheduler().allow(*program, number, self.clock.elapsed));
+            file.scheduler().allow(*program, number, self.clock.elapsed);
             sys::interrupt(thread.process, *tid);
         }
+    }
+
+    /// Returns the [lead](super::time::Clock::lead) of the wall clock, if the program is on SQLite.
+    pub(super) fn sqlite_clock_lead(&self, tid: Pid) -> Option<Duration> {
+        let (file, caller) = self.sqlite_caller(tid)?;
+        Some(file.scheduler().lead_of(caller))
     }
 
     /// Tells the scheduler that a thread has ended, or has replaced the program of its process.

@@ -178,24 +178,36 @@ impl Clock {
     }
 }
 
+/// Returns whether a system call reads the time of day.
+pub(super) fn reads_wall_clock(call: &Call) -> bool {
+    let clocks = [
+        libc::CLOCK_REALTIME,
+        libc::CLOCK_REALTIME_COARSE,
+        libc::CLOCK_TAI,
+    ];
+    matches!(call.number, libc::SYS_time | libc::SYS_gettimeofday)
+        || (call.number == libc::SYS_clock_gettime && clocks.contains(&(call.args[0] as i32)))
+}
+
 impl State {
     /// Answers `clock_gettime`, `gettimeofday` and `time`.
     pub(super) fn read_clock(&mut self, call: &Call, streak: u32) -> nix::Result<Answer> {
         let memory = call.memory();
         let [first, second, ..] = call.args;
         self.thread(call.tid).clock_streak = streak.saturating_add(1);
-        match (call.number, first as i32) {
-            (libc::SYS_time, _) => {
+        self.clock.lead = self.sqlite_clock_lead(call.tid);
+        match call.number {
+            libc::SYS_time => {
                 let seconds = self.clock.read_wall(call.tid).as_secs();
                 if first != 0 {
                     memory.write(first, &seconds.to_ne_bytes())?;
                 }
                 return Ok(Answer::Return(seconds as i64));
             }
-            (libc::SYS_gettimeofday, _) => {
+            libc::SYS_gettimeofday => {
                 memory.write_time(first, TIMEVAL, self.clock.read_wall(call.tid))?;
             }
-            (_, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE | libc::CLOCK_TAI) => {
+            _ if reads_wall_clock(call) => {
                 memory.write_time(second, TIMESPEC, self.clock.read_wall(call.tid))?;
             }
             // The clocks of processor time are answered likewise. The step is too small for the

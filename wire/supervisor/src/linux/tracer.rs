@@ -10,7 +10,6 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitStatus;
 use std::sync::Mutex;
-use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::libc::{self, user_regs_struct};
@@ -192,7 +191,6 @@ pub(super) fn run(state: &Mutex<State>, bell: &OwnedFd) {
 impl State {
     pub(super) fn new(config: Config) -> State {
         let mut clock = Clock::default();
-        clock.lead = config.sqlite.as_ref().map(|_| Duration::ZERO);
         if let Some(micros) = config.environment.and_then(|e| e.wall_micros) {
             clock.set_wall(micros);
         }

@@ -92,6 +92,9 @@ pub struct StopRules {
     /// How many times in a row a program may sleep, or be refused a lock, before it counts as polling. A write
     /// to the database starts the count again.
     pub sleeps: u32,
+    /// Whether a program also stops before it first reads the time of day, unless it has stopped earlier. It can
+    /// then begin its work after a [delay](LockScheduler::delay).
+    pub may_start_late: bool,
 }
 
 /// A connection: the index of its program, and its position among that program's connections.

@@ -32,6 +32,8 @@ pub(crate) enum Operation {
     Write(Part),
     /// A sleep of this length.
     Sleep(Duration),
+    /// A reading of the time of day.
+    ReadClock,
     /// A reported line, or a connection to a service.
     Effect,
     /// An operation on the lock of another file.
@@ -69,6 +71,8 @@ struct StoppedThread {
 struct Program {
     /// By the number of the thread.
     stopped: BTreeMap<usize, StoppedThread>,
+    /// Whether one of its threads has ever stopped.
+    has_stopped: bool,
     /// The connection that each thread has used last. SQLite uses a connection on one thread per call.
     current: BTreeMap<usize, usize>,
     /// The time up to which its sleeps have been accounted for.
@@ -96,8 +100,8 @@ pub struct LockScheduler {
     writers: Vec<(usize, u16)>,
     /// Whether the holder of the write lock has written pages.
     is_dirty: bool,
-    /// How far the wall clock of the last program that has written was ahead of the real one.
-    lead_at_write: Duration,
+    /// See [`clock_lead`](Self::clock_lead).
+    clock_lead: Duration,
     /// The files that the programs have used so far.
     pub file_use: FileUse,
 }
@@ -170,9 +174,28 @@ impl LockScheduler {
         connections.any(|connection| connection.program == program && connection.is_writing())
     }
 
-    /// Returns how far the times in the database can be ahead of the real clock, because sleeps were skipped.
+    /// Returns how far the times in the database can be ahead of the real clock, because of skipped sleeps
+    /// and of delays.
     pub fn clock_lead(&self) -> Duration {
-        self.lead_at_write
+        self.clock_lead
+    }
+
+    /// Puts the time of day of all programs forward, as if their machine had been suspended for this long. Their
+    /// monotonic clocks and their timers are not affected.
+    pub fn delay(&mut self, duration: Duration) {
+        self.clock_lead += duration;
+        for program in self.programs.values_mut() {
+            program.lead += duration;
+        }
+    }
+
+    /// Returns how far a program's wall clock must be ahead of the real one in addition to its own sleeps, so
+    /// that it reads no row from its future.
+    pub(crate) fn lead_of(&mut self, caller: Caller) -> Duration {
+        let least = self.clock_lead.saturating_sub(caller.now);
+        let program = self.program(caller);
+        program.lead = program.lead.max(least);
+        program.lead
     }
 
     /// Returns the operations since the last call. All programs must be idle.
@@ -191,17 +214,14 @@ impl LockScheduler {
         std::mem::take(&mut self.accesses)
     }
 
-    /// Lets a stopped thread pass when it repeats its call. Returns how far the program's wall clock must be
-    /// ahead of the real one in addition to `now`, so that it reads no row from its future.
-    pub(crate) fn allow(&mut self, program: usize, thread: usize, now: Duration) -> Duration {
+    /// Lets a stopped thread pass when it repeats its call. `now` is the time on its monotonic clock.
+    pub(crate) fn allow(&mut self, program: usize, thread: usize, now: Duration) {
         let program = self.programs.entry(program).or_default();
         // Only the background threads of a runtime have slept while this one was stopped.
         program.clock = now;
         if let Some(stopped) = program.stopped.get_mut(&thread) {
             stopped.may_proceed = true;
         }
-        program.lead = program.lead.max(self.lead_at_write.saturating_sub(now));
-        program.lead
     }
 
     /// Decides on a system call.
@@ -217,7 +237,7 @@ impl LockScheduler {
         let is_resumed = stopped.remove(&caller.thread).is_some();
         let may_stop = !is_resumed && self.rules.level > StopLevel::None;
         // The background threads of a runtime sleep all the time, which says nothing about the application.
-        if !matches!(operation, Operation::Sleep(_)) {
+        if !matches!(operation, Operation::Sleep(_) | Operation::ReadClock) {
             self.account_for_sleep(caller);
         }
         match operation {
@@ -228,6 +248,11 @@ impl LockScheduler {
             }
             Operation::Write(part) => self.write(caller, part, may_stop),
             Operation::Sleep(duration) => self.sleep(caller, duration, is_resumed),
+            Operation::ReadClock
+                if !self.rules.may_start_late || self.program(caller).has_stopped =>
+            {
+                Decision::Execute
+            }
             Operation::ChangeOtherFile if !self.program(caller).has_slept => Decision::Execute,
             _ if may_stop => self.stop(caller, None, None),
             _ => {
@@ -383,6 +408,7 @@ impl LockScheduler {
             self.connections[at].stops_before_end = false;
         }
         let program = self.program(caller);
+        program.has_stopped = true;
         let has_slept = std::mem::take(&mut program.has_slept);
         let refused = program.refused.take();
         let has_yielded = has_slept || refused.is_some();
@@ -510,9 +536,8 @@ impl LockScheduler {
             self.file_use.has_unknown_locking |= writer.is_none();
             self.accesses.has_written = true;
             self.is_dirty = true;
-            let program = self.program(caller);
-            program.yields = 0;
-            self.lead_at_write = program.lead + caller.now;
+            self.program(caller).yields = 0;
+            self.clock_lead = self.lead_of(caller) + caller.now;
         }
         Decision::Execute
     }

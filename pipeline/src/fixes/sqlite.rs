@@ -1,0 +1,152 @@
+//! Gives unchecked advice for programs on SQLite.
+//!
+//! Their findings have no blame, because the rows that a query has read are not visible. The advice therefore
+//! rests on the tables that the statements name, and is left out if several queries could be the cause.
+
+use rowlock_model::schedule::Choice;
+use rowlock_model::sql_text::Verb;
+use rowlock_model::{ErrorClass, Outcome};
+use rowlock_reports::fixes::{Need, Unchecked};
+
+use super::history::{History, Sent};
+
+pub(super) fn advice(history: &History<'_>) -> Option<Unchecked> {
+    let mut events = history.violation.schedule.events.iter();
+    // A transaction is no remedy for a crash or for an expired lease.
+    if events.any(|event| matches!(event.choice, Choice::Crash(_) | Choice::Advance(_))) {
+        return None;
+    }
+    let statements = &history.statements;
+    if let Some(refused) = statements.iter().rfind(|sent| is_refused(sent)) {
+        return refused_upgrade(history, refused);
+    }
+    let mut candidates = statements
+        .iter()
+        .filter_map(|check| stale_check(history, check));
+    let first = candidates.next()?;
+    candidates
+        .all(|other| other.check == first.check)
+        .then_some(first)
+}
+
+fn is_write(sent: &Sent<'_>) -> bool {
+    sent.statement.verb().is_write()
+}
+
+/// Returns whether a statement has failed with "database is locked".
+fn is_refused(sent: &Sent<'_>) -> bool {
+    matches!(sent.outcome, Some(Outcome::Failed(error))
+        if matches!(error.class, ErrorClass::Contention | ErrorClass::Serialization))
+}
+
+/// Returns the advice for a refused statement, if it is a write after a query of the same transaction. SQLite
+/// does not let such a write wait for its lock.
+fn refused_upgrade(history: &History<'_>, act: &Sent<'_>) -> Option<Unchecked> {
+    let mut transaction = history.transaction_at(act.session, act.event).into_iter();
+    let check = transaction.find(|sent| sent.statement.verb() == Verb::Select)?;
+    is_write(act).then(|| Unchecked {
+        need: Need::BeginImmediate,
+        table: None,
+        check: history.sender(check),
+        act: history.sender(act),
+    })
+}
+
+/// Returns the advice for a query, if another session has written one of its tables before the next write of
+/// the query's session, and that session has not repeated the query.
+fn stale_check(history: &History<'_>, check: &Sent<'_>) -> Option<Unchecked> {
+    if check.statement.verb() != Verb::Select {
+        return None;
+    }
+    let later = || {
+        history
+            .statements
+            .iter()
+            .filter(|sent| sent.event > check.event)
+    };
+    let act = later().find(|sent| {
+        sent.session == check.session && (is_write(sent) || sent.site == check.site)
+    })?;
+    // A write that matches no row has noticed the change itself.
+    let has_failed = matches!(act.outcome, Some(Outcome::Failed(_)));
+    if !is_write(act) || !(act.has_rows() || has_failed) {
+        return None;
+    }
+    let between = later().filter(|sent| sent.event < act.event && sent.has_rows());
+    let mut writes = between.flat_map(|sent| sent.statement.writes());
+    let table = writes.find(|write| check.reads(&write.table.name))?.table;
+    Some(Unchecked {
+        need: Need::ImmediateTransaction,
+        table: Some(table.name),
+        check: history.sender(check),
+        act: history.sender(act),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::schedule::{Event, ProcessId, RequestId, Schedule, Statement};
+    use rowlock_model::{DbError, Property, QueryResult};
+    use rowlock_scenarios::{Scenario, Source};
+
+    use super::*;
+
+    /// Parses a step such as `1 DELETE FROM a: 0`: a worker, its SQL, and a row count or `locked`.
+    fn event(step: &str) -> Event {
+        let (sql, result) = step[2..].split_once(": ").unwrap_or((&step[2..], "0"));
+        let result = result.parse().map(|affected| QueryResult {
+            affected,
+            ..QueryResult::default()
+        });
+        let result =
+            result.map_err(|_| DbError::new(ErrorClass::Contention, "5", "database is locked"));
+        Event {
+            choice: Choice::Step(ProcessId(0), RequestId(0)),
+            actor: format!("worker-{}", &step[..1]).into(),
+            step: None,
+            statement: Some(Statement::new(sql, Vec::new())),
+            outcome: Some(Outcome::from_result(&result)),
+        }
+    }
+
+    /// Returns the need and the check of the advice for some steps.
+    fn advise(steps: &str) -> Option<(Need, String)> {
+        let text = "title = 't'\ndatabases = ['sqlite']\nprocess = [{ name = 'worker', count = 2, command = ['true'] }]";
+        let scenario = Scenario::parse(Source::new("test.toml", text)).unwrap();
+        let schedule = Schedule {
+            events: steps.split(" | ").map(event).collect(),
+            ..Schedule::default()
+        };
+        let violation =
+            serde_json::json!({ "property": Property::Failed, "detail": "", "schedule": schedule });
+        let violation = serde_json::from_value(violation).unwrap();
+        advice(&History::new(&scenario.cases[0], &violation))
+            .map(|advice| (advice.need, advice.check.sql))
+    }
+
+    #[test]
+    fn only_a_refused_write_after_a_query_needs_begin_immediate() {
+        let steps = "1 SELECT n FROM a | 2 DELETE FROM a: 1 | 1 DELETE FROM a: locked";
+        assert_eq!(advise(steps), None);
+        assert_eq!(
+            advise(&format!("1 BEGIN | {steps}")).unwrap().0,
+            Need::BeginImmediate
+        );
+    }
+
+    #[test]
+    fn the_check_is_the_only_query_whose_table_has_changed() {
+        let start = "1 SELECT n FROM a | 1 SELECT n FROM b | 2 DELETE FROM a: 1";
+        assert_eq!(
+            advise(&format!("{start} | 1 DELETE FROM c: 1")),
+            Some((Need::ImmediateTransaction, "SELECT n FROM a".to_owned()))
+        );
+        for end in [
+            "1 DELETE FROM a: 0",
+            "1 SELECT n FROM a | 1 DELETE FROM c: 1",
+            "2 DELETE FROM b: 1 | 1 DELETE FROM c: 1",
+        ] {
+            assert_eq!(advise(&format!("{start} | {end}")), None, "{end}");
+        }
+    }
+}

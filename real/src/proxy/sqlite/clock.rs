@@ -1,0 +1,102 @@
+//! Lets the query of a property see the time of the programs, whose clocks can be ahead of the real one.
+//!
+//! See "Date And Time Functions" in the SQLite manual for the ways in which SQL reads the clock.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use rowlock_model::Dialect;
+use rowlock_model::sql_text::Statement;
+
+/// Rewrites a query so that each of its readings of the clock is later by `lead`.
+pub(super) fn put_forward(sql: &str, lead: Duration) -> String {
+    let now = format!("julianday('now', '+{:.3} seconds')", lead.as_secs_f64());
+    let statements = Statement::batch(sql, Dialect::Sqlite);
+    let mut edits = Vec::from_iter(statements.flat_map(|statement| replacements(&statement, &now)));
+    edits.sort_by_key(|(bytes, _)| bytes.start);
+    let mut text = sql.to_owned();
+    for (bytes, replacement) in edits.into_iter().rev() {
+        text.replace_range(bytes, &replacement);
+    }
+    text
+}
+
+/// Returns the ranges of bytes to replace, each with its new text, so that the expression `now` gives the time.
+fn replacements(statement: &Statement<'_>, now: &str) -> Vec<(Range<usize>, String)> {
+    let mut edits = Vec::new();
+    let mut replace = |at: usize, text: String| edits.push((statement.bytes(at..at + 1), text));
+    for at in 0..statement.tokens().len() {
+        match statement.keyword(at) {
+            Some("current_timestamp") => replace(at, format!("datetime({now})")),
+            Some("current_date") => replace(at, format!("date({now})")),
+            Some("current_time") => replace(at, format!("time({now})")),
+            _ => {}
+        }
+    }
+    for (function, first) in statement.functions() {
+        let time_values = match function {
+            "date" | "time" | "datetime" | "julianday" | "unixepoch" => 0..1,
+            "strftime" => 1..2,
+            "timediff" => 0..2,
+            _ => continue,
+        };
+        let arguments = statement.list(first);
+        let end = arguments.last().map_or(first, |last| last.end);
+        if arguments.len() == time_values.start && statement.is_symbol(end, ')') {
+            let separator = if arguments.is_empty() { "" } else { ", " };
+            replace(end, format!("{separator}{now})"));
+        }
+        for argument in arguments.get(time_values).unwrap_or_default() {
+            let constant = statement
+                .string(argument.start)
+                .filter(|_| argument.len() == 1);
+            match constant.map(|text| text.to_lowercase()).as_deref() {
+                Some("now") => replace(argument.start, now.to_owned()),
+                Some("subsec" | "subsecond") => replace(argument.start, format!("{now}, 'subsec'")),
+                _ => {}
+            }
+        }
+    }
+    edits
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// SQLite reads the clock once for a whole statement, so the comparisons are exact.
+    #[test]
+    fn every_reading_of_the_clock_is_put_forward() {
+        let connection = rusqlite::Connection::open_in_memory().unwrap();
+        for (written, expected) in [
+            ("CURRENT_TIMESTAMP", "datetime('now', '+25 hours')"),
+            (
+                "current_date || ' ' || current_time",
+                "datetime('now', '+25 hours')",
+            ),
+            ("unixepoch() - 90000", "unixepoch()"),
+            (
+                "unixepoch('subsec')",
+                "unixepoch('now', '+25 hours', 'subsec')",
+            ),
+            ("strftime('%s') - 90000", "unixepoch()"),
+            (
+                "strftime('%s', datetime('NOW', '-25 hours'))",
+                "strftime('%s')",
+            ),
+            (
+                "timediff('now', '2020-01-01')",
+                "timediff(julianday('now', '+25 hours'), '2020-01-01')",
+            ),
+            ("date('2020-01-01') || upper('now')", "'2020-01-01NOW'"),
+        ] {
+            let rewritten = put_forward(&format!("SELECT {written}"), Duration::from_secs(90_000));
+            let sql = format!("SELECT ({rewritten}) = {expected}");
+            assert_eq!(
+                connection.query_row(&sql, [], |row| row.get(0)),
+                Ok(true),
+                "{sql}"
+            );
+        }
+    }
+}
