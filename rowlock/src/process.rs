@@ -142,7 +142,7 @@ fn run(body: impl FnOnce(Database) -> Result<(), Failure>) -> i32 {
     };
     // On another database, the variable could only name a file of the user.
     let path = std::env::var_os("DATABASE_PATH")
-        .filter(|_| url.starts_with("sqlite:"))
+        .filter(|_| url.starts_with("sqlite") || url.starts_with("file:"))
         .map(PathBuf::from);
     crate::stack_logger::watch_sockets();
     match catch_unwind(AssertUnwindSafe(|| body(Database { url, path }))) {

@@ -197,6 +197,7 @@ fn proxy_options<'a>(
         orders: options.orders,
         keeps_going: options.keeps_going,
         test: searched.test.as_ref(),
+        seed: context.selected.named.seed.unwrap_or(explore.program_seed),
         explain: rowlock_explorer::explain_observed,
         ..search::SearchOptions::new(&searched.case, limits, interrupt)
     }

@@ -17,7 +17,16 @@ pub(super) fn advice(history: &History<'_>) -> Option<Unchecked> {
         return None;
     }
     let statements = &history.statements;
-    if let Some(refused) = statements.iter().rfind(|sent| is_refused(sent)) {
+    let is_retried = |refused: &Sent<'_>| {
+        let mut later = history
+            .of_session(refused.session)
+            .filter(|sent| sent.event > refused.event);
+        later.any(|sent| !sent.statement.ends_transaction())
+    };
+    if let Some(refused) = statements
+        .iter()
+        .rfind(|sent| is_refused(sent) && !is_retried(sent))
+    {
         return refused_upgrade(history, refused);
     }
     let mut candidates = statements
@@ -52,8 +61,8 @@ fn refused_upgrade(history: &History<'_>, act: &Sent<'_>) -> Option<Unchecked> {
     })
 }
 
-/// Returns the advice for a query, if another session has written one of its tables before the next write of
-/// the query's session, and that session has not repeated the query.
+/// Returns the advice for a query, if another session has written one of its tables before the act. The act is
+/// the next write to those tables, or else the last write, before the session repeats the query.
 fn stale_check(history: &History<'_>, check: &Sent<'_>) -> Option<Unchecked> {
     if check.statement.verb() != Verb::Select {
         return None;
@@ -64,20 +73,33 @@ fn stale_check(history: &History<'_>, check: &Sent<'_>) -> Option<Unchecked> {
             .iter()
             .filter(|sent| sent.event > check.event)
     };
-    let act = later().find(|sent| {
-        sent.session == check.session && (is_write(sent) || sent.site == check.site)
-    })?;
+    let checked_table = |sent: &Sent<'_>| {
+        let mut tables = sent
+            .statement
+            .writes()
+            .into_iter()
+            .map(|write| write.table.name);
+        tables.find(|table| check.reads(table))
+    };
+    let following = later().filter(|sent| sent.session == check.session);
+    let writes = Vec::from_iter(
+        following
+            .take_while(|sent| sent.site != check.site)
+            .filter(|sent| is_write(sent)),
+    );
+    let act = writes
+        .iter()
+        .find(|sent| checked_table(sent).is_some())
+        .or(writes.last())?;
     // A write that matches no row has noticed the change itself.
-    let has_failed = matches!(act.outcome, Some(Outcome::Failed(_)));
-    if !is_write(act) || !(act.has_rows() || has_failed) {
+    if !act.has_rows() && !matches!(act.outcome, Some(Outcome::Failed(_))) {
         return None;
     }
-    let between = later().filter(|sent| sent.event < act.event && sent.has_rows());
-    let mut writes = between.flat_map(|sent| sent.statement.writes());
-    let table = writes.find(|write| check.reads(&write.table.name))?.table;
+    let mut between = later().filter(|sent| sent.event < act.event && sent.has_rows());
+    let table = between.find_map(checked_table)?;
     Some(Unchecked {
         need: Need::ImmediateTransaction,
-        table: Some(table.name),
+        table: Some(table),
         check: history.sender(check),
         act: history.sender(act),
     })
@@ -135,6 +157,13 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_after_which_the_session_goes_on_is_not_the_cause() {
+        let steps = "1 BEGIN | 1 SELECT n FROM a | 1 DELETE FROM a: locked | 1 ROLLBACK";
+        assert!(advise(steps).is_some());
+        assert_eq!(advise(&format!("{steps} | 1 DELETE FROM a: 1")), None);
+    }
+
+    #[test]
     fn the_check_is_the_only_query_whose_table_has_changed() {
         let start = "1 SELECT n FROM a | 1 SELECT n FROM b | 2 DELETE FROM a: 1";
         assert_eq!(
@@ -142,7 +171,7 @@ mod tests {
             Some((Need::ImmediateTransaction, "SELECT n FROM a".to_owned()))
         );
         for end in [
-            "1 DELETE FROM a: 0",
+            "1 DELETE FROM c: 1 | 1 DELETE FROM a: 0",
             "1 SELECT n FROM a | 1 DELETE FROM c: 1",
             "2 DELETE FROM b: 1 | 1 DELETE FROM c: 1",
         ] {

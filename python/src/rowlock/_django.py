@@ -5,7 +5,7 @@ import sys
 from importlib import import_module
 from typing import Any
 
-from rowlock._drivers import SERVER_OPTIONS, vendor_of
+from rowlock._drivers import SERVER_OPTIONS, sqlite_file_for, vendor_of
 
 # The variables that hold each connection setting, by Django's name for the database.
 _VARIABLES = {
@@ -16,7 +16,7 @@ _VARIABLES = {
         "NAME": "MYSQL_DATABASE",
         "USER": "MYSQL_USER",
     },
-    "sqlite": {"NAME": "DATABASE_PATH"},
+    "sqlite": {},
 }
 
 # Finalizing one of the parent's connections or pools could block, or affect the parent.
@@ -46,6 +46,8 @@ def redirect() -> None:
     for settings in all_settings(connections):
         engine = _engine(settings, vendor)
         options = settings["OPTIONS"] if engine == settings["ENGINE"] else {}
+        if vendor == "sqlite":
+            settings["NAME"] = sqlite_file_for(settings["NAME"])
         settings.update(
             {key: os.environ[variable] for key, variable in _VARIABLES[vendor].items()},
             ENGINE=engine,

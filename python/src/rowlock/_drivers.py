@@ -1,5 +1,7 @@
 """What Django and SQLAlchemy have in common."""
 
+import os
+
 # The prefixes of the drivers' parameters that select a server or determine how to log in to it.
 SERVER_OPTIONS = (
     "auth_plugin",
@@ -20,6 +22,19 @@ SERVER_OPTIONS = (
     "unix_sock",
     "user",
 )
+
+_sqlite_files: dict[str, int] = {}
+
+
+def sqlite_file_for(configured: object) -> str:
+    """Returns the file that replaces a configured SQLite file. The first one is the checked file.
+
+    Two databases in one file would wait for each other's locks, so each gets a file of its own.
+    """
+    if str(configured).lstrip("/").startswith(os.environ["DATABASE_PATH"].lstrip("/")):
+        return str(configured)
+    number = _sqlite_files.setdefault(os.path.abspath(str(configured)), len(_sqlite_files))
+    return os.environ["DATABASE_PATH"] + (f".{number}" if number else "")
 
 
 def vendor_of(database: str) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any
 
-from rowlock._drivers import SERVER_OPTIONS, vendor_of
+from rowlock._drivers import SERVER_OPTIONS, sqlite_file_for, vendor_of
 
 # The drivers for an engine of another database, by vendor and by whether it is asynchronous.
 _DRIVERS = {
@@ -137,7 +137,7 @@ def _open_file(
 ) -> None:
     """Like `_connect`, for SQLite. A database that the function creates in memory stays there."""
     if _is_for(dialect, "sqlite") and (dialect in inherited_dialects or args[0] != ":memory:"):
-        args[0] = os.environ["DATABASE_PATH"]
+        args[0] = sqlite_file_for(args[0])
 
 
 def _is_for(dialect: Any, vendor: str) -> bool:

@@ -226,7 +226,10 @@ impl Execution<'_> {
         if !self.members.is_empty() {
             return self.settle();
         }
-        let files = Files::default();
+        let files = self
+            .file
+            .as_ref()
+            .map_or_else(Files::default, |file| file.dbms.setup_files().successor());
         for process in &case.processes {
             let label = Arc::clone(&process.label);
             let is_client_action =
@@ -327,7 +330,7 @@ impl Execution<'_> {
         let mut files = Files::real();
         if let Some(file) = &mut run.file {
             // With the real files, a command such as `manage.py migrate` would change the user's own database.
-            files = Files::default();
+            files = file.dbms.setup_files();
             program = file.attach(program, 0, &files)?;
         }
         let mut driver = ProgramDriver::new(Arc::clone(&label), program, None);

@@ -318,7 +318,7 @@ fn with_runner<T>(
         ..Policy::default()
     };
     if case.has_programs_on_sqlite() {
-        policy.seeds = initial_seeds(case, 0);
+        policy.seeds = initial_seeds(case, options.seed);
         policy.stop_rules = StopRules {
             level: StopLevel::Transactions,
             probes: true,

@@ -34,6 +34,8 @@ pub struct SearchOptions<'a> {
     pub keeps_going: bool,
     /// The rows and the requests of a test. The setup then runs only if it differs from the last one.
     pub test: Option<&'a RecordedTest>,
+    /// Determines the random numbers of programs on SQLite. On a server, they draw real ones.
+    pub seed: u64,
     /// Stops the search.
     pub interrupt: Interrupt<'a>,
     /// Is called after each concurrent order.
@@ -51,6 +53,7 @@ impl<'a> SearchOptions<'a> {
             orders: Orders::All,
             keeps_going: false,
             test: None,
+            seed: 0,
             interrupt,
             on_run: &|_| {},
             explain: |_, _| {},

@@ -11,7 +11,7 @@ mod mysql;
 mod pgbouncer;
 mod postgres;
 mod process;
-mod template;
+pub(crate) mod template;
 mod time_zones;
 mod tls;
 mod user;

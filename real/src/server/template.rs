@@ -91,7 +91,7 @@ fn save(data: &Path, template: &Path) -> io::Result<()> {
     }
     let partial = unique_sibling(template);
     let guard = CleanupGuard::new(&partial)?;
-    copy_tree(data, &partial, &User::CURRENT)?;
+    copy_private_tree(data, &partial)?;
     fs::write(partial.join(CHECKSUM_FILE), checksum(data)?)?;
     fs::rename(&partial, template)?;
     guard.keep()
@@ -107,6 +107,11 @@ fn discard(template: &Path) -> io::Result<()> {
 fn unique_sibling(template: &Path) -> PathBuf {
     let random = RandomState::new().hash_one(0);
     template.with_extension(format!("partial-{random:016x}"))
+}
+
+/// Copies a directory tree for the exclusive use of the current user.
+pub(crate) fn copy_private_tree(from: &Path, to: &Path) -> io::Result<()> {
+    copy_tree(from, to, &User::CURRENT)
 }
 
 /// Copies a directory tree for the exclusive use of `user`. The permissions of the original do not

@@ -19,6 +19,7 @@ use anstyle::Style;
 use rowlock_model::Outcome;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::cause::Fact;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::inspection::{RowVersion, Trace};
 use rowlock_model::schedule::{Choice, Event, ProtocolStep, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
@@ -556,7 +557,13 @@ fn statement_and_result(
     palette: Palette,
 ) -> Vec<String> {
     let Some(outcome) = &frame.outcome else {
-        return vec![action(frame, room)];
+        // The rows that a program on SQLite has committed may be all that a report can show of its work.
+        return match (frame.statement.as_ref().and_then(Statement::action), form) {
+            (Some(ClientAction::UseFile(_)), Form::Full | Form::Subqueries) => {
+                wrap_within(&action(frame, room * TEXT_MAX_LINES), room, TEXT_MAX_LINES)
+            }
+            _ => vec![action(frame, room)],
+        };
     };
     let style = tone_style(outcome.tone, palette);
     let result = format!("→ {}", outcome.text);

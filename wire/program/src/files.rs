@@ -20,6 +20,8 @@ const CONSENT_VARIABLE: &str = "ROWLOCK_UNCONFINED";
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     kind: Kind,
+    /// The changes from which the view starts, in place of those of a scan.
+    base: Option<RecordedChanges>,
     /// It is created for the first program, which many runs never start.
     view: Arc<Mutex<Option<Arc<PrivateView>>>>,
 }
@@ -41,10 +43,23 @@ impl Files {
         }
     }
 
-    /// A private view whose changes are also in all later views of the current [`Scanning`].
+    /// A private view whose changes are also in all later views of the current [`Scanning`], and in its
+    /// [successors](Self::successor).
     pub fn for_recording() -> Files {
         Files {
             kind: Kind::Recording,
+            ..Files::default()
+        }
+    }
+
+    /// Returns a new private view that starts from the changes that this one has recorded, or else from the same
+    /// files as this one. Drop a recording view before a program uses its successor.
+    #[must_use]
+    pub fn successor(&self) -> Files {
+        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let recorded = view.as_ref().and_then(|private| private.changes.clone());
+        Files {
+            base: recorded.or_else(|| self.base.clone()),
             ..Files::default()
         }
     }
@@ -104,7 +119,7 @@ impl Files {
         }
         let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
         if view.is_none() {
-            let created = PrivateView::create(directory, self.kind == Kind::Recording);
+            let created = PrivateView::create(directory, self);
             *view = Some(Arc::new(created.map_err(ProgramError::View)?));
         }
         Ok(view.clone())
@@ -182,8 +197,8 @@ impl SharedDirectory {
     }
 }
 
-/// The changes that a server has made to files while its traffic was recorded.
-#[derive(Debug)]
+/// The changes that programs have made in a [recording](Files::for_recording) view.
+#[derive(Clone, Debug)]
 pub(crate) struct RecordedChanges {
     layer: Arc<Layer>,
     /// The layer is mounted in it.
@@ -194,6 +209,8 @@ pub(crate) struct RecordedChanges {
 #[derive(Debug)]
 pub(crate) struct PrivateView {
     pub(crate) view: Arc<View>,
+    /// Present if it records its changes.
+    changes: Option<RecordedChanges>,
     directory: TempDir,
     /// The variables that a program needs in the view.
     pub(crate) variables: Vec<(&'static str, OsString)>,
@@ -201,26 +218,30 @@ pub(crate) struct PrivateView {
 }
 
 impl PrivateView {
-    fn create(working_directory: Option<&Path>, is_recording: bool) -> io::Result<PrivateView> {
+    fn create(working_directory: Option<&Path>, files: &Files) -> io::Result<PrivateView> {
         let own = OwnDirectory::get()?;
         let directory = TempDir::with_prefix_in("", own.path())?;
         let bytecode = bytecode_directory();
         let mut own_directories = vec![own.path().to_owned()];
         own_directories.extend(bytecode.clone());
         let scanning = Scanning::current();
-        let base = scanning.as_ref().and_then(|scan| scan.changes.get());
+        let base = files
+            .base
+            .as_ref()
+            .or_else(|| scanning.as_ref()?.changes.get());
         let view = View::create(ViewConfig {
             working_directory: &Path::new(".").join(working_directory.unwrap_or(Path::new(""))),
             own_directories: &own_directories,
             mount_point: &own.mount_point(),
             base: base.map(|changes| &*changes.layer),
-            keeps_changes: is_recording,
+            keeps_changes: files.kind == Kind::Recording,
         })?;
-        if let (Some(scanning), Some(layer)) = (&scanning, view.layer()) {
-            let _own = Arc::clone(&own);
-            scanning
-                .changes
-                .get_or_init(|| RecordedChanges { layer, _own });
+        let changes = view.layer().map(|layer| RecordedChanges {
+            layer,
+            _own: Arc::clone(&own),
+        });
+        if let (Some(scanning), Some(changes)) = (&scanning, &changes) {
+            scanning.changes.get_or_init(|| changes.clone());
         }
         let mut variables =
             Vec::from_iter(bytecode.map(|path| ("PYTHONPYCACHEPREFIX", path.into())));
@@ -231,6 +252,7 @@ impl PrivateView {
         }
         Ok(PrivateView {
             view: Arc::new(view),
+            changes,
             directory,
             variables,
             _own: own,

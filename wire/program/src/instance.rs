@@ -118,7 +118,11 @@ impl Instance {
             .as_ref()
             .map_or(Vec::new(), |p| p.variables(endpoint));
         if let Some((file, _)) = sqlite {
-            let inherited = std::env::var("DATABASE_URL").unwrap_or_default();
+            // The code that redirects the connections of a fork expects the plain scheme.
+            let inherited = match kind {
+                Kind::Forked { .. } => String::new(),
+                _ => std::env::var("DATABASE_URL").unwrap_or_default(),
+            };
             variables.extend(sqlite_variables(&file.path, &inherited));
             let logged = ("ROWLOCK_STACK_LOGGER_SQLITE", file.path.clone().into());
             variables.extend(stack_logger.as_ref().map(|_| logged));

@@ -113,7 +113,8 @@ impl Process {
         };
         let mut command = Command::new(&executable);
         if config.sqlite.is_some() {
-            // This executable exists, as the supervisor requires, and reports it if the user's does not.
+            // A child whose `exec` fails reports that with `write`, which the filter for SQLite denies until the
+            // child is supervised. So the child starts a shell, which reports a missing executable itself.
             command = Command::new("/bin/sh");
             command
                 .args(["-c", r#"exec "$@""#, "rowlock"])

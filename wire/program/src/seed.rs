@@ -16,6 +16,11 @@ pub fn nth(check_seed: u64, position: usize, number: u64) -> u64 {
     first.wrapping_add(position as u64 * PER_PROGRAM + number)
 }
 
+/// Returns the seed that takes the place of `seed` in a check whose own seed is greater by `distance`.
+pub fn in_later_check(seed: u64, distance: u64) -> u64 {
+    seed.wrapping_add(distance.wrapping_mul(PER_CHECK))
+}
+
 /// Returns the action by which an instance chooses a seed.
 pub fn choice(seed: u64) -> ClientAction {
     ClientAction::Choose(format!("seed {seed}").into())

@@ -1,21 +1,24 @@
 //! SQLite, whose initial state is a template file that each [run](crate::proxy::sqlite) copies.
 
 use std::cell::{Cell, RefCell};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use rowlock_model::note::Note;
 use rowlock_model::{DbError, Dialect, Isolation};
-use rowlock_program::{SharedDirectory, WireProtocol};
+use rowlock_program::{Files, SharedDirectory, WireProtocol};
 use tokio::runtime::{Handle, Runtime};
 
 use super::{Dbms, DbmsInfo, Handshake, Setup};
 use crate::client::DbSession;
+use crate::error::from_io;
 use crate::proxy::connection::Connection;
 use crate::proxy::database::Database;
 use crate::proxy::execution::Execution;
-use crate::proxy::sqlite::{DatabaseCopy, FileRun};
+use crate::proxy::sqlite::{DatabaseCopy, FileRun, unless_missing};
 use crate::proxy::{Halt, Place, ProxyError};
 use crate::sandbox::Sandbox;
+use crate::server::template::copy_private_tree;
 use crate::session::LiveSession;
 use crate::sqlite::Journal;
 
@@ -45,7 +48,7 @@ static INFO: DbmsInfo = DbmsInfo {
     begin_snapshot: &[],
     begin_borrowing: &[],
     end_borrowing: &[],
-    // The steps of a run show every change of the rows, so no version has to.
+    // A constant suffices, because each step of a run tells whether it has changed rows.
     data_version: |_| "SELECT 0, 0".to_owned(),
     locked_table: None,
     checksums: |_| Err(NO_SERVER.to_owned()),
@@ -79,7 +82,9 @@ pub(crate) struct Sqlite {
     journal: Journal,
     sandbox: Sandbox,
     runtime: Handle,
+    /// It has Rowlock's copies of the database, and the directories of the programs and of the setup.
     directory: SharedDirectory,
+    setup_files: RefCell<Files>,
 }
 
 pub(super) fn new(
@@ -105,12 +110,22 @@ pub(super) fn new(
         sandbox,
         runtime,
         directory,
+        setup_files: RefCell::default(),
     }))
 }
 
 /// Converts the failure of an operation on Rowlock's own copies of the database.
 pub(crate) fn unusable(error: DbError) -> Halt {
     Halt::server("cannot prepare a copy of the SQLite file")(error)
+}
+
+/// Replaces a directory with a copy of another, or with an empty one.
+fn replace_directory(path: &Path, source: Option<&Path>) -> Result<(), Halt> {
+    let replaced = unless_missing(fs::remove_dir_all(path)).and_then(|_| match source {
+        Some(source) => copy_private_tree(source, path),
+        None => fs::create_dir(path),
+    });
+    replaced.map_err(from_io).map_err(unusable)
 }
 
 fn no_server<T>() -> Result<T, DbError> {
@@ -121,7 +136,33 @@ impl Sqlite {
     /// Returns the path at which the programs find the database.
     pub(crate) fn path(&self) -> PathBuf {
         let adopted = self.adopted.borrow().path.clone();
-        adopted.unwrap_or_else(|| self.directory.path().join("database.db"))
+        adopted.unwrap_or_else(|| self.program_directory().join("database.db"))
+    }
+
+    /// Returns the directory of `DATABASE_PATH`, in which programs may create other files too.
+    pub(crate) fn program_directory(&self) -> PathBuf {
+        self.directory.path().join("run")
+    }
+
+    /// Returns the copy of that directory as the setup commands have left it.
+    fn setup_directory(&self) -> PathBuf {
+        self.directory.path().join("setup")
+    }
+
+    /// Removes the traces of the last run from the directory of the programs.
+    pub(crate) fn reset_directory(&self) -> Result<(), Halt> {
+        replace_directory(&self.program_directory(), Some(&self.setup_directory()))
+    }
+
+    /// Makes later runs start from the database at `path`, and from the present directory of the programs.
+    pub(crate) fn save_setup(&self, path: &Path) -> Result<(), Halt> {
+        self.load_template(path)?;
+        replace_directory(&self.setup_directory(), Some(&self.program_directory()))
+    }
+
+    /// Returns the view of the setup commands. Each run gets a successor of it.
+    pub(crate) fn setup_files(&self) -> Files {
+        self.setup_files.borrow().clone()
     }
 
     pub(crate) fn has_adopted_path(&self) -> bool {
@@ -171,7 +212,7 @@ impl Sqlite {
     }
 
     /// Replaces the initial state with the database at a path.
-    pub(crate) fn load_template(&self, path: &Path) -> Result<(), Halt> {
+    fn load_template(&self, path: &Path) -> Result<(), Halt> {
         let mut template = self.template.borrow_mut();
         // The query completes a recovery, which each run would otherwise begin with.
         template
@@ -268,13 +309,24 @@ impl Dbms for Sqlite {
     }
 
     fn run_script(&self, _: &Runtime, text: &str) -> Result<(), Halt> {
-        let result = self.template.borrow_mut().run_script(text);
-        result.map_err(|error| Halt::invalid(format!("the setup failed: {error}")))
+        let mut template = self.template.borrow_mut();
+        template.run_script(text).map_err(|error| {
+            let hint = if template.is_empty() {
+                "; a setup starts from an empty file, so it must create the tables"
+            } else {
+                ""
+            };
+            Halt::invalid(format!("the setup failed: {error}{hint}"))
+        })
     }
 
     fn set_up(&self, _: &Database, setup: Setup<'_>) -> Result<(), Halt> {
         self.template.borrow_mut().clear().map_err(unusable)?;
+        replace_directory(&self.setup_directory(), None)?;
+        self.reset_directory()?;
+        self.setup_files.replace(Files::for_recording());
         setup()?;
+        self.setup_files.replace_with(|files| files.successor());
         let is_empty = self.template.borrow().is_empty();
         let origin = if !is_empty {
             Origin::Setup

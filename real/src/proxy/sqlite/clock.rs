@@ -60,7 +60,7 @@ fn replacements(statement: &Statement<'_>, now: &str) -> Vec<(Range<usize>, Stri
     edits
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "sqlite"))]
 mod tests {
     use super::*;
 

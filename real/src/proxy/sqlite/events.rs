@@ -9,7 +9,8 @@ use rowlock_codec::command::command_tag;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, SessionId, Statement};
-use rowlock_model::sql_text::Verb;
+use rowlock_model::scope::duration_text;
+use rowlock_model::sql_text::{self, Verb};
 use rowlock_model::{DbError, Dialect, Outcome, QueryResult};
 use rowlock_program::SqliteStatement;
 
@@ -53,6 +54,13 @@ impl FileStep {
     }
 }
 
+/// Returns whether a statement is a query without a table. With `DEBUG` on, Django sends one after each of
+/// its other statements, to quote the arguments.
+fn is_calculation(sql: &str) -> bool {
+    let statement = sql_text::Statement::parse(sql, Dialect::Sqlite);
+    statement.is_some_and(|query| query.verb() == Verb::Select && !query.has_phrase(&["from"]))
+}
+
 fn described(text: &str) -> Statement {
     ClientAction::UseFile(text.into()).to_statement()
 }
@@ -66,6 +74,8 @@ impl Execution<'_> {
         for (logged, result) in step.results() {
             if let Err(error) = &result {
                 self.activity.last_errors.insert(process, error.clone());
+            } else if is_calculation(&logged.sql) {
+                continue;
             }
             self.record_statement(process, &actor, logged, Outcome::from_result(&result));
         }
@@ -92,6 +102,10 @@ impl Execution<'_> {
             }
         } else if let Some(text) = step.describe_locks() {
             describe(self, text, None);
+        }
+        if !step.accesses.slept.is_zero() {
+            let ms = (step.accesses.slept.as_secs_f64() * 1e3).round() as u64;
+            describe(self, &format!("sleep for {}", duration_text(ms)), None);
         }
     }
 

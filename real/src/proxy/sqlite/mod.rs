@@ -9,8 +9,9 @@ mod clock;
 mod copy;
 mod events;
 mod keys;
+mod schema;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,8 @@ use rowlock_program::sqlite::{
 use rowlock_program::{Files, Instance, Program, SqliteStatement};
 
 pub(crate) use self::changes::TableChange;
-pub(crate) use self::copy::DatabaseCopy;
+pub(crate) use self::copy::{DatabaseCopy, unless_missing};
+use self::schema::Schema;
 use super::dbms::sqlite::{Sqlite, unusable};
 use super::driver::Input;
 use super::execution::Execution;
@@ -44,6 +46,8 @@ pub(crate) struct FileStep {
     pub(crate) statements: Vec<SqliteStatement>,
     /// The changes that it has committed.
     pub(crate) changes: Vec<TableChange>,
+    /// The tables that it may have used, if it consists of whole transactions that have left the schema alone.
+    pub(crate) tables: Option<BTreeSet<Arc<str>>>,
     /// Whether the process holds the write lock afterward.
     pub(crate) is_writing: bool,
 }
@@ -72,7 +76,7 @@ impl FileStep {
 /// The SQLite database of one run.
 #[derive(Debug)]
 pub(crate) struct FileRun<'a> {
-    dbms: &'a Sqlite,
+    pub(super) dbms: &'a Sqlite,
     pub(crate) scheduled: ScheduledFile,
     /// The committed contents.
     copy: DatabaseCopy,
@@ -82,6 +86,8 @@ pub(crate) struct FileRun<'a> {
     directory: Option<(File, Files)>,
     /// The tables of `copy`, once they have been read.
     tables: Option<Vec<Table>>,
+    /// The same for its schema.
+    schema: Option<Schema>,
     /// The process that has moved last, and its stop if it had one.
     mover: (usize, Option<Stop>),
     /// The thread on which each connection has first proceeded, in that order.
@@ -102,6 +108,7 @@ impl<'a> FileRun<'a> {
             installed: None,
             directory: None,
             tables: None,
+            schema: None,
             mover: (0, None),
             connections: Vec::new(),
             waiting: Vec::new(),
@@ -117,9 +124,10 @@ impl<'a> FileRun<'a> {
         files: &Files,
     ) -> Result<Program, Halt> {
         if self.installed.is_none() {
+            self.dbms.reset_directory()?;
             let path = self.reach(&program, files)?;
             // A program that names a file itself may create its tables only if that does not exist.
-            if self.directory.is_some() && self.copy.is_empty() {
+            if self.dbms.has_adopted_path() && self.copy.is_empty() {
                 copy::remove_database(&path)
                     .map_err(from_io)
                     .map_err(unusable)?;
@@ -137,7 +145,7 @@ impl<'a> FileRun<'a> {
         let (Some(parent), Some(name), true) = (
             path.parent(),
             path.file_name(),
-            self.dbms.has_adopted_path(),
+            path.parent() != Some(&self.dbms.program_directory()),
         ) else {
             return Ok(path.clone());
         };
@@ -170,7 +178,7 @@ impl<'a> FileRun<'a> {
     pub(super) fn save_template(&self) -> Result<(), Halt> {
         self.installed
             .iter()
-            .try_for_each(|path| self.dbms.load_template(path))
+            .try_for_each(|path| self.dbms.save_setup(path))
     }
 
     /// Fails with [`Retry::ChangedFile`] if the programs of a run that has stopped need another file: one at a
@@ -279,13 +287,31 @@ impl Execution<'_> {
             if process == mover {
                 step.accesses = std::mem::take(&mut accesses);
             }
-            if step.accesses.has_written {
-                step.changes = self.read_changes()?;
-            }
+            self.compare_copies(&mut step)?;
             self.activity.has_sent_write |= step.accesses.has_write_locked;
             self.activity.may_have_written |= !step.changes.is_empty();
             self.record_file_step(&step);
             self.notify(|listener, run| listener.on_file_step(run, &step));
+        }
+        Ok(())
+    }
+
+    /// Adds the changes and the tables to a step.
+    fn compare_copies(&mut self, step: &mut FileStep) -> Result<(), Halt> {
+        let known = self.file.as_mut().and_then(|file| file.schema.take());
+        let mut schema = known.map_or_else(|| Schema::read(self), Ok)?;
+        step.tables = step
+            .accesses
+            .pages
+            .as_ref()
+            .map(|pages| schema.tables(pages));
+        if step.accesses.has_written {
+            step.changes = self.read_changes()?;
+            let before = std::mem::replace(&mut schema, Schema::read(self)?);
+            step.tables.take_if(|_| before != schema);
+        }
+        if let Some(file) = &mut self.file {
+            file.schema = Some(schema);
         }
         Ok(())
     }

@@ -19,6 +19,8 @@ pub(crate) enum Object {
     NamedLocks,
     /// A SQLite file, with all its tables and its locks.
     File,
+    /// The sequence of the committed states of that file, each of which the properties must see.
+    Commits,
     /// The graph of waits, which decides on deadlocks.
     Waits,
     /// The dependencies between PostgreSQL's serializable transactions.

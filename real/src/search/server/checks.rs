@@ -239,7 +239,10 @@ impl<'a> Checks<'a> {
             }
             Err(error) => {
                 let invalid = Halt::invalid(format!("{}: {error}", context()));
-                if run.file.is_none() || matches!(self.invalid.get(property), Some(None)) {
+                // `EXPLAIN` fails too if a table is missing, but not if the error comes from a row.
+                let may_lack_table =
+                    run.file.is_some() && run.observe(&format!("EXPLAIN {sql}"), args).is_err();
+                if !may_lack_table || matches!(self.invalid.get(property), Some(None)) {
                     return Err(invalid);
                 }
                 self.invalid.insert(property.to_owned(), Some(invalid));

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use rowlock_oracle::Run;
+use rowlock_program::seed;
 use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
 
@@ -28,7 +29,7 @@ use super::memory::MemoryWatch;
 use super::options::RecordedTest;
 use super::run::{
     Processes, Reach, RunPlan, RunRecord, Runner, SerialPlan, SerialRecord, distinct_orders,
-    initial_seeds, optional,
+    optional,
 };
 use crate::halt::{Discarded, Halt, Interrupt, Retry};
 use crate::proxy::database::Database;
@@ -166,8 +167,8 @@ impl Runner for ServerRunner<'_> {
         let case = self.case;
         let mut policy = self.serial_policy();
         // The judge learns which values are random by comparing serial runs.
-        if !policy.seeds.is_empty() {
-            policy.seeds = initial_seeds(case, self.serial_runs);
+        for number in &mut policy.seeds {
+            *number = seed::in_later_check(*number, self.serial_runs);
         }
         self.serial_runs += 1;
         // Only a scan records the reactions of its serial runs, since it reuses every reaction at once.

@@ -1,6 +1,7 @@
-//! Derives the footprints of the steps of programs on SQLite, whose only shared object is the file.
+//! Derives the footprints of the steps of programs on SQLite.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 
 use rowlock_program::Instance;
 use rowlock_scenarios::Case;
@@ -9,7 +10,36 @@ use rowlock_scenarios::scenario::Test;
 use crate::proxy::execution::{Execution, Observation};
 use crate::proxy::listener::Listener;
 use crate::proxy::sqlite::FileStep;
-use crate::search::run::{Footprint, Move, Object};
+use crate::search::run::{Footprint, Move, Object, Pattern};
+
+/// Returns the accesses of a step. Any two writes conflict, but a whole transaction that only reads commutes
+/// with the writes to other tables. That spares the search the orders of most statements at a program's start.
+fn footprint_of(
+    FileStep {
+        accesses, tables, ..
+    }: &FileStep,
+) -> Footprint {
+    let mut footprint = Footprint::default();
+    footprint.is_global = accesses.has_locked_other_file;
+    let is_write = accesses.has_written || accesses.conflicts_with_readers;
+    // A sleep can move the clocks of the other programs, and can make their busy timeouts expire.
+    if !accesses.slept.is_zero() || (is_write && tables.is_none()) {
+        footprint.write(Object::File);
+    } else if accesses.has_used_locks {
+        footprint.read(Object::File);
+        if is_write || tables.is_none() {
+            footprint.add(Object::Commits, is_write, Pattern::new());
+        }
+        for table in tables.iter().flatten() {
+            footprint.add(
+                Object::Data(Arc::clone(table)),
+                accesses.has_written,
+                Pattern::new(),
+            );
+        }
+    }
+    footprint
+}
 
 /// Collects the accesses of the current step.
 #[derive(Debug, Default)]
@@ -23,13 +53,9 @@ pub(super) struct FileTracker {
 }
 
 impl Listener for FileTracker {
-    fn on_file_step(&mut self, _: &mut Execution<'_>, FileStep { accesses, .. }: &FileStep) {
-        if accesses.has_written || accesses.conflicts_with_readers {
-            self.footprint.write(Object::File);
-        } else if accesses.has_used_locks {
-            self.footprint.read(Object::File);
-        }
-        self.footprint.is_global |= accesses.has_locked_other_file;
+    fn on_file_step(&mut self, _: &mut Execution<'_>, step: &FileStep) {
+        let accesses = &step.accesses;
+        self.footprint.merge(&footprint_of(step));
         // Whether a page is written can depend on the time, since SQLite skips an update to the same value.
         (accesses.has_write_locked, accesses.refusal).hash(&mut self.signature);
     }
@@ -78,6 +104,7 @@ impl FileTracker {
                     footprint.write(Object::Properties);
                     if event.sql.is_some() {
                         footprint.read(Object::File);
+                        footprint.read(Object::Commits);
                     }
                 }
                 Observation::Ended(_) if self.watches_exits => footprint.write(Object::Properties),

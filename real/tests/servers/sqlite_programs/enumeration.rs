@@ -11,13 +11,16 @@ use rusqlite::Connection;
 use super::program::attempt;
 use super::{JOURNALS, SETUP, parse, with_proxy};
 
-const STATEMENTS: [&str; 6] = [
+const STATEMENTS: [&str; 9] = [
     "SELECT n FROM t",
     "SELECT n FROM t WHERE id = 1",
     "UPDATE t SET n = n * 2 + 1 WHERE id = 1 RETURNING n",
     "UPDATE t SET n = 5 WHERE n = 0 RETURNING n",
     "INSERT INTO t VALUES (2, 7)",
     "DELETE FROM t WHERE id = 2 RETURNING n",
+    "SELECT n FROM u",
+    "INSERT INTO u SELECT n FROM t",
+    "INSERT INTO u VALUES (4)",
 ];
 
 const NO_TIMEOUT: &str = "PRAGMA busy_timeout = 0";
@@ -28,9 +31,22 @@ thread_local! {
 
 fn random_script(random: &mut ChaCha8Rng) -> Vec<&'static str> {
     let mut pick = |options: &[&'static str]| options[random.next_u32() as usize % options.len()];
-    let mut script = vec![pick(&["", "", "", NO_TIMEOUT])];
-    let begin = pick(&["", "BEGIN", "BEGIN", "BEGIN IMMEDIATE", "BEGIN EXCLUSIVE"]);
-    script.extend([begin, pick(&STATEMENTS), pick(&STATEMENTS)]);
+    // Without a timeout, every lock is a step and can be refused, so longer scripts would take thousands of runs.
+    if pick(&["", "", "", NO_TIMEOUT]) == NO_TIMEOUT {
+        return match pick(&["", "BEGIN", "BEGIN IMMEDIATE"]) {
+            "" => vec![NO_TIMEOUT, pick(&STATEMENTS)],
+            begin => vec![NO_TIMEOUT, begin, pick(&STATEMENTS), "COMMIT"],
+        };
+    }
+    let begin = pick(&[
+        "",
+        "",
+        "BEGIN",
+        "BEGIN",
+        "BEGIN IMMEDIATE",
+        "BEGIN EXCLUSIVE",
+    ]);
+    let mut script = vec![begin, pick(&STATEMENTS), pick(&STATEMENTS)];
     script.extend((!begin.is_empty()).then(|| pick(&["COMMIT", "COMMIT", "ROLLBACK"])));
     script.push(pick(&["", "", STATEMENTS[0], STATEMENTS[2]]));
     script.retain(|sql| !sql.is_empty());

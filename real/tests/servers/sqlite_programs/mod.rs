@@ -19,7 +19,7 @@ pub(crate) use self::program::run_as_program;
 
 const JOURNALS: [&str; 2] = ["DELETE", "WAL"];
 
-const SETUP: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 0)";
+const SETUP: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT); INSERT INTO t VALUES (1, 0); CREATE TABLE u (n INT)";
 
 const CLAIM: &str = "if SELECT 1 FROM t WHERE n = 0 | UPDATE t SET n = n + 1";
 const NEVER_TWICE: &str = "never = [{ name = 'twice', sql = 'SELECT n FROM t WHERE n > 1' }]";
@@ -45,6 +45,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         a_busy_timeout_expires_only_if_the_holder_sleeps_for_longer,
         a_sleep_rules_out_no_order_and_polling_ends,
         a_lease_expires_only_with_a_delay,
+        a_poller_sees_a_lease_expire_while_its_holder_sleeps,
+        a_read_commutes_only_with_writes_that_it_cannot_see,
+        a_file_beside_the_database_does_not_outlive_its_run,
         the_judge_compares_rows_apart_from_their_generated_keys,
         a_file_that_the_program_names_is_replaced_and_never_changed,
         transactions_that_are_not_scheduled_never_pass,
@@ -232,6 +235,58 @@ fn a_lease_expires_only_with_a_delay(journal: &str) {
             expected,
         );
     }
+}
+
+fn a_poller_sees_a_lease_expire_while_its_holder_sleeps(journal: &str) {
+    let script = "until UPDATE t SET n = unixepoch() + 86400 WHERE n < unixepoch() RETURNING n \
+                  | INSERT INTO u VALUES (1) | sleep 90000000 | DELETE FROM u";
+    let keys =
+        "never = [{ name = 'one holder', sql = 'SELECT count(*) FROM u HAVING count(*) > 1' }]";
+    expect(
+        journal,
+        keys,
+        &[script; 2],
+        &["one holder", "(sleep for 25 h)"],
+    );
+}
+
+fn a_read_commutes_only_with_writes_that_it_cannot_see(journal: &str) {
+    let writer = "UPDATE t SET n = 1 | UPDATE t SET n = 0";
+    assert_eq!(
+        expect(
+            journal,
+            NEVER_TWICE,
+            &["SELECT n FROM u | SELECT n FROM u", writer],
+            HOLDS
+        ),
+        2
+    );
+    let keys = "never = [{ name = 'seen', report = 'seen' }]";
+    for (reader, writer) in [
+        ("if SELECT 1 FROM t WHERE n = 1", writer),
+        (
+            "PRAGMA mmap_size = 1000000 | if SELECT 1 FROM t WHERE n = 1",
+            writer,
+        ),
+        (
+            "if SELECT 1 FROM pragma_user_version WHERE user_version",
+            "PRAGMA user_version = 1 | PRAGMA user_version = 0",
+        ),
+    ] {
+        // The reads of the writer keep the first run, in which the processes take turns, from showing the change.
+        let writer = format!("{}{writer}", "SELECT n FROM u | ".repeat(5));
+        expect(
+            journal,
+            keys,
+            &[&format!("{reader} | report seen"), &writer],
+            &["Violated", "(report seen)"],
+        );
+    }
+}
+
+fn a_file_beside_the_database_does_not_outlive_its_run(journal: &str) {
+    let script = "SELECT n FROM u | unless $path.done | UPDATE t SET n = n + 1 | create $path.done";
+    expect(journal, NEVER_TWICE, &[script; 2], TWICE);
 }
 
 fn the_judge_compares_rows_apart_from_their_generated_keys(journal: &str) {

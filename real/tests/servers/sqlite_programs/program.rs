@@ -10,6 +10,7 @@
 //! | `until SQL` | Runs it every 100 ms until it returns a row, ten times at most |
 //! | `cursor SQL` | Reads one row on a second connection, which then stays in its transaction |
 //! | `open PATH` | Uses another file than the one in `DATABASE_PATH`, for which `$path` stands |
+//! | `create PATH`, `unless PATH` | Creates a file, or skips the rest of the script if that file exists |
 //! | `sleep MS`, `report TEXT` | Sleeps, or reports an event |
 
 use std::io::Write;
@@ -85,6 +86,9 @@ fn run(script: &str) {
                     .unwrap();
             }
             ("open", path) => connection = Connection::open(path).unwrap(),
+            ("create", path) => std::fs::write(path, "").unwrap(),
+            ("unless", path) if std::fs::exists(path).unwrap() => return,
+            ("unless", _) => {}
             ("sleep", ms) => sleep(ms.parse().unwrap()),
             ("report", text) => {
                 let pipe = std::env::var("ROWLOCK_EVENT_FILE").unwrap();

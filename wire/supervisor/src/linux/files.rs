@@ -312,9 +312,23 @@ impl State {
         let Some(view) = self.config.view.clone() else {
             return Ok(Answer::Proceed);
         };
-        let Some(change) = Change::read(call, &view).filter(|c| !c.is_own(&view)) else {
+        let Some(change) = Change::read(call, &view) else {
             return Ok(Answer::Proceed);
         };
+        if change.is_own(&view) {
+            // Programs keep files of their own beside a SQLite database, such as lock files.
+            let directory = self
+                .config
+                .sqlite
+                .as_ref()
+                .and_then(|(file, _)| file.path.parent());
+            let is_shared = directory.is_some_and(|directory| change.path.starts_with(directory));
+            return Ok(if is_shared {
+                Answer::Change(*call, OnExit::EndChange)
+            } else {
+                Answer::Proceed
+            });
+        }
         let file = view.metadata(&change.path, false);
         let is_denied = match change.operation {
             Operation::Attributes { .. } => {

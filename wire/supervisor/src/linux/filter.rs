@@ -79,6 +79,10 @@ pub(super) fn compile(config: &Config, has_view: bool) -> Result<BpfProgram, Bac
         // Some versions of the C library implement `fstat` in this way.
         let of_descriptor = rule(3, SeccompCmpOp::Eq, libc::AT_EMPTY_PATH)?;
         rules.insert(libc::SYS_newfstatat, vec![of_descriptor]);
+        rules.insert(
+            libc::SYS_mmap,
+            vec![rule(3, SeccompCmpOp::Eq, libc::MAP_SHARED)?],
+        );
     }
     if environment.is_some() {
         let always = IDENTITY.into_iter().chain(TAKES_PID);

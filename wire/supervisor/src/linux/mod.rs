@@ -91,7 +91,7 @@ impl Supervisor {
     /// Returns the seccomp filter that [`attach`](Self::attach) needs, as an array of `sock_filter`.
     /// Until a process that has installed it is supervised, it can reach no socket, and if the filter
     /// is for a program that `has_view`, it can open no file for writing. The view of `config` need not exist yet.
-    /// On SQLite, it cannot write to or close one.
+    /// With the filter for a program on SQLite, the process cannot even write to a file or close it until then.
     ///
     /// # Errors
     /// Fails if the filter cannot be compiled.

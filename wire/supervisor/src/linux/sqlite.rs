@@ -22,8 +22,9 @@ use crate::sqlite::{
 };
 use crate::sys;
 
-/// The calls at which a program on SQLite always stops. The filter adds some forms of `fcntl` and `newfstatat`.
-pub(super) const CALLS: [i64; 8] = [
+/// The calls at which a program on SQLite always stops. The filter adds some forms of `fcntl`, `mmap` and `newfstatat`.
+pub(super) const CALLS: [i64; 9] = [
+    libc::SYS_pread64,
     libc::SYS_write,
     libc::SYS_writev,
     libc::SYS_pwrite64,
@@ -58,9 +59,30 @@ impl ScheduledFile {
     }
 }
 
-/// Returns the link in `/proc` for the descriptor in the first argument of a call.
+/// Returns the link in `/proc` for the descriptor that a call uses.
 fn descriptor_link(call: &Call) -> String {
-    format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32)
+    let at = if call.number == libc::SYS_mmap { 4 } else { 0 };
+    format!("/proc/{}/fd/{}", call.tid, call.args[at] as i32)
+}
+
+/// Returns the number of the page that a call of `pread` or `pwrite` transfers, if it is for one whole page.
+/// See "Database File Format" in the SQLite manual.
+fn page_number(call: &Call, part: Part) -> Option<u32> {
+    const SMALLEST_PAGE: u64 = 512;
+    const FRAME_HEADER_BYTES: u64 = 24;
+    let [_, _, length, offset, ..] = call.args;
+    match part {
+        _ if length < SMALLEST_PAGE || !length.is_power_of_two() => None,
+        Part::Database => u32::try_from(offset / length + 1).ok(),
+        Part::Log => {
+            let mut number = [0; 4];
+            let log = File::open(descriptor_link(call)).ok()?;
+            log.read_exact_at(&mut number, offset.checked_sub(FRAME_HEADER_BYTES)?)
+                .ok()?;
+            Some(u32::from_be_bytes(number))
+        }
+        Part::Index | Part::Journal => None,
+    }
 }
 
 /// Returns the header of the `-shm` file that a call locks. It consists of zeros while the file is new.
@@ -120,7 +142,16 @@ impl State {
                 .read_time(call.args[at], TIMESPEC)
                 .map(Operation::Sleep)
         };
+        if matches!(call.number, libc::SYS_pread64 | libc::SYS_pwrite64)
+            && let Some(page) = part().and_then(|part| page_number(call, part))
+        {
+            file.scheduler().use_page(caller.program, page);
+        }
         let operation = match call.number {
+            libc::SYS_mmap => {
+                file.scheduler().is_mapped |= part() == Some(Part::Database);
+                return Ok(None);
+            }
             // No machine crashes, so nothing has to reach the disk.
             libc::SYS_fsync | libc::SYS_fdatasync => return Ok(Some(Answer::Return(0))),
             libc::SYS_close => {

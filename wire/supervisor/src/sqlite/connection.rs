@@ -1,5 +1,6 @@
 //! Follows one connection through its transactions, and decides where it stops.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::locks::{
@@ -69,6 +70,8 @@ pub(super) struct Connection {
     /// Whether it stops before it next commits or releases a lock, so that others can meet that lock.
     pub(super) stops_before_end: bool,
     pub(super) attempts: Option<Attempts>,
+    /// See [`Accesses::pages`](super::Accesses::pages).
+    pub(super) pages: BTreeSet<u32>,
     /// The index in [`BUSY_DELAYS`] of its busy handler's next sleep, unless a new statement has begun.
     next_delay: usize,
 }
@@ -89,6 +92,10 @@ impl Connection {
     /// Returns whether it holds a lock that keeps another connection from committing.
     pub(super) fn blocks_commits(&self) -> bool {
         self.is_writing() || (self.locks.has(SHARED) && !self.is_in_wal_mode)
+    }
+
+    pub(super) fn is_in_transaction(&self) -> bool {
+        self.blocks_commits() || self.locks.has(READ_MARKS)
     }
 
     pub(super) fn role_of(&self, request: LockRequest) -> Role {

@@ -20,7 +20,8 @@
 //! The caller ends each sleep of a program at once, by moving only that program's clock. So a sleep rules out
 //! no order. A busy timeout runs out if the holder of the lock has slept for as long while it held it, or if
 //! nothing else can move. A program that polls would never let the others finish, so after a few sleeps
-//! without a write, its stop is [postponed](Stop::postponement).
+//! without a write, its stop is [postponed](Stop::postponement). The last of those sleeps stands for all the polls
+//! that are left out, so it brings the program's wall clock up to that of the program that has slept longest.
 
 // Only the supervisor for Linux passes calls to the scheduler.
 #![cfg_attr(
@@ -37,6 +38,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 pub(crate) use self::connection::IndexHeader;
 pub(crate) use self::locks::{LockRequest, Mode, PENDING_BYTE, Part};
@@ -137,6 +139,12 @@ pub struct Accesses {
     /// Whether the operations can affect a transaction that only reads, or be affected by one. That is so if
     /// the write lock has changed hands, or if a connection has tried to keep readers out.
     pub conflicts_with_readers: bool,
+    /// The numbers of the pages that the connections in use have ever read or written, any of which may be in
+    /// their caches. It is `None` if those pages are unknown, or if the operations were anything but whole
+    /// transactions.
+    pub pages: Option<BTreeSet<u32>>,
+    /// How long a program has slept.
+    pub slept: Duration,
     /// Whether a program has used a lock on another file.
     pub has_locked_other_file: bool,
     /// The error of the last statement that did not get its lock.

@@ -1,6 +1,6 @@
 //! Answers the lock requests of all programs, and keeps their stopped threads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::connection::{Attempts, Connection, IndexHeader, Role};
@@ -98,6 +98,10 @@ pub struct LockScheduler {
     accesses: Accesses,
     /// The write locks of each connection that had any when the accesses were last taken.
     writers: Vec<(usize, u16)>,
+    /// The connections in use since the accesses were last taken, and whether each was in a transaction then.
+    used: BTreeMap<usize, bool>,
+    /// Whether a program has mapped the database into its memory, and so reads pages without a system call.
+    pub(crate) is_mapped: bool,
     /// Whether the holder of the write lock has written pages.
     is_dirty: bool,
     /// See [`clock_lead`](Self::clock_lead).
@@ -189,12 +193,18 @@ impl LockScheduler {
         }
     }
 
-    /// Returns how far a program's wall clock must be ahead of the real one in addition to its own sleeps, so
-    /// that it reads no row from its future.
+    /// Returns how far a program's wall clock must be ahead of the real one in addition to its own sleeps. It
+    /// must read no row from its future, and if it polls, it must outlast the sleeps of the others.
     pub(crate) fn lead_of(&mut self, caller: Caller) -> Duration {
-        let least = self.clock_lead.saturating_sub(caller.now);
         let program = self.program(caller);
-        program.lead = program.lead.max(least);
+        let has_slept = program.has_slept || caller.now >= program.clock + SHORTEST_SLEEP;
+        let is_polling = program.yields + u32::from(has_slept) >= self.rules.sleeps.max(1);
+        let awaited = self.programs.values().filter(|_| is_polling);
+        let least = awaited
+            .map(|other| other.lead + other.clock)
+            .fold(self.clock_lead, Duration::max);
+        let program = self.program(caller);
+        program.lead = program.lead.max(least.saturating_sub(caller.now));
         program.lead
     }
 
@@ -211,7 +221,39 @@ impl LockScheduler {
         self.accesses.has_written |= self.is_dirty && has_changed;
         self.is_dirty &= !writers.is_empty();
         self.writers = writers;
+        self.accesses.pages = self.used_pages();
+        self.used.clear();
         std::mem::take(&mut self.accesses)
+    }
+
+    /// See [`Accesses::pages`].
+    fn used_pages(&self) -> Option<BTreeSet<u32>> {
+        let mut pages = BTreeSet::new();
+        for (at, was_in_transaction) in &self.used {
+            let connection = &self.connections[*at];
+            if *was_in_transaction || connection.is_in_transaction() {
+                return None;
+            }
+            pages.extend(&connection.pages);
+        }
+        // Every connection reads the first page. If that was not seen, this build of SQLite uses other calls.
+        let is_known = pages.contains(&1) && !self.is_mapped;
+        (is_known && self.rules.level < StopLevel::AllLocks).then_some(pages)
+    }
+
+    /// Notes that a program reads or writes the page with this number, in the database file or in its log.
+    pub(crate) fn use_page(&mut self, program: usize, page: u32) {
+        for connection in &mut self.connections {
+            if connection.program == program && connection.is_in_transaction() {
+                connection.pages.insert(page);
+            }
+        }
+    }
+
+    fn mark_used(&mut self, at: usize) {
+        self.used
+            .entry(at)
+            .or_insert(self.connections[at].is_in_transaction());
     }
 
     /// Lets a stopped thread pass when it repeats its call. `now` is the time on its monotonic clock.
@@ -294,6 +336,7 @@ impl LockScheduler {
     /// Releases the locks of a descriptor that is being closed.
     pub(crate) fn close(&mut self, process: i32, descriptor: i32) {
         if let Some((at, part)) = self.descriptors.remove(&(process, descriptor)) {
+            self.mark_used(at);
             let connection = &mut self.connections[at];
             self.accesses.has_used_locks |= connection.locks.has(!0);
             connection
@@ -345,6 +388,7 @@ impl LockScheduler {
             self.end_unless_waiting(previous);
         }
         self.file_use.is_locked = true;
+        self.mark_used(at);
         at
     }
 
@@ -378,6 +422,7 @@ impl LockScheduler {
             return;
         }
         program.has_slept = true;
+        self.accesses.slept += slept;
         for at in 0..self.connections.len() {
             let is_delayed = self.connections[at].attempts.is_some_and(|attempts| {
                 let mut holders = self.holders(at, attempts.request);
@@ -390,7 +435,6 @@ impl LockScheduler {
             if connection.program == caller.program && connection.blocks_commits() {
                 connection.locks.add_sleep(slept);
                 connection.stops_before_end = true;
-                self.accesses.conflicts_with_readers = true;
             }
         }
     }
@@ -533,6 +577,7 @@ impl LockScheduler {
             return self.stop(caller, writer, None);
         }
         if !is_checkpoint {
+            writer.into_iter().for_each(|at| self.mark_used(at));
             self.file_use.has_unknown_locking |= writer.is_none();
             self.accesses.has_written = true;
             self.is_dirty = true;

@@ -213,6 +213,38 @@ fn no_clock_is_behind_that_of_the_last_writer_and_a_delay_moves_all() {
 }
 
 #[test]
+fn the_last_sleep_of_a_poller_outlasts_the_sleep_of_another_program() {
+    let mut programs = Programs::new(StopLevel::Transactions);
+    programs.clocks[0] = Duration::from_secs(60);
+    programs.call(0, Operation::Effect);
+    for expected in [0, 58] {
+        programs.clocks[1] += Duration::from_secs(1);
+        assert_eq!(
+            programs.scheduler.lead_of(programs.caller(1)).as_secs(),
+            expected
+        );
+        programs.begin(1);
+        programs.end(1);
+    }
+}
+
+#[test]
+fn only_whole_transactions_have_pages_and_those_include_the_cached_ones() {
+    let mut programs = Programs::new(StopLevel::Transactions);
+    programs.begin(0);
+    programs.scheduler.use_page(0, 1);
+    assert_eq!(programs.scheduler.take_accesses().pages, None);
+    programs.scheduler.use_page(0, 7);
+    programs.end(0);
+    assert_eq!(programs.scheduler.take_accesses().pages, None);
+    programs.write(0);
+    assert_eq!(
+        programs.scheduler.take_accesses().pages,
+        Some([1, 7].into())
+    );
+}
+
+#[test]
 fn a_write_without_a_lock_is_noted() {
     let mut programs = Programs::new(StopLevel::Transactions);
     programs.write(0);

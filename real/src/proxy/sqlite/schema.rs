@@ -1,0 +1,46 @@
+//! Finds the tables that a connection may have used, from the pages that it has read.
+//!
+//! Each table and each index is a B-tree, and every use of a B-tree starts at its root page. A connection that
+//! has never read that page has therefore neither read nor changed the tree.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rowlock_model::Row;
+
+use crate::halt::Halt;
+use crate::proxy::execution::Execution;
+
+/// The contents of a database that a connection can learn without using a table.
+#[derive(Debug, PartialEq)]
+pub(super) struct Schema {
+    /// The root page of each B-tree, with the name of the table to which the tree belongs.
+    roots: Vec<(u32, Arc<str>)>,
+    /// The settings in the header of the file, and the counter of its schema changes.
+    header: Vec<Row>,
+}
+
+impl Schema {
+    pub(super) fn read(run: &mut Execution<'_>) -> Result<Schema, Halt> {
+        let trees = run.query("SELECT rootpage, tbl_name FROM sqlite_schema")?;
+        let root = |row: &Row| {
+            Some((
+                u32::try_from(row[0].as_int()?).ok()?,
+                row[1].as_str()?.into(),
+            ))
+        };
+        let header = run.query(
+            "SELECT * FROM pragma_schema_version, pragma_user_version, pragma_application_id, pragma_journal_mode",
+        )?;
+        Ok(Schema {
+            roots: trees.rows.iter().filter_map(root).collect(),
+            header: header.rows.to_vec(),
+        })
+    }
+
+    /// Returns the tables whose root page, or that of one of their indexes, is among `pages`.
+    pub(super) fn tables(&self, pages: &BTreeSet<u32>) -> BTreeSet<Arc<str>> {
+        let used = self.roots.iter().filter(|(page, _)| pages.contains(page));
+        used.map(|(_, table)| Arc::clone(table)).collect()
+    }
+}
