@@ -97,8 +97,8 @@ impl Proxy {
 
     /// Returns whether the server no longer accepts connections, as after a crash.
     pub fn is_lost(&self) -> bool {
-        let answer = self.query("SELECT 1");
-        answer.is_err_and(|error| error.class == ErrorClass::ConnectionLost)
+        let is_lost = |error: DbError| error.class == ErrorClass::ConnectionLost;
+        self.database.dbms.file().is_none() && self.query("SELECT 1").is_err_and(is_lost)
     }
 
     /// Returns the work since it was opened.

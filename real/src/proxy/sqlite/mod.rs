@@ -268,7 +268,8 @@ impl Execution<'_> {
         let Some(file) = self.file.as_ref().filter(|_| self.policy.is_search()) else {
             return Ok(());
         };
-        let (scheduled, mover) = (file.scheduled.clone(), file.mover.0);
+        let scheduled = file.scheduled.clone();
+        let mover = file.mover.0;
         let mut accesses = scheduled.scheduler().take_accesses();
         if let Some(level) = accesses.needed_level {
             return Err(Halt::Retry(Retry::RefusedLock(level)));

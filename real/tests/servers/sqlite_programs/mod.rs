@@ -38,6 +38,10 @@ pub(crate) fn trials() -> Vec<Trial> {
     }
     let mut trials = in_both_modes![
         only_an_immediate_transaction_protects_a_claim,
+        a_file_that_the_program_names_is_replaced_and_never_changed,
+        transactions_that_are_not_scheduled_never_pass,
+    ];
+    let others = in_both_modes![
         the_connections_of_one_process_race,
         a_commit_is_found_between_two_reads_beside_an_open_cursor,
         a_crash_separates_a_report_from_its_commit,
@@ -49,9 +53,8 @@ pub(crate) fn trials() -> Vec<Trial> {
         a_read_commutes_only_with_writes_that_it_cannot_see,
         a_file_beside_the_database_does_not_outlive_its_run,
         the_judge_compares_rows_apart_from_their_generated_keys,
-        a_file_that_the_program_names_is_replaced_and_never_changed,
-        transactions_that_are_not_scheduled_never_pass,
     ];
+    trials.extend(others.into_iter().map(long));
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let first = number("ROWLOCK_SEED").unwrap_or(1_000);
     let seeds = first..first + number("ROWLOCK_INPUTS").unwrap_or(200);
@@ -95,6 +98,7 @@ fn with_proxy<T>(case: &Case, work: impl FnOnce(&mut Proxy, &SearchOptions<'_>) 
         is_interrupted: || false,
     };
     let mut proxy = Proxy::open(&"sqlite".parse::<Target>().unwrap(), Sandbox::On).unwrap();
+    assert!(!proxy.is_lost());
     work(
         &mut proxy,
         &SearchOptions::new(case, limits, &|| ControlFlow::Continue(())),
