@@ -64,7 +64,7 @@ pub(crate) fn trials() -> Vec<Trial> {
             the_first_switch_to_wal_mode_is_not_raced,
         ),
         long(trial("finds_the_outcomes_of_all_orders", || {
-            (0..12).for_each(enumeration::compare)
+            (140..152).for_each(enumeration::compare)
         })),
         deep(trial("deep_reduction", || {
             seeds.for_each(enumeration::compare)

@@ -318,6 +318,9 @@ impl LockScheduler {
         request: LockRequest,
     ) -> Mode {
         let at = self.connection(caller, descriptor, part);
+        // A connection that closes asks whether others share its `-shm` file, and keeps readers out if none does.
+        self.accesses.conflicts_with_readers |= self.rules.level == StopLevel::AllLocks
+            && self.connections[at].locks.has(request.locks);
         match self.holders(at, request).next() {
             None => Mode::Unlocked,
             Some(holder) if holder.locks.exclusive & request.locks != 0 => Mode::Exclusive,
