@@ -17,6 +17,8 @@ pub struct Greeting {
     pub pid: i32,
     /// The key that a cancel request must contain.
     pub secret: i32,
+    /// Whether the client connects to a transaction pooler, which answers some messages itself.
+    pub is_pooled: bool,
 }
 
 /// Something that a [`ClientConnection`] needs from its caller.
@@ -121,6 +123,7 @@ impl Greeting {
             settings: server.startup_settings(),
             pid,
             secret,
+            is_pooled: false,
         }
     }
 
@@ -132,6 +135,15 @@ impl Greeting {
             WireProtocol::Postgres => 1,
         };
         Greeting::new(server, pid, 0)
+    }
+
+    /// Returns the anonymous greeting for a checked program. Unlike a program of the setup, it connects
+    /// through the pooler if the server has one.
+    pub(crate) fn for_checked_program(server: &dyn Protocol) -> Greeting {
+        Greeting {
+            is_pooled: server.has_pooler(),
+            ..Greeting::anonymous(server)
+        }
     }
 
     /// Creates the connection for a client that has just connected.

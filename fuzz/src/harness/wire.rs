@@ -75,6 +75,7 @@ impl Client {
             dialect: rowlock_embedded::Dialect::Postgres,
             settings: server.startup_settings(),
             pid: server.backend_pid(session),
+            is_pooled: false,
             secret: 0,
         });
         Client {

@@ -179,6 +179,11 @@ pub trait Protocol {
     /// Returns the database product whose protocol the clients speak.
     fn protocol_dialect(&self) -> Dialect;
 
+    /// Returns whether the checked processes connect through a [pooler](crate::pooler).
+    fn has_pooler(&self) -> bool {
+        false
+    }
+
     /// Returns a statement that performs this step when it is submitted as a [`Request::Exec`].
     /// Equal steps get the same identifier.
     fn prepare_extended(&mut self, statement: &ExtendedStatement) -> StatementId;

@@ -239,7 +239,7 @@ impl Client {
     /// started at a [`StartTime`]. The program is first run when the exploration starts.
     pub fn into_process(self, server: &dyn Protocol, seeds: &mut Seeds) -> ProcessSpec {
         let is_server = self.program.is_server();
-        let greeting = Greeting::anonymous(server);
+        let greeting = Greeting::for_checked_program(server);
         let program = self.program.speaking(protocol_of(greeting.dialect));
         let program = program.with_idle_signal();
         let mut recording =

@@ -204,6 +204,11 @@ impl Connection {
     fn statement(&self, name: &str) -> Result<&Statement, DbError> {
         self.statements.get(name).ok_or_else(|| {
             let message = match name {
+                "" if self.greeting.is_pooled => {
+                    let feature = "an unnamed prepared statement of an earlier transaction behind a \
+                                   pooler, where the statement of another client can run in its place";
+                    return DbError::unsupported(feature, None);
+                }
                 "" => "unnamed prepared statement does not exist".to_owned(),
                 _ => format!("prepared statement \"{name}\" does not exist"),
             };
@@ -213,16 +218,14 @@ impl Connection {
 
     /// Fails if `sql` uses a portal or a prepared statement that only the connection knows.
     pub(super) fn check_references(&self, sql: &str) -> Result<(), DbError> {
-        let feature = if lexer::cursor_name(sql)
-            .is_some_and(|name| self.portals.contains_key(&name))
-        {
-            "FETCH, MOVE or CLOSE of a portal that a Bind message created"
-        } else if lexer::executed_name(sql).is_some_and(|name| self.statements.contains_key(&name))
-        {
-            "EXECUTE of a statement that a Parse message created"
-        } else {
-            return Ok(());
-        };
+        let feature =
+            if lexer::cursor_name(sql).is_some_and(|name| self.portals.contains_key(&name)) {
+                "FETCH, MOVE or CLOSE of a portal that a Bind message created"
+            } else if lexer::executed_name(sql).is_some_and(|name| self.is_visible_to_sql(&name)) {
+                "EXECUTE of a statement that a Parse message created"
+            } else {
+                return Ok(());
+            };
         Err(DbError::unsupported(feature, None))
     }
 
@@ -407,7 +410,7 @@ impl Connection {
     pub(super) fn execute_special(&mut self, statement: &Statement) -> Result<bool, DbError> {
         match &statement.kind {
             Kind::Empty => self.outbox.send(EmptyQueryResponse::new()),
-            Kind::Deallocate(name) if self.statements.contains_key(name) => {
+            Kind::Deallocate(name) if self.is_visible_to_sql(name) => {
                 self.check_not_aborted()?;
                 self.statements.remove(name);
                 self.outbox.complete("DEALLOCATE", 0);

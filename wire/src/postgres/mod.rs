@@ -14,6 +14,7 @@ mod database;
 mod extended;
 mod frontend;
 mod lexer;
+mod pooler;
 mod simple;
 mod startup;
 
@@ -232,7 +233,9 @@ impl Connection {
         let Some(message) = self.inbox.pop() else {
             return false;
         };
-        if let Err(error) = self.dispatch_message(message) {
+        if let Some(error) = self.pooler_refusal(&message) {
+            self.terminate(&error);
+        } else if let Err(error) = self.dispatch_message(message) {
             self.raise(&error, &"".into());
         }
         true
@@ -273,7 +276,12 @@ impl Connection {
         let outcome = match (purpose, answer.error) {
             (Purpose::Abort, _) => return,
             (Purpose::Settings(_), Some(error)) => return self.terminate(error),
-            (Purpose::Settings(next), None) => return self.submit(next.0, next.1),
+            (Purpose::Settings(next), None) => {
+                if self.greeting.is_pooled {
+                    self.startup.forget_values();
+                }
+                return self.submit(next.0, next.1);
+            }
             (Purpose::Query, _) => self.answer_query(answer),
             (Purpose::Execute(execution), _) => self.answer_execute(*execution, answer),
             (Purpose::Sync, _) | (_, Some(_)) => Ok(()),

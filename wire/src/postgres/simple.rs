@@ -18,7 +18,7 @@ impl Connection {
         let ranges = sql_text::statements(&sql, Dialect::Postgres);
         let is_local = |range: &std::ops::Range<usize>| match Kind::of(&sql[range.clone()]) {
             Ok(Kind::Ordinary) => self.check_references(&sql[range.clone()]).is_err(),
-            Ok(Kind::Deallocate(name)) => self.statements.contains_key(&name),
+            Ok(Kind::Deallocate(name)) => self.is_visible_to_sql(&name),
             _ => true,
         };
         if ranges.is_empty() && Kind::is_empty(&sql) {
@@ -52,6 +52,10 @@ impl Connection {
                 self.script = None;
                 if !self.in_block {
                     self.portals.clear();
+                    if self.greeting.is_pooled {
+                        // The unnamed statement stays on the server connection, which is now released.
+                        self.statements.remove("");
+                    }
                 }
                 self.outbox.ready(self.status);
             }

@@ -12,7 +12,7 @@ use rowlock_model::{DbError, ErrorClass};
 
 use super::frontend::MAX_CONTROL_BYTES;
 use super::lexer::{self, Lexer};
-use super::{Connection, Demand, Phase, protocol_violation};
+use super::{Connection, Demand, Phase, pooler, protocol_violation};
 
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
@@ -35,6 +35,12 @@ pub(super) struct StartupSettings {
 impl StartupSettings {
     pub(super) fn restore_all(&mut self) {
         self.unapplied = self.values.keys().cloned().collect();
+    }
+
+    /// Makes a later `RESET` restore the server's defaults. That happens behind a pooler, which applies
+    /// the startup parameters with `SET`.
+    pub(super) fn forget_values(&mut self) {
+        self.values.clear();
     }
 
     /// Schedules the settings that the `RESET` statements in `sql` have reset.
@@ -214,7 +220,7 @@ impl Connection {
         let version = self.reported_setting("server_version").unwrap_or_default();
         let major = version.split(|c: char| !c.is_ascii_digit()).next();
         match major.and_then(|digits| digits.parse::<u32>().ok()) {
-            Some(18..) => 2,
+            Some(18..) if !self.greeting.is_pooled => 2,
             _ => 0,
         }
     }
@@ -234,6 +240,11 @@ impl Connection {
             return Err(DbError::unsupported("replication connections", None));
         }
         let options = parse_options(&parameters.remove("options").unwrap_or_default())?;
+        if self.greeting.is_pooled {
+            let in_options = options.iter().map(|(name, _)| name);
+            pooler::check_startup_settings(in_options, "startup parameter in options")?;
+            pooler::check_startup_settings(parameters.keys(), "startup parameter")?;
+        }
         for (name, value) in options.into_iter().chain(parameters) {
             let name = name.to_ascii_lowercase();
             if name == "application_name" {

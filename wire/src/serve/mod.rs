@@ -35,7 +35,7 @@ const TICK_MICROS: i64 = 10_000;
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The engine does not implement the protocol.
-    #[error("only simulated PostgreSQL without a pooler, MySQL and MariaDB can accept connections")]
+    #[error("only simulated PostgreSQL, MySQL and MariaDB can accept connections")]
     NoProtocol,
     /// A socket could not be opened or polled.
     #[error("could not listen for connections: {0}")]

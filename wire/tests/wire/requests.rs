@@ -12,6 +12,14 @@ use crate::support::*;
 
 /// Feeds the chunks to a connection, and returns its demands and its output.
 fn drive<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Demand>, Vec<u8>) {
+    drive_with(false, chunks)
+}
+
+/// Like [`drive`], for a connection that may go through a pooler.
+fn drive_with<'a>(
+    is_pooled: bool,
+    chunks: impl IntoIterator<Item = &'a [u8]>,
+) -> (Vec<Demand>, Vec<u8>) {
     let mut engine = engine();
     let session = engine.connect(None);
     let protocol = engine.protocol().unwrap();
@@ -20,6 +28,7 @@ fn drive<'a>(chunks: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Demand>, Vec<u8
         dialect: rowlock_model::Dialect::Postgres,
         settings: protocol.startup_settings(),
         pid: protocol.backend_pid(session),
+        is_pooled,
         secret: 0,
     });
     let mut demands = Vec::new();
@@ -81,6 +90,45 @@ fn handshakes_and_pings_need_no_request() {
             "END"
         ]
     );
+}
+
+/// The expected messages are those of PgBouncer 1.24.
+#[test]
+fn a_pooler_has_its_own_rules_for_settings_and_prepared_statements() {
+    let answers = |parameters: &[&str], messages: &[Vec<u8>], expected: &str| {
+        let (_, output) = drive_with(true, [&startup(0, parameters)[..], &messages.concat()]);
+        let output = String::from_utf8_lossy(&output);
+        assert!(output.contains(expected), "{output:?}");
+    };
+    answers(
+        &["search_path", "a"],
+        &[],
+        "unsupported startup parameter: search_path",
+    );
+    answers(
+        &["options", "-c lock_timeout=5"],
+        &[],
+        "unsupported startup parameter in options: lock_timeout",
+    );
+    let zone = || query("SELECT 'in ' || current_setting('TimeZone')");
+    let tokyo = ["TimeZone", "Asia/Tokyo"];
+    answers(&tokyo, &[zone()], "in Asia/Tokyo");
+    answers(&tokyo, &[query("RESET ALL"), zone()], "in UTC");
+
+    let prepare = |name| [parse(name, "SELECT 1", &[]), sync()].concat();
+    let run = |name| [bind_as("", name, &[], [0, 0]), execute("", 0), sync()].concat();
+    answers(&[], &[prepare("s"), run("s")], "SELECT 1");
+    answers(&[], &[run("s")], "prepared statement did not exist");
+    answers(&[], &[prepare("s"), prepare("s")], "name is already in use");
+    answers(
+        &[],
+        &[prepare("s"), query("DEALLOCATE s")],
+        "\"s\" does not exist",
+    );
+    answers(&[], &[query("BEGIN"), prepare(""), run("")], "SELECT 1");
+    // The result would depend on the other clients, which is not modeled.
+    let (demands, _) = drive_with(true, [&startup(0, &[])[..], &prepare(""), &run("")]);
+    assert!(matches!(demands.last(), Some(Demand::Unsupported(..))));
 }
 
 #[test]

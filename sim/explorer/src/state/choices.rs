@@ -53,6 +53,7 @@ impl GlobalState {
             return out[start..].iter().any(|choice| is_work(*choice));
         }
         let advance = if self.config.has_programs {
+            self.put_pooler_first(out, start);
             self.bound_delays(out, start)
         } else {
             None
@@ -94,6 +95,37 @@ impl GlobalState {
             self.postpone_event(&mut out[start..]);
         }
         work
+    }
+
+    /// Reduces the choices from `out[start]` on to those of the pooler, if it can act. This loses no outcome:
+    ///
+    /// * Nobody can observe when the pooler notices the disconnect of a client without a transaction.
+    /// * A request that waits although a server connection is free could as well have been sent later.
+    ///
+    /// There is no partial-order reduction behind a pooler. Without this one, a program that closes a pool
+    /// of ten connections would multiply the number of states by 1,024.
+    #[inline(never)]
+    fn put_pooler_first(&self, out: &mut Vec<Choice>, start: usize) {
+        if self.db.pool_size() == 0 {
+            return;
+        }
+        let is_unobservable = |choice: &Choice| match choice {
+            Choice::DetectDisconnect(session) => {
+                !self.db.has_transaction(self.server_id(session.0.into()))
+            }
+            _ => false,
+        };
+        let enabled = out[start..].iter().copied();
+        let first = match enabled.clone().find(is_unobservable) {
+            Some(disconnect) => vec![disconnect],
+            None => enabled
+                .filter(|choice| matches!(choice, Choice::Route(..)))
+                .collect(),
+        };
+        if !first.is_empty() {
+            out.truncate(start);
+            out.extend(first);
+        }
     }
 
     /// Appends the enabled choices other than clock advances and preemptions.

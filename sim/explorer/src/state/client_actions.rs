@@ -114,7 +114,11 @@ impl GlobalState {
             return self.handle_progress(process, request, conn, progress);
         }
         let is_declared = self.config.actors[process].takes_notifications;
-        let Some(server) = self.db.protocol().filter(|_| is_declared) else {
+        let Some(server) = self
+            .db
+            .protocol()
+            .filter(|server| is_declared && !server.has_pooler())
+        else {
             let feature = "a notification outside a scenario for PostgreSQL without a pooler";
             return Err(PathAbort::unsupported(feature.to_owned()));
         };

@@ -990,7 +990,7 @@ fn set_up_session(
 ) -> Result<SessionId, PathAbort> {
     if actor.is_external {
         let Some(server) = db.protocol() else {
-            let feature = "external programs need PostgreSQL without a pooler, or MySQL".to_owned();
+            let feature = "external programs need PostgreSQL or MySQL".to_owned();
             return Err(PathAbort::unsupported(feature));
         };
         server.attach(session);

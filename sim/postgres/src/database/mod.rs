@@ -16,7 +16,7 @@ use rowlock_engine::database::{
     Configure, Database, Pause, Plans, Progress, Request, Response, ServerEvent, StatementId, Wait,
 };
 use rowlock_engine::dataflow::ColumnId;
-use rowlock_engine::pooler::Poolable;
+use rowlock_engine::pooler::{Poolable, TrackedValues};
 use rowlock_engine::protocol::{ExtendedStatement, Protocol};
 use rowlock_engine::server_ids::RandomUsage;
 use rowlock_model::plan::PlanChoice;
@@ -361,6 +361,16 @@ fn parse(text: &str, version: PostgresVersion) -> Script {
 impl Poolable for Postgres {
     fn transaction_status(&self, session: SessionId) -> TransactionStatus {
         self.store.session(session).status()
+    }
+
+    fn tracked_settings(&self, session: SessionId) -> TrackedValues {
+        self.store.session(session).settings.tracked_values()
+    }
+
+    fn set_tracked_settings(&mut self, session: SessionId, values: &TrackedValues) {
+        self.store.draws.record_client();
+        let settings = &mut self.store.session_mut(session).settings;
+        settings.set_tracked_values(values);
     }
 }
 

@@ -13,6 +13,7 @@ use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::pooler::{TRACKED_SETTINGS, TrackedValues};
 use rowlock_engine::world::{Digest, Renaming};
 use rowlock_model::{DbError, Isolation, PostgresVersion};
 use rowlock_sql_postgres::plan::cost::PlannerSettings;
@@ -640,6 +641,25 @@ impl SettingStack {
         let mut settings = self.current.values.clone();
         settings.store("application_name", name);
         *self = SettingStack::new(settings);
+    }
+
+    /// Returns the values of the settings that a pooler keeps for each of its clients.
+    pub(crate) fn tracked_values(&self) -> TrackedValues {
+        let stored = |name: &&str| self.get().other.get_key_value(*name);
+        let values = TRACKED_SETTINGS.iter().filter_map(stored);
+        values
+            .map(|(name, value)| (Arc::clone(name), Arc::clone(value)))
+            .collect()
+    }
+
+    /// Replaces the [`tracked_values`](Self::tracked_values) of a session that has no transaction.
+    pub(crate) fn set_tracked_values(&mut self, values: &TrackedValues) {
+        CachedSettings::change(&mut self.current, |settings| {
+            let stored = &mut settings.other;
+            stored.retain(|name, _| !TRACKED_SETTINGS.contains(&&**name));
+            stored.extend(values.iter().cloned());
+        });
+        self.after_commit = Rc::clone(&self.current);
     }
 
     /// Returns the values currently in effect.

@@ -75,7 +75,7 @@ impl Client {
 
     fn into_histories(self, server: &dyn Protocol, seed: SeriesSeed) -> (String, Rc<Shared>) {
         let name = self.name.clone();
-        let histories = Histories::new(self, Greeting::anonymous(server), seed);
+        let histories = Histories::new(self, Greeting::for_checked_program(server), seed);
         (name, Rc::new(Shared(RefCell::new(histories))))
     }
 }

@@ -3,6 +3,9 @@
 //! A *turn* belongs to one process, or to one request of an HTTP server. Its sleeps end as soon as it
 //! has nothing else to do. If it has concurrent tasks, the one whose connection got the last reply
 //! continues, so that the tasks also run one after another.
+//!
+//! A pooler always assigns its first free server connection, so a process keeps the state of its session.
+//! An outcome that needs another assignment is then a finding, instead of counting as correct.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -228,8 +231,10 @@ impl SerialRuns {
             let (arrivals, mut work): (Vec<_>, Vec<_>) = own_choices(global, process)
                 .into_iter()
                 .partition(|c| arrival(global, *c).is_some());
-            if let Some(same) = work.iter().find(|c| is_on(global, **c, turn.session)) {
-                work = vec![*same];
+            let first_route = work.iter().find(|c| matches!(c, Choice::Route(..)));
+            let on_same_session = || work.iter().find(|c| is_on(global, **c, turn.session));
+            if let Some(preferred) = first_route.or_else(on_same_session) {
+                work = vec![*preferred];
             }
             if work.is_empty() && global.end_next_wait(process) {
                 self.path.push(Step::Wait(process));

@@ -26,6 +26,17 @@ fn granted(state: &ServerState) -> impl Iterator<Item = (usize, &LockEntry)> {
     locks.filter(|(_, lock)| lock.is_granted)
 }
 
+/// Returns the steps that leave an advisory lock on an idle server connection of a pooler, where it belongs
+/// to no client.
+pub(super) fn steps_that_leave_a_lock(states: &[ServerState]) -> impl Iterator<Item = usize> {
+    let is_new = |before: &ServerState, lock: &LockEntry| on_object(before, lock).next().is_none();
+    let steps = states.windows(2).enumerate().filter(move |(_, pair)| {
+        granted(&pair[1])
+            .any(|(_, lock)| is_advisory(lock) && lock.session.is_none() && is_new(&pair[0], lock))
+    });
+    steps.map(|(step, _)| step)
+}
+
 /// Returns the granted locks of a state that are on the same object as `lock`.
 fn on_object<'a>(
     state: &'a ServerState,

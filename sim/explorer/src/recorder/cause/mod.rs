@@ -189,6 +189,9 @@ fn derive_from_effects(
     faults::add_unmentioned(&mut found.cause.facts, events);
     let mentioned = found.cause.facts.iter().flat_map(Fact::steps);
     found.steps.extend(mentioned);
+    found
+        .steps
+        .extend(locks::steps_that_leave_a_lock(&trace.states));
     let starts = Vec::from_iter(found.steps.iter().map(|step| start_of(events, *step)));
     found.steps.extend(starts);
     found

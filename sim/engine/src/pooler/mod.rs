@@ -3,7 +3,8 @@
 //! A client is assigned a server connection (a *backend*) when its transaction begins and releases
 //! it when the transaction ends. A statement outside a transaction block is its own transaction.
 //! Session state stays with the backend and is visible to the next client: session-level advisory
-//! locks, prepared statements, settings and temporary tables.
+//! locks, prepared statements, settings and temporary tables. The exceptions are the
+//! [`TRACKED_SETTINGS`], which follow their client from backend to backend.
 //!
 //! The choice among free backends is nondeterministic ([`ServerEvent::Route`]), because a real
 //! pooler's choice depends on idle order, connection age and connection churn. Waiting clients are
@@ -11,16 +12,17 @@
 //! terminated. If a backend is terminated, its client is disconnected. In both cases a new backend
 //! replaces it.
 
+mod protocol;
+
 use std::hash::{Hash, Hasher};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PausePoint};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{
-    DbError, Dialect, Isolation, Row, ServerVersion, TransactionStatus, Value, sql_text,
-};
+use rowlock_model::{DbError, Dialect, Isolation, Row, ServerVersion, TransactionStatus, Value};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::database::{
@@ -31,24 +33,28 @@ use crate::dataflow::{UsageOptions, UsageSummary};
 use crate::difference::AppliedDifference;
 use crate::inspection::{rename_sessions, wait_edges};
 use crate::observation::Observation;
-use crate::protocol::Protocol;
+use crate::protocol::{Protocol, SessionReport};
 use crate::server_ids::RandomUsage;
 use crate::trace::{TraceEvent, Tracer, VolatileInputs};
 
 /// A server that can be used with a pooler.
-pub trait Poolable: Engine + Clone {
+pub trait Poolable: Engine + Protocol + Clone {
     /// Returns the transaction status that a session without a running request reports to its
     /// client.
     fn transaction_status(&self, session: SessionId) -> TransactionStatus;
+
+    /// Returns the values that a session without a transaction has for the [`TRACKED_SETTINGS`].
+    fn tracked_settings(&self, session: SessionId) -> TrackedValues;
+
+    /// Replaces those values. As with `SET`, a later `RESET` restores the server's defaults.
+    fn set_tracked_settings(&mut self, session: SessionId, values: &TrackedValues);
 }
 
-/// Returns the error that a client receives when the backend of its transaction is terminated.
-fn server_lost() -> DbError {
-    DbError::connection_lost("server conn crashed?")
-}
+/// The names and values of some of the [`TRACKED_SETTINGS`]. The others have their default values.
+pub type TrackedValues = Rc<[(Arc<str>, Arc<str>)]>;
 
 /// The settings that the pooler tracks per client and applies to each backend that it assigns.
-const TRACKED_SETTINGS: [&str; 6] = [
+pub const TRACKED_SETTINGS: [&str; 6] = [
     "application_name",
     "client_encoding",
     "datestyle",
@@ -62,18 +68,27 @@ const TRACKED_SETTINGS: [&str; 6] = [
 enum Client {
     /// A connection that bypasses the pooler, for setup and invariant queries.
     Direct(SessionId),
-    Pooled(PooledClient),
+    Pooled(Rc<PooledClient>),
 }
 
 /// A client connected through the pooler.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 struct PooledClient {
-    name: Arc<str>,
+    /// The settings that its last transaction has left, which its next backend gets.
+    settings: TrackedValues,
     /// The index of the backend that runs its transaction.
     backend: Option<u8>,
     /// The request that is waiting for a backend.
     waiting: Option<Request>,
-    terminated: bool,
+    /// Whether its last request was a part of a pipeline. It then keeps its backend until it sends
+    /// `Sync`, even outside a transaction block.
+    awaits_sync: bool,
+    /// Whether it is [attached](Protocol::attach).
+    is_attached: bool,
+    /// The report for the request that has released its backend, until the client takes it.
+    report: Option<Rc<SessionReport>>,
+    /// If its connection has ended, the error that its requests get.
+    fatal_error: Option<DbError>,
 }
 
 /// A connection from the pooler to the server.
@@ -104,8 +119,6 @@ pub struct Pooler<D> {
     pool: Pool,
     /// The undo log: a copy of the pool before each change.
     journal: Vec<Pool>,
-    /// The prepared statements that change a tracked setting, which is unsupported.
-    rejected: Vec<StatementId>,
     trace: Tracer,
 }
 
@@ -120,13 +133,17 @@ impl<D: Poolable> Pooler<D> {
             size,
             pool: Pool::default(),
             journal: Vec::new(),
-            rejected: Vec::new(),
             trace: Tracer::default(),
         }
     }
 
     fn client(&self, session: SessionId) -> &Client {
         &self.pool.clients[usize::from(session.0)]
+    }
+
+    fn add_client(&mut self, client: Client) -> SessionId {
+        self.change(|pool| pool.clients.push(client));
+        SessionId((self.pool.clients.len() - 1) as u8)
     }
 
     /// Modifies the pool and logs the previous state for undo.
@@ -137,7 +154,7 @@ impl<D: Poolable> Pooler<D> {
 
     fn change_client(&mut self, session: SessionId, change: impl FnOnce(&mut PooledClient)) {
         self.change(|pool| match &mut pool.clients[usize::from(session.0)] {
-            Client::Pooled(client) => change(client),
+            Client::Pooled(client) => change(Rc::make_mut(client)),
             Client::Direct(_) => {}
         });
     }
@@ -196,7 +213,7 @@ impl<D: Poolable> Pooler<D> {
 
     /// Assigns a backend to a client. Returns the server session and the client's waiting request.
     fn assign(&mut self, client: SessionId, index: u8) -> (SessionId, Option<Request>) {
-        let Client::Pooled(PooledClient { name, waiting, .. }) = self.client(client).clone() else {
+        let Client::Pooled(assigned) = self.client(client).clone() else {
             unreachable!("only clients of the pooler are routed");
         };
         let inner = self.pool.backends[usize::from(index)].session;
@@ -208,9 +225,13 @@ impl<D: Poolable> Pooler<D> {
             pooled.backend = Some(index);
             pooled.waiting = None;
         });
-        // Apply the tracked settings. Only the client name is modeled.
-        self.db.set_client_name(inner, &name);
-        (inner, waiting)
+        self.db.set_tracked_settings(inner, &assigned.settings);
+        if assigned.is_attached {
+            self.db.attach(inner);
+            // The pooler has discarded what the backend sent while it had no client, such as notifications.
+            self.db.take_report(inner);
+        }
+        (inner, assigned.waiting.clone())
     }
 
     /// Assigns a backend to a client and runs its waiting request.
@@ -227,32 +248,62 @@ impl<D: Poolable> Pooler<D> {
     /// Releases or replaces the client's backend, as needed, once its request has completed.
     /// Returns `progress` unchanged.
     fn finish_request(&mut self, client: SessionId, progress: Progress) -> Progress {
-        let Client::Pooled(PooledClient {
-            backend: Some(index),
-            ..
-        }) = *self.client(client)
+        let (Client::Pooled(pooled), Some(inner), Progress::Done(_)) =
+            (self.client(client), self.server_session(client), &progress)
         else {
             return progress;
         };
-        if !matches!(progress, Progress::Done(_)) {
-            return progress;
-        }
-        let inner = self.pool.backends[usize::from(index)].session;
+        let is_idle = self.db.transaction_status(inner) == TransactionStatus::Idle;
         if self.db.is_terminated(inner) {
-            self.replace_backend(index);
+            self.disconnect(client);
+        } else if is_idle && !pooled.awaits_sync {
+            let is_attached = pooled.is_attached;
+            let report = is_attached.then(|| self.db.take_report(inner));
+            let settings = self.db.tracked_settings(inner);
+            if is_attached {
+                // The next client replaces these values. Until then, they would only tell apart the states
+                // in which different connections of a program's pool have used the backend last.
+                self.db
+                    .set_tracked_settings(inner, &TrackedValues::default());
+            }
             self.change_client(client, |pooled| {
                 pooled.backend = None;
-                pooled.terminated = true;
+                pooled.settings = settings;
+                pooled.report = report.map(Rc::new);
             });
-        } else if self.db.transaction_status(inner) == TransactionStatus::Idle {
-            self.change_client(client, |pooled| pooled.backend = None);
         }
         progress
     }
 
-    /// Replaces a terminated backend with a new connection.
+    /// Ends the connection of a pooled client. If it has a backend, that must have been terminated.
+    fn disconnect(&mut self, client: SessionId) {
+        let Client::Pooled(pooled) = self.client(client) else {
+            return;
+        };
+        let mut error = DbError::connection_lost("server conn crashed?");
+        if let Some(index) = pooled.backend {
+            // The pooler passes on the server's error, with which a terminated session answers any request.
+            let inner = self.pool.backends[usize::from(index)].session;
+            if let Progress::Done(response) = self.db.submit(inner, &Request::Batch("".into())) {
+                error = response.error().cloned().unwrap_or(error);
+            }
+            self.replace_backend(index);
+        }
+        self.change(|pool| pool.queue.retain(|waiting| *waiting != client.0));
+        self.change_client(client, |pooled| {
+            *pooled = PooledClient {
+                fatal_error: Some(error),
+                ..PooledClient::default()
+            };
+        });
+    }
+
+    /// Replaces a terminated backend with a new connection. That has a new process ID, unless a long run
+    /// has used up the server's sessions.
     fn replace_backend(&mut self, index: u8) {
-        let session = self.db.connect(self.pool.isolation);
+        let terminated = self.pool.backends[usize::from(index)].session;
+        let session = self.db.accept(None).unwrap_or(terminated);
+        self.db.reopen(session, self.pool.isolation);
         self.change(|pool| {
             pool.backends[usize::from(index)] = Backend {
                 session,
@@ -260,31 +311,6 @@ impl<D: Poolable> Pooler<D> {
             };
         });
     }
-
-    fn is_rejected(&self, request: &Request) -> bool {
-        match request {
-            Request::Exec(id, _) => self.rejected.contains(id),
-            Request::Batch(text) => changes_tracked_setting(text),
-        }
-    }
-}
-
-/// Returns whether `text` changes a setting that the pooler would carry from backend to backend.
-fn changes_tracked_setting(text: &str) -> bool {
-    let mut statements = sql_text::statements(text, Dialect::Postgres).into_iter();
-    statements.any(|range| {
-        let mut words = sql_text::words(&text[range], Dialect::Postgres);
-        let is_set = words
-            .next()
-            .is_some_and(|word| word.eq_ignore_ascii_case("set"));
-        let name = words.find(|word| !word.eq_ignore_ascii_case("session"));
-        let is = |name: &str| {
-            TRACKED_SETTINGS
-                .iter()
-                .any(|candidate| name.eq_ignore_ascii_case(candidate))
-        };
-        is_set && name.is_some_and(|name| is(name) || name.eq_ignore_ascii_case("time"))
-    })
 }
 
 impl<D: Poolable> Database for Pooler<D> {
@@ -298,15 +324,16 @@ impl<D: Poolable> Database for Pooler<D> {
 
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {
         let inner = self.db.connect(isolation);
-        self.change(|pool| pool.clients.push(Client::Direct(inner)));
-        SessionId((self.pool.clients.len() - 1) as u8)
+        self.add_client(Client::Direct(inner))
     }
 
     fn set_client_name(&mut self, session: SessionId, name: &str) {
         match *self.client(session) {
             Client::Direct(inner) => self.db.set_client_name(inner, name),
             // The name is passed on whenever the client is assigned to a backend.
-            Client::Pooled(_) => self.change_client(session, |pooled| pooled.name = name.into()),
+            Client::Pooled(_) => self.change_client(session, |pooled| {
+                pooled.settings = [("application_name".into(), name.into())].into();
+            }),
         }
     }
 
@@ -331,22 +358,13 @@ impl<D: Poolable> Database for Pooler<D> {
                 pool.backends = sessions.into_iter().map(backend).collect();
             });
         }
-        let client = Client::Pooled(PooledClient {
-            name: name.into(),
-            backend: None,
-            waiting: None,
-            terminated: false,
-        });
-        self.change(|pool| pool.clients.push(client));
-        SessionId((self.pool.clients.len() - 1) as u8)
+        let session = self.add_client(Client::Pooled(Rc::default()));
+        self.set_client_name(session, name);
+        session
     }
 
     fn prepare(&mut self, sql: &str) -> StatementId {
-        let id = self.db.prepare(sql);
-        if self.size > 0 && changes_tracked_setting(sql) && !self.rejected.contains(&id) {
-            self.rejected.push(id);
-        }
-        id
+        self.db.prepare(sql)
     }
 
     fn text(&self, statement: StatementId) -> Arc<str> {
@@ -358,17 +376,22 @@ impl<D: Poolable> Database for Pooler<D> {
             Request::Exec(..) => Progress::Done(Response::Exec(Err(error))),
             Request::Batch(_) => Progress::Done(Response::Batch(Err(error))),
         };
-        let is_pooled = matches!(self.client(session), Client::Pooled(_));
-        if is_pooled && !self.is_terminated(session) && self.is_rejected(request) {
-            let feature = "changing a setting that the pooler tracks across server connections";
-            return reject(DbError::unsupported(feature, None));
+        if let Client::Pooled(client) = self.client(session) {
+            if let Some(error) = &client.fatal_error {
+                return reject(error.clone());
+            }
+            let step = match request {
+                Request::Exec(id, _) => self.db.extended_statement(*id),
+                Request::Batch(_) => None,
+            };
+            self.change_client(session, |client| {
+                client.awaits_sync = step.is_some_and(|step| !step.syncs);
+                client.report = None;
+            });
         }
         if let Some(inner) = self.server_session(session) {
             let progress = self.with_tracing(|db| db.submit(inner, request));
             return self.finish_request(session, progress);
-        }
-        if self.is_terminated(session) {
-            return reject(server_lost());
         }
         self.change_client(session, |client| client.waiting = Some(request.clone()));
         let free = self.free_backends();
@@ -422,22 +445,10 @@ impl<D: Poolable> Database for Pooler<D> {
     }
 
     fn terminate(&mut self, session: SessionId) {
-        match self.client(session).clone() {
-            Client::Direct(inner) => self.with_tracing(|db| db.terminate(inner)),
-            Client::Pooled(client) => {
-                if let Some(index) = client.backend {
-                    let inner = self.pool.backends[usize::from(index)].session;
-                    self.with_tracing(|db| db.terminate(inner));
-                    self.replace_backend(index);
-                }
-                self.change(|pool| pool.queue.retain(|waiting| *waiting != session.0));
-                self.change_client(session, |client| {
-                    client.backend = None;
-                    client.waiting = None;
-                    client.terminated = true;
-                });
-            }
+        if let Some(inner) = self.server_session(session) {
+            self.with_tracing(|db| db.terminate(inner));
         }
+        self.disconnect(session);
     }
 
     fn is_busy(&self, session: SessionId) -> bool {
@@ -452,7 +463,7 @@ impl<D: Poolable> Database for Pooler<D> {
     fn is_terminated(&self, session: SessionId) -> bool {
         match self.client(session) {
             Client::Direct(inner) => self.db.is_terminated(*inner),
-            Client::Pooled(client) => client.terminated,
+            Client::Pooled(client) => client.fatal_error.is_some(),
         }
     }
 
@@ -542,16 +553,7 @@ impl<D: Poolable> Database for Pooler<D> {
     }
 
     fn protocol(&mut self) -> Option<&mut dyn Protocol> {
-        // The caller addresses the server directly, so both must number the sessions alike.
-        let is_same = |(at, client): (usize, &Client)| match client {
-            Client::Direct(inner) => usize::from(inner.0) == at,
-            Client::Pooled(_) => false,
-        };
-        if self.size == 0 && self.pool.clients.iter().enumerate().all(is_same) {
-            self.db.protocol()
-        } else {
-            None
-        }
+        Some(self)
     }
 }
 
