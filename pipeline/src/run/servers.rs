@@ -144,7 +144,11 @@ impl Servers {
             Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
             Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
         };
-        Ok((proxy.version(), confirmation))
+        let mut server = proxy.version();
+        if case.pooler > 0 {
+            server += " behind PgBouncer";
+        }
+        Ok((server, confirmation))
     }
 
     /// Confirms a counterexample that has no programs. Also returns the server's version.

@@ -14,7 +14,7 @@ pub(crate) mod metadata_gate;
 pub(crate) mod mysql;
 mod plans;
 mod poll;
-mod pooled;
+pub(crate) mod pooled;
 pub(crate) mod postgres;
 pub(crate) mod restore;
 mod split;

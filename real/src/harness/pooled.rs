@@ -1,4 +1,4 @@
-//! Routes the sessions of a harness through a real pooler in transaction mode.
+//! Routes the sessions of a harness or of the proxy through a real pooler in transaction mode.
 //!
 //! The pooler normally decides which server connection a transaction gets. To let the schedule
 //! decide, every unused server connection is occupied by a *keeper*, a pooler client with an open
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rowlock_model::preemption::PausePoint;
 use rowlock_model::schedule::{SessionId, Statement};
-use rowlock_model::{Host, Session, Value};
+use rowlock_model::{DbError, Host, QueryResult, Session, Value};
 use rowlock_scenarios::harness::{HarnessError, Paused};
 
 use super::{harness_error, with_context};
@@ -33,7 +33,7 @@ struct ServerConnection {
 
 /// A pooler, its keepers and the sessions waiting for a server connection.
 #[derive(Debug)]
-pub(super) struct PoolController {
+pub(crate) struct PoolController {
     // Field order matters: the keepers must be dropped before the pooler.
     connections: Vec<ServerConnection>,
     queue: Vec<(SessionId, Statement)>,
@@ -44,7 +44,7 @@ pub(super) struct PoolController {
 impl PoolController {
     /// Starts a pooler for `database` with `size` server connections, each initialized by the
     /// script `prepare`, and occupies all of them.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         server: Arc<PostgresServer>,
         database: &str,
         size: u8,
@@ -74,7 +74,7 @@ impl PoolController {
     }
 
     /// Returns the target that connects to the database through the pooler.
-    pub(super) fn target(&self) -> PostgresTarget {
+    pub(crate) fn target(&self) -> PostgresTarget {
         self.pooler.target(&self.database)
     }
 
@@ -115,7 +115,7 @@ impl PoolController {
             return Ok(true);
         }
         if let ([only], true) = (&self.free_connections()[..], self.queue.is_empty()) {
-            self.assign(session, *only).await?;
+            self.assign(session, *only, "").await?;
             return Ok(true);
         }
         self.queue.push((session, statement.clone()));
@@ -142,53 +142,63 @@ impl PoolController {
             )));
         }
         let (_, statement) = self.queue.remove(0);
-        self.assign(session, slot).await?;
+        self.assign(session, slot, "").await?;
         Ok(statement)
     }
 
-    async fn assign(&mut self, session: SessionId, slot: u8) -> Result<(), HarnessError> {
+    /// Returns whether no session has the server connection `slot`.
+    pub(crate) fn is_free(&self, slot: u8) -> bool {
+        self.connections[usize::from(slot)].user.is_none()
+    }
+
+    /// Runs the script `prepare` on the free server connection `slot`, and leaves that connection to
+    /// `session`, which must be the next to send a request. Returns the process ID of the backend.
+    pub(crate) async fn assign(
+        &mut self,
+        session: SessionId,
+        slot: u8,
+        prepare: &str,
+    ) -> Result<i64, HarnessError> {
         let slot = &mut self.connections[usize::from(slot)];
-        let released = slot.holder.execute("ROLLBACK", &[]).await;
+        let released = run_script(&mut slot.holder, &format!("ROLLBACK; {prepare}")).await;
         released.map_err(with_context("a keeper lost its server connection"))?;
         slot.unused = false;
         slot.user = Some(session);
-        Ok(())
+        Ok(slot.backend)
     }
 
-    /// Reclaims the server connections of the sessions in `idle`, whose transactions have ended
-    /// according to the server.
-    pub(super) async fn reclaim(&mut self, idle: &[SessionId]) -> Result<(), HarnessError> {
-        for slot in &mut self.connections {
-            if slot.user.is_some_and(|user| idle.contains(&user)) {
-                slot.user = None;
-                let backend = occupy_connection(&mut slot.holder).await?;
-                if backend != slot.backend {
-                    return Err(harness_error(
-                        "the pooler gave a keeper a server connection other than the free one",
-                    ));
-                }
+    /// Reclaims the server connections of `sessions`, whose transactions have ended. If the backend of one
+    /// has been terminated, the pooler opens a replacement.
+    pub(crate) async fn reclaim(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
+        let is_due =
+            |slot: &ServerConnection| slot.user.is_some_and(|user| sessions.contains(&user));
+        while let Some(due) = self.connections.iter().position(is_due) {
+            let backend = occupy_connection(&mut self.connections[due].holder).await?;
+            // Several connections can become free at once, as when a commit ends the wait of another
+            // statement. The keeper may then get any of them, and changes places with its keeper.
+            let occupied = self
+                .backends()
+                .position(|known| known == backend)
+                .unwrap_or(due);
+            if let Ok([first, second]) = self.connections.get_disjoint_mut([due, occupied]) {
+                std::mem::swap(&mut first.holder, &mut second.holder);
             }
+            let slot = &mut self.connections[occupied];
+            slot.user = None;
+            slot.unused = slot.backend != backend;
+            slot.backend = backend;
         }
         Ok(())
     }
 
-    /// Removes a terminated session. If it had a server connection, the pooler opens a replacement.
+    /// Removes a terminated session from the queue, and reclaims its server connection.
     pub(super) async fn remove_session(&mut self, session: SessionId) -> Result<(), HarnessError> {
         self.queue.retain(|(queued, _)| *queued != session);
-        let slot = self
-            .connections
-            .iter_mut()
-            .find(|p| p.user == Some(session));
-        if let Some(slot) = slot {
-            slot.user = None;
-            slot.unused = true;
-            slot.backend = occupy_connection(&mut slot.holder).await?;
-        }
-        Ok(())
+        self.reclaim(&[session]).await
     }
 
     /// Returns the sessions that have a server connection, each with its backend process ID.
-    pub(super) fn users(&self) -> Vec<(SessionId, i64)> {
+    pub(crate) fn users(&self) -> Vec<(SessionId, i64)> {
         let users = self.connections.iter();
         users
             .filter_map(|slot| Some((slot.user?, slot.backend)))
@@ -196,7 +206,7 @@ impl PoolController {
     }
 
     /// Returns the backend process IDs of all server connections.
-    pub(super) fn backends(&self) -> impl Iterator<Item = i64> {
+    pub(crate) fn backends(&self) -> impl Iterator<Item = i64> {
         self.connections.iter().map(|slot| slot.backend)
     }
 
@@ -227,12 +237,22 @@ impl PoolController {
     }
 }
 
+/// Sends a script as one message, so that all of it runs on one server connection. Returns its last result.
+async fn run_script(holder: &mut LiveSession, script: &str) -> Result<QueryResult, DbError> {
+    let mut batch = holder.batch_execute(script).await?;
+    match batch.error {
+        Some(error) => Err(error),
+        None => Ok(batch.replies.pop().unwrap_or_default()),
+    }
+}
+
 /// Begins a keeper's transaction and returns the process ID of its backend.
 async fn occupy_connection(holder: &mut LiveSession) -> Result<i64, HarnessError> {
     let context = "a keeper cannot acquire a server connection";
-    let begun = holder.execute("BEGIN", &[]).await;
-    begun.map_err(with_context(context))?;
-    let result = holder.execute("SELECT pg_backend_pid()", &[]).await;
+    // The isolation level and the timeout that a session has left on the connection must not apply.
+    let script = "BEGIN ISOLATION LEVEL READ COMMITTED; \
+                  SET LOCAL idle_in_transaction_session_timeout = 0; SELECT pg_backend_pid()";
+    let result = run_script(holder, script).await;
     let result = result.map_err(with_context(context))?;
     let pid = result.scalar().and_then(Value::as_int);
     pid.ok_or_else(|| harness_error(context))

@@ -162,7 +162,7 @@ impl PostgresHarness {
     }
 
     /// Returns the server, if it is a temporary one.
-    pub(crate) fn server(&self) -> Option<&PostgresServer> {
+    pub(crate) fn server(&self) -> Option<&Arc<PostgresServer>> {
         match &self.ownership {
             Ownership::Server { server, .. } => Some(server),
             Ownership::Database => None,

@@ -37,6 +37,8 @@ pub(crate) struct Running {
     /// Whether MySQL reported that an `UPDATE` matched a row, which it need not have changed.
     pub(crate) has_matched: bool,
     pub(crate) has_waited: bool,
+    /// Whether it has not been sent yet, because it waits for a server connection of the pooler.
+    is_queued: bool,
     /// The process IDs of the backends that block it.
     pub(crate) blockers: Vec<i32>,
 }
@@ -52,6 +54,17 @@ impl Running {
             None => Outcome::Done(self.result.replies.last().cloned().unwrap_or_default()),
         }
     }
+}
+
+/// The state of a connection that goes through a [pooler](super::pooler).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pooled {
+    /// It is between two transactions.
+    Unassigned,
+    /// It has the server connection whose backend has this process ID.
+    Assigned(i32),
+    /// A fault has ended it.
+    Terminated,
 }
 
 #[derive(Debug, Default)]
@@ -75,6 +88,12 @@ pub(crate) struct Connection {
     pub(crate) mysql: Option<mysql::Session>,
     /// `None` before the startup message, and after the backend has exited.
     pub(crate) backend: Option<DbSession>,
+    /// Present if `backend` is a session of the pooler instead of the server.
+    pub(crate) pooled: Option<Pooled>,
+    /// Whether its request stays queued until the caller chooses a server connection for it.
+    pub(crate) awaits_route: bool,
+    /// Whether its session was terminated while it was idle, and the client has sent nothing since.
+    pub(crate) withholds_termination: bool,
     pub(crate) held: Option<Request>,
     /// The requests that follow `held`, if a fix has added some.
     pub(crate) queued: VecDeque<Request>,
@@ -181,7 +200,33 @@ impl Connection {
 
     /// Returns the process ID of the backend, or 0 if there is none.
     pub(crate) fn pid(&self) -> i32 {
-        self.backend.as_ref().map_or(0, |backend| backend.pid)
+        match (&self.backend, self.pooled) {
+            (Some(backend), None) => backend.pid,
+            (Some(backend), Some(Pooled::Assigned(pid))) if !backend.is_closed => pid,
+            _ => 0,
+        }
+    }
+
+    /// Returns whether the pooler must assign it a server connection before a request can run.
+    pub(crate) fn needs_server_connection(&self) -> bool {
+        self.pooled == Some(Pooled::Unassigned)
+    }
+
+    /// Returns whether its request waits for a server connection of the pooler.
+    pub(crate) fn is_queued(&self) -> bool {
+        self.running
+            .as_ref()
+            .is_some_and(|running| running.is_queued)
+    }
+
+    /// Sends the request that has waited for a server connection.
+    pub(super) fn send_queued(&mut self) {
+        if let Some(running) = &mut self.running {
+            running.is_queued = false;
+            if let Some(backend) = &mut self.backend {
+                backend.send(&running.request.bytes);
+            }
+        }
     }
 
     /// Returns whether the server is executing a request.
@@ -197,7 +242,8 @@ impl Connection {
     /// Returns whether the proxy can send a request of its own without disturbing the client's.
     pub(crate) fn is_ready(&self) -> bool {
         let is_in_copy = self.frontend.copy.is_some();
-        self.running.is_none() && !self.is_in_pipeline && !self.skips && !is_in_copy
+        let has_session = self.pooled.is_none() && !self.withholds_termination;
+        has_session && self.running.is_none() && !self.is_in_pipeline && !self.skips && !is_in_copy
     }
 
     /// Runs a statement of the proxy. A simple query would destroy the unnamed prepared statement.
@@ -277,7 +323,9 @@ impl Connection {
         if let Some(session) = self.mysql.as_mut().filter(|_| request.is_added) {
             session.expect_added_reply();
         }
-        if let Some(backend) = &mut self.backend {
+        self.withholds_termination = false;
+        let is_queued = self.needs_server_connection();
+        if let Some(backend) = self.backend.as_mut().filter(|_| !is_queued) {
             backend.send(&request.bytes);
         }
         if self.skips {
@@ -292,12 +340,16 @@ impl Connection {
             is_complete: !awaits_ready && request.replies.is_empty(),
             request,
             start_micros,
+            is_queued,
             ..Running::default()
         });
     }
 
     /// Reads what the server has sent. Returns whether that completed a request.
     pub(crate) fn pump(&mut self) -> bool {
+        if self.withholds_termination {
+            return false;
+        }
         let was_busy = self.is_busy();
         if self.mysql.is_some() {
             self.pump_mysql();
@@ -399,6 +451,9 @@ impl Connection {
             }
             message::READY_FOR_QUERY => {
                 self.status = message::status(body);
+                if self.status == TransactionStatus::Idle && self.pooled.is_some() {
+                    self.pooled = Some(Pooled::Unassigned);
+                }
                 self.skips = false;
                 self.is_in_pipeline = false;
                 running.result.status = self.status;

@@ -12,7 +12,7 @@ use rowlock_program::sqlite::StopRules;
 use rowlock_scenarios::replay::deadlines::{Timeouts, can_scale};
 use rowlock_scenarios::script::PropertyEvent;
 
-use super::connection::{Connection, Running, Unscheduled};
+use super::connection::{Connection, Pooled, Running, Unscheduled};
 use super::database::Database;
 use super::driver::{Histories, Input};
 use super::listener::Listeners;
@@ -24,6 +24,7 @@ use super::swap::Swap;
 use super::{Halt, Interrupt, Totals, check_interrupt};
 use crate::activity::Activity;
 use crate::client::{self, DbSession};
+use crate::harness::pooled::PoolController;
 use crate::harness::suspend::SuspendedBackends;
 
 /// The maximum time that a statement may run without completing or blocking.
@@ -217,6 +218,8 @@ pub(crate) struct Execution<'a> {
     pub(crate) suspended: SuspendedBackends,
     pub(crate) members: Vec<Member>,
     pub(crate) connections: Vec<Connection>,
+    /// The [pooler](super::pooler) through which the processes connect, if the case has one.
+    pub(super) pooler: Option<PoolController>,
     pub(crate) observer: Observer,
     /// Present if the database is a SQLite file.
     pub(crate) file: Option<FileRun<'a>>,
@@ -267,6 +270,7 @@ impl<'a> Execution<'a> {
             suspended: SuspendedBackends::default(),
             members: Vec::new(),
             connections: Vec::new(),
+            pooler: None,
             observer: Observer(observer),
             file: file.transpose()?,
             database,
@@ -419,6 +423,25 @@ impl<'a> Execution<'a> {
         self.settle()
     }
 
+    /// Terminates the session of a connection. As on the simulator, a client that is not waiting for a reply
+    /// learns of that only when it sends its next request.
+    pub(crate) fn kill_session(&mut self, at: usize) -> Result<(), Halt> {
+        let connection = &mut self.connections[at];
+        self.members[connection.process].allow_failure();
+        connection.withholds_termination = connection.running.is_none();
+        if !connection.needs_server_connection() {
+            let pid = connection.pid();
+            self.database.dbms.terminate(self, pid)?;
+        } else if let Some(backend) = &mut connection.backend {
+            backend.close(STATEMENT_TIMEOUT);
+        }
+        let connection = &mut self.connections[at];
+        if connection.pooled.is_some() {
+            connection.pooled = Some(Pooled::Terminated);
+        }
+        self.settle()
+    }
+
     /// Lets the server detect that the client of an orphan is gone.
     pub(crate) fn disconnect(&mut self, at: usize) -> Result<(), Halt> {
         let actor = self.label(at);
@@ -528,6 +551,15 @@ impl<'a> Execution<'a> {
 
     /// Waits until every request on the server has completed or is blocked.
     fn await_server(&mut self) -> Result<(), Halt> {
+        self.await_sent_requests()?;
+        while self.serve_pooler()? {
+            self.await_sent_requests()?;
+        }
+        Ok(())
+    }
+
+    /// Like [`await_server`](Self::await_server), but leaves the queue of the pooler as it is.
+    fn await_sent_requests(&mut self) -> Result<(), Halt> {
         let mut since = Instant::now();
         let mut timeout = Duration::from_micros(500);
         let mut previous = Vec::new();
@@ -537,7 +569,8 @@ impl<'a> Execution<'a> {
                 self.pump();
                 return Ok(());
             }
-            let backends = self.connections.iter().filter_map(|c| c.backend.as_ref());
+            let readable = self.connections.iter().filter(|c| !c.withholds_termination);
+            let backends = readable.filter_map(|c| c.backend.as_ref());
             client::wait(backends, timeout);
             if self.pump() {
                 since = Instant::now();
@@ -569,7 +602,7 @@ impl<'a> Execution<'a> {
 
     pub(super) fn is_awaited(&self, connection: &Connection) -> bool {
         let is_suspended = self.suspended.contains(connection.pid().into());
-        connection.is_busy() && !connection.is_racing && !is_suspended
+        connection.is_busy() && !connection.is_queued() && !connection.is_racing && !is_suspended
     }
 
     /// Reads from all backends. Returns whether a request completed.

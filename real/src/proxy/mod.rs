@@ -18,6 +18,7 @@ mod live;
 pub(crate) mod mysql;
 mod others;
 pub(crate) mod pause;
+mod pooler;
 pub(crate) mod process;
 mod reader;
 pub(crate) mod recording;

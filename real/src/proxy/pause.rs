@@ -89,7 +89,7 @@ impl Pauses {
         };
         // This marks the gates at which sessions are waiting, so that they stay closed.
         runtime.block_on(gates.paused())?;
-        if connection.running.is_none() {
+        if connection.running.is_none() || connection.is_queued() {
             gates.begin_statement(session);
         }
         let gated = point.filter(|point| has_gate(run.database.dbms.dialect(), point));
@@ -135,9 +135,10 @@ impl Pauses {
 }
 
 impl Connection {
-    /// Makes the held request stop before its implicit commit, if it has one.
+    /// Makes the held or queued request stop before its implicit commit, if it has one.
     pub(crate) fn defer_commit(&mut self) -> Result<(), Halt> {
-        let end = self.held.as_ref().map(|request| request.end);
+        let queued = self.running.as_ref().map(|running| &running.request);
+        let end = self.held.as_ref().or(queued).map(|request| request.end);
         if self.status == TransactionStatus::Idle
             && matches!(end, Some(RequestEnd::Query | RequestEnd::Sync))
         {

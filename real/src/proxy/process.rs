@@ -226,6 +226,7 @@ impl Execution<'_> {
         if !self.members.is_empty() {
             return self.settle();
         }
+        self.start_pooler(case)?;
         let files = self
             .file
             .as_ref()
@@ -645,7 +646,10 @@ impl Execution<'_> {
     /// Sends a connection's pending replies to its program. Returns whether there were any.
     pub(crate) fn flush(&mut self, at: usize) -> Result<bool, Halt> {
         let connection = &mut self.connections[at];
-        if connection.running.is_some() || connection.withholds_output {
+        if connection.running.is_some()
+            || connection.withholds_output
+            || connection.withholds_termination
+        {
             return Ok(false);
         }
         let process = connection.process;

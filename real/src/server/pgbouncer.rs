@@ -155,7 +155,7 @@ fn configuration(directory: &Path, server: &Path, size: u8, connect_query: &str)
          default_pool_size = {size}\n\
          max_client_conn = 200\n\
          max_prepared_statements = 100\n\
-         ignore_startup_parameters = extra_float_digits,options\n\
+         ignore_startup_parameters = extra_float_digits\n\
          server_lifetime = 86400\n\
          server_idle_timeout = 0\n\
          server_check_delay = 86400\n\

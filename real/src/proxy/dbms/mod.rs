@@ -26,7 +26,7 @@ use crate::harness::mysql::MySqlHarness;
 use crate::harness::postgres::PostgresHarness;
 use crate::harness::{DeadlockTimeouts, start_postgres};
 use crate::sandbox::Sandbox;
-use crate::server::MySqlServer;
+use crate::server::{MySqlServer, PostgresServer};
 use crate::session::LiveSession;
 use crate::target::Target;
 
@@ -94,6 +94,11 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
     /// Returns the DBMS itself if its programs open a file. It then has no sessions, and each run has a
     /// [`FileRun`](super::sqlite::FileRun) instead.
     fn file(&self) -> Option<&sqlite::Sqlite> {
+        None
+    }
+
+    /// Returns the server and the name of the database, if PgBouncer can be started in front of them.
+    fn poolable_database(&self) -> Option<(Arc<PostgresServer>, String)> {
         None
     }
 

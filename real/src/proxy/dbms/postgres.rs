@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::sql_text::{Statement, Token};
@@ -16,10 +17,11 @@ use crate::harness::free::POSTGRES_DELAYS;
 use crate::harness::postgres::{PostgresHarness, blockers_query};
 use crate::postgres::PostgresTarget;
 use crate::postgres::frontend::PROTOCOL_3_0;
-use crate::proxy::connection::Connection;
+use crate::proxy::connection::{Connection, Pooled};
 use crate::proxy::execution::{Execution, Purpose, STATEMENT_TIMEOUT, Startup};
 use crate::proxy::restore::rewrite_tables;
 use crate::proxy::{Database, Halt, Place, ProxyError, dump};
+use crate::server::PostgresServer;
 use crate::session::LiveSession;
 
 /// The database that holds a copy of the initial state on a throwaway server.
@@ -142,6 +144,14 @@ impl Dbms for Postgres {
         Some(self.harness.borrow().default_timeouts)
     }
 
+    fn poolable_database(&self) -> Option<(Arc<PostgresServer>, String)> {
+        let harness = self.harness.borrow();
+        Some((
+            Arc::clone(harness.server()?),
+            harness.target().database().to_owned(),
+        ))
+    }
+
     fn connect(
         &self,
         run: &mut Execution<'_>,
@@ -171,6 +181,11 @@ impl Dbms for Postgres {
         } = run.policy.purpose
         {
             options += " -c enable_hashjoin=off -c enable_mergejoin=off -c enable_hashagg=off";
+        }
+        if let Some(pooler) = &run.pooler {
+            // PgBouncer would refuse the options, so they are set on its server connections instead.
+            connection.pooled = Some(Pooled::Unassigned);
+            return DbSession::open(&pooler.target(), version, parameters, "");
         }
         connection.login = format!("{version} {parameters:?} {options}");
         let named = parameters.iter().find(|(name, _)| name == "database");
@@ -218,6 +233,7 @@ impl Dbms for Postgres {
         let awaited: Vec<i32> = awaited.map(Connection::pid).collect();
         let known = run.connections.iter().map(Connection::pid);
         let known = known.chain(run.gate_keepers.iter().copied()).map(i64::from);
+        let known = known.chain(run.pooler_backends());
         let sql = blockers_query(awaited.iter().copied().map(i64::from), known);
         let result = run.query(&sql)?;
         let pid = |value: &Value| i32::try_from(value.as_int()?).ok();
@@ -278,6 +294,10 @@ impl Dbms for Postgres {
             spare.push((run.connections[at].login.clone(), backend));
         } else {
             backend.close(STATEMENT_TIMEOUT);
+        }
+        if let Some(Pooled::Assigned(pid)) = run.connections[at].pooled {
+            // PgBouncer closes the server connection of an unfinished transaction, but does not wait for that.
+            self.terminate(run, pid)?;
         }
         Ok(())
     }

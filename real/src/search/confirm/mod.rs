@@ -8,14 +8,14 @@ mod differences;
 mod serializable;
 pub(super) mod transcript;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::finding::Finding;
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::preemption::PointKind;
+use rowlock_model::preemption::{PausePoint, PointKind};
 use rowlock_model::program::{START_STEP, WAKE_STEP};
 use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement, StatementKind};
 use rowlock_model::server_id::ServerIdKind;
@@ -190,12 +190,11 @@ fn try_confirm(
     let case = counterexample.case;
     let violation = counterexample.violation;
     let events = &violation.schedule.events;
-    if case.pooler > 0
-        || events
-            .iter()
-            .any(|e| matches!(e.choice, Choice::Cancel(..)))
+    if events
+        .iter()
+        .any(|e| matches!(e.choice, Choice::Cancel(..)))
     {
-        let reason = "poolers and canceled statements cannot be combined with real programs";
+        let reason = "canceled statements cannot be combined with real programs";
         return Err(Halt::Limit(reason.to_owned()));
     }
     let points = Vec::from_iter(events.iter().filter_map(Event::preemption_point));
@@ -504,6 +503,7 @@ fn attempt<'a>(
         plans: &violation.schedule.plans,
         mode,
         sessions: BTreeMap::new(),
+        killed: BTreeSet::new(),
         differences: &mut differences,
         ends_idle: false,
         restarted: Vec::new(),
@@ -629,6 +629,9 @@ struct Follower<'a, 'b> {
     mode: Mode,
     /// The connection that each session label of the schedule has been matched with.
     sessions: BTreeMap<Arc<str>, usize>,
+    /// The labels of the sessions that were terminated before their first request, which alone tells
+    /// which connection a label stands for.
+    killed: BTreeSet<Arc<str>>,
     differences: &'a mut Differences<'b>,
     /// Whether programs that are asleep at the end of the schedule count as finished.
     ends_idle: bool,
@@ -706,6 +709,7 @@ impl Follower<'_, '_> {
                 self.run.advance(duration)?;
             }
             (choice, _, Some(at)) => self.follow_session(number, choice, at)?,
+            (Choice::Kill(_), _, None) => drop(self.killed.insert(Arc::clone(&event.actor))),
             // The session has sent nothing, so it holds nothing.
             (_, _, None) => {}
         }
@@ -810,11 +814,15 @@ impl Follower<'_, '_> {
             Choice::Kill(_) => {
                 // A suspended backend would not handle the signal.
                 self.pauses.resume_backend(&mut self.run, at);
-                let connection = &self.run.connections[at];
-                let pid = connection.pid();
-                self.run.members[connection.process].allow_failure();
-                self.run.database.dbms.terminate(&mut self.run, pid)?;
-                return self.run.settle();
+                return self.run.kill_session(at);
+            }
+            // The request that the simulator routes here has no counterpart on a real server.
+            Choice::Route(..) if !self.run.connections[at].is_queued() => return Ok(()),
+            Choice::Route(_, slot) => {
+                self.run.connections[at].awaits_route = false;
+                if self.run.assign_server_connection(at, Some(slot))? {
+                    self.prepare_statement_pauses(number, at)?;
+                }
             }
             Choice::RunLate(_) => return self.send(number, at),
             Choice::Continue(_) => {
@@ -896,8 +904,36 @@ impl Follower<'_, '_> {
         points.any(|point| point.kind == PointKind::Commit)
     }
 
+    /// Arranges the pauses of a statement that begins to run in this event.
+    fn prepare_statement_pauses(&mut self, number: usize, at: usize) -> Result<(), Halt> {
+        self.prepare_pause(number, at)?;
+        if matches!(self.mode, Mode::Forced(_)) && self.pauses_before_commit(number) {
+            self.run.connections[at].defer_commit()?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the schedule leaves the request of this event in the queue of the pooler, instead of
+    /// giving it the first free server connection at once.
+    fn is_routed_later(&self, number: usize) -> bool {
+        let event = &self.events[number];
+        let is_route = |e: &Event| matches!(e.choice.uninterrupted(), Choice::Route(..));
+        let mut later = self.events[number + 1..]
+            .iter()
+            .filter(|e| e.actor == event.actor);
+        event.outcome == Some(Outcome::Pauses(Some(PausePoint::Pooler)))
+            || later
+                .find(|e| is_route(e) || e.statement.is_some())
+                .is_some_and(is_route)
+    }
+
     /// Releases or loses the request that a connection holds.
     fn send(&mut self, number: usize, at: usize) -> Result<(), Halt> {
+        if self.killed.remove(&self.events[number].actor) {
+            self.run.kill_session(at)?;
+        }
+        let awaits_route = self.is_routed_later(number);
+        self.run.connections[at].awaits_route = awaits_route;
         if let Choice::LoseConnection(_, _, loss) = self.events[number].choice {
             // In place of the handshake, the first request is lost.
             let is_sent = !is_handshake(&self.events[number]);
@@ -905,9 +941,8 @@ impl Follower<'_, '_> {
                 .run
                 .lose(at, if is_sent { loss } else { Loss::NotArrived });
         }
-        self.prepare_pause(number, at)?;
-        if matches!(self.mode, Mode::Forced(_)) && self.pauses_before_commit(number) {
-            self.run.connections[at].defer_commit()?;
+        if !awaits_route && self.run.assign_server_connection(at, None)? {
+            self.prepare_statement_pauses(number, at)?;
         }
         self.run.release(at)?;
         self.pauses.end_step(&mut self.run, at)?;
@@ -1047,6 +1082,7 @@ impl Follower<'_, '_> {
         }
         for at in 0..self.run.connections.len() {
             self.run.connections[at].is_racing = false;
+            self.run.connections[at].awaits_route = false;
             self.pauses.select(&self.run, at, None)?;
             self.pauses.proceed(&mut self.run, at)?;
         }

@@ -159,6 +159,11 @@ impl<'a> Checks<'a> {
             let (monitor, state) = &self.monitors[at];
             self.report_monitor(run, at, monitor.at_end(state));
         }
+        if run.pooler_holds_lock()? {
+            let detail = "all processes have finished, but a server connection of the pooler still \
+                          holds an advisory lock";
+            self.report(Guarantee::NoLeak.into(), detail.to_owned());
+        }
         Ok(self.breach.take())
     }
 
