@@ -63,8 +63,13 @@ export interface Options {
   /** Tables or columns, as `account.last_login`, to leave out of the check `no race`. */
   ignore?: Many<string>;
 
+  /** Connects the program through a transaction pooler that has this many connections to PostgreSQL. */
+  pooler?: number;
+
   /** How many instances may crash in each run. */
   crashes?: number;
+  /** How many sessions the server may terminate in each run, while their instances keep running. */
+  kills?: number;
   /** How many connections may be dropped in each run. */
   drops?: number;
   /** How many replies may overtake others, or instances pause, in each run. */

@@ -104,7 +104,7 @@ test("the command accepts every option, and an invalid setup is an error", async
     ...{ neverReports: "a", atMostOnce: "b", atLeastOnce: "c", guarantees: ["no race", "no leak"] },
     ...{ requests: [{ method: "GET", path: "/" }], singleServer: true, crashes: 1, drops: 1, maxDelay: 2 },
     ...{ isolation: "repeatable read", on: "sim:postgres", confirm: true, html: undefined },
-    ...{ failOn: "review", updateBaseline: false, seed: 2, maxTime: 86_400 },
+    ...{ failOn: "review", updateBaseline: false, seed: 2, maxTime: 86_400, pooler: 2, kills: 1 },
   };
   await assert.rejects(check(options), (error) => error instanceof RowlockError && /NOT SQL/.test(error.message));
 });

@@ -309,6 +309,16 @@ impl Explorer {
         self
     }
 
+    /// Connects the clients through a transaction pooler like PgBouncer, which has this number of
+    /// connections to PostgreSQL, at most 8. The default is 0, which connects them directly.
+    ///
+    /// Each transaction may get any free connection, with the advisory locks and the settings that other
+    /// clients have left on it. The setup and the properties bypass the pooler.
+    pub fn pooler(mut self, connections: u32) -> Explorer {
+        self.scenario.keys.set("pooler", connections);
+        self
+    }
+
     /// Lets up to `count` processes crash in each run. The default is 0.
     pub fn crashes(mut self, count: u32) -> Explorer {
         self.scenario.bounds.set("crashes", count);

@@ -79,9 +79,17 @@ pub(crate) struct Args {
     /// or 1 for several requests]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
     count: Option<u8>,
+    /// Connect the program through a transaction pooler like PgBouncer, which has N connections to
+    /// PostgreSQL
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u8).range(0..=8))]
+    pooler: u8,
     /// Maximum number of instances that crash in one run
     #[arg(long, value_name = "N", default_value_t = 0)]
     crashes: u8,
+    /// Maximum number of sessions that the server terminates in one run, while their instances keep
+    /// running
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    kills: u8,
     /// Maximum number of connections that are dropped in one run
     #[arg(long, value_name = "N", default_value_t = 0, alias = "losses")]
     drops: u8,
@@ -241,8 +249,10 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         },
         requests: requests(args)?,
         single_server: args.single_server,
+        pooler: args.pooler,
         bounds: Bounds {
             crashes: args.crashes.into(),
+            kills: args.kills.into(),
             drops: args.drops.into(),
             delays: args.delays.map(u32::from),
             max_delay_ms: duration("--max-delay", &args.max_delay)?.as_millis() as u64,

@@ -104,9 +104,8 @@ impl Checker<'_> {
     fn may_fall_back(&self, case: &Case) -> bool {
         self.config.real_server != RealServer::Never
             && case.expect != Expectation::Unsupported
-            // The proxy runs no SQL steps on SQLite, and has no pooler.
+            // The proxy runs no SQL steps on SQLite.
             && case.database != Dialect::Sqlite
-            && case.pooler == 0
             && self.may_search_again(case)
     }
 
@@ -124,6 +123,10 @@ impl Checker<'_> {
         simulated: Option<&Scope>,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
+        if selected.case.pooler > 0 {
+            let cause = "only the simulator can explore a pooler";
+            return Err(Failure::Environment(cause.to_owned()));
+        }
         let server = self.temporary_proxy(selected.case)?.version();
         let mut case = self.context(selected).checked_case();
         let target = temporary_target(&case)?;

@@ -227,6 +227,12 @@ fn search(
                 );
             }
             // A violation is reported without its scope.
+            if case.pooler > 0 {
+                notes.push(Note::hint(
+                    "found behind a pooler, where the advisory locks, settings and temporary tables \
+                     of a session pass to the next client of its server connection",
+                ));
+            }
             notes.extend(
                 case.deployment()
                     .map(|text| Note::hint(format!("found with {text}"))),
@@ -272,7 +278,7 @@ pub(crate) fn load(
         start = start.after_setup(readings);
     }
     let Some(server) = db.protocol() else {
-        let message = "external programs need PostgreSQL without a pooler, or MySQL".to_owned();
+        let message = "external programs need PostgreSQL or MySQL".to_owned();
         let outcome = CaseOutcome::Unsupported(Diagnostic::file(path, message));
         return Err(Box::new(outcome.into()));
     };

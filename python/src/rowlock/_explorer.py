@@ -222,9 +222,26 @@ class Explorer:
         self._ignored += names
         return self
 
+    def pooler(self, connections: int) -> Explorer:
+        """Connects the processes through a transaction pooler like PgBouncer.
+
+        The pooler has this number of connections to PostgreSQL, at most 8. Each transaction may
+        get any free one, with the advisory locks and the settings that others have left on it.
+        """
+        self._keys["pooler"] = connections
+        return self
+
     def crashes(self, count: int) -> Explorer:
         """Lets up to `count` processes crash in each run."""
         self._bounds["crashes"] = count
+        return self
+
+    def kills(self, count: int) -> Explorer:
+        """Lets the server terminate up to `count` sessions in each run.
+
+        The process keeps running, and gets an error when it next uses that connection.
+        """
+        self._bounds["kills"] = count
         return self
 
     def drops(self, count: int) -> Explorer:

@@ -53,6 +53,8 @@ pub struct ProgramScenario {
     pub requests: Vec<HttpRequest>,
     /// Whether all requests go to one server, instead of each to a replica of its own.
     pub single_server: bool,
+    /// The number of server connections of a transaction pooler in front of PostgreSQL, or 0 for none.
+    pub pooler: u8,
     /// The faults that an exploration may inject.
     pub bounds: Bounds,
     /// The built-in checks.
@@ -194,6 +196,10 @@ impl ProgramScenario {
     ) -> Case {
         let database = version.dialect();
         check_isolation(database, isolation, texts.title.clone(), reader);
+        if self.pooler > 0 && database != Dialect::Postgres {
+            let message = format!("--pooler is not supported for {database}");
+            reader.problem(texts.title.clone(), message);
+        }
         let mut processes = self.processes(isolation, texts, reader);
         let mut groups = Groups::new(&processes);
         let mut properties: Vec<Property> = Vec::new();
@@ -223,6 +229,7 @@ impl ProgramScenario {
                 SetupStep::Program(Launch::Command(command_line(&self.setup_command, texts)))
             })),
             bounds: self.bounds.clone(),
+            pooler: self.pooler,
             // The requests of a single server conflict within one process.
             needs_contention: processes.len() > 1,
             guarantees,

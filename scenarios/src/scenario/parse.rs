@@ -488,10 +488,6 @@ fn check_pooled(
             );
             reader.problem(connect.span.clone(), message);
         }
-        if matches!(process.body, Body::External(_)) {
-            let message = format!("`{label}` is an external program, which cannot use a pooler");
-            reader.problem(table.span.clone(), message);
-        }
         if process.isolation != isolation {
             let message = format!("`{label}` cannot have its own isolation level with a pooler");
             reader.problem(table.span.clone(), message);

@@ -1,0 +1,67 @@
+"""Checks psycopg programs behind a transaction pooler, and with terminated sessions."""
+
+import psycopg
+import pytest
+
+SCHEMA = "CREATE TABLE counter (n int NOT NULL); INSERT INTO counter VALUES (0)"
+INCREMENT = "UPDATE counter SET n = n + 1"
+
+
+def sending(*statements):
+    def send(url):
+        with psycopg.connect(url, autocommit=True) as connection:
+            for statement in statements:
+                connection.execute(statement)
+
+    return send
+
+
+def alone(rowlock, program):
+    return rowlock.setup(SCHEMA).process(program).allow_no_contention()
+
+
+def test_prepared_statements_and_the_time_zone_follow_their_client(rowlock):
+    def program(url):
+        with psycopg.connect(url, autocommit=True, prepare_threshold=0) as connection:
+            assert connection.execute("SHOW TimeZone").fetchone() != ("Asia/Tokyo",)
+            connection.execute("SET TimeZone = 'Asia/Tokyo'")
+            assert connection.execute("SHOW TimeZone").fetchone() == ("Asia/Tokyo",)
+            connection.execute(INCREMENT)
+
+    rowlock.setup(SCHEMA).process(program, count=2).pooler(2)
+    rowlock.at_end("both have counted", "SELECT n FROM counter WHERE n <> 2").assert_holds()
+
+
+def test_reset_undoes_the_setting_of_an_earlier_transaction(rowlock):
+    program = sending("SET search_path = elsewhere", "RESET ALL", INCREMENT)
+    alone(rowlock, program).pooler(1).assert_holds()
+
+
+def test_a_pipeline_keeps_its_server_connection(rowlock):
+    def program(url):
+        with psycopg.connect(url, autocommit=True) as connection, connection.pipeline():
+            connection.execute("SELECT pg_advisory_lock(1)")
+            connection.execute(INCREMENT)
+            connection.execute("SELECT pg_advisory_unlock(1)")
+
+    alone(rowlock, program).pooler(2).assert_holds()
+
+
+def test_a_failure_on_another_server_connection_is_no_serial_outcome(rowlock):
+    program = sending("CREATE TEMP TABLE scratch (n int)", "DROP TABLE scratch", INCREMENT)
+    rowlock.setup(SCHEMA).process(program, count=2).pooler(2).assert_violated("failed")
+
+
+@pytest.mark.usefixtures("real_server")
+def test_a_search_does_not_move_to_a_server_without_its_pooler(rowlock):
+    explorer = alone(rowlock, sending("SELECT xmlcomment('a')")).pooler(2)
+    result = explorer.options("--real-server=auto").check()
+    assert result.verdict == "unsupported"
+    assert "only the simulator can explore a pooler" in result.report
+
+
+@pytest.mark.usefixtures("real_server")
+def test_a_server_confirms_a_session_that_is_terminated_before_its_first_statement(rowlock):
+    explorer = alone(rowlock, sending(INCREMENT)).kills(1).confirm()
+    explorer.at_end("it has counted", "SELECT n FROM counter WHERE n = 0")
+    assert explorer.assert_violated("it has counted").confirmation == "confirmed"
