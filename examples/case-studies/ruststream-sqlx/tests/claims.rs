@@ -110,6 +110,26 @@ fn advisory_lock_control(server: Server) -> Outcome {
         .assert_violated(DELIVERED_ONCE)
 }
 
+/// An advisory lock belongs to a session, so it needs a direct connection. Behind a transaction
+/// pooler, both workers can take the lock on the same server connection.
+#[test]
+fn advisory_lock_behind_a_pooler() {
+    let outcome = two_workers(Server::Postgres, Service::AdvisoryLock, 1)
+        .pooler(2)
+        .confirm()
+        .assert_violated(DELIVERED_ONCE);
+    print_cost(&outcome);
+}
+
+/// A row lock ends with its transaction, so a pooler does not affect it.
+#[test]
+fn row_lock_behind_a_pooler() {
+    let outcome = two_workers(Server::Postgres, Service::RowLock, 2)
+        .pooler(2)
+        .assert_holds();
+    print_cost(&outcome);
+}
+
 /// Makes a module of each check, with a test for each server. `--nocapture` shows what it cost.
 macro_rules! on_both_servers {
     ($($check:ident),+) => {$(
