@@ -55,6 +55,24 @@ def test_a_double_claim_is_explained_by_the_claims_and_not_by_earlier_polls(rowl
     assert "Check then act: claim-" in rowlock.assert_violated("once").report
 
 
+def test_a_session_is_terminated_while_it_guards_a_job(rowlock):
+    def guarded(url):
+        connection = psycopg.connect(url, autocommit=True)
+        guard = psycopg.connect(url, autocommit=True)
+        while True:
+            if guard.execute("SELECT pg_try_advisory_lock(1)").fetchone()[0]:
+                if job := connection.execute("SELECT id FROM job").fetchone():
+                    report(f"job {job[0]} handled")
+                    time.sleep(900)
+                    connection.execute("DELETE FROM job WHERE id = %s", job)
+                guard.execute("SELECT pg_advisory_unlock(1)")
+            time.sleep(600)
+
+    rowlock.setup(SCHEMA).process(guarded, count=2).kills(1).delays(0).episodes(40)
+    rowlock.enqueue("INSERT INTO job VALUES ({n})").at_most_once("once", "job * handled")
+    rowlock.assert_violated("once")
+
+
 def test_a_pass_is_not_called_holds(rowlock):
     result = queue(rowlock, autocommit=False).seed(2).assert_no_violation()
     assert result.verdict == "no-violation"

@@ -445,9 +445,8 @@ impl<'a> Episode<'a> {
             FaultKind::Crash => self.global.config.actors[process].may_crash,
             FaultKind::Pause => true,
             FaultKind::SlowReply => self.hold_step(process).is_some(),
-            FaultKind::Drop(_) | FaultKind::Kill => {
-                connection.is_some_and(|at| self.global.is_connected(at))
-            }
+            FaultKind::Drop(_) => connection.is_some_and(|at| self.global.is_connected(at)),
+            FaultKind::Kill => !self.sessions_in_use(process, connection).is_empty(),
         };
         let fault = self
             .fault
@@ -458,6 +457,19 @@ impl<'a> Episode<'a> {
             return None;
         }
         self.fault.take()
+    }
+
+    /// Returns the sessions on which a worker depends at its next step: the `connection` of that step,
+    /// and those that hold a transaction or a lock, such as an idle session that guards the current job.
+    fn sessions_in_use(&self, process: usize, connection: Option<usize>) -> Vec<SessionId> {
+        let global = &*self.global;
+        let holds_resources = |at| !global.db.held_resources(global.server_id(at)).is_empty();
+        (0..global.state.connections.len())
+            .filter(|at| usize::from(global.state.connections[*at].process) == process)
+            .filter(|at| global.is_connected(*at))
+            .filter(|at| connection == Some(*at) || holds_resources(*at))
+            .map(|at| SessionId(at as u8))
+            .collect()
     }
 
     fn inject(
@@ -500,12 +512,16 @@ impl<'a> Episode<'a> {
         count.all += 1;
         count.during_work += u64::from(fault.place.is_work());
         let id = ProcessId(process as u8);
-        match (fault.kind, choice, connection) {
-            (FaultKind::Crash, ..) => self.apply(Choice::Crash(id)),
-            (FaultKind::Drop(loss), Choice::Step(_, request), _) => {
+        match (fault.kind, choice) {
+            (FaultKind::Crash, _) => self.apply(Choice::Crash(id)),
+            (FaultKind::Drop(loss), Choice::Step(_, request)) => {
                 self.apply(Choice::LoseConnection(id, request, loss))
             }
-            (FaultKind::Kill, _, Some(at)) => self.apply(Choice::Kill(SessionId(at as u8))),
+            (FaultKind::Kill, _) => {
+                let sessions = self.sessions_in_use(process, connection);
+                let session = sessions[self.sampler.below(sessions.len())];
+                self.apply(Choice::Kill(session))
+            }
             _ => {
                 self.delay = Some(Delay {
                     process,

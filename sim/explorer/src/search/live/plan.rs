@@ -195,7 +195,7 @@ impl Fault {
         let kinds = allowed.flat_map(|(kind, _, weight)| std::iter::repeat_n(kind, weight));
         let kind = sampler.pick(&Vec::from_iter(kinds))?;
 
-        let needs_statement = !matches!(kind, FaultKind::Crash | FaultKind::Pause);
+        let needs_statement = matches!(kind, FaultKind::SlowReply | FaultKind::Drop(_));
         let of_kind = |wanted| Vec::from_iter(places.iter().copied().filter(|p| p.kind == wanted));
         let weights = [
             (PlaceKind::Event, if needs_statement { 0 } else { 8 }),
