@@ -1,5 +1,8 @@
 """Checks psycopg programs behind a transaction pooler, and with terminated sessions."""
 
+import platform
+import select
+
 import psycopg
 import pytest
 
@@ -65,3 +68,20 @@ def test_a_server_confirms_a_session_that_is_terminated_before_its_first_stateme
     explorer = alone(rowlock, sending(INCREMENT)).kills(1).confirm()
     explorer.at_end("it has counted", "SELECT n FROM counter WHERE n = 0")
     assert explorer.assert_violated("it has counted").confirmation == "confirmed"
+
+
+@pytest.mark.skipif(
+    (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
+)
+@pytest.mark.usefixtures("real_server")
+def test_a_listener_learns_that_its_session_is_terminated(rowlock):
+    def listener(url):
+        connection = psycopg.connect(url, autocommit=True)
+        connection.execute("LISTEN jobs")
+        # Nobody sends a notification, so only the server's error can arrive.
+        if select.select([connection], [], [], 600)[0]:
+            sending(INCREMENT)(url)
+
+    explorer = alone(rowlock, listener).kills(1).confirm()
+    explorer.never("it has reconnected", "SELECT n FROM counter WHERE n = 1")
+    assert explorer.assert_violated("it has reconnected").confirmation == "confirmed"

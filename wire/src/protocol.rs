@@ -73,6 +73,15 @@ pub trait ClientConnection: Send {
     /// Delivers notifications to an idle client, if the protocol has them.
     fn notify(&mut self, _notifications: &[Notification]) {}
 
+    /// Delivers what the server has sent to a listening client between two requests: notifications, or
+    /// the error that ends its session.
+    fn wake_listener(&mut self, reply: &ClientReply) {
+        match reply.response.error() {
+            Some(error) => self.terminate(error),
+            None => self.notify(&reply.report.notifications),
+        }
+    }
+
     /// Returns the name that the client gave itself when it connected, if the protocol has one.
     fn application_name(&self) -> Option<&str> {
         None

@@ -92,7 +92,7 @@ pub(crate) struct Connection {
     pub(crate) pooled: Option<Pooled>,
     /// Whether its request stays queued until the caller chooses a server connection for it.
     pub(crate) awaits_route: bool,
-    /// Whether its session was terminated while it was idle, and the client has sent nothing since.
+    /// Whether its session was terminated while it was idle, and the client is not to learn of that yet.
     pub(crate) withholds_termination: bool,
     pub(crate) held: Option<Request>,
     /// The requests that follow `held`, if a fix has added some.

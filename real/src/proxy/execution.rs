@@ -424,7 +424,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Terminates the session of a connection. As on the simulator, a client that is not waiting for a reply
-    /// learns of that only when it sends its next request.
+    /// learns of that only when it sends its next request, or when the schedule ends its wait for a notification.
     pub(crate) fn kill_session(&mut self, at: usize) -> Result<(), Halt> {
         let connection = &mut self.connections[at];
         self.members[connection.process].allow_failure();

@@ -402,7 +402,7 @@ impl Playback<'_> {
                 let reply = self.translate(&*recorded);
                 let id = self.sessions.get(&session);
                 if let Some(link) = id.and_then(|id| self.links.get_mut(id)) {
-                    link.connection.notify(&reply.report.notifications);
+                    link.connection.wake_listener(&reply);
                 }
             }
             Some(Input::IdleSignal) | None => return false,

@@ -166,7 +166,11 @@ pub(super) async fn act(
             }
             Arrival::Call(at) => calls.complete(at, host),
             Arrival::Request(title) => Input::Request(title),
-            Arrival::Notification((at, reply)) => Input::Notification(at, symbolic(&reply)),
+            Arrival::Notification((at, reply)) => {
+                // The only possible error is the termination of the session.
+                may_fail |= reply.response.error().is_some();
+                Input::Notification(at, symbolic(&reply))
+            }
             Arrival::Timer(awakening) => {
                 time = awakening.since;
                 has_timed_out |= awakening.is_timeout;

@@ -310,11 +310,11 @@ impl Run {
         self.instance.send_request(title);
     }
 
-    /// Queues notifications for an idle session.
+    /// Queues notifications for an idle session, or the error that ends it.
     pub(super) fn notify(&mut self, session: usize, reply: &ClientReply) {
         let mut links = self.links.values_mut();
         if let Some(link) = links.find(|link| link.session == Some(session)) {
-            link.connection.notify(&reply.report.notifications);
+            link.connection.wake_listener(reply);
         }
     }
 

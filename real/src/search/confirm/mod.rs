@@ -786,6 +786,9 @@ impl Follower<'_, '_> {
             }
             // The server sends notifications as soon as it can.
             Some(ClientAction::WaitForNotification) => {
+                if let Some(at) = self.sessions.get(&event.actor) {
+                    self.run.connections[*at].withholds_termination = false;
+                }
                 self.run.await_activity(NOTIFICATION_DELAY)?;
                 self.run.settle()?;
             }
@@ -1083,6 +1086,7 @@ impl Follower<'_, '_> {
         for at in 0..self.run.connections.len() {
             self.run.connections[at].is_racing = false;
             self.run.connections[at].awaits_route = false;
+            self.run.connections[at].withholds_termination = false;
             self.pauses.select(&self.run, at, None)?;
             self.pauses.proceed(&mut self.run, at)?;
         }

@@ -240,6 +240,7 @@ impl SimSession {
     }
 
     /// Waits until the idle session has notifications, which are in the report of the result.
+    /// If the server terminates the session instead, the result has its error.
     pub async fn notified(&self) -> Arc<ClientReply> {
         match RequestFuture::new(HostRequest::Notified(self.local)).await {
             HostResponse::Client(reply) => reply,

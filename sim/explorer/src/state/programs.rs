@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::database::Response;
+use rowlock_engine::database::{Request, Response};
 use rowlock_engine::protocol::ClientReply;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::coarse_time;
@@ -178,15 +178,16 @@ impl GlobalState {
         Some(oldest)
     }
 
-    /// Returns whether the server has notifications for an idle session of a program.
+    /// Returns whether the server has notifications for an idle session of a program, or has terminated it.
     fn has_notifications(&mut self, process: usize, local: u16) -> bool {
         let conn = self.find_connection(process, local);
         let session = self.server_id(conn);
         self.state.connections[conn].client == ClientState::Open
-            && self
-                .db
-                .protocol()
-                .is_some_and(|server| server.has_notifications(session))
+            && (self.db.is_terminated(session)
+                || self
+                    .db
+                    .protocol()
+                    .is_some_and(|server| server.has_notifications(session)))
     }
 
     /// Appends a choice for each program whose timer is due or that can receive notifications.
@@ -213,7 +214,7 @@ impl GlobalState {
         }
     }
 
-    /// Passes a program the notifications of one of its sessions.
+    /// Passes a program the notifications of one of its sessions, or the error that has ended that session.
     #[cold]
     pub(super) fn notify_program(
         &mut self,
@@ -224,6 +225,11 @@ impl GlobalState {
         let conn = self.find_connection(process, local);
         self.effects.session = Some(conn as u8);
         let session = self.server_id(conn);
+        if self.db.is_terminated(session) {
+            // A terminated session answers any request with that error.
+            let progress = self.db.submit(session, &Request::Batch("".into()));
+            return self.handle_progress(process, request, conn, progress);
+        }
         let server = self.db.protocol().expect("it has notifications");
         let report = server.take_report(session);
         let first = report.notifications.first();

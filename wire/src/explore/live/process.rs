@@ -227,7 +227,12 @@ async fn follow(
                     }
                     break (Input::Response(call.number), Some(call));
                 }
-                Arrival::Notification((at, reply)) => break (Input::Notification(at, reply), None),
+                Arrival::Notification((at, reply)) => {
+                    if let Some(error) = reply.response.error() {
+                        excuse.note_reply(now, Some(error.class), now);
+                    }
+                    break (Input::Notification(at, reply), None);
+                }
                 Arrival::Timer => break (Input::Timer, None),
             };
             idle.insert(at, session);

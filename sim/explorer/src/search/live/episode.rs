@@ -460,14 +460,20 @@ impl<'a> Episode<'a> {
     }
 
     /// Returns the sessions on which a worker depends at its next step: the `connection` of that step,
-    /// and those that hold a transaction or a lock, such as an idle session that guards the current job.
+    /// and those that listen for notifications or hold a transaction or a lock, such as an idle session
+    /// that guards the current job.
     fn sessions_in_use(&self, process: usize, connection: Option<usize>) -> Vec<SessionId> {
         let global = &*self.global;
         let holds_resources = |at| !global.db.held_resources(global.server_id(at)).is_empty();
+        let listens = |at| {
+            global.node(process).pending.iter().any(|pending| {
+                matches!(pending.action, Action::Notified(local) if global.find_connection(process, local) == at)
+            })
+        };
         (0..global.state.connections.len())
             .filter(|at| usize::from(global.state.connections[*at].process) == process)
             .filter(|at| global.is_connected(*at))
-            .filter(|at| connection == Some(*at) || holds_resources(*at))
+            .filter(|at| connection == Some(*at) || listens(*at) || holds_resources(*at))
             .map(|at| SessionId(at as u8))
             .collect()
     }
