@@ -73,6 +73,13 @@ def test_a_session_is_terminated_while_it_guards_a_job(rowlock):
     rowlock.assert_violated("once")
 
 
+def test_faults_are_aimed_at_writes_behind_a_pooler(rowlock):
+    rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=True)).pooler(2)
+    rowlock.enqueue("INSERT INTO job VALUES ({n})").drops(1).delays(0).episodes(20)
+    # The verdict is `vacuous` unless a connection was lost at a statement that is known to write.
+    rowlock.at_most_once("once", "job * handled").allow_no_contention().assert_no_violation()
+
+
 def test_a_pass_is_not_called_holds(rowlock):
     result = queue(rowlock, autocommit=False).seed(2).assert_no_violation()
     assert result.verdict == "no-violation"

@@ -21,6 +21,7 @@ use rowlock_model::blame::Blame;
 use rowlock_model::inspection::{ServerState, Trace};
 use rowlock_model::schedule::SessionId;
 
+pub(crate) use self::cause::start_of;
 use self::cause::{Accesses, Evidence, PropertyInput, Server, SideEffects};
 pub use self::observed::explain_observed;
 use self::reorder::Rerun;

@@ -227,10 +227,22 @@ impl GlobalState {
     }
 
     /// Returns the response that a choice would get from the server at once, without making it.
+    /// Behind a pooler, that is the response on the first free server connection.
     pub(crate) fn preview(&mut self, choice: Choice) -> Option<Response> {
         let step = self.server_step(choice.as_run()?)?;
         let mark = self.db.mark();
-        let (_, progress) = step.run(&mut self.db, None);
+        let (session, mut progress) = step.run(&mut self.db, None);
+        if matches!(progress, Progress::Paused) {
+            let mut events = Vec::new();
+            self.db.pending(&mut events);
+            let route = events.iter().find_map(|event| match event {
+                ServerEvent::Route(_, backend) => Some(ServerEvent::Route(session, *backend)),
+                _ => None,
+            });
+            if let Some(route) = route {
+                progress = self.db.apply_event(route);
+            }
+        }
         self.db.undo_to(mark);
         match progress {
             Progress::Done(response) => Some(response),

@@ -328,7 +328,7 @@ fn process(event: &Event) -> &str {
 }
 
 /// Returns the step that sent the statement which `step` continues, or else `step`.
-fn start_of(events: &[Event], step: usize) -> usize {
+pub(crate) fn start_of(events: &[Event], step: usize) -> usize {
     let continues = matches!(
         events[step].choice,
         Choice::Resume(_)

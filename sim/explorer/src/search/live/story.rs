@@ -15,6 +15,7 @@ use rowlock_model::verdict::Violation;
 use super::episode::InjectedFault;
 use super::plan::{FaultKind, SECOND};
 use super::{Failure, Series};
+use crate::recorder::start_of;
 use crate::state::global::GlobalState;
 
 /// The least lateness of a timer that is worth a note, in microseconds.
@@ -193,5 +194,9 @@ pub(super) fn highlight(violation: &mut Violation, steps: &KeySteps) {
         relevant.extend(facts.iter().flat_map(Fact::steps));
     }
     relevant.retain(|at| *at < events.len() && !is_advance(at));
+    // The step in which a pooler assigns a server connection has only the result of its statement.
+    let is_route = |at: &usize| matches!(events[*at].choice, Choice::Route(..));
+    let routes = Vec::from_iter(relevant.iter().copied().filter(is_route));
+    relevant.extend(routes.into_iter().map(|at| start_of(events, at)));
     violation.relevant_events = relevant.into_iter().collect();
 }
