@@ -381,8 +381,8 @@ fn a_script_that_a_statement_timeout_stops_does_not_pass_silently() {
 }
 
 #[test]
-fn a_connect_script_that_switches_the_journal_mode_is_vacuous() {
-    let check = |setup: &str, code| {
+fn a_connect_script_that_switches_the_journal_mode_gets_a_note() {
+    let check = |setup: &str| {
         let text = format!(
             "title = 't'\ndatabases = ['sqlite']\nguarantees = ['no race']\n\
              setup = '{setup}CREATE TABLE a (id int)'\n\
@@ -390,11 +390,13 @@ fn a_connect_script_that_switches_the_journal_mode_is_vacuous() {
              connect = 'PRAGMA busy_timeout = 5000; PRAGMA journal_mode = WAL'\n\
              step = [{{ sql = 'INSERT INTO a VALUES (1)' }}]"
         );
-        rowlock(project(&[("m.toml", &text)]), &["check", "m.toml"], code)
+        rowlock(project(&[("m.toml", &text)]), &["check", "m.toml"], 0)
     };
-    let reason = "the connect script of `w` changes the journal mode";
-    assert_contains(&check("", 3), reason);
-    check("PRAGMA journal_mode = WAL; ", 0);
+    assert_contains(
+        &check(""),
+        "the first switch of the journal mode was not raced",
+    );
+    assert!(!check("PRAGMA journal_mode = WAL; ").contains("raced"));
 }
 
 #[test]

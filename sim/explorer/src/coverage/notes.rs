@@ -34,29 +34,43 @@ impl ActiveExploration {
                     .find_map(|c| c.dead_end(self.global.db.dialect()))
             })
             .or_else(|| coverage.iter().find_map(|c| c.endless_sleep(bounds)))
-            .or_else(|| self.unraced_connect_script())
+            .or_else(|| self.unraced_schema_change())
     }
 
-    /// Describes a connect script that has changed the journal mode or the schema. Such a change can fail
-    /// beside another process, but these scripts run one after another, before the search.
-    fn unraced_connect_script(&self) -> Option<String> {
+    /// Returns the name of a process whose connect script has changed the database, and has a statement
+    /// that `is_change`. Such a change can fail beside another process, but these scripts run one after
+    /// another, before the search.
+    fn unraced_on_connect(&self, is_change: impl Fn(&Statement<'_>) -> bool) -> Option<&str> {
         let config = &self.global.config;
         if config.actors.len() < 2 {
             return None;
         }
         config.writers_on_connect.iter().find_map(|program| {
             let spec = &self.specs[*program];
-            let script = spec.connect.as_ref()?;
-            let subject = Statement::batch(script, self.global.db.dialect()).find_map(|statement| {
-                let mode = statement.requested_journal_mode().map(|_| "journal mode");
-                mode.or(statement.changes_schema().then_some("schema"))
-            })?;
-            Some(format!(
-                "the connect script of `{}` changes the {subject}, but no other process runs at that \
-                 time; make the change a step to check a first start, or do it in the setup",
-                spec.name
-            ))
+            let mut script = Statement::batch(spec.connect.as_ref()?, self.global.db.dialect());
+            script
+                .any(|statement| is_change(&statement))
+                .then_some(&*spec.name)
         })
+    }
+
+    fn unraced_schema_change(&self) -> Option<String> {
+        let name = self.unraced_on_connect(|statement| statement.changes_schema())?;
+        Some(format!(
+            "the connect script of `{name}` changes the schema, but no other process runs at that \
+             time; make the change a step to check a first start, or do it in the setup"
+        ))
+    }
+
+    /// Most applications set SQLite's journal mode whenever they connect. That changes the file only the
+    /// first time, so the search still covers every later start.
+    fn unraced_journal_switch(&self) -> Option<Note> {
+        let name =
+            self.unraced_on_connect(|statement| statement.requested_journal_mode().is_some())?;
+        Some(Note::assumption(format!(
+            "the first switch of the journal mode was not raced, because the connect script of \
+             `{name}` runs alone; make the switch a step to check a first start"
+        )))
     }
 
     /// Returns whether a note says that a deadlock can abort some process.
@@ -127,6 +141,7 @@ impl ActiveExploration {
                  count as a deadlock because the server reports none",
             ));
         }
+        notes.extend(self.unraced_journal_switch());
         notes.extend(self.start_time_notes().into_iter().map(Note::assumption));
         if self.global.findings.has_skipped_deadlines {
             notes.push(Note::assumption(
