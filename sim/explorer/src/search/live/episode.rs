@@ -581,11 +581,7 @@ impl<'a> Episode<'a> {
             counted.extend(inserts.record(connection, sql, replies(response), global.db.dialect()));
         }
         let has_transaction = |at| global.db.has_transaction(global.server_id(at));
-        // In MySQL, an update that changes nothing counts as a write before its transaction ends.
-        if has_written && !has_transaction(connection) {
-            counted.extend(inserts.commit(connection));
-        }
-        inserts.forget_aborted(has_transaction);
+        counted.extend(inserts.end_step(connection, has_written, has_transaction));
     }
 
     /// Applies a choice, checks the invariants, and accounts for its effects.

@@ -88,7 +88,7 @@ impl InsertTracker {
 
     /// Records a commit, and returns the names of the properties that read a table which thereby gets its
     /// first new row.
-    pub(super) fn commit(&mut self, connection: usize) -> Vec<String> {
+    fn commit(&mut self, connection: usize) -> Vec<String> {
         let mut properties = Vec::new();
         for step in self.open.remove(&connection).unwrap_or_default() {
             if let Pending::Insert(table) = step {
@@ -98,10 +98,25 @@ impl InsertTracker {
         properties
     }
 
-    /// Forgets the transactions that have ended without a commit, as after a deadlock or a crash.
-    pub(super) fn forget_aborted(&mut self, has_transaction: impl Fn(usize) -> bool) {
+    /// Ends a step of a connection, and returns the result of [`commit`](Self::commit) if the step has
+    /// committed. Forgets the transactions that have ended otherwise, as after a deadlock or a crash.
+    ///
+    /// `has_written` tells whether the server's count of writes has risen. That alone is no commit: in
+    /// MySQL, an update that changes nothing counts as a write before its transaction ends.
+    pub(super) fn end_step(
+        &mut self,
+        connection: usize,
+        has_written: bool,
+        has_transaction: impl Fn(usize) -> bool,
+    ) -> Vec<String> {
+        let properties = if has_written && !has_transaction(connection) {
+            self.commit(connection)
+        } else {
+            Vec::new()
+        };
         self.open
             .retain(|connection, _| has_transaction(*connection));
+        properties
     }
 }
 
@@ -174,10 +189,17 @@ mod tests {
     }
 
     #[test]
+    fn a_write_in_a_transaction_that_stays_open_commits_no_insert() {
+        let mut tracker = after(&[INSERT, UPDATE]);
+        assert!(tracker.end_step(0, true, |_| true).is_empty());
+        assert_eq!(tracker.end_step(0, true, |_| false), ["twice"]);
+    }
+
+    #[test]
     fn the_commit_of_another_transaction_does_not_count() {
         let mut tracker = after(&[INSERT]);
         assert!(tracker.commit(1).is_empty());
-        tracker.forget_aborted(|_| false);
+        assert!(tracker.end_step(0, false, |_| false).is_empty());
         assert!(tracker.commit(0).is_empty());
     }
 }
