@@ -43,6 +43,13 @@ const ROW_TYPES: &str = "
         AS 'DECLARE r team; BEGIN RETURN 1; END';
     CREATE FUNCTION by_column() RETURNS int LANGUAGE plpgsql
         AS 'DECLARE r team.n%TYPE; BEGIN RETURN 1; END'";
+const EXTENSIONS: &str = "
+    CREATE EXTENSION cube;
+    CREATE EXTENSION ltree;
+    ALTER TABLE team ADD bounds cube, ADD path ltree;
+    ALTER TABLE job ADD path ltree;
+    CREATE INDEX ON team (path);
+    CREATE INDEX ON job (state, path)";
 const PREPARE_COUNT: &str = "PREPARE q AS SELECT count(*) FROM p WHERE k = $1; !EXECUTE q (1)";
 
 #[rustfmt::skip]
@@ -110,6 +117,9 @@ const POSTGRES: &[Case] = &[
     ("", ROW_TYPES, &["SELECT by_column()", "TRUNCATE team"]),
     ("", ROW_TYPES, &["SELECT by_rowtype()", "TRUNCATE job; CREATE INDEX ON team (n)"]),
     ("", ROW_TYPES, &["SELECT by_rowtype() FROM team", "TRUNCATE team"]),
+    ("Unchecked values of extensions", EXTENSIONS, &["!UPDATE team SET bounds = '1, 2'"]),
+    ("Indexes with a key of an extension", EXTENSIONS, &["!SELECT id FROM job WHERE state = 'new'"]),
+    ("", EXTENSIONS, &["UPDATE team SET path = 'a.b'"]),
 ];
 
 const READ_COMMITTED: &str = "SET GLOBAL transaction_isolation = 'READ-COMMITTED'";

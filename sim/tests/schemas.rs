@@ -67,6 +67,13 @@ fn statements_that_depend_on_unmodeled_objects_are_unsupported() {
     check(&db, include_str!("schemas/unmodeled.txt"));
 }
 
+/// The results and the error codes are those of PostgreSQL 18 with pgvector and PostGIS.
+#[test]
+fn values_of_extension_types_are_carried_but_not_operated_on() {
+    let db = load(include_str!("schemas/extensions.sql")).unwrap_or_else(|error| panic!("{error}"));
+    check(&db, include_str!("schemas/extensions.txt"));
+}
+
 #[test]
 fn one_error_lists_all_unsupported_statements_of_a_setup() {
     let script = "CREATE TABLE t (id int PRIMARY KEY);\n\

@@ -15,6 +15,8 @@ pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
     &GRANT_DURING_ALTER,
     &GENERIC_PLAN,
     &ROW_TYPE_LOCK,
+    &UNCHECKED_VALUES,
+    &EXTENSION_INDEX_ORDER,
 ];
 
 pub(crate) static SPACE_REUSE: KnownDifference = KnownDifference {
@@ -95,4 +97,22 @@ pub(crate) static ROW_TYPE_LOCK: KnownDifference = KnownDifference {
         on the table, and a process locks the table in `ACCESS EXCLUSIVE` mode",
     note: "may wait or deadlock on a real server, where declaring a variable of a table's row type \
         can wait for a schema change of that table, which is not checked; declare it as `record`",
+};
+
+pub(crate) static UNCHECKED_VALUES: KnownDifference = KnownDifference {
+    name: "Unchecked values of extensions",
+    description: "The simulator keeps the values of some types of extensions, such as `cube` and \
+        `halfvec`, as they were written. The server may reject, reformat or round them.",
+    condition: "it stores such a value, even in the setup",
+    note: "may fail or store another value on a real server, because a value of an extension's type \
+        is kept as it was written, without being checked",
+};
+
+pub(crate) static EXTENSION_INDEX_ORDER: KnownDifference = KnownDifference {
+    name: "Indexes with a key of an extension",
+    description: "The simulator does not know the order of a type such as `ltree`, so it never scans \
+        an index on `(state, path)`. The server may search that index by `state`.",
+    condition: "it scans several rows of a table, and an index of that table has keys of both kinds",
+    note: "may find rows in another order on a real server, through an index that includes a column \
+        of an extension's type, which is not checked",
 };

@@ -50,6 +50,10 @@ const VALUES: &[(&str, &str, &str)] = &[
     ("timestamp[]", r#"{"2000-01-01 00:00:00"}"#, "00000001000000000000045a0000000100000001000000080000000000000000"),
     ("uuid[]", "{00112233-4455-6677-8899-aabbccddeeff}", "000000010000000000000b8600000001000000010000001000112233445566778899aabbccddeeff"),
     ("jsonb[]", r#"{"{}"}"#, "000000010000000000000eda000000010000000100000003017b7d"),
+    ("hstore", r#""a"=>"b", "cc"=>NULL"#, "0000000200000001610000000162000000026363ffffffff"),
+    ("ltree", "a.b", "01612e62"),
+    ("vector", "[1,2.5e-07]", "000200003f800000348637bd"),
+    ("geography", "0101000020E6100000000000000000F03F0000000000000040", "0101000020e6100000000000000000f03f0000000000000040"),
     ("mood", "on edge", "6f6e2065646765"),
     ("pair", r#"(1,"a ""b""","2000-01-01 00:00:01+00","{1,2}")"#, "0000000400000017000000040000000100000019000000056120226222000004a00000000800000000000f4240000003ef00000024000000010000000000000017000000020000000100000004000000010000000400000002"),
     ("pair", "(,,,)", "0000000400000017ffffffff00000019ffffffff000004a0ffffffff000003efffffffff"),
@@ -79,6 +83,7 @@ fn connect(server: &TestServer) -> Raw {
     let mut client = server.connect();
     client.run(
         "CREATE TYPE mood AS ENUM ('calm', 'on edge');
+         CREATE EXTENSION hstore; CREATE EXTENSION ltree; CREATE EXTENSION vector; CREATE EXTENSION postgis;
          CREATE TYPE pair AS (n int, note text, at timestamptz, tags int[])",
     );
     client
@@ -107,6 +112,11 @@ fn arrays_of_user_defined_types_round_trip() {
     let mut client = connect(&server);
     for (ty, text) in [
         ("mood[]", r#"{calm,"on edge"}"#),
+        ("hstore[]", r#"{"\"a\"=>\"b\"",NULL}"#),
+        (
+            "geometry[]",
+            "{0101000000000000000000F03F0000000000000040:NULL}",
+        ),
         ("pair[]", r#"{"(1,\"a b\",,{2})",NULL}"#),
     ] {
         let binary = convert(&mut client, ty, text.as_bytes(), [0, 1]).unwrap();

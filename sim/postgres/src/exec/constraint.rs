@@ -5,6 +5,7 @@ use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Column, Exclusion, Index, IndexKey, Table};
 use rowlock_sql_postgres::plan::expr;
+use rowlock_sql_postgres::plan::types::extension::is_unchecked;
 use rowlock_sql_postgres::plan::types::key::normalize;
 use rowlock_sql_postgres::plan::types::{Type, output, zone};
 
@@ -12,6 +13,7 @@ use super::WRITE_COST_BYTES;
 use super::bound::{BoundRow, OuterScope};
 use super::view::key_text;
 use super::{Exec, Stop, walk};
+use crate::difference::UNCHECKED_VALUES;
 use crate::storage::catalog::Schema;
 use crate::{IndexKeyValues, RowLock, errors};
 
@@ -25,6 +27,12 @@ impl Exec<'_> {
     ) -> Result<Row, Stop> {
         self.compute_generated(table, &mut row, outer)?;
         self.check_domains(table, &row, true)?;
+        let mut values = table.columns.iter().zip(&row);
+        if values.any(|(column, value)| is_unchecked(column.declared.ty) && !value.is_null()) {
+            self.store
+                .differences
+                .record_including_setup(&UNCHECKED_VALUES);
+        }
         interrupt::charge(WRITE_COST_BYTES);
         self.output.add(interrupt::size_of_row(&row))?;
         let row: Row = row.into();

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, RelationId, Sequence, Table};
+use rowlock_sql_postgres::plan::catalog::{
+    Index, IndexKey, IndexMethod, RelationId, Sequence, Table,
+};
 use rowlock_sql_postgres::plan::expr::{Scope, SystemColumn};
 use rowlock_sql_postgres::plan::query::{KeyCondition, KeyOp};
 use rowlock_sql_postgres::plan::types::Type;
@@ -15,6 +17,7 @@ use super::bound::{BoundRow, OuterScope};
 use super::partition::to_ancestor_row;
 use super::source::{Sink, has_equality_on_all_keys};
 use super::{Exec, Flow, Stop};
+use crate::difference::EXTENSION_INDEX_ORDER;
 use crate::{IndexSearch, VersionId, compare_values};
 
 /// The result of an index search.
@@ -50,6 +53,9 @@ impl Exec<'_> {
             None => {
                 let items = self.store.scan(table.id);
                 interrupt::charge(items.len() * 16);
+                if items.len() > 1 && table.indexes.iter().any(is_partly_carried) {
+                    self.store.differences.record(&EXTENSION_INDEX_ORDER);
+                }
                 self.record_seq_scan(table.id, &items)?;
                 self.visible_rows(items.iter().copied(), map, bound, entry, sink)
             }
@@ -530,6 +536,14 @@ impl Exec<'_> {
     }
 }
 
+/// Returns whether the simulator ignores an index because of a carried key, although the server could
+/// search it by another key.
+fn is_partly_carried(index: &Index) -> bool {
+    matches!(index.method, IndexMethod::Unsearched(_))
+        && index.keys.iter().any(IndexKey::is_carried)
+        && !index.keys.iter().all(IndexKey::is_carried)
+}
+
 /// Rejects a sequential scan at SERIALIZABLE for which the server might use an index instead, and
 /// so take finer predicate locks.
 fn reject_unsearched_indexes(table: &Table) -> Result<(), DbError> {
@@ -539,7 +553,7 @@ fn reject_unsearched_indexes(table: &Table) -> Result<(), DbError> {
             && index
                 .keys
                 .iter()
-                .any(|key| key.column.is_none_or(is_readable))
+                .any(|key| key.column.is_none_or(is_readable) && !key.is_carried())
         {
             let feature = format!("the {method} index {} at SERIALIZABLE", index.name);
             return Err(DbError::unsupported(feature, None));

@@ -63,6 +63,8 @@ fn type_info(ty: Type, schema: &Schema) -> TypeInfo {
         Type::Row(row) => {
             TypeKind::Composite(row.fields().map(|(_, ty)| type_info(ty, schema)).collect())
         }
+        // As for a built-in type, the OID is fixed and determines the format.
+        Type::Carried(_) => TypeKind::Builtin,
         _ if oid >= oid::FIRST_NORMAL => TypeKind::Textual,
         _ => TypeKind::Builtin,
     };

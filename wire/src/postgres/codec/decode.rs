@@ -8,6 +8,7 @@ use rowlock_codec::numeric;
 use rowlock_engine::protocol::{TypeInfo, TypeKind};
 use rowlock_model::value::civil::DAY_MICROS;
 use rowlock_model::{DbError, Value};
+use rowlock_sql_postgres::plan::oid::extension_type;
 use rowlock_sql_postgres::plan::types::{Type as SqlType, datetime, input, output};
 
 use super::{
@@ -35,7 +36,10 @@ pub(crate) fn decode(bytes: &[u8], ty: &TypeInfo) -> Result<Value, DbError> {
             Kind::Range(element) => range(bytes, &builtin(element.oid()).ok_or_else(invalid)?),
             _ => scalar(bytes, &known),
         },
-        (_, None) => Err(unsupported_binary(ty.oid)),
+        (_, None) => Ok(extension_type(ty.oid)
+            .ok_or_else(|| unsupported_binary(ty.oid))?
+            .decode(bytes)?
+            .into()),
     }
 }
 

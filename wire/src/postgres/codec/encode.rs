@@ -8,6 +8,7 @@ use postgres_types::{Kind, Type};
 use rowlock_codec::{array, numeric};
 use rowlock_engine::protocol::{TypeInfo, TypeKind};
 use rowlock_model::{DbError, Value};
+use rowlock_sql_postgres::plan::oid::extension_type;
 use rowlock_sql_postgres::plan::types::{Type as SqlType, composite, input};
 
 use super::{
@@ -50,7 +51,10 @@ pub(super) fn encode(value: &Value, ty: &TypeInfo, out: &mut BytesMut) -> Result
             };
             encoded.ok_or_else(|| unsupported_binary(ty.oid))?;
         }
-        (_, None) => return Err(unsupported_binary(ty.oid)),
+        (_, None) => {
+            let carried = extension_type(ty.oid).ok_or_else(|| unsupported_binary(ty.oid))?;
+            out.put_slice(&carried.encode(&text(value, ty))?);
+        }
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use postgres_types::{Kind, Type};
 use rowlock_engine::protocol::{ColumnDescription, Oid, TypeInfo, TypeKind};
 use rowlock_model::{DbError, Value};
+use rowlock_sql_postgres::plan::oid::extension_type;
 use rowlock_sql_postgres::plan::types::{Type as SqlType, output};
 
 pub(crate) use self::decode::decode;
@@ -152,7 +153,9 @@ pub(crate) fn text(value: &Value, ty: &TypeInfo) -> String {
                 Value::Null | Value::Array(_) => item.clone(),
                 _ => Value::text(text(item, element)),
             });
-            output::text(&Value::Array(items.collect()), SqlType::Unknown)
+            // The elements are text by now, so their type only selects the delimiter.
+            let element = extension_type(element.oid).and_then(|ty| ty.to_type());
+            output::array(&Vec::from_iter(items), element.unwrap_or(SqlType::Unknown))
         }
         (Value::Float(_), _) if ty.oid == Type::FLOAT4.oid() => {
             output::text(value, SqlType::Float4)

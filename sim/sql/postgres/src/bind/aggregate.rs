@@ -91,6 +91,9 @@ impl Binder<'_> {
             self.resolve_param_type(&mut typed);
             args.push(typed);
         }
+        if call.distinct || !matches!(&*call.name, "count" | "array_agg") {
+            super::carried::reject("this aggregate", args.iter().map(|arg| arg.ty), call.at)?;
+        }
         let (mut function, args, ty) = self.aggregate_function(call, args)?;
         if let AggregateFunction::JsonAgg { rows: of_rows, .. } = &mut function {
             *of_rows |= rows;
@@ -349,6 +352,7 @@ impl Binder<'_> {
             Some(ast::OrderBySort::Desc) => true,
             Some(ast::OrderBySort::Using(_)) => return unsupported("ORDER BY USING", at),
         };
+        super::carried::reject("sorting", [ty], at)?;
         if matches!(ty, Type::Json | Type::Xid) {
             return error(
                 "42883",

@@ -115,6 +115,7 @@ impl Binder<'_> {
         let (array, is_vector) = super::system::as_array(array);
         let from_zero = from_zero || is_vector;
         let Type::Array(element) = array.ty else {
+            super::carried::reject("a subscript", [array.ty], at)?;
             return error(
                 "42804",
                 format!(

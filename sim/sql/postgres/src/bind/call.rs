@@ -308,7 +308,14 @@ impl Binder<'_> {
         args: Vec<Typed>,
         at: usize,
     ) -> Result<Typed, DbError> {
-        let is_plain = schema.is_none();
+        let types: Vec<Type> = args.iter().map(|a| a.ty).collect();
+        // Only a user-defined function can take a carried value, because its body is checked in turn.
+        let carried_check = super::carried::reject(
+            format_args!("the function {name}"),
+            types.iter().copied(),
+            at,
+        );
+        let is_plain = schema.is_none() && carried_check.is_ok();
         super::citext::check_call(name, &args, at)?;
         if is_plain && let Some(typed) = self.catalog_call(name, &args, at)? {
             return Ok(typed);
@@ -316,7 +323,6 @@ impl Binder<'_> {
         if is_plain && let Some(typed) = self.polymorphic_call(name, &args, at)? {
             return Ok(typed);
         }
-        let types: Vec<Type> = args.iter().map(|a| a.ty).collect();
         let mut candidates = match schema {
             None => functions::candidates(name),
             Some(_) => Vec::new(),
@@ -332,6 +338,7 @@ impl Binder<'_> {
         match resolve_overload(&candidates, &types) {
             Ok(chosen) => self.build_call(&chosen, args, at),
             Err(ambiguous) => {
+                carried_check?;
                 let type_names: Vec<String> = types.iter().map(|t| self.type_name(*t)).collect();
                 let full = super::from::display_name(schema, name);
                 let signature = format!("{full}({})", type_names.join(", "));
@@ -452,11 +459,14 @@ impl Binder<'_> {
         let exprs: Vec<Expr> = list.into_iter().map(|t| t.expr).collect();
         let expr = match call.name.as_str() {
             "coalesce" => Expr::Coalesce(exprs),
-            name => Expr::MinMax {
-                greatest: name == "greatest",
-                by: self.comparison(ty),
-                args: exprs,
-            },
+            name => {
+                super::carried::reject(name, [ty], call.at)?;
+                Expr::MinMax {
+                    greatest: name == "greatest",
+                    by: self.comparison(ty),
+                    args: exprs,
+                }
+            }
         };
         Ok(Typed::new(expr, ty, call.at))
     }

@@ -86,7 +86,12 @@ impl Binder<'_> {
             };
             return self.apply_cast(typed, target, context).map(Some);
         }
-        if !can_coerce(typed.ty, target.ty, context) {
+        let is_allowed = can_coerce(typed.ty, target.ty, context);
+        // An extension can define casts of its own, such as the one from `hstore` to `json`.
+        if !is_allowed || !super::carried::is_modeled_cast(typed.ty, target.ty) {
+            super::carried::reject("this cast", [typed.ty, target.ty], typed.at)?;
+        }
+        if !is_allowed {
             return Ok(None);
         }
         let from = typed.ty;
@@ -342,6 +347,7 @@ impl Binder<'_> {
             Ok(common) => common,
             Err((a, b)) => {
                 let at = list.iter().find(|t| t.ty == b).map_or(self.begin, |t| t.at);
+                super::carried::reject("this cast", [a, b], at)?;
                 return error(
                     "42804",
                     format!(

@@ -82,6 +82,7 @@ impl Binder<'_> {
         for column in &spec.columns {
             let index = self.key_column(new, column)?;
             self.depend_on_column(&new.table, &new.table.columns[index]);
+            super::carried::check_unique_key(new.table.columns[index].declared.ty, self.begin)?;
             let kind = if spec.primary {
                 "primary keys"
             } else {
@@ -117,7 +118,11 @@ impl Binder<'_> {
             options: Vec::new(),
             id: RelationId(0),
             name: name.into(),
-            method: IndexMethod::BTree,
+            method: if keys.iter().any(IndexKey::is_carried) {
+                IndexMethod::Unsearched("btree")
+            } else {
+                IndexMethod::BTree
+            },
             keys,
             include,
             unique: true,
@@ -289,6 +294,7 @@ impl Binder<'_> {
             let b = &target.columns[*parent];
             self.depend_on_column(&new.table, a);
             self.depend_on_column(target, b);
+            super::carried::reject("a foreign key", [a.declared.ty, b.declared.ty], at)?;
             let is_caseless = [a, b].iter().any(|c| citext::is_caseless(c.declared.ty));
             reject_if(is_caseless, "a foreign key on a citext column", at)?;
         }

@@ -278,6 +278,9 @@ impl<'c> Binder<'c> {
                     at,
                 );
             }
+            if *set_quantifier != SetQuantifier::All {
+                super::select::require_equality(column.ty, at)?;
+            }
             if let Some(declared) = first.column_modifier(i)
                 && next.computes_column(i)
                 && next.column_modifier(i) != Some(declared)

@@ -5,8 +5,9 @@ use std::sync::{Mutex, PoisonError};
 use rowlock_model::DbError;
 use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, TimezoneInfo};
 
-use super::{Binder, error, ident, unsupported};
+use super::{Binder, error, ident, reject_if, unsupported};
 use crate::plan::catalog::Relation;
+use crate::plan::oid::find_extension_type;
 use crate::plan::types::{DeclaredType, Modifier, RegKind, Type, composite, range};
 
 /// The modeled array types. An array's element type must have a `'static` lifetime.
@@ -41,6 +42,7 @@ pub(crate) fn array_of(element: Type) -> Option<Type> {
     if let Type::Enum(_)
     | Type::Row(_)
     | Type::Range(_)
+    | Type::Carried(_)
     | Type::Oid
     | Type::InternalChar
     | Type::Inet
@@ -155,10 +157,17 @@ impl Binder<'_> {
                     .iter()
                     .filter_map(|p| p.as_ident().map(ident))
                     .collect();
+                let mut declared = self.named_type(&parts, at)?;
                 if !modifiers.is_empty() {
-                    return unsupported("a type with modifiers", at);
+                    declared.modifier = match declared.ty {
+                        Type::Carried(ty) => {
+                            ty.modifier(&Vec::from_iter(modifiers.iter().map(ToString::to_string)))
+                        }
+                        _ => None,
+                    };
+                    reject_if(declared.modifier.is_none(), "a type with modifiers", at)?;
                 }
-                self.named_type(&parts, at)
+                Ok(declared)
             }
             other => {
                 let name = other.to_string().to_ascii_lowercase();
@@ -179,6 +188,7 @@ impl Binder<'_> {
     pub(super) fn named_type(&self, parts: &[String], at: usize) -> Result<DeclaredType, DbError> {
         let name = parts.last().map_or("", String::as_str);
         let schema = parts.len().checked_sub(2).map(|at| parts[at].as_str());
+        let of_extension = |name| find_extension_type(schema, name, self.catalog);
         let ty = match name {
             "xid" => Type::Xid,
             "xid8" => Type::Xid8,
@@ -218,7 +228,6 @@ impl Binder<'_> {
             "regrole" => Type::Reg(RegKind::Role),
             "int2vector" => Type::Vector(&Type::Int2),
             "oidvector" => Type::Vector(&Type::Oid),
-            "citext" if self.catalog.has_extension_in(schema, name) => Type::Citext,
             "serial" | "bigserial" | "smallserial" | "serial4" | "serial8" | "serial2" => {
                 return error("42704", format!("type \"{name}\" does not exist"), at);
             }
@@ -241,6 +250,11 @@ impl Binder<'_> {
                 }
                 None if self.catalog.domain(schema, name).is_some() => {
                     return unsupported(format!("the domain {name} outside a table column"), at);
+                }
+                None if let Some(ty) = of_extension(name).and_then(|ty| ty.to_type()) => ty,
+                // The name of an array type begins with an underscore.
+                None if of_extension(name.strip_prefix('_').unwrap_or(name)).is_some() => {
+                    return unsupported(format!("the type {name}"), at);
                 }
                 None => {
                     let display_name = parts.join(".");

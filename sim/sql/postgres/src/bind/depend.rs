@@ -373,11 +373,15 @@ impl Binder<'_> {
                     .any(|n| message.contains(n))
         };
         let is_extensible = code == "42883"
-            || ["type ", "data type ", "language ", "access method "]
+            || ["data type ", "language ", "access method "]
                 .iter()
                 .any(|subject| code == "42704" && message.starts_with(subject));
+        let lacks_type = code == "42704" && message.starts_with("type ");
         for object in self.catalog.unmodeled() {
             let is_cause = match object.kind {
+                ObjectKind::Extension if lacks_type => {
+                    self.may_provide_unlisted_types(&object.name)
+                }
                 ObjectKind::Extension => {
                     is_extensible || (code == "42P01" && message.contains(&*object.name))
                 }

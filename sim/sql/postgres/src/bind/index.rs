@@ -15,6 +15,7 @@ use crate::plan::catalog::{Index, IndexKey, IndexMethod, RelationId, Table};
 use crate::plan::ddl::Ddl;
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::types::Type;
+use crate::plan::types::extension::carried_in;
 use crate::plan::unmodeled::ObjectKind;
 use crate::plan::walk;
 
@@ -42,7 +43,7 @@ impl Binder<'_> {
             alter_options,
         } = create;
         let at = name_offset(table_name, self.begin);
-        let mut method = index_method(using.as_ref(), with, at)?;
+        let mut method = index_method(using.as_ref(), with, self.catalog.extension("vector"), at)?;
         reject_if(*r#async, "ASYNC", at)?;
         reject_if(
             matches!(nulls_distinct, Some(false)),
@@ -198,6 +199,11 @@ impl Binder<'_> {
             if is_opaque && !create.unique && (keys.is_empty() || *method != IndexMethod::BTree) {
                 self.dependencies.get_mut().truncate(known);
                 *method = IndexMethod::Unsearched(declared.name());
+            } else if key.is_carried() {
+                if create.unique {
+                    super::carried::check_unique_key(key.ty, at)?;
+                }
+                *method = IndexMethod::Unsearched(declared.name());
             } else if !self.operator_class(&mut key, declared, at)? {
                 *method = IndexMethod::Unsearched(declared.name());
             }
@@ -220,7 +226,9 @@ impl Binder<'_> {
     ) -> Result<bool, DbError> {
         let is_text = matches!(key.ty, Type::Text | Type::Varchar);
         if key.ty == Type::Array(&Type::Citext) {
-            return unsupported("an index on citext[]", at);
+            let is_plain_gin = method.name() == "gin" && key.class.is_none();
+            reject_if(!is_plain_gin, "an index on citext[]", at)?;
+            return Ok(false);
         }
         let is_network = matches!(key.ty, Type::Inet | Type::Cidr);
         if is_network && key.class.as_deref() == Some("inet_ops") && method.name() == "gist" {
@@ -237,6 +245,7 @@ impl Binder<'_> {
             ("gin", Type::Array(_) | Type::Jsonb) | ("gist" | "spgist", Type::Range(_)) => true,
             ("gin", _) => self.catalog.extension("btree_gin"),
             ("gist", _) => self.catalog.extension("btree_gist"),
+            ("hnsw" | "ivfflat", _) => false,
             ("spgist", _) => is_text || is_network,
             _ => true,
         };
@@ -292,8 +301,9 @@ impl Binder<'_> {
             );
         }
         let options = &column.column.options;
-        // Only a B-tree needs the ordering of the key's type. A `jsonb` key is searched only for equality.
-        let order = if is_btree && typed.ty != Type::Jsonb {
+        // Only a B-tree needs the ordering of the key's type. A `jsonb` key is searched only for equality,
+        // and a carried key is never searched.
+        let order = if is_btree && typed.ty != Type::Jsonb && carried_in(typed.ty).is_none() {
             typed.ty
         } else {
             Type::Text
@@ -320,6 +330,7 @@ impl Binder<'_> {
 fn index_method(
     using: Option<&ast::IndexType>,
     with: &[ast::Expr],
+    has_pgvector: bool,
     at: usize,
 ) -> Result<IndexMethod, DbError> {
     let mut method = match using {
@@ -329,10 +340,14 @@ fn index_method(
         Some(ast::IndexType::GiST) => IndexMethod::Unsearched("gist"),
         Some(ast::IndexType::SPGiST) => IndexMethod::Unsearched("spgist"),
         Some(ast::IndexType::BRIN) => IndexMethod::Unsearched("brin"),
-        Some(ast::IndexType::Custom(name)) => {
-            let message = format!("access method \"{}\" does not exist", ident(name));
-            return Err(DbError::postgres("42704", message));
-        }
+        Some(ast::IndexType::Custom(name)) => match ident(name).as_str() {
+            "hnsw" if has_pgvector => IndexMethod::Unsearched("hnsw"),
+            "ivfflat" if has_pgvector => IndexMethod::Unsearched("ivfflat"),
+            name => {
+                let message = format!("access method \"{name}\" does not exist");
+                return Err(DbError::postgres("42704", message));
+            }
+        },
         Some(other) => {
             let description = format!("{} indexes", other.to_string().to_lowercase());
             return unsupported(description, at);
@@ -352,6 +367,8 @@ fn index_method(
             | (IndexMethod::BTree, "deduplicate_items")
             | (IndexMethod::Unsearched("gist" | "spgist"), "fillfactor" | "buffering")
             | (IndexMethod::Unsearched("brin"), "pages_per_range" | "autosummarize")
+            | (IndexMethod::Unsearched("hnsw"), "m" | "ef_construction")
+            | (IndexMethod::Unsearched("ivfflat"), "lists")
             | (IndexMethod::Gin { .. }, "gin_pending_list_limit") => {}
             _ => {
                 let message = format!("unrecognized parameter \"{name}\"");
@@ -382,7 +399,7 @@ fn check_method(
     if !create.include.is_empty() && !name.ends_with("gist") {
         return lacks("included columns");
     }
-    if create.columns.len() > 1 && matches!(name, "hash" | "spgist") {
+    if create.columns.len() > 1 && matches!(name, "hash" | "spgist" | "hnsw" | "ivfflat") {
         return lacks("multicolumn indexes");
     }
     let options = &column.column.options;

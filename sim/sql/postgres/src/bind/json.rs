@@ -11,6 +11,7 @@ use crate::plan::types::Type;
 
 /// Converts a value to JSON by the rules of `to_jsonb` or `to_json`.
 pub(super) fn to_json_expr(mut typed: Typed, binary: bool) -> Result<Expr, DbError> {
+    super::carried::reject("a conversion to JSON", [typed.ty], typed.at)?;
     if let Type::Row(row) = typed.ty {
         typed.reserve_copies(row.fields().count())?;
         let mut args = Vec::new();

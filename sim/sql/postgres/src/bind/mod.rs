@@ -32,6 +32,7 @@ mod alter_routine;
 mod array;
 pub(crate) mod builtins;
 mod call;
+mod carried;
 mod citext;
 mod coerce;
 mod column;

@@ -546,6 +546,11 @@ impl Binder<'_> {
         self.resolve_param_type(&mut left);
         self.resolve_param_type(&mut right);
         self.depend_on_named(crate::plan::unmodeled::ObjectKind::Operator, symbol);
+        super::carried::reject(
+            format_args!("the operator {symbol}"),
+            [left.ty, right.ty],
+            at,
+        )?;
         if let Some(special) = self.polymorphic_operator(symbol, &left, &right, at)? {
             return Ok(special);
         }

@@ -133,6 +133,7 @@ impl Binder<'_> {
                 } => Some(column as usize),
                 _ => None,
             };
+            super::carried::reject("a partition key", [typed.ty], at)?;
             let is_opaque = column.is_some_and(|c| table.columns[c].unmodeled.is_some());
             let is_caseless = crate::plan::types::citext::is_caseless(typed.ty);
             let is_unordered = strategy == Strategy::Range

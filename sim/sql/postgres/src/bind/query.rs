@@ -404,6 +404,7 @@ impl<'c> Binder<'c> {
             let ty = match common_type(&[a, b]) {
                 Ok(ty) => ty,
                 Err((a, b)) => {
+                    super::carried::reject("this cast", [a, b], self.begin)?;
                     return error(
                         "42804",
                         format!(

@@ -184,10 +184,14 @@ impl Binder<'_> {
         let is_constrained = has_dependents(table, column)
             || tables.iter().any(|t| t.foreign_keys.iter().any(references));
         let is_key = |index: &Index| index.keys.iter().any(|key| key.column == Some(column));
+        let old_type = table.columns[column].declared.ty;
+        if old_type != ty && table.indexes.iter().any(is_key) {
+            super::carried::reject("changing an indexed column", [old_type, ty], at)?;
+        }
         // A rewrite rebuilds the indexes, but expressions keep the types that they were bound with.
         let is_stale = is_constrained || (!rewrites && table.indexes.iter().any(is_key));
         reject_if(
-            is_stale && !is_same_family(table.columns[column].declared.ty, ty),
+            is_stale && !is_same_family(old_type, ty),
             "changing the type of a column that an index or constraint uses",
             at,
         )?;

@@ -129,7 +129,7 @@ pub(super) fn all_fields(row: &Typed) -> Result<Vec<Field>, DbError> {
 /// Returns whether values of a type can be compared as a field of a composite value.
 fn is_comparable_field(ty: Type) -> bool {
     match ty {
-        Type::Json | Type::Xid | Type::Record => false,
+        Type::Json | Type::Xid | Type::Record | Type::Carried(_) => false,
         Type::Array(element) => is_comparable_field(*element),
         Type::Row(row) => row.fields().all(|(_, ty)| is_comparable_field(ty)),
         _ => true,
@@ -233,6 +233,8 @@ impl Binder<'_> {
         let mut fields = Vec::with_capacity(items.len());
         for typed in self.list_items(items)? {
             let typed = self.resolve_unknown(typed)?;
+            // The type `record` would hide a carried field from the checks of sorting and grouping.
+            super::carried::reject("a row constructor", [typed.ty], typed.at)?;
             fields.push((typed.expr, typed.ty));
         }
         Ok(Typed::new(Expr::Record(fields), Type::Record, at))

@@ -26,10 +26,15 @@ const MODELED_EXTENSIONS: [&str; 4] = ["plpgsql", "pgrowlocks", "btree_gist", "b
 
 /// Other extensions that are distributed with PostgreSQL (manual, appendix F) or widely installed.
 /// They have no effect until a statement uses one of their objects.
+/// All their types are [listed](crate::plan::types::extension), so any other type name is an error.
 const KNOWN_EXTENSIONS: &str = "amcheck bloom citext cube dblink earthdistance file_fdw \
     fuzzystrmatch hstore intarray isn lo ltree moddatetime pg_buffercache pg_prewarm \
     pg_stat_statements pg_trgm pgcrypto pgstattuple postgis postgres_fdw seg tablefunc \
     tsm_system_rows unaccent uuid-ossp vector";
+
+fn is_known_extension(name: &str) -> bool {
+    KNOWN_EXTENSIONS.split(' ').any(|known| known == name)
+}
 
 fn not_a(name: &RelationName, kind: &str) -> DbError {
     DbError::postgres("42809", format!("\"{}\" is not {kind}", name.name))
@@ -122,9 +127,8 @@ impl Binder<'_> {
         };
         self.require_schema(&schema)?;
         let is_modeled = MODELED_EXTENSIONS.contains(&name.as_str());
-        let is_known = KNOWN_EXTENSIONS.split(' ').any(|known| known == name);
         let description = format!("the extension {name}");
-        let is_accepted = is_modeled || is_known || self.catalog.is_loading();
+        let is_accepted = is_modeled || is_known_extension(&name) || self.catalog.is_loading();
         reject_if(!is_accepted, &description, self.begin)?;
         let mut steps = vec![Ddl::CreateExtension {
             name: name.as_str().into(),
@@ -136,6 +140,13 @@ impl Binder<'_> {
             steps.push(Ddl::AddUnmodeled(Arc::new(object)));
         }
         Ok(bound_ddl(Ddl::Group(steps), "CREATE EXTENSION"))
+    }
+
+    /// Returns whether an installed extension may have brought a type that the catalog lacks.
+    pub(super) fn may_provide_unlisted_types(&self, extension: &str) -> bool {
+        // With `CASCADE`, the server installs `cube` for `earthdistance`, but the simulator does not.
+        !is_known_extension(extension)
+            || (extension == "earthdistance" && !self.catalog.extension("cube"))
     }
 
     /// Returns the modeled function of this name, if its extension is installed in `schema`. For an

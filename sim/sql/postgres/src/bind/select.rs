@@ -597,7 +597,9 @@ impl Binder<'_> {
             Some(ast::Distinct::On(list)) => {
                 let mut on = Vec::with_capacity(list.len());
                 for tree in list {
-                    on.push(self.sort_target(tree, targets, visible, "DISTINCT ON")?);
+                    let target = self.sort_target(tree, targets, visible, "DISTINCT ON")?;
+                    require_equality(targets.list[target].ty, targets.list[target].at)?;
+                    on.push(target);
                 }
                 let leading = sort.iter().take(on.len());
                 let matches = leading.clone().all(|k| on.contains(&k.target));
@@ -653,13 +655,13 @@ impl Binder<'_> {
     }
 }
 
-/// Returns 42883 if the values of a type cannot be grouped.
+/// Returns 42883 if the values of a type cannot be grouped, or `unsupported` if that is not modeled.
 pub(super) fn require_equality(ty: Type, at: usize) -> Result<(), DbError> {
     if matches!(ty, Type::Json | Type::Array(Type::Json)) {
         let message = format!("could not identify an equality operator for type {ty}");
         return error("42883", message, at);
     }
-    Ok(())
+    super::carried::reject("equality", [ty], at)
 }
 
 /// Splits a condition at its top-level ANDs.

@@ -161,6 +161,11 @@ impl IndexKey {
         self.class.is_none() && key::is_indexed_in_order(self.ty)
     }
 
+    /// Returns whether the key has a [carried](super::types::extension) type, whose order is unknown.
+    pub fn is_carried(&self) -> bool {
+        super::types::extension::carried_in(self.ty).is_some()
+    }
+
     /// Returns the `expr` of a key that is the column at this position.
     pub fn column_expr(column: usize, ty: Type) -> Expr {
         let column = Expr::Column {

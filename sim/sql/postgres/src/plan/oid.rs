@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 
 use super::catalog::{Catalog, Domain, Relation, RelationId};
 use super::qualified::{self, full_name, quote_identifier};
+use super::types::extension::ExtensionType;
 use super::types::{DeclaredType, EnumId, Modifier, Type};
 use super::unmodeled::ObjectKind;
 
@@ -41,39 +42,28 @@ const HEADER_BYTES: i32 = 4;
 /// The bits of an `interval` modifier that select all fields (`INTERVAL_FULL_RANGE`).
 const ALL_INTERVAL_FIELDS: i32 = 0x7fff << 16;
 
-/// The extensions whose main type is listed in `pg_type`, where drivers look for it on connecting.
-/// Each type has its extension's name, and comes with the names of its I/O functions.
-pub const EXTENSION_TYPES: [(&str, [&str; 4]); 3] = [
-    (
-        "citext",
-        ["citextin", "citextout", "citextrecv", "citextsend"],
-    ),
-    (
-        "hstore",
-        ["hstore_in", "hstore_out", "hstore_recv", "hstore_send"],
-    ),
-    (
-        "ltree",
-        ["ltree_in", "ltree_out", "ltree_recv", "ltree_send"],
-    ),
-];
-
-/// The OID of the first of [`EXTENSION_TYPES`]. The OIDs above them are left for domains.
+/// The OID of the first [`ExtensionType`]. The OIDs above those types are left for domains.
 const FIRST_EXTENSION_TYPE: u32 = LAST_STORED - 16_384;
 
-/// The OID of the type `citext`.
-const CITEXT: u32 = FIRST_EXTENSION_TYPE;
-
-/// Returns the OID of one of [`EXTENSION_TYPES`].
-pub fn of_extension_type(name: &str) -> Option<u32> {
-    let at = EXTENSION_TYPES.iter().position(|(n, _)| *n == name)?;
-    Some(FIRST_EXTENSION_TYPE + at as u32)
+/// Returns the OID of a type of an extension, which is the same in every simulated database.
+pub fn of_extension_type(ty: ExtensionType) -> u32 {
+    FIRST_EXTENSION_TYPE + u32::from(ty.0)
 }
 
-/// Returns the name of the extension type with this OID.
-fn extension_type(oid: u32) -> Option<&'static str> {
+/// Returns the type of an extension that has this OID.
+pub fn extension_type(oid: u32) -> Option<ExtensionType> {
     let at = oid.checked_sub(FIRST_EXTENSION_TYPE)?;
-    EXTENSION_TYPES.get(at as usize).map(|(name, _)| *name)
+    ExtensionType::all().nth(at as usize)
+}
+
+/// Looks up a type of an installed extension by its `typname`, in `schema` or on the search path.
+pub fn find_extension_type(
+    schema: Option<&str>,
+    name: &str,
+    catalog: &dyn Catalog,
+) -> Option<ExtensionType> {
+    ExtensionType::named(name)
+        .filter(|ty| catalog.has_extension_in(schema, ty.definition().extension))
 }
 
 /// Returns the OID of the dependent object in slot `slot` of `owner`.
@@ -197,7 +187,8 @@ pub fn of_type(ty: Type, catalog: &dyn Catalog) -> u32 {
     match ty {
         Type::Array(element) => array_type(of_type(*element, catalog)),
         Type::Enum(id) => id.0,
-        Type::Citext => CITEXT,
+        Type::Citext => of_extension_type(ExtensionType::CITEXT),
+        Type::Carried(ty) => of_extension_type(ty),
         Type::Row(row) => catalog.row_type_owner(row).map_or(RECORD, row_type),
         other => builtin_named(other.internal_name()).map_or(0, |ty| ty.oid),
     }
@@ -231,7 +222,9 @@ pub fn to_type(oid: u32, catalog: &dyn Catalog) -> Option<Type> {
     }
     match split(oid) {
         _ if oid < FIRST_NORMAL => crate::bind::builtin_type(builtin(oid)?.name, catalog),
-        (CITEXT, 0) => catalog.extension("citext").then_some(Type::Citext),
+        (id, 0) if let Some(ty) = extension_type(id) => ty
+            .to_type()
+            .filter(|_| catalog.extension(ty.definition().extension)),
         (id, 0) => catalog.enum_by_id(EnumId(id)).map(|ty| Type::Enum(ty.id)),
         (id, ROW_TYPE_SLOT) => Some(Type::Row(catalog.table(RelationId(id))?.row_type())),
         _ => None,
@@ -261,7 +254,8 @@ pub fn type_modifier(declared: DeclaredType) -> i32 {
     };
     match (declared.modifier, ty) {
         (None, _) => -1,
-        (Some(Modifier::Length(length)), Type::Bit) => length as i32,
+        (Some(Modifier::Length(length)), Type::Bit | Type::Carried(_)) => length as i32,
+        (Some(Modifier::Spatial(spatial)), _) => spatial.0 as i32,
         (Some(Modifier::Length(length)), _) => length as i32 + HEADER_BYTES,
         (Some(Modifier::Decimal { precision, scale }), _) => {
             (precision << 16 | scale) as i32 + HEADER_BYTES
@@ -282,9 +276,10 @@ pub fn format_type(oid: u32, modifier: Option<i32>, catalog: &dyn Catalog) -> Op
         (id, 0) if let Some(domain) = catalog.domains().get((LAST_STORED - id) as usize) => {
             (domain.schema.clone(), domain.name.clone())
         }
-        (id, 0) if let Some(name) = extension_type(id) => {
-            (catalog.extension_schema(name)?, name.into())
-        }
+        (id, 0) if let Some(ty) = extension_type(id) => (
+            catalog.extension_schema(ty.definition().extension)?,
+            ty.name().into(),
+        ),
         (id, 0) => {
             let ty = catalog.enum_by_id(EnumId(id))?;
             (ty.schema.clone(), ty.name.clone())
@@ -295,11 +290,13 @@ pub fn format_type(oid: u32, modifier: Option<i32>, catalog: &dyn Catalog) -> Op
         }
         _ => return None,
     };
-    Some(if find_type(None, &name, catalog) == Some(oid) {
+    let name = if find_type(None, &name, catalog) == Some(oid) {
         quote_identifier(&name)
     } else {
         full_name(&schema, &name)
-    })
+    };
+    let modifier = extension_type(oid).and_then(|ty| ty.stored_modifier(modifier?));
+    Some(name + &modifier.map_or(String::new(), |modifier| modifier.to_string()))
 }
 
 /// Formats a declared type as `format_type` does.
@@ -340,10 +337,10 @@ pub fn find_type(schema: Option<&str>, name: &str, catalog: &dyn Catalog) -> Opt
     if let Some(ty) = catalog.enum_type(schema, name) {
         return Some(ty.id.0);
     }
-    if let Some(oid) = of_extension_type(name)
-        && catalog.has_extension_in(schema, name)
+    if let Some(ty) =
+        find_extension_type(schema, name, catalog).filter(|ty| ty.definition().is_base)
     {
-        return Some(oid);
+        return Some(of_extension_type(ty));
     }
     if let Some(domain) = catalog.domain(schema, name) {
         return Some(of_domain(&domain, catalog));

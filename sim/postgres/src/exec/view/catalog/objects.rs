@@ -13,6 +13,7 @@ use rowlock_sql_postgres::plan::deparsed::referenced_columns;
 use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::oid::{self, BuiltinType, FIRST_FREE_SLOT, SLOTS};
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
+use rowlock_sql_postgres::plan::types::extension::ExtensionType;
 use rowlock_sql_postgres::plan::types::{DeclaredType, Type};
 use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
@@ -677,22 +678,34 @@ pub(super) fn type_functions(schema: &Schema) -> Vec<(&'static str, u32)> {
     all
 }
 
-/// Returns the main types of the installed extensions.
+/// Returns the base types of the installed extensions.
 fn extension_types(schema: &Schema) -> impl Iterator<Item = TypeEntry<'_>> {
-    oid::EXTENSION_TYPES
-        .into_iter()
-        .filter_map(|(name, functions)| {
-            let namespace = schema.extensions.get(name)?;
-            let oid = oid::of_extension_type(name)?;
-            let text = layout_of("text");
-            let like = BuiltinType {
-                category: if name == "citext" { text.category } else { "U" },
-                collation: if name == "citext" { text.collation } else { 0 },
-                functions: std::array::from_fn(|at| (functions[at], positional_oid(oid, at))),
-                ..text
-            };
-            Some(TypeEntry::defined(oid, namespace, name, like))
-        })
+    let base_types = ExtensionType::all().filter(|ty| ty.definition().is_base);
+    base_types.filter_map(|ty| {
+        let definition = ty.definition();
+        let namespace = schema.extensions.get(definition.extension)?;
+        let oid = oid::of_extension_type(ty);
+        let text = layout_of("text");
+        let like = BuiltinType {
+            length: definition.length,
+            by_value: matches!(definition.length, 1..=8),
+            category: definition.category,
+            delimiter: definition.delimiter,
+            alignment: definition.alignment,
+            storage: definition.storage,
+            collation: if ty == ExtensionType::CITEXT {
+                text.collation
+            } else {
+                0
+            },
+            functions: std::array::from_fn(|at| match definition.functions[at] {
+                "-" => ("-", 0),
+                name => (name, positional_oid(oid, at)),
+            }),
+            ..text
+        };
+        Some(TypeEntry::defined(oid, namespace, definition.name, like))
+    })
 }
 
 /// Returns the schema of the I/O function with this OID.
@@ -774,6 +787,7 @@ impl<'a> TypeEntry<'a> {
             oid: self.layout.array,
             element: self.layout.oid,
             collation: self.layout.collation,
+            delimiter: self.layout.delimiter,
             alignment: if self.layout.alignment == "d" {
                 "d"
             } else {

@@ -130,10 +130,7 @@ fn rows_with_oid(schema: &Schema, catalog: &str, column: &str, oid: u32) -> Vec<
         ("pg_class", "oid") | ("pg_attribute", "attrelid") | ("pg_index", "indrelid") => {
             name_of(oid).is_some()
         }
-        ("pg_cast", "castsource" | "casttarget") => {
-            let mut types = oid::EXTENSION_TYPES.iter().map(|(name, _)| *name);
-            types.any(|name| oid::of_extension_type(name) == Some(oid))
-        }
+        ("pg_cast", "castsource" | "casttarget") => oid::extension_type(oid).is_some(),
         ("pg_trigger", "tgrelid") => return trigger_rows(schema, oid),
         ("pg_constraint", "contypid") => schema
             .domains

@@ -41,6 +41,9 @@ const ACCESS_METHODS: [(u32, &str); 7] = [
     (3_580, "brin"),
 ];
 
+/// The access methods of the extension `vector`. Their OIDs vary on a server, so these are unused ones.
+const PGVECTOR_METHODS: [(u32, &str); 2] = [(16_382, "ivfflat"), (16_383, "hnsw")];
+
 /// The collations that do not depend on the operating system, with their providers.
 pub(super) const COLLATIONS: [(u32, &str, &str); 3] =
     [(100, "default", "d"), (950, "C", "c"), (951, "POSIX", "c")];
@@ -56,7 +59,7 @@ const RANGES: [[u32; 4]; 6] = [
 ];
 
 pub(super) static CATALOGS: &[Definition] = &[
-    catalog!("pg_am", 2_601, Partial, |_| ACCESS_METHODS, |(oid, name)| {
+    catalog!("pg_am", 2_601, Partial, |schema| access_methods(schema), |(oid, name)| {
         oid: OID = *oid,
         amname: NAME = *name,
         amtype: CHAR = if *oid == HEAP { "t" } else { "i" },
@@ -240,9 +243,20 @@ fn available_extensions(schema: &Schema) -> impl Iterator<Item = (&str, Option<&
     all.into_iter()
 }
 
+fn access_methods(schema: &Schema) -> Vec<(u32, &'static str)> {
+    let mut methods = Vec::from(ACCESS_METHODS);
+    if schema.extensions.contains_key("vector") {
+        methods.extend(PGVECTOR_METHODS);
+    }
+    methods
+}
+
 /// Returns the OID of an access method.
 pub(super) fn access_method(name: &str) -> u32 {
-    let found = ACCESS_METHODS.iter().find(|(_, n)| *n == name);
+    let found = ACCESS_METHODS
+        .iter()
+        .chain(&PGVECTOR_METHODS)
+        .find(|(_, n)| *n == name);
     found.map_or(0, |(oid, _)| *oid)
 }
 

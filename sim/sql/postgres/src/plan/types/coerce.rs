@@ -77,6 +77,7 @@ pub fn category(ty: Type) -> Category {
         | Type::Xid8
         | Type::InternalChar
         | Type::NodeTree
+        | Type::Carried(_)
         | Type::Tid => Category::User,
     }
 }
@@ -163,6 +164,9 @@ pub fn cast_context(from: Type, to: Type) -> Option<Context> {
         (Type::Cidr, Type::Inet) | (Type::Citext, Text | Varchar) => Context::Implicit,
         (Type::Inet, Type::Cidr) => Context::Assignment,
         (_, Type::Citext) => Context::Assignment,
+        (Type::Array(element), Type::Carried(ty)) if ty.accepts_array_of(*element) => {
+            Context::Assignment
+        }
         (Type::InternalChar, Text) => Context::Implicit,
         (Text | Varchar | Char, Type::InternalChar) => Context::Assignment,
         (Jsonb, Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Numeric) => Context::Explicit,

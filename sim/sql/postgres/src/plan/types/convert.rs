@@ -59,6 +59,21 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
     let to = conversion.to;
     Ok(match (value, to) {
         (Value::Text(s), _) if is_text(from) && !is_text(to) => from_text(s, conversion)?,
+        (Value::Array(items), Type::Carried(ty))
+            if let Type::Array(element) = from
+                && ty.accepts_array_of(*element) =>
+        {
+            Value::text(ty.convert_array(items)?)
+        }
+        // The binder rejects these casts, but does not see the assignments of PL/pgSQL.
+        _ if !is_text(to)
+            && matches!((from, to), (Type::Carried(_), _) | (_, Type::Carried(_))) =>
+        {
+            return Err(DbError::unsupported(
+                format!("a cast from {from} to {to}"),
+                None,
+            ));
+        }
         (Value::Text(s), _)
             if matches!(from, Type::Inet | Type::Cidr)
                 && !matches!(to, Type::Name | Type::Citext) =>
@@ -259,6 +274,7 @@ fn apply_modifier(
                 .collect();
             Value::Array(items?.into())
         }
+        (Value::Text(s), _) if let Type::Carried(ty) = ty => Value::text(ty.fit(&s, modifier)?),
         (Value::Text(s), Modifier::Length(length)) if ty == Type::Bit => {
             Value::text(bits::fit(&s, length as usize, explicit)?)
         }

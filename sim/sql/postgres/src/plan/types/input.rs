@@ -38,6 +38,7 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
         Type::Interval => datetime::parse_interval(text, "second")?,
         Type::Uuid => Value::text(uuid(text).ok_or_else(|| invalid(ty, text))?),
         Type::Inet | Type::Cidr => network::parse(text, ty)?,
+        Type::Carried(ty) => Value::text(ty.parse(text)?),
         Type::MacAddr => network::parse_mac(text)?,
         Type::Json => {
             json::admit(text)?;
@@ -305,6 +306,7 @@ fn array(text: &str, ty: Type, element: Type) -> Result<Value, DbError> {
         .strip_prefix('{')
         .and_then(|t| t.strip_suffix('}'))
         .ok_or_else(bad)?;
+    let delimiter = super::extension::array_delimiter(element);
     let mut items: Vec<Value> = Vec::new();
     let mut chars = inner.chars().peekable();
     if inner.trim().is_empty() {
@@ -334,7 +336,7 @@ fn array(text: &str, ty: Type, element: Type) -> Result<Value, DbError> {
         } else {
             while let Some(&c) = chars.peek() {
                 match c {
-                    ',' => break,
+                    _ if c == delimiter => break,
                     '{' | '}' | '"' if c == '{' => {
                         return Err(DbError::unsupported(
                             format!("multidimensional {} values", ty.name()),
@@ -364,7 +366,7 @@ fn array(text: &str, ty: Type, element: Type) -> Result<Value, DbError> {
         });
         match chars.next() {
             None => break,
-            Some(',') => {}
+            Some(c) if c == delimiter => {}
             Some(_) => return Err(bad()),
         }
     }

@@ -8,6 +8,7 @@ pub mod coerce;
 pub mod composite;
 pub mod convert;
 pub mod datetime;
+pub mod extension;
 pub mod input;
 pub mod json;
 pub mod key;
@@ -112,6 +113,8 @@ pub enum Type {
     Cidr,
     /// `macaddr`.
     MacAddr,
+    /// A type of an [`extension`] whose values can be stored and returned, but not operated on.
+    Carried(extension::ExtensionType),
 }
 
 /// The kinds of objects that an object identifier type can name (manual, "Object Identifier
@@ -133,7 +136,7 @@ pub enum RegKind {
 /// A type modifier, as in `varchar(20)`, `numeric(10,2)` or `timestamp(0)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Modifier {
-    /// The maximum number of characters.
+    /// The maximum number of characters, or the number of dimensions of a `vector`.
     Length(u32),
     /// The precision and scale of a `numeric`.
     Decimal {
@@ -144,6 +147,8 @@ pub enum Modifier {
     },
     /// The number of fractional digits of a second.
     Fraction(u32),
+    /// The kind of shape and the coordinate system of a PostGIS type.
+    Spatial(extension::SpatialModifier),
 }
 
 /// Formats the modifier as it follows a type name, such as `(10,2)`.
@@ -151,6 +156,7 @@ impl fmt::Display for Modifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Modifier::Length(n) | Modifier::Fraction(n) => write!(f, "({n})"),
+            Modifier::Spatial(spatial) => spatial.fmt(f),
             Modifier::Decimal { precision, scale } => write!(f, "({precision},{scale})"),
         }
     }
@@ -187,6 +193,7 @@ impl Type {
             Type::Char => "character",
             Type::Name => "name",
             Type::Citext => "citext",
+            Type::Carried(ty) => ty.name(),
             Type::Bytea => "bytea",
             Type::Date => "date",
             Type::Time => "time without time zone",

@@ -58,7 +58,10 @@ pub fn text(value: &Value, ty: Type) -> String {
             }
         }
         Value::Bytes(bytes) => format!("\\x{}", hex::encode(bytes)),
-        Value::Array(items) => array(items, ty),
+        Value::Array(items) => match ty {
+            Type::Array(element) => array(items, *element),
+            _ => array(items, Type::Unknown),
+        },
         Value::Decimal(d) => d.to_string(),
         Value::Text(stored) if !zone::current().is_utc() && depends_on_zone(ty) => match ty {
             Type::Range(element) => range::in_current_zone(stored, *element),
@@ -240,15 +243,12 @@ fn float(x: f64, scientific: &str, limit: i32) -> String {
     format!("{sign}{}.{}", &digits[..whole], &digits[whole..])
 }
 
-fn array(items: &[Value], ty: Type) -> String {
-    let element = match ty {
-        Type::Array(element) => *element,
-        _ => Type::Unknown,
-    };
+/// Returns the output text of an array whose elements have the type `element`.
+pub fn array(items: &[Value], element: Type) -> String {
     let mut out = String::from("{");
     for (i, item) in items.iter().enumerate() {
         if i > 0 {
-            out.push(',');
+            out.push(super::extension::array_delimiter(element));
         }
         if item.is_null() {
             out.push_str("NULL");
