@@ -41,7 +41,10 @@ export interface Options {
 
   /** SQL that adds job `{n}` for workers that never exit. It selects the live mode. */
   enqueue?: string;
-  /** A shell command that does so instead. It starts once for each job. */
+  /**
+   * A shell command that does so instead. It keeps running, and reads the number of each job as a line of
+   * its standard input. If it contains `{n}`, it starts once for each job, which is slower.
+   */
   enqueueCommand?: string;
   /** The number of episodes of the live mode, which it selects. The default is 200. */
   episodes?: number;

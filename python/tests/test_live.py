@@ -2,12 +2,13 @@
 
 import functools
 import platform
+import sys
 import time
 
 import psycopg
 import pytest
 
-from rowlock import report
+from rowlock import RowlockError, report
 
 pytestmark = [
     pytest.mark.long,
@@ -87,3 +88,27 @@ def test_a_pass_is_not_called_holds(rowlock):
     assert result.live["jobs"] >= 20
     with pytest.raises(AssertionError, match=r"found no-violation\n.*assert_no_violation"):
         rowlock.assert_holds()
+
+
+PRODUCER = """
+import os, sys, psycopg
+connection = psycopg.connect(os.environ["DATABASE_URL"], autocommit=sys.argv[1] == "commits")
+for count, line in enumerate(sys.stdin, 1):
+    assert int(line) == count, "one process gets all jobs"
+    connection.execute("INSERT INTO job VALUES (%s)", [count])
+"""
+
+
+def queue_with_producer(rowlock, behavior):
+    rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=False), count=2)
+    rowlock.enqueue_command([sys.executable, "-c", PRODUCER, behavior]).delays(0).episodes(10)
+    return rowlock.at_least_once("no job is lost", "job {n} handled")
+
+
+def test_one_producer_adds_all_jobs(rowlock):
+    assert queue_with_producer(rowlock, "commits").assert_no_violation().live["jobs"] >= 10
+
+
+def test_a_producer_that_does_not_commit_is_not_blamed_on_the_workers(rowlock):
+    with pytest.raises(RowlockError, match="without having committed job 1"):
+        queue_with_producer(rowlock, "forgets").assert_no_violation()

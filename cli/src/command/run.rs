@@ -50,7 +50,8 @@ pub(crate) struct Args {
         help_heading = "Workers"
     )]
     enqueue: Option<String>,
-    /// Shell command that adds a job, instead of --enqueue
+    /// Shell command that adds jobs, instead of --enqueue. It keeps running, and reads the number of each
+    /// job as a line of standard input. If it contains an n in curly braces, it runs once for each job
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["enqueue", "request"], help_heading = "Workers")]
     enqueue_command: Option<String>,
     /// Number of random episodes, each with a few jobs and at most one fault [default: 200]

@@ -331,20 +331,27 @@ fn sql_producer(sql: Arc<str>) -> ProcessSpec {
     })
 }
 
-/// Returns the client that adds each job with a command, and the program for each job.
+/// Returns the client that adds jobs with a command, and the program to start for a job. The command
+/// gets the number of the job in place of `{n}`, or else on its standard input.
 fn command_producer(
     case: &Case,
     options: &ExploreOptions,
     line: &CommandLine,
 ) -> (Client, impl Fn(u32) -> Program + use<>) {
     let services = case.setup_services();
+    let has_placeholder = line.argv.iter().any(|word| word.contains(JOB_PLACEHOLDER));
     let line = line.clone();
     let program_for = move |job: u32| {
         let mut line = line.clone();
         for word in &mut line.argv {
             *word = word.replace(JOB_PLACEHOLDER, &job.to_string());
         }
-        Program::from(&Launch::Command(line)).using(&services)
+        let program = Program::from(&Launch::Command(line)).using(&services);
+        if has_placeholder {
+            program
+        } else {
+            program.with_stdin()
+        }
     };
     let client = Client {
         name: ENQUEUE.to_owned(),

@@ -151,7 +151,11 @@ class Explorer:
         return self
 
     def enqueue_command(self, command: Command) -> Explorer:
-        """Like `enqueue`, with a command that contains ``{n}``. It starts once for each job."""
+        """Like `enqueue`, with a command that adds a job for each line of its standard input.
+
+        The line is the number of the job. A command that contains ``{n}`` gets the number there
+        instead, and starts once for each job, which is slower.
+        """
         self._keys["enqueue_command"] = _in_current_directory(command)
         return self
 

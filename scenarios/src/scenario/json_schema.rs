@@ -93,7 +93,8 @@ struct CaseKeys {
     setup_step: Option<Vec<SetupStep>>,
     /// For workers that never exit, a script that adds a job. `{n}` stands for its number.
     enqueue: Option<Sql>,
-    /// A program, with its arguments, that adds a job instead. `{n}` stands for its number.
+    /// A program, with its arguments, that adds jobs instead. It reads their numbers as lines of its
+    /// standard input. If an argument contains `{n}`, it runs once for each job.
     enqueue_command: Option<Vec<String>>,
     /// The number of random episodes for workers that never exit. Defaults to 200.
     #[schemars(range(min = 1, max = 100_000_000))]

@@ -30,7 +30,7 @@ pub struct Live {
 pub enum Enqueue {
     /// Runs a script in a session of its own.
     Sql(Text),
-    /// Runs a program to its end.
+    /// Runs a program. Without `{n}`, it gets the numbers on its standard input, and can keep running.
     Command(CommandLine),
 }
 

@@ -2,7 +2,7 @@
 
 mod server_clock;
 
-use std::io;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -553,6 +553,30 @@ impl Instance {
         self.note_input();
         self.supervisor()
             .inspect(|supervisor| supervisor.proceed(thread));
+    }
+
+    /// Returns whether the standard input of the program [is a pipe](Program::with_stdin).
+    pub fn has_stdin(&self) -> bool {
+        self.process.stdin.is_some()
+    }
+
+    /// Writes a short line to the standard input of the program, if that is a pipe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system is out of resources.
+    pub fn write_line(&mut self, line: &str) -> Result<(), ProgramError> {
+        if let Some((_, writer)) = &mut self.process.stdin {
+            writer.write_all(format!("{line}\n").as_bytes())?;
+            self.note_input();
+        }
+        Ok(())
+    }
+
+    /// Returns whether the program has yet to read something that was [written](Self::write_line) to it.
+    pub fn has_unread_line(&self) -> bool {
+        let stdin = self.process.stdin.as_ref();
+        stdin.is_some_and(|(reader, _)| rustix::io::ioctl_fionread(reader) != Ok(0))
     }
 
     /// Closes a connection after the bytes already sent. Later input on it is discarded.

@@ -115,6 +115,8 @@ enum Kind {
         variables: Vec<(&'static str, OsString)>,
         ports: network::Ports,
         has_virtual_timers: bool,
+        /// See [`Program::with_stdin`].
+        has_stdin: bool,
     },
     Forked {
         socket: PathBuf,
@@ -147,6 +149,7 @@ impl Program {
             variables: Vec::new(),
             ports: network::Ports::default(),
             has_virtual_timers: false,
+            has_stdin: false,
         })
     }
 
@@ -155,6 +158,16 @@ impl Program {
     pub fn with_variable(mut self, name: &'static str, value: impl Into<OsString>) -> Program {
         if let Kind::Command { variables, .. } = &mut self.kind {
             variables.push((name, value.into()));
+        }
+        self
+    }
+
+    /// Makes the standard input of a [command](Self::command) a pipe, to which [`Instance::write_line`]
+    /// writes. The pipe stays open for as long as the program runs.
+    #[must_use]
+    pub fn with_stdin(mut self) -> Program {
+        if let Kind::Command { has_stdin, .. } = &mut self.kind {
+            *has_stdin = true;
         }
         self
     }

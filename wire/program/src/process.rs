@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, PipeReader, PipeWriter};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{self, Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -40,6 +40,8 @@ pub(crate) struct Process {
     pub(crate) tree: Tree,
     pub(crate) output: Output,
     pub(crate) events: Events,
+    /// Both ends of its standard input, if that is a pipe. The reading end shows how much is unread.
+    pub(crate) stdin: Option<(PipeReader, PipeWriter)>,
     /// The number of denied addresses that the output mentions.
     denials: usize,
     leader_exit: Option<ExitStatus>,
@@ -75,12 +77,14 @@ impl Process {
                 argv,
                 directory,
                 variables: own,
+                has_stdin,
                 ..
             } => {
                 let variables = [own, variables].concat();
                 Process::spawn(
                     argv,
                     directory.as_deref(),
+                    *has_stdin,
                     addresses,
                     config,
                     view,
@@ -97,6 +101,7 @@ impl Process {
     fn spawn(
         argv: &[String],
         directory: Option<&Path>,
+        has_stdin: bool,
         addresses: Addresses,
         mut config: Config,
         view: Option<Arc<PrivateView>>,
@@ -130,6 +135,8 @@ impl Process {
         addresses.database.configure(&mut command);
         let is_unset = |(name, _): &(&str, &str)| std::env::var_os(name).is_none();
         let hashes = config.environment.is_none().then_some(FIXED_HASHES);
+        let stdin = has_stdin.then(io::pipe).transpose()?;
+        let stdin_reader = stdin.as_ref().map(|(reader, _)| reader.try_clone());
         let (stdout, stdout_writer) = io::pipe()?;
         let (stderr, stderr_writer) = io::pipe()?;
         command
@@ -138,7 +145,7 @@ impl Process {
             .envs(hashes.into_iter().chain([UNBUFFERED]).filter(is_unset))
             .envs(view.iter().flat_map(|view| view.variables.iter().cloned()))
             .envs(variables.iter().cloned())
-            .stdin(Stdio::null())
+            .stdin(stdin_reader.transpose()?.map_or(Stdio::null(), Stdio::from))
             .stdout(stdout_writer)
             .stderr(stderr_writer)
             .process_group(0);
@@ -150,6 +157,7 @@ impl Process {
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));
         config.event_pipe = Some(events.path.clone());
         let mut process = Process::launch(command, config, events)?;
+        process.stdin = stdin;
         process.view = view;
         process.with_output(Pipes {
             stdout: stdout.into(),
@@ -252,6 +260,7 @@ impl Process {
             tree,
             output: Output::default(),
             events,
+            stdin: None,
             denials: 0,
             leader_exit: None,
             has_ended: false,

@@ -42,6 +42,8 @@ pub(super) enum Input {
     Reply(usize, Arc<ClientReply>),
     /// The response of a service to the call with this number.
     Response(usize),
+    /// The number of a job, on the standard input of a producer.
+    Job(u32),
 }
 
 /// An input and the program's reaction to it.
@@ -56,6 +58,8 @@ pub(super) struct Step {
     pub(super) timer_due: Option<i64>,
     /// Whether its outstanding statements only make up for polls that it has missed.
     pub(super) is_catching_up: bool,
+    /// Whether the program has yet to read the last [`Input::Job`].
+    pub(super) has_unread_job: bool,
 }
 
 /// One run, from its start.
@@ -99,6 +103,7 @@ fn deliver(
     }
     match input {
         Input::Start => {}
+        Input::Job(job) => run.request_job(*job)?,
         Input::Timer => return run.expire_due_timers(time, limits),
         Input::Notification(session, reply) => run.notify(*session, reply),
         Input::Reply(session, reply) => run.reply(*session, reply),
@@ -162,7 +167,7 @@ impl Histories {
             match &step.input {
                 Input::Reply(session, reply) => transcript.add_reply(*session, reply),
                 Input::Notification(session, reply) => transcript.add_notification(*session, reply),
-                Input::Start | Input::Timer | Input::Response(_) => {}
+                Input::Start | Input::Timer | Input::Response(_) | Input::Job(_) => {}
             }
             transcript.add_behavior(&step.behavior);
         }
@@ -248,6 +253,7 @@ impl Histories {
             exchange,
             timer_due: run.timer_due(),
             is_catching_up: run.is_between_missed_polls(),
+            has_unread_job: run.has_unread_job(),
             behavior,
         };
         let id = self.steps.len();

@@ -2,12 +2,14 @@
 //!
 //! * `history` drives the runs, and keeps the one line of inputs that each has had.
 //! * `process` presents a worker, and the command that adds jobs, to the explorer.
+//! * `producer` decides when that command has added a job.
 //! * `excuse` decides whether the exit of a worker is due to a fault.
 //! * `setup` runs the setup command under virtual time, so that a seed means the same every time.
 
 mod excuse;
 mod history;
 mod process;
+mod producer;
 mod setup;
 
 use std::cell::RefCell;
@@ -54,8 +56,8 @@ impl Client {
         (ProcessSpec::new(name, main).live(program), runs)
     }
 
-    /// Returns a process that adds each job by running the program that `program_for` returns for
-    /// its number.
+    /// Returns a process that adds jobs with a program. If the program is not running when a job is
+    /// due, the process starts the one that `program_for` returns for the number of that job.
     pub fn into_producer(
         self,
         server: &dyn Protocol,

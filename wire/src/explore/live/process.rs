@@ -19,6 +19,7 @@ use rowlock_program::{Exit, Program};
 
 use super::excuse::Excuse;
 use super::history::{Histories, Input, StepId};
+use super::producer::Producer;
 use crate::explore::calls::RecordedCall;
 use crate::explore::listens;
 use crate::explore::process::{Ended, report, send};
@@ -40,6 +41,8 @@ enum Arrival {
     Call(usize),
     Notification((usize, Arc<ClientReply>)),
     Timer,
+    /// The scheduler asks a producer for the job with this number.
+    Job(u32),
 }
 
 /// How a run has ended.
@@ -59,6 +62,13 @@ impl Ending {
     }
 }
 
+/// A producer has not added its job, and nothing but further input could wake it.
+#[derive(Debug)]
+struct Stalled {
+    /// The end of its output.
+    output: String,
+}
+
 /// Runs one instance of a worker, from the moment at which the scheduler starts it.
 pub(super) async fn work(
     histories: &RefCell<Histories>,
@@ -73,7 +83,9 @@ pub(super) async fn work(
     let first = histories
         .borrow_mut()
         .start(client.program, instance, host.tick(0));
-    let ending = follow(histories, host, first, BTreeMap::from([(0, session)])).await;
+    let ending = follow(histories, host, first, BTreeMap::from([(0, session)]), None)
+        .await
+        .expect("only a producer can stall");
     let was_known_to_end = first.is_some_and(|id| histories.borrow().was_known_to_end(id));
     histories.borrow_mut().ends_by_itself |= ending.exit == Exit::Success && !ending.is_excused;
     if ending.needs_restart(was_known_to_end) {
@@ -83,23 +95,39 @@ pub(super) async fn work(
     Ended(ending.exit.failure().filter(|_| !is_accepted))
 }
 
-/// Runs the program for the next job whenever the scheduler asks for one.
+/// Adds a job whenever the scheduler asks for one. Starts the program for it, unless that still runs.
 pub(super) async fn produce(
     histories: &RefCell<Histories>,
     worker: Worker,
     program_for: &dyn Fn(u32) -> Program,
 ) -> Ended {
     let host = &worker.host;
-    let mut job = 0;
+    let mut job = 1;
+    host.await_job(job).await;
     loop {
-        job += 1;
-        host.await_job(job).await;
+        let mut producer = Producer::new(job);
         let first = histories
             .borrow_mut()
             .start(program_for(job), job.into(), host.tick(0));
-        let ending = follow(histories, host, first, BTreeMap::new()).await;
+        let ending = follow(histories, host, first, BTreeMap::new(), Some(&mut producer)).await;
+        let ending = match ending {
+            Ok(ending) => ending,
+            Err(Stalled { output }) => {
+                return Ended(Some(format!(
+                    "it waits without having committed job {}; the command must add and commit a \
+                     job after each line of its standard input, which never ends{}",
+                    producer.job,
+                    output_tail(&output)
+                )));
+            }
+        };
         if let Some(failure) = ending.exit.failure() {
             return Ended(Some(failure + &output_tail(&ending.output)));
+        }
+        job = producer.job;
+        if !producer.leaves_job() {
+            job += 1;
+            host.await_job(job).await;
         }
     }
 }
@@ -122,13 +150,24 @@ async fn timer(host: &SimHost, wait_micros: Option<i64>) {
         .await;
 }
 
+/// Waits until the scheduler asks for the job `next`, or forever if there is none.
+async fn job(host: &SimHost, next: Option<u32>) -> u32 {
+    let Some(job) = next else {
+        return pending().await;
+    };
+    host.await_job(job).await;
+    job
+}
+
 /// Carries out the steps of a run from `next` on, until it exits. `idle` are its open sessions.
+/// `producer` is present if the program adds the jobs.
 async fn follow(
     histories: &RefCell<Histories>,
     host: &SimHost,
     mut next: Option<StepId>,
     mut idle: BTreeMap<usize, SimSession>,
-) -> Ending {
+    mut producer: Option<&mut Producer>,
+) -> Result<Ending, Stalled> {
     let mut in_flight = FuturesUnordered::new();
     // The time at which each outstanding request was sent, by session.
     let mut sent_at = BTreeMap::new();
@@ -159,11 +198,11 @@ async fn follow(
             let _ = session.close().await;
         }
         if let Some(exit) = behavior.exit.clone() {
-            return Ending {
+            return Ok(Ending {
                 exit,
                 is_excused: excuse.applies(),
                 output,
-            };
+            });
         }
         calls.extend(behavior.calls.iter().cloned());
         for (at, request) in &behavior.requests {
@@ -177,6 +216,17 @@ async fn follow(
         }
 
         let (input, call) = loop {
+            let is_idle = sent_at.is_empty() && calls.is_empty();
+            if let Some(producer) = &mut producer
+                && let Some(job) = producer.note_step(is_idle, step.has_unread_job)
+            {
+                break (Input::Job(job), None);
+            }
+            let next_job = producer.as_deref().and_then(Producer::next_job);
+            let awaits_only_input = is_idle && step.timer_due.is_none() && listening.is_empty();
+            if producer.is_some() && next_job.is_none() && awaits_only_input {
+                return Err(Stalled { output });
+            }
             let may_hold = !holds_next && !in_flight.is_empty();
             let hold = Vec::from_iter(may_hold.then_some(ClientAction::HoldReply));
             let release = Vec::from_iter(held.front().map(|_| ClientAction::DeliverReply));
@@ -201,6 +251,7 @@ async fn follow(
                     .map(Arrival::Notification)
                     .boxed_local(),
                 timer(host, wait).map(|()| Arrival::Timer).boxed_local(),
+                job(host, next_job).map(Arrival::Job).boxed_local(),
             ];
             let arrival = select_all(waits).await.0;
 
@@ -234,10 +285,21 @@ async fn follow(
                     break (Input::Notification(at, reply), None);
                 }
                 Arrival::Timer => break (Input::Timer, None),
+                Arrival::Job(job) => {
+                    if let Some(producer) = &mut producer {
+                        producer.begin(job);
+                    }
+                    continue;
+                }
             };
             idle.insert(at, session);
             let error = reply.response.error().map(|error| error.class);
             excuse.note_reply(sent_at.remove(&at).unwrap_or(now), error, now);
+            if let Some(producer) = &mut producer
+                && error.is_none()
+            {
+                producer.note_success(reply.report.status);
+            }
             break (Input::Reply(at, reply), None);
         };
         next = histories

@@ -1,4 +1,4 @@
-//! The timers of a run in the live mode, where the scheduler decides when each of them fires.
+//! The inputs that a run gets from the scheduler of the live mode: its timers, and the numbers of jobs.
 
 use super::{Behavior, Run};
 use crate::explore::{ProgramLimits, Stop};
@@ -8,6 +8,16 @@ use crate::explore::{ProgramLimits, Stop};
 const EXPIRIES_MAX: usize = 100;
 
 impl Run {
+    /// Writes the number of a job to the standard input of a producer.
+    pub(in crate::explore) fn request_job(&mut self, job: u32) -> Result<(), Stop> {
+        Ok(self.instance.write_line(&job.to_string())?)
+    }
+
+    /// Returns whether a producer has yet to read the number of a job.
+    pub(in crate::explore) fn has_unread_job(&self) -> bool {
+        self.instance.has_unread_line()
+    }
+
     /// Returns the time at which the first timer of the idle program is due, in microseconds since
     /// 1970.
     pub(in crate::explore) fn timer_due(&self) -> Option<i64> {

@@ -104,7 +104,7 @@ impl Run {
     pub(super) fn patience(&self) -> Option<Duration> {
         let supervisor = self.clock.as_ref().and(self.instance.supervisor())?;
         match supervisor.next_deadline() {
-            None if !self.listens => None,
+            None if !self.listens && !self.instance.has_stdin() => None,
             _ if !self.instance.has_peers() => Some(Duration::ZERO),
             deadline => {
                 let gap = deadline.map(|at| at.saturating_sub(supervisor.elapsed()));
