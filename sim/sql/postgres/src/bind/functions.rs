@@ -8,6 +8,7 @@ use Type::{
 use super::operator::{Candidate, Implementation, candidate};
 use crate::plan::expr::function::{Arithmetic, Rounding, Side};
 use crate::plan::expr::{Function, HostFunction};
+use crate::plan::types::extension::ExtensionType;
 use crate::plan::types::{Type, range};
 
 /// `text[]`.
@@ -42,12 +43,18 @@ pub(super) fn newer_candidates(name: &str) -> Vec<Candidate> {
     }
 }
 
-/// Returns the extension that provides a modeled function, and the signature of that function.
-pub(super) fn of_extension(name: &str) -> Option<(&'static str, Candidate)> {
+/// Returns the extension that provides a modeled function, and the signatures of that function.
+pub(super) fn of_extension(name: &str) -> Option<(&'static str, Vec<Candidate>)> {
     let random = || host(&[], Uuid, HostFunction::RandomUuid);
     let constant = |uuid| candidate(&[], Uuid, Implementation::ConstantUuid(uuid));
     let function = match name {
-        "gen_random_uuid" => return Some(("pgcrypto", random())),
+        "gen_random_uuid" => return Some(("pgcrypto", vec![random()])),
+        "hstore" => {
+            let result = Type::Carried(ExtensionType::named(name)?);
+            let overloads =
+                [Text, TEXT_ARRAY].map(|ty| pure(&[ty, ty], result, Function::MakeHstore));
+            return Some(("hstore", overloads.into()));
+        }
         "uuid_generate_v4" => random(),
         "uuid_nil" => constant("00000000-0000-0000-0000-000000000000"),
         "uuid_ns_dns" => constant("6ba7b810-9dad-11d1-80b4-00c04fd430c8"),
@@ -56,7 +63,7 @@ pub(super) fn of_extension(name: &str) -> Option<(&'static str, Candidate)> {
         "uuid_ns_x500" => constant("6ba7b814-9dad-11d1-80b4-00c04fd430c8"),
         _ => return None,
     };
-    Some(("uuid-ossp", function))
+    Some(("uuid-ossp", vec![function]))
 }
 
 fn pure(args: &[Type], result: Type, function: Function) -> Candidate {

@@ -149,25 +149,25 @@ impl Binder<'_> {
             || (extension == "earthdistance" && !self.catalog.extension("cube"))
     }
 
-    /// Returns the modeled function of this name, if its extension is installed in `schema`. For an
+    /// Returns the modeled overloads of a function, if its extension is installed in `schema`. For an
     /// unqualified name, the extension must be in a schema on the search path.
     pub(super) fn extension_function(
         &self,
         schema: Option<&str>,
         name: &str,
         at: usize,
-    ) -> Result<Option<Candidate>, DbError> {
-        let Some((extension, function)) = functions::of_extension(name) else {
-            return Ok(None);
+    ) -> Result<Vec<Candidate>, DbError> {
+        let Some((extension, overloads)) = functions::of_extension(name) else {
+            return Ok(Vec::new());
         };
         if !self.catalog.has_extension_in(schema, extension) {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         // The search path would decide between the two functions.
         let has_namesake = !self.catalog.routines(schema, name).is_empty();
         let description = format!("a function {name} beside that of the extension {extension}");
         reject_if(has_namesake, &description, at)?;
-        Ok(Some(function))
+        Ok(overloads)
     }
 
     fn create_domain(&mut self, create: &ast::CreateTable) -> Result<Ddl, DbError> {

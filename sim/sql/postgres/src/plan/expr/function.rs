@@ -9,7 +9,7 @@ use rowlock_model::{DbError, Value};
 use super::compare::{is_not_distinct, order};
 use super::{Comparison, format, json, number, pattern, temporal, text};
 use crate::plan::types::network::NetworkFunction;
-use crate::plan::types::{Type, bits, composite, output, range};
+use crate::plan::types::{Type, bits, composite, extension, output, range};
 
 /// The arithmetic operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -262,6 +262,8 @@ pub enum Function {
         ignore_case: bool,
         all: bool,
     },
+    /// `hstore(key, value)` or `hstore(keys, values)`.
+    MakeHstore,
 }
 
 /// Unwraps an argument that the binder has checked to be an integer.
@@ -318,6 +320,7 @@ impl Function {
                 | Function::NumNulls(_)
                 | Function::RowIsNull(_)
                 | Function::MakeRange(_)
+                | Function::MakeHstore
                 | Function::MatchArray { .. }
         )
     }
@@ -422,6 +425,7 @@ impl Function {
             F::MatchArray {
                 ignore_case, all, ..
             } => F::Like(ignore_case).quantify(args[0], args[1], all),
+            F::MakeHstore => extension::make_hstore(args[0], args[1]),
             F::RowField(at, ty) => composite::field(string(args[0]), at, ty),
             F::RowIsNull(negated) => Ok(Value::Bool(match args[0] {
                 Value::Text(row) => composite::is_null(row, negated),

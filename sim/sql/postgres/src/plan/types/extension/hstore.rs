@@ -2,6 +2,10 @@
 //!
 //! The binary format is the number of pairs, followed by each key and each value with its length.
 
+use std::slice;
+
+use rowlock_model::{DbError, Value};
+
 use super::{Format, skip, take};
 
 pub(super) const FORMAT: Format = Format { encode, decode };
@@ -79,9 +83,38 @@ fn decode(mut bytes: &[u8]) -> Option<String> {
         }
     };
     let pairs: Option<Vec<Pair>> = (0..count).map(|_| Some((field()??, field()?))).collect();
+    to_text(pairs?).filter(|_| bytes.is_empty())
+}
+
+fn to_text(pairs: Vec<Pair>) -> Option<String> {
     let quote = |text: String| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
     let print =
         |(key, value): Pair| format!("{}=>{}", quote(key), value.map_or("NULL".into(), quote));
-    let printed = Vec::from_iter(sorted(pairs?)?.into_iter().map(print));
-    bytes.is_empty().then(|| printed.join(", "))
+    let printed = Vec::from_iter(sorted(pairs)?.into_iter().map(print));
+    Some(printed.join(", "))
+}
+
+/// Evaluates the function `hstore` on a key and a value, or on two arrays of them. It is modeled because
+/// psycopg2 writes every dictionary as a call of it.
+pub(in crate::plan) fn make_hstore(keys: &Value, values: &Value) -> Result<Value, DbError> {
+    if keys.is_null() {
+        return Ok(Value::Null);
+    }
+    let [keys, values] = [keys, values].map(|argument| match argument {
+        Value::Array(items) => &items[..],
+        single => slice::from_ref(single),
+    });
+    let string = |value: &Value| value.as_str().map(str::to_owned);
+    let pairs: Option<Vec<Pair>> = keys
+        .iter()
+        .zip(values)
+        .map(|(key, value)| Some((string(key)?, string(value))))
+        .collect();
+    match pairs.and_then(to_text) {
+        Some(text) if keys.len() == values.len() => Ok(Value::text(text)),
+        _ => Err(DbError::unsupported(
+            "these arguments of the function hstore",
+            None,
+        )),
+    }
 }

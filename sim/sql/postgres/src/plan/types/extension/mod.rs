@@ -16,6 +16,7 @@ use std::sync::LazyLock;
 
 use rowlock_model::{DbError, Value};
 
+pub(in crate::plan) use self::hstore::make_hstore;
 pub use self::spatial::SpatialModifier;
 use super::{Modifier, Type};
 
