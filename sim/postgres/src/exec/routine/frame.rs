@@ -7,9 +7,10 @@ use rowlock_sql_postgres::parse::plpgsql::Target;
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
 use rowlock_sql_postgres::plan::query::OutputColumn;
 use rowlock_sql_postgres::plan::routine::Routine;
-use rowlock_sql_postgres::plan::types::coerce::{Context, can_coerce};
+use rowlock_sql_postgres::plan::types::coerce::{Category, Context, can_coerce, category};
 use rowlock_sql_postgres::plan::types::composite::RowType;
 use rowlock_sql_postgres::plan::types::convert::{Conversion, convert};
+use rowlock_sql_postgres::plan::types::extension::carried_in;
 use rowlock_sql_postgres::plan::types::{DeclaredType, Type, output};
 use rowlock_sql_postgres::plan::variables::{Variable, VariableKind, Variables};
 
@@ -350,6 +351,13 @@ impl Exec<'_> {
             && can_coerce(from, to.ty, Context::Assignment)
         {
             return Ok(convert(value, conversion(from))?);
+        }
+        // The server prefers a cast of the extension, such as that from `geometry` to `bytea`.
+        let is_text =
+            from == Type::Record || matches!(category(from), Category::String | Category::Unknown);
+        if !is_text && let Some(ty) = carried_in(from).or(carried_in(to.ty)) {
+            let feature = format!("this cast for type {}", ty.name());
+            return Err(DbError::unsupported(feature, None).into());
         }
         let text = Value::text(output::text(value, from));
         Ok(convert(&text, conversion(Type::Unknown))?)

@@ -65,15 +65,6 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
         {
             Value::text(ty.convert_array(items)?)
         }
-        // The binder rejects these casts, but does not see the assignments of PL/pgSQL.
-        _ if !is_text(to)
-            && matches!((from, to), (Type::Carried(_), _) | (_, Type::Carried(_))) =>
-        {
-            return Err(DbError::unsupported(
-                format!("a cast from {from} to {to}"),
-                None,
-            ));
-        }
         (Value::Text(s), _)
             if matches!(from, Type::Inet | Type::Cidr)
                 && !matches!(to, Type::Name | Type::Citext) =>
