@@ -43,12 +43,14 @@ struct RenamedJob {
 
 /// Defines the services for one driver of sqlx, because a subscriber cannot be generic.
 macro_rules! services {
-    ($driver:ty, $insert:literal) => {
+    ($driver:ty, $insert:literal, row_locks = $row_locks:tt) => {
         use ruststream_sqlx::prelude::*;
         use sqlx::Executor;
         use sqlx::pool::PoolOptions;
 
-        use crate::{AdvisoryJob, LeasedJob, LockedJob, RenamedJob};
+        #[cfg($row_locks)]
+        use crate::LockedJob;
+        use crate::{AdvisoryJob, LeasedJob, RenamedJob};
 
         type Driver = $driver;
 
@@ -60,11 +62,13 @@ macro_rules! services {
             }
         }
 
+        #[cfg($row_locks)]
         #[subscriber(InboxQueue::<LockedJob>::new("jobs"))]
         async fn locked(job: &LockedJob, Ctx(mut tx): Ctx<keys::Tx<Driver>>) -> HandlerOutcome {
             handle(job.id, &mut *tx).await
         }
 
+        #[cfg($row_locks)]
         #[subscriber(InboxQueue::<LockedJob>::new("jobs"))]
         async fn pooled(job: &LockedJob, Ctx(pool): Ctx<keys::Pool<Driver>>) -> HandlerOutcome {
             handle(job.id, &pool).await
@@ -90,9 +94,11 @@ macro_rules! services {
             let broker = SqlxBroker::from_url(url, PoolOptions::<Driver>::new());
             let service = RustStream::new(AppInfo::new("worker", "1.0.0"));
             service.with_broker(broker, |scope| match kind {
+                #[cfg($row_locks)]
                 crate::Service::RowLock => {
                     scope.include(locked.transactional());
                 }
+                #[cfg($row_locks)]
                 crate::Service::RowLockWithoutTransaction => {
                     scope.include(pooled);
                 }
@@ -105,6 +111,8 @@ macro_rules! services {
                 crate::Service::RenamedAdvisoryLock => {
                     scope.include(renamed.transactional());
                 }
+                #[cfg(not($row_locks))]
+                _ => panic!("this database has no row locks"),
             })
         }
     };
@@ -128,10 +136,27 @@ pub enum Service {
 
 /// The services on PostgreSQL.
 pub mod postgres {
-    services!(sqlx::Postgres, "INSERT INTO delivery (job_id) VALUES ($1)");
+    services!(
+        sqlx::Postgres,
+        "INSERT INTO delivery (job_id) VALUES ($1)",
+        row_locks = true
+    );
 }
 
 /// The services on MySQL.
 pub mod mysql {
-    services!(sqlx::MySql, "INSERT INTO delivery (job_id) VALUES (?)");
+    services!(
+        sqlx::MySql,
+        "INSERT INTO delivery (job_id) VALUES (?)",
+        row_locks = true
+    );
+}
+
+/// The services on SQLite.
+pub mod sqlite {
+    services!(
+        sqlx::Sqlite,
+        "INSERT INTO delivery (job_id) VALUES (?)",
+        row_locks = false
+    );
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rowlock::{Database, Explorer, Outcome};
-use ruststream_sqlx_case_study::{Service, mysql, postgres};
+use ruststream_sqlx_case_study::{Service, mysql, postgres, sqlite};
 
 /// A little longer than the crate's default lease of 30 seconds.
 const LONGEST_PAUSE: Duration = Duration::from_secs(35);
@@ -15,6 +15,7 @@ const HANDLED_AT_MOST_ONCE: &str = "handled at most once";
 enum Server {
     Postgres,
     MySql,
+    Sqlite,
 }
 
 /// Runs a service until it finds no more jobs, and then shuts it down gracefully.
@@ -22,6 +23,7 @@ async fn worker(db: Database, (server, kind): (Server, Service)) -> Result<(), S
     let service = match server {
         Server::Postgres => postgres::service(db.url(), kind),
         Server::MySql => mysql::service(db.url(), kind),
+        Server::Sqlite => sqlite::service(db.url(), kind),
     };
     let result = service.run_until(db.idle()).await;
     result.map_err(|error| error.to_string())
@@ -33,6 +35,7 @@ fn queue(server: Server, jobs: u32) -> Explorer {
     let (explorer, timestamp) = match server {
         Server::Postgres => (rowlock::postgres(), "timestamptz"),
         Server::MySql => (rowlock::mysql(), "DATETIME"),
+        Server::Sqlite => (rowlock::sqlite(), "DATETIME"),
     };
     let rows: Vec<String> = (1..=jobs).map(|id| format!("({id})")).collect();
     explorer
@@ -127,6 +130,33 @@ fn row_lock_behind_a_pooler() {
     let outcome = two_workers(Server::Postgres, Service::RowLock, 2)
         .pooler(2)
         .assert_holds();
+    print_cost(&outcome);
+}
+
+/// SQLite has no advisory locks, so the crate keeps them in the memory of each process.
+#[test]
+fn advisory_lock_on_sqlite() {
+    print_cost(
+        &two_workers(Server::Sqlite, Service::AdvisoryLock, 1).assert_violated(DELIVERED_ONCE),
+    );
+}
+
+#[test]
+fn lease_on_sqlite() {
+    let outcome = two_workers(Server::Sqlite, Service::Lease, 1)
+        .at_most_once(HANDLED_AT_MOST_ONCE, "job * handled")
+        .at_end("the queue is drained", "SELECT id FROM job")
+        .assert_holds();
+    print_cost(&outcome);
+}
+
+/// As on a server, a worker runs its handler although another has taken over its expired lease.
+#[test]
+fn expired_lease_on_sqlite() {
+    let outcome = two_workers(Server::Sqlite, Service::Lease, 1)
+        .delays(1)
+        .at_most_once(HANDLED_AT_MOST_ONCE, "job * handled")
+        .assert_violated(HANDLED_AT_MOST_ONCE);
     print_cost(&outcome);
 }
 
