@@ -1,5 +1,7 @@
 //! Checks closures that share a SQLite file.
 
+use std::time::Duration;
+
 use rowlock::{Database, Explorer};
 use sqlx::{Connection, Executor, SqliteConnection};
 
@@ -24,11 +26,31 @@ async fn claim(db: Database, locks: bool) -> sqlx::Result<()> {
 }
 
 fn workers(locks: bool) -> Explorer {
+    one_job().client_with("worker", locks, claim).count(2)
+}
+
+fn one_job() -> Explorer {
     rowlock::sqlite()
         .setup("CREATE TABLE job (id int PRIMARY KEY, runs int); INSERT INTO job VALUES (1, 0)")
-        .client_with("worker", locks, claim)
-        .count(2)
         .never(RUNS_ONCE, RUNS_TWICE)
+}
+
+/// Polls until it is told that it is idle.
+async fn poll(db: Database) -> sqlx::Result<()> {
+    loop {
+        claim(db.clone(), true).await?;
+        if tokio::time::timeout(Duration::from_secs(1), db.idle())
+            .await
+            .is_ok()
+        {
+            return Ok(());
+        }
+    }
+}
+
+#[test]
+fn a_worker_stops_when_it_is_idle() {
+    one_job().client("worker", poll).count(2).assert_holds();
 }
 
 #[test]

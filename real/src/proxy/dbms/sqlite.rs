@@ -235,7 +235,7 @@ impl Sqlite {
                 path.display()
             ))
         }));
-        let text = "the program switches the file to WAL mode; each run began in that mode, so the first switch was not raced";
+        let text = "the program switches the file to WAL mode; each run began in that mode, so the first switch was not checked";
         notes.extend(adopted.wal_mode.then(|| Note::assumption(text)));
         notes
     }

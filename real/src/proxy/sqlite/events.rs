@@ -105,7 +105,10 @@ impl Execution<'_> {
         }
         if !step.accesses.slept.is_zero() {
             let ms = (step.accesses.slept.as_secs_f64() * 1e3).round() as u64;
-            describe(self, &format!("sleep for {}", duration_text(ms)), None);
+            // It has no statement, so that it does not count as work of the program.
+            let (id, number) = self.next_request(process);
+            let event = self.record(Choice::Step(id, number), actor, None);
+            self.events[event].step = Some(format!("(sleep for {})", duration_text(ms)).into());
         }
     }
 

@@ -354,6 +354,6 @@ fn the_first_switch_to_wal_mode_is_not_raced() {
         "DELETE",
         NEVER_TWICE,
         &[&*script; 2],
-        &["Holds", "the first switch was not raced"],
+        &["Holds", "the first switch was not checked"],
     );
 }
