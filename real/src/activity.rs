@@ -25,6 +25,8 @@ pub(crate) struct Activity {
     pub(crate) accepted: BTreeSet<(usize, Arc<str>)>,
     /// The names of the `sometimes` properties that have been satisfied.
     pub(crate) occurred: BTreeSet<String>,
+    /// The indexes of the properties whose events have occurred.
+    pub(crate) exercised: BTreeSet<usize>,
     /// Describes the first statement that could race with another process while it runs.
     pub(crate) inner_race: Option<String>,
     /// The first reason why the search cannot cover every order, such as a timer that has fired.
@@ -51,6 +53,7 @@ impl Activity {
         self.active.extend(later.active);
         self.accepted.extend(later.accepted);
         self.occurred.extend(later.occurred);
+        self.exercised.extend(later.exercised);
         self.inner_race = self.inner_race.take().or(later.inner_race);
         self.gap = self.gap.take().or(later.gap);
         self.last_errors.extend(later.last_errors);
@@ -141,6 +144,7 @@ mod tests {
             active: [process].into(),
             accepted: [(process, name.into())].into(),
             occurred: [name.into()].into(),
+            exercised: [process].into(),
             inner_race: Some(name.into()),
             gap: Some(name.into()),
             errors: [(name.into(), error.class)].into(),

@@ -14,7 +14,7 @@ use rowlock_model::plan::PlanChoice;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::actor::{EVENT_NOTE, FIRST_ROW_NOTE};
 use rowlock_scenarios::report::{Report, events_of_report};
-use rowlock_scenarios::scenario::{Body, Process, Test, When};
+use rowlock_scenarios::scenario::{Body, Process};
 use rowlock_scenarios::script::PropertyEvent;
 
 /// The coverage of events, accumulated over all interleavings.
@@ -95,33 +95,10 @@ impl Coverage {
     /// Returns the notes, one sentence each, to print next to a verdict without a violation.
     /// `requested` lists the guarantees requested in addition to those in the file.
     pub(crate) fn notes(&self, case: &Case, requested: &[Guarantee]) -> Vec<Note> {
-        let mut notes = self.unexercised_event_notes(case);
+        let mut notes = case.unexercised_event_notes(|at| self.event_occurred[at]);
         notes.extend(no_property_note(case).filter(|_| requested.is_empty()));
         notes.extend(case.autocommit_note());
         notes.into_iter().map(Note::coverage).collect()
-    }
-
-    /// Returns a note for each property that permits an event that never occurred.
-    fn unexercised_event_notes(&self, case: &Case) -> Vec<String> {
-        let is_actor = |process: &Process| matches!(process.body, Body::Actor { .. });
-        if case.processes.iter().any(is_actor) {
-            return Vec::new();
-        }
-        let properties = case.properties.iter().zip(&self.event_occurred);
-        let idle = properties.filter(|(property, happened)| match &property.test {
-            // A forbidden event is expected never to occur.
-            Test::Event(event) => {
-                !**happened && property.when != When::Sometimes && event.at_most != Some(0)
-            }
-            Test::Sql(_) => false,
-        });
-        idle.map(|(property, _)| {
-            format!(
-                "`{}` was never exercised: its event never occurred",
-                property.name
-            )
-        })
-        .collect()
     }
 }
 

@@ -221,6 +221,35 @@ impl Case {
         !self.setup_steps.is_empty() || self.processes.iter().any(is_external)
     }
 
+    /// Returns a note for each property that permits an event that never occurred. `has_occurred` gets the
+    /// index of a property.
+    pub fn unexercised_event_notes(&self, has_occurred: impl Fn(usize) -> bool) -> Vec<String> {
+        let is_actor = |process: &Process| matches!(process.body, Body::Actor { .. });
+        if self.processes.iter().any(is_actor) {
+            return Vec::new();
+        }
+        let idle =
+            self.properties
+                .iter()
+                .enumerate()
+                .filter(|(at, property)| match &property.test {
+                    // A forbidden event is expected never to occur.
+                    Test::Event(event) => {
+                        !has_occurred(*at)
+                            && property.when != When::Sometimes
+                            && event.at_most != Some(0)
+                    }
+                    Test::Sql(_) => false,
+                });
+        idle.map(|(_, property)| {
+            format!(
+                "`{}` was never exercised: its event never occurred",
+                property.name
+            )
+        })
+        .collect()
+    }
+
     /// Returns whether it has programs that run their own SQLite, which no simulator can replace.
     pub fn has_programs_on_sqlite(&self) -> bool {
         self.database == Dialect::Sqlite && self.has_programs()

@@ -107,6 +107,7 @@ impl<'a> Checks<'a> {
                     else {
                         continue;
                     };
+                    run.activity.exercised.insert(event.property);
                     run.trace_event(process, event.property, event.per.clone());
                     let monitor = self.monitors[at].0.clone();
                     let rows = match &event.sql {
