@@ -22,8 +22,11 @@ fn footprint_of(
     let mut footprint = Footprint::default();
     footprint.is_global = accesses.has_locked_other_file;
     let is_write = accesses.has_written || accesses.conflicts_with_readers;
-    // A sleep can move the clocks of the other programs, and can make their busy timeouts expire.
-    if !accesses.slept.is_zero() || (is_write && tables.is_none()) {
+    // Sleeps commute with each other, but not with a step that catches up with them.
+    if !accesses.slept.is_zero() || accesses.has_caught_up {
+        footprint.add(Object::Clock, accesses.has_caught_up, Pattern::new());
+    }
+    if is_write && tables.is_none() {
         footprint.write(Object::File);
     } else if accesses.has_used_locks {
         footprint.read(Object::File);

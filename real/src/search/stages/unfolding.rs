@@ -110,7 +110,10 @@ impl Unfolding {
             let process = &case.processes[at];
             (&process.group, case.may_crash(process))
         };
-        let twin = |at: usize| (0..at).find(|other| class(*other) == class(at));
+        // On SQLite, the arguments of statements are not visible. Nothing shows whether the copies of a program
+        // write different values, such as their process IDs or the times at which they have started.
+        let has_twins = !case.has_programs_on_sqlite();
+        let twin = |at: usize| (0..at).find(|other| has_twins && class(*other) == class(at));
         Unfolding {
             twins: Vec::from_iter((0..case.processes.len()).map(|at| twin(at).unwrap_or(at))),
             bounds: case.bounds.clone(),
@@ -355,11 +358,7 @@ impl Unfolding {
     fn has_earlier_twin(&self, state: &State, process: usize) -> bool {
         let is_fresh = |process: usize| {
             let is_private = |event: &usize| {
-                !self.is_visible(*event)
-                    && matches!(
-                        self.step(*event).choice.1,
-                        Move::Release(0) | Move::Proceed(_, 0)
-                    )
+                !self.is_visible(*event) && self.step(*event).choice.1 == Move::Release(0)
             };
             self.paths[0].start[process].is_running_program
                 && state.histories[process].iter().all(is_private)

@@ -118,15 +118,7 @@ pub(super) fn compare(seed: u64) {
             .filter_map(|line| line.split_once(" prints: "));
         [0, 1].map(|_| lines.next().unwrap().1.to_owned())
     };
-    let mut found = BTreeSet::from_iter(runs.iter().map(printed));
-    if scripts[0] == scripts[1] {
-        found.extend(
-            found
-                .clone()
-                .into_iter()
-                .map(|[first, second]| [second, first]),
-        );
-    }
+    let found = BTreeSet::from_iter(runs.iter().map(printed));
     let expected = enumerate(journal, &scripts);
     assert_eq!(
         expected.difference(&found).next(),

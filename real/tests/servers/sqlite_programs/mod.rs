@@ -49,6 +49,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         a_busy_timeout_expires_only_if_the_holder_sleeps_for_longer,
         a_sleep_rules_out_no_order_and_polling_ends,
         a_lease_expires_only_with_a_delay,
+        each_copy_of_a_program_can_be_the_first,
         a_poller_sees_a_lease_expire_while_its_holder_sleeps,
         a_read_commutes_only_with_writes_that_it_cannot_see,
         a_file_beside_the_database_does_not_outlive_its_run,
@@ -132,7 +133,8 @@ fn only_an_immediate_transaction_protects_a_claim(journal: &str) {
         ["", "IMMEDIATE"].map(|mode| format!("BEGIN {mode} | {CLAIM} | COMMIT"));
     assert!(expect(journal, NEVER_TWICE, &[CLAIM; 2], TWICE) <= 15);
     assert!(expect(journal, NEVER_TWICE, &[&*deferred; 2], LOCKED) <= 45);
-    assert!(expect(journal, NEVER_TWICE, &[&*immediate; 3], HOLDS) <= 3);
+    // After the serial run, there is one run for each worker that can get the job.
+    assert_eq!(expect(journal, NEVER_TWICE, &[&*immediate; 3], HOLDS), 4);
 }
 
 fn the_connections_of_one_process_race(journal: &str) {
@@ -293,6 +295,19 @@ fn a_file_beside_the_database_does_not_outlive_its_run(journal: &str) {
     expect(journal, NEVER_TWICE, &[script; 2], TWICE);
 }
 
+fn each_copy_of_a_program_can_be_the_first(journal: &str) {
+    for order in ["<", ">"] {
+        let sql = format!("SELECT 1 FROM u a, u b WHERE a.rowid < b.rowid AND a.n {order} b.n");
+        let keys = format!("never = [{{ name = 'order', sql = '{sql}' }}]");
+        expect(
+            journal,
+            &keys,
+            &["INSERT INTO u VALUES ($pid)"; 2],
+            &["Violated"],
+        );
+    }
+}
+
 fn the_judge_compares_rows_apart_from_their_generated_keys(journal: &str) {
     let keys = "guarantees = ['no race']";
     expect(
@@ -331,6 +346,14 @@ fn a_file_that_the_program_names_is_replaced_and_never_changed(journal: &str) {
 
 fn transactions_that_are_not_scheduled_never_pass(journal: &str) {
     expect(journal, NEVER_TWICE, &["SELECT 1"; 2], &["Vacuous"]);
+    let misspelled = "never = [{ name = 'once', report = 'send', at_most = 1 }]";
+    let writer = "UPDATE t SET n = 1";
+    expect(
+        journal,
+        misspelled,
+        &[&format!("{writer} | report sent"), writer],
+        &["never exercised"],
+    );
     let second = "UPDATE t SET n = 1 | open $path.other | PRAGMA user_version";
     expect(
         journal,

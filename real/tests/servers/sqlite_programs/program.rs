@@ -4,7 +4,7 @@
 //!
 //! | Command | Meaning |
 //! | --- | --- |
-//! | SQL | Runs it, with the first value of the last row read in place of `$last`. An error ends the program |
+//! | SQL | Runs it, with the first value of the last row read in place of `$last`, and the process ID in place of `$pid`. An error ends the program |
 //! | `try SQL` | Runs it, and prints its result or its error code |
 //! | `if SQL` | Runs it, and skips the rest of the script unless it returns a row |
 //! | `until SQL` | Runs it every 100 ms until it returns a row, ten times at most |
@@ -67,6 +67,7 @@ fn run(script: &str) {
         let command = command
             .trim()
             .replace("$last", &last.to_string())
+            .replace("$pid", &std::process::id().to_string())
             .replace("$path", &path);
         match command.split_once(' ').unwrap_or_default() {
             ("try", sql) => print!("{}", attempt(&connection, sql)),

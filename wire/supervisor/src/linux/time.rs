@@ -195,7 +195,9 @@ impl State {
         let memory = call.memory();
         let [first, second, ..] = call.args;
         self.thread(call.tid).clock_streak = streak.saturating_add(1);
-        self.clock.lead = self.sqlite_clock_lead(call.tid);
+        if reads_wall_clock(call) {
+            self.clock.lead = self.sqlite_clock_lead(call.tid);
+        }
         match call.number {
             libc::SYS_time => {
                 let seconds = self.clock.read_wall(call.tid).as_secs();

@@ -145,6 +145,8 @@ pub struct Accesses {
     pub pages: Option<BTreeSet<u32>>,
     /// How long a program has slept.
     pub slept: Duration,
+    /// Whether a polling program has brought its clock up to those of the others.
+    pub has_caught_up: bool,
     /// Whether a program has used a lock on another file.
     pub has_locked_other_file: bool,
     /// The error of the last statement that did not get its lock.

@@ -199,6 +199,7 @@ impl LockScheduler {
         let program = self.program(caller);
         let has_slept = program.has_slept || caller.now >= program.clock + SHORTEST_SLEEP;
         let is_polling = program.yields + u32::from(has_slept) >= self.rules.sleeps.max(1);
+        self.accesses.has_caught_up |= is_polling;
         let awaited = self.programs.values().filter(|_| is_polling);
         let least = awaited
             .map(|other| other.lead + other.clock)
@@ -438,6 +439,8 @@ impl LockScheduler {
             if connection.program == caller.program && connection.blocks_commits() {
                 connection.locks.add_sleep(slept);
                 connection.stops_before_end = true;
+                self.accesses.conflicts_with_readers = true;
+                self.mark_used(at);
             }
         }
     }
