@@ -175,7 +175,9 @@ impl PoolController {
         while let Some(due) = self.connections.iter().position(is_due) {
             let backend = occupy_connection(&mut self.connections[due].holder).await?;
             // Several connections can become free at once, as when a commit ends the wait of another
-            // statement. The keeper may then get any of them, and changes places with its keeper.
+            // statement. The pooler may then give the keeper of the slot `due` (the client that occupies
+            // it while it is unused) the connection of another slot. The two slots swap their keepers in
+            // that case, and a later iteration occupies `due`.
             let occupied = self
                 .backends()
                 .position(|known| known == backend)

@@ -242,6 +242,8 @@ impl Connection {
     /// Returns whether the proxy can send a request of its own without disturbing the client's.
     pub(crate) fn is_ready(&self) -> bool {
         let is_in_copy = self.frontend.copy.is_some();
+        // Behind a pooler, a request of the proxy could need a server connection that the schedule has not
+        // assigned. On a terminated session, it would consume the error that is meant for the client.
         let has_session = self.pooled.is_none() && !self.withholds_termination;
         has_session && self.running.is_none() && !self.is_in_pipeline && !self.skips && !is_in_copy
     }

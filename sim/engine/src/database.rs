@@ -292,6 +292,18 @@ pub trait Database {
     /// Returns whether the session was terminated, explicitly or by a fatal error.
     fn is_terminated(&self, session: SessionId) -> bool;
 
+    /// Returns the response that tells the client of a terminated session why it has ended, or `None`
+    /// if the session is alive. A terminated session answers every request with that error.
+    fn termination_response(&mut self, session: SessionId) -> Option<Response> {
+        if !self.is_terminated(session) {
+            return None;
+        }
+        match self.submit(session, &Request::Batch("".into())) {
+            Progress::Done(response) => Some(response),
+            Progress::Blocked | Progress::Paused => None,
+        }
+    }
+
     /// Returns the blocked sessions and their blockers, in ascending order of session.
     fn waits(&self) -> Vec<Wait>;
 

@@ -629,8 +629,8 @@ struct Follower<'a, 'b> {
     mode: Mode,
     /// The connection that each session label of the schedule has been matched with.
     sessions: BTreeMap<Arc<str>, usize>,
-    /// The labels of the sessions that were terminated before their first request, which alone tells
-    /// which connection a label stands for.
+    /// The labels of the sessions that the schedule terminates before their first request. A label such as
+    /// `worker/2` is matched with a real connection only at that request, so the termination is put off until then.
     killed: BTreeSet<Arc<str>>,
     differences: &'a mut Differences<'b>,
     /// Whether programs that are asleep at the end of the schedule count as finished.
@@ -709,7 +709,9 @@ impl Follower<'_, '_> {
                 self.run.advance(duration)?;
             }
             (choice, _, Some(at)) => self.follow_session(number, choice, at)?,
-            (Choice::Kill(_), _, None) => drop(self.killed.insert(Arc::clone(&event.actor))),
+            (Choice::Kill(_), _, None) => {
+                self.killed.insert(Arc::clone(&event.actor));
+            }
             // The session has sent nothing, so it holds nothing.
             (_, _, None) => {}
         }

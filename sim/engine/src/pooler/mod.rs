@@ -261,8 +261,9 @@ impl<D: Poolable> Pooler<D> {
             let report = is_attached.then(|| self.db.take_report(inner));
             let settings = self.db.tracked_settings(inner);
             if is_attached {
-                // The next client replaces these values. Until then, they would only tell apart the states
-                // in which different connections of a program's pool have used the backend last.
+                // Nobody can read the tracked settings of an idle backend, because its next client replaces
+                // them. Resetting them lets the search merge states that differ only in, for example, the
+                // `application_name` of the backend's last client.
                 self.db
                     .set_tracked_settings(inner, &TrackedValues::default());
             }
@@ -282,9 +283,9 @@ impl<D: Poolable> Pooler<D> {
         };
         let mut error = DbError::connection_lost("server conn crashed?");
         if let Some(index) = pooled.backend {
-            // The pooler passes on the server's error, with which a terminated session answers any request.
+            // The pooler passes on the server's error.
             let inner = self.pool.backends[usize::from(index)].session;
-            if let Progress::Done(response) = self.db.submit(inner, &Request::Batch("".into())) {
+            if let Some(response) = self.db.termination_response(inner) {
                 error = response.error().cloned().unwrap_or(error);
             }
             self.replace_backend(index);

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::database::{Request, Response};
+use rowlock_engine::database::{Progress, Response};
 use rowlock_engine::protocol::ClientReply;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::coarse_time;
@@ -178,8 +178,9 @@ impl GlobalState {
         Some(oldest)
     }
 
-    /// Returns whether the server has notifications for an idle session of a program, or has terminated it.
-    fn has_notifications(&mut self, process: usize, local: u16) -> bool {
+    /// Returns whether the server has a message for a session on which a program listens: a notification,
+    /// or the error with which it has terminated that session.
+    fn has_message_for_listener(&mut self, process: usize, local: u16) -> bool {
         let conn = self.find_connection(process, local);
         let session = self.server_id(conn);
         self.state.connections[conn].client == ClientState::Open
@@ -206,7 +207,7 @@ impl GlobalState {
                 let pending = &self.node(process).pending[at];
                 let choice = Choice::Step(ProcessId(process as u8), RequestId(pending.id));
                 if let Action::Notified(local) = pending.action
-                    && self.has_notifications(process, local)
+                    && self.has_message_for_listener(process, local)
                 {
                     out.push(choice);
                 }
@@ -225,10 +226,8 @@ impl GlobalState {
         let conn = self.find_connection(process, local);
         self.effects.session = Some(conn as u8);
         let session = self.server_id(conn);
-        if self.db.is_terminated(session) {
-            // A terminated session answers any request with that error.
-            let progress = self.db.submit(session, &Request::Batch("".into()));
-            return self.handle_progress(process, request, conn, progress);
+        if let Some(response) = self.db.termination_response(session) {
+            return self.handle_progress(process, request, conn, Progress::Done(response));
         }
         let server = self.db.protocol().expect("it has notifications");
         let report = server.take_report(session);
