@@ -146,6 +146,7 @@ pub(crate) struct Args {
 /// Checks the program.
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     reject_removed_options(&args)?;
+    reject_simulator_options(&args)?;
     let mut program = program_scenario(&args)?;
     let databases = databases(&args);
     let mut config = config::Check::from_args(args.options, true)?;
@@ -190,6 +191,21 @@ fn reject_removed_options(args: &Args) -> Result<(), Failure> {
         Some((_, message)) => Err(Failure::Usage(message.to_owned())),
         None => Ok(()),
     }
+}
+
+/// Rejects the options that need the simulator, if `--on` names a real database.
+fn reject_simulator_options(args: &Args) -> Result<(), Failure> {
+    if !args.options.on.iter().any(|on| config::is_real_server(on)) {
+        return Ok(());
+    }
+    let message = if args.kills > 0 {
+        "--kills cannot be explored on a real database; it needs --on sim:postgres, sim:mysql or sim:mariadb"
+    } else if args.pooler > 0 {
+        "--pooler cannot be explored on a real database; it needs --on sim:postgres"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::Usage(message.to_owned()))
 }
 
 /// Returns the databases that `--on` names, or else PostgreSQL.

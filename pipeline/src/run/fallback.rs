@@ -123,10 +123,6 @@ impl Checker<'_> {
         simulated: Option<&Scope>,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        if selected.case.pooler > 0 {
-            let cause = "only the simulator can explore a pooler";
-            return Err(Failure::Environment(cause.to_owned()));
-        }
         let server = self.temporary_proxy(selected.case)?.version();
         let mut case = self.context(selected).checked_case();
         let target = temporary_target(&case)?;
@@ -146,6 +142,7 @@ impl Checker<'_> {
             note: Some(format!("continued on {server}: {reason}")),
             ..ServerCase::new(case)
         };
+        Proxy::check_supported(&searched.case).map_err(Failure::Environment)?;
         let mut options = SearchOptions::of_check(self.config, selected.case);
         if options.time_limit.is_zero() {
             options.time_limit = DEFAULT_TIME_LIMIT;

@@ -116,6 +116,14 @@ impl Proxy {
         OBSERVABLE.contains(&guarantee)
     }
 
+    /// Checks that [`explore`](Self::explore) supports a case.
+    ///
+    /// # Errors
+    /// Names the first fault, step or check that needs the simulator.
+    pub fn check_supported(case: &Case) -> Result<(), String> {
+        check_supported(case)
+    }
+
     /// Runs the processes of a case in the orders of their statements, and explains the violations.
     /// If a limit stops the search after it has covered a number of preemptions, the outermost stage of
     /// the reason is [`AfterPreemptions`](rowlock_model::inconclusive::SearchStage::AfterPreemptions).
