@@ -184,6 +184,11 @@ pub trait Protocol {
         false
     }
 
+    /// Returns whether a client waits because all server connections of the pooler are in use.
+    fn is_pool_exhausted(&self) -> bool {
+        false
+    }
+
     /// Returns a statement that performs this step when it is submitted as a [`Request::Exec`].
     /// Equal steps get the same identifier.
     fn prepare_extended(&mut self, statement: &ExtendedStatement) -> StatementId;

@@ -30,6 +30,10 @@ impl<D: Poolable> Protocol for Pooler<D> {
         self.size > 0
     }
 
+    fn is_pool_exhausted(&self) -> bool {
+        !self.pool.queue.is_empty() && self.free_backends().is_empty()
+    }
+
     fn prepare_extended(&mut self, statement: &ExtendedStatement) -> StatementId {
         self.db.prepare_extended(statement)
     }

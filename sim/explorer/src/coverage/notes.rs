@@ -160,6 +160,7 @@ impl ActiveExploration {
                  schema change and a single statement can be missed",
             ));
         }
+        notes.extend(self.pool_note());
         notes.extend(self.difference_notes());
         if self.checks.left_to_server_timer && bounds.clock > 0 {
             let note = Note::assumption(
@@ -170,6 +171,21 @@ impl ActiveExploration {
         }
         notes.extend(self.reduction_notes());
         notes
+    }
+
+    /// Returns a note if the size of the pooler has kept transactions from overlapping.
+    pub(crate) fn pool_note(&self) -> Option<Note> {
+        if !self.global.findings.has_exhausted_pool {
+            return None;
+        }
+        let limit = match self.global.db.pool_size() {
+            1 => "no transactions overlapped".to_owned(),
+            size => format!("at most {size} transactions overlapped"),
+        };
+        Some(Note::assumption(format!(
+            "{limit}, because clients had to wait for a server connection of the pooler; a larger \
+             pool can have races that this check has not tried"
+        )))
     }
 
     /// Returns a note for each script or Rust process that reads its clock before its first request.

@@ -387,6 +387,11 @@ impl GlobalState {
             Progress::Blocked => {
                 self.counters.waits += 1;
                 self.findings.has_contention = true;
+                if self.db.pool_size() > 0
+                    && let Some(pooler) = self.db.protocol()
+                {
+                    self.findings.has_exhausted_pool |= pooler.is_pool_exhausted();
+                }
                 self.effects.waits = true;
                 let running = Some(request);
                 self.set_connection(

@@ -80,6 +80,8 @@ pub(crate) struct Findings {
     /// Whether a script has stopped with an unhandled error in a run that had reached a timeout without the
     /// clock budget.
     pub(crate) has_timed_out_script: bool,
+    /// Whether a client has waited because all server connections of the pooler were in use.
+    pub(crate) has_exhausted_pool: bool,
     /// For each monitor, whether it has reported its required event.
     pub(crate) occurred: Vec<bool>,
 }
@@ -103,6 +105,7 @@ impl Findings {
             has_longer_timeouts,
             has_timed_out_cycle,
             has_timed_out_script,
+            has_exhausted_pool,
             occurred,
         } = self;
         [
@@ -120,6 +123,7 @@ impl Findings {
             has_longer_timeouts,
             has_timed_out_cycle,
             has_timed_out_script,
+            has_exhausted_pool,
         ]
         .into_iter()
         .chain(occurred)

@@ -167,6 +167,9 @@ impl<'a> SeriesRun<'a> {
             );
             Note::assumption(text).setting(Setting::MaxDelay, " to reach their end")
         }));
+        if !matches!(halt, Some(Halt::Failed(_))) {
+            notes.extend(self.run.pool_note());
+        }
         let mut key_steps = KeySteps::default();
         let invalid_sql = tally.invalid_sql.as_ref().map(|(label, error)| {
             format!(
