@@ -428,6 +428,71 @@ fn a_worker_can_lose_its_lease_to_itself() {
     assert_ne!(pattern(&renewed_late), Some("expired lease"));
 }
 
+const LOCK: &str = "{ sql = 'SELECT pg_advisory_lock(7)' }";
+const UNLOCK: &str = "{ sql = 'SELECT pg_advisory_unlock(7)' }";
+
+#[test]
+fn a_lock_that_stays_on_a_server_connection_explains_an_endless_wait() {
+    let property = format!("pooler = 2\n{ONE_BOOKING}");
+    let found = violation("postgres", &property, &format!("{LOCK}, {UNLOCK}"));
+    let text = text(&found);
+    assert!(
+        text.contains("in step 1. The lock stayed on that server connection"),
+        "{text}"
+    );
+    assert!(found.relevant_events.contains(&0));
+    assert!(relevant_sql(&found).contains(&"SELECT pg_advisory_unlock(7)"));
+}
+
+#[test]
+fn a_pooler_is_blamed_only_for_a_race_that_the_shared_lock_should_have_prevented() {
+    let property = format!("pooler = 1\n{BALANCE}");
+    let found = violation(
+        "postgres",
+        &property,
+        &format!("{LOCK}, {WITHDRAW}, {UNLOCK}"),
+    );
+    assert_eq!(pattern(&found), Some("lock taken twice"));
+    assert!(text(&found).contains("The pooler gave the same server connection to"));
+    assert_eq!(
+        relevant_sql(&found)
+            .concat()
+            .matches("pg_advisory_lock")
+            .count(),
+        2
+    );
+
+    let (read, write) = WITHDRAW.split_once(",\n").unwrap();
+    for unprotected in [
+        format!("{read}, {LOCK}, {write}, {UNLOCK}"),
+        format!("{LOCK}, {read}, {UNLOCK}, {write}"),
+        format!("{{ sql = 'SELECT pg_advisory_lock(ME)' }}, {WITHDRAW}"),
+        format!("{{ sql = 'SELECT pg_advisory_lock_shared(7)' }}, {WITHDRAW}"),
+    ] {
+        let found = violation("postgres", &property, &unprotected);
+        assert_eq!(pattern(&found), Some("lost update"), "{unprotected}");
+    }
+}
+
+#[test]
+fn a_pooler_that_keeps_transactions_from_overlapping_gets_a_note() {
+    let steps = "{ sql = 'BEGIN' },
+        { sql = 'UPDATE wallet SET balance = balance - 30 WHERE id = 1' }, { sql = 'COMMIT' }";
+    for (size, is_limited) in [(1, true), (2, false)] {
+        let scenario = scenario("postgres", &format!("pooler = {size}\n{BALANCE}"), steps);
+        let options = ExploreOptions::default();
+        let mut keep_going = |_: &_| ControlFlow::Continue(());
+        let outcome = check_case(&scenario, &scenario.cases[0], &options, &mut keep_going);
+        let CaseOutcome::Done(_, notes) = outcome else {
+            panic!("the case is valid");
+        };
+        let has_note = notes
+            .iter()
+            .any(|note| note.to_string().contains("transactions overlapped"));
+        assert_eq!(has_note, is_limited, "{notes:?}");
+    }
+}
+
 /// Returns the first counterexample of a file in the corpus.
 fn corpus_violation(name: &str) -> Violation {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../scenarios/{name}.toml"));

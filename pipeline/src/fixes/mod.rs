@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use rowlock_engine::{interrupt, limits};
 use rowlock_reports::check::CaseReport;
+use rowlock_reports::explain::is_due_to_pooled_lock;
 use rowlock_reports::fixes::{Change, Fix, Fixes, Orm};
 use rowlock_scenarios::scenario::{Body, Launch, Process};
 
@@ -64,7 +65,11 @@ impl Checker<'_> {
             TryFixes::Auto => !report.result()?.as_expected,
             TryFixes::Always => true,
         };
-        report.violation().filter(|_| is_wanted)
+        // A row lock or an isolation level could hide one symptom of an advisory lock that fails behind a
+        // pooler, but that lock would still admit two clients and leak.
+        report
+            .violation()
+            .filter(|found| is_wanted && !is_due_to_pooled_lock(found))
     }
 
     /// Adds the unchecked advice for the violation in `report`, if that is wanted.

@@ -12,6 +12,7 @@ use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::{ErrorClass, Guarantee};
 use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
+use rowlock_reports::explain::is_due_to_pooled_lock;
 use rowlock_reports::shorten::one_line;
 use rowlock_scenarios::scenario::{Body, Launch, Process, SetupStep};
 use rowlock_scenarios::setup::Setup;
@@ -226,13 +227,14 @@ fn search(
                         .map(Note::hint),
                 );
             }
-            // A violation is reported without its scope.
-            if case.pooler > 0 {
+            if is_due_to_pooled_lock(violation) {
                 notes.push(Note::hint(
-                    "found behind a pooler, where the advisory locks, settings and temporary tables \
-                     of a session pass to the next client of its server connection",
+                    "a session-level advisory lock does not work behind a transaction pooler; take it \
+                     on a direct connection, or use `pg_advisory_xact_lock` or its `try` form in a \
+                     transaction that stays open until the protected work is done",
                 ));
             }
+            // A violation is reported without its scope.
             notes.extend(
                 case.deployment()
                     .map(|text| Note::hint(format!("found with {text}"))),

@@ -4,6 +4,7 @@
 //! the terminal, JSON and HTML alike. If there are no facts, it says nothing.
 
 mod locks;
+mod pooler;
 mod sentence;
 mod table_locks;
 mod upgrade;
@@ -24,6 +25,7 @@ use sentence::{code, error, list, phrase, session};
 pub use locks::describe_locks;
 #[cfg(feature = "html")]
 pub(crate) use locks::{is_routine, wait_cycle};
+pub use pooler::is_due_to_pooled_lock;
 pub use sentence::{Phrase, Piece};
 pub(crate) use table_locks::has_table_wait;
 
@@ -279,7 +281,9 @@ impl Narrator<'_> {
             Pattern::PartialCommit => about(" committed although a statement had failed")?,
             Pattern::LockNotAvailable => about(" did not get a lock that another held")?,
             Pattern::LostLock => about(" lost a lock that it had not released")?,
-            Pattern::LockTakenTwice => about(" got a lock that its connection already held")?,
+            Pattern::LockTakenTwice => self
+                .shared_lock_headline()
+                .or_else(|| about(" got a lock that its connection already held"))?,
         };
         let (initial, rest) = pattern.name().split_at(1);
         let name = format!("{}{rest}: ", initial.to_uppercase());
@@ -566,7 +570,7 @@ impl Narrator<'_> {
         };
         let state = self.trace.states.get(index)?;
         let object = locks::named_target(state, state.locks.get(lock)?, false);
-        let fate = match fate {
+        let fate = self.pooled_lock_fate(fact).unwrap_or_else(|| match fate {
             LockFate::Kept => ", and never released it".into(),
             // A state later than the second request is the one after a release.
             LockFate::Retaken(at) if index > at => phrase![
@@ -588,7 +592,7 @@ impl Narrator<'_> {
                 let released = phrase![". The server released the lock ", step(at)];
                 phrase![released, next.unwrap_or_default()]
             }
-        };
+        });
         let holder = self.actor(taken);
         Some(phrase![holder, " locked ", object, " ", step(taken), fate])
     }

@@ -193,6 +193,7 @@ impl GlobalState {
                 PropertyInput::Cycle(vec![*kind])
             }
             Property::Guarantee(Guarantee::NoDeadlock) => PropertyInput::Steps(counted.to_vec()),
+            Property::Guarantee(Guarantee::NoLeak) => PropertyInput::Leak,
             Property::Failed => PropertyInput::Failure,
             Property::Stuck => PropertyInput::Waits,
             Property::Guarantee(_) | Property::Panic => PropertyInput::Other,

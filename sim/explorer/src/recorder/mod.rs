@@ -60,6 +60,7 @@ impl Recorder {
     /// Adds the reads and writes of one step, as traced at
     /// [`TraceLevel::Rows`](rowlock_engine::trace::TraceLevel::Rows).
     pub fn add_events(&mut self, events: &[(SessionId, TraceEvent)]) {
+        let step = self.states.len().saturating_sub(1);
         for (_, event) in events {
             match event {
                 TraceEvent::Scan(scan) => _ = self.accessed_tables.insert(scan.table),
@@ -67,9 +68,9 @@ impl Recorder {
                     self.accessed_tables.insert(*table);
                 }
                 TraceEvent::Cascade(cascade) => {
-                    let step = self.states.len().saturating_sub(1);
                     self.side_effects.cascades.push((step, cascade.clone()));
                 }
+                TraceEvent::Routed(index) => self.side_effects.routes.push((step, *index)),
                 TraceEvent::Untraced(_) => self.is_history_incomplete = true,
                 TraceEvent::Deadlock(state) => self.deadlock = Some(ServerState::clone(state)),
                 _ => {}

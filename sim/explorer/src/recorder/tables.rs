@@ -190,15 +190,20 @@ pub(super) fn trace_and_commit(
         return Some(traced);
     }
     db.undo_to(mark);
-    let statement = ExtendedStatement {
-        sql: sql.into(),
+    let request = extended_request(db, statement)?;
+    trace_request(db, &request)
+}
+
+/// Returns a request that converts the text arguments of a statement as the wire protocol does.
+pub(super) fn extended_request(db: &mut BoxedEngine, statement: &Statement) -> Option<Request> {
+    let extended = ExtendedStatement {
+        sql: (*statement.sql).into(),
         parameter_types: [].into(),
         action: ExtendedAction::Execute,
         syncs: true,
         prepared: None,
     };
-    let request = ClientRequest::Extended(statement, args.into()).prepare(db.protocol()?);
-    trace_request(db, &request)
+    Some(ClientRequest::Extended(extended, statement.args[..].into()).prepare(db.protocol()?))
 }
 
 fn trace_request(

@@ -12,7 +12,7 @@ use rowlock_model::sql_text::{self, fold, is_named};
 use rowlock_model::{Dialect, Outcome, QueryResult, Row};
 
 use super::start_of;
-use crate::recorder::tables::{Tables, trace_and_commit, trace_statement};
+use crate::recorder::tables::{Tables, extended_request, trace_and_commit, trace_statement};
 use crate::state::history::{HistoryState, Scan, TransactionStatus};
 
 /// The largest product of the numbers of reads and writes that is analyzed.
@@ -243,7 +243,14 @@ impl<'a> Accesses<'a> {
         for step in steps {
             let statement = self.statement(*step)?;
             let request = Request::Exec(db.prepare(&statement.sql), statement.args[..].into());
-            let Progress::Done(Response::Exec(Ok(result))) = db.submit(session, &request) else {
+            let mark = db.mark();
+            let mut progress = db.submit(session, &request);
+            if matches!(progress, Progress::Done(Response::Exec(Err(_)))) {
+                db.undo_to(mark);
+                let request = extended_request(&mut db, statement)?;
+                progress = db.submit(session, &request);
+            }
+            let Progress::Done(Response::Exec(Ok(result))) = progress else {
                 return None;
             };
             last = Some(result);

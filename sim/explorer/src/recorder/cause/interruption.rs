@@ -4,7 +4,7 @@
 //! write is committed, but not if it pauses just before.
 
 use rowlock_model::blame::{Blame, BlameKind};
-use rowlock_model::cause::Fact;
+use rowlock_model::cause::{Fact, LockFate};
 use rowlock_oracle::windows::may_be_check;
 
 use super::accesses::{Accesses, Write};
@@ -28,7 +28,14 @@ pub(super) fn add(found: &mut Derivation, start: usize, log: &Accesses<'_>) {
     let is_other_cause = |fact: &Fact| {
         matches!(
             fact,
-            Fact::Waits { .. } | Fact::Fault(_) | Fact::Expired { .. } | Fact::Discarded(_)
+            Fact::Waits { .. }
+                | Fact::Fault(_)
+                | Fact::Expired { .. }
+                | Fact::Discarded(_)
+                | Fact::Held {
+                    fate: LockFate::Kept | LockFate::Retaken(_),
+                    ..
+                }
         )
     };
     if !found.blame.is_empty()

@@ -12,7 +12,7 @@ use super::results::{Found, Run};
 use super::{PropertyInput, error_class, process, waits};
 
 /// Returns whether a lock is on a key or a name whose meaning is up to the program.
-fn is_advisory(lock: &LockEntry) -> bool {
+pub(super) fn is_advisory(lock: &LockEntry) -> bool {
     matches!(&*lock.kind, "advisory" | "USER LEVEL LOCK")
 }
 
@@ -21,7 +21,7 @@ fn is_on_row(lock: &LockEntry) -> bool {
 }
 
 /// Returns the granted locks of a state with their indexes.
-fn granted(state: &ServerState) -> impl Iterator<Item = (usize, &LockEntry)> {
+pub(super) fn granted(state: &ServerState) -> impl Iterator<Item = (usize, &LockEntry)> {
     let locks = state.locks.iter().enumerate();
     locks.filter(|(_, lock)| lock.is_granted)
 }
@@ -38,7 +38,7 @@ pub(super) fn steps_that_leave_a_lock(states: &[ServerState]) -> impl Iterator<I
 }
 
 /// Returns the granted locks of a state that are on the same object as `lock`.
-fn on_object<'a>(
+pub(super) fn on_object<'a>(
     state: &'a ServerState,
     lock: &'a LockEntry,
 ) -> impl Iterator<Item = (usize, &'a LockEntry)> {

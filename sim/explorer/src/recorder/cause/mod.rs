@@ -6,6 +6,7 @@
 //! property did not look at the row of such a read, other orders are tried to see which read matters
 //! (`reorder`). If the run still allows several explanations, it gives none. Without a pattern, it
 //! looks for the reason why the statement at which the property failed got its result (`results`, `locks`).
+//! An advisory lock that has failed behind a pooler takes the place of the race that it allowed (`pooler`).
 //! In the live mode, it considers only the job concerned (`jobs`). The checks and acts to blame follow
 //! from the facts (`blame`, `act`), or else from the write that opens the window (`interruption`).
 
@@ -16,6 +17,7 @@ mod faults;
 mod interruption;
 mod jobs;
 mod locks;
+mod pooler;
 mod races;
 mod rebuild;
 mod results;
@@ -55,6 +57,8 @@ pub(crate) enum PropertyInput {
     Failure,
     /// The waits that remain at the end of the run.
     Waits,
+    /// The locks and other resources that remain at the end of the run.
+    Leak,
     /// Something that the reads, writes and waits do not explain.
     Other,
 }
@@ -86,6 +90,8 @@ pub(crate) struct SideEffects {
     pub(crate) cascades: Vec<(usize, Cascade)>,
     /// The steps that answered a request for which no task was waiting.
     pub(crate) discarded: Vec<usize>,
+    /// The steps in which a pooler assigned a server connection, each with the index of that connection.
+    pub(crate) routes: Vec<(usize, u8)>,
 }
 
 /// A cause, with what else the violation is known to depend on.
@@ -141,6 +147,7 @@ fn derive_from_effects(
     let victim = last.filter(|step| is_victim(trace, events, *step));
     let mut found = match (input, victim) {
         (PropertyInput::Other, _) => return Derivation::default(),
+        (PropertyInput::Leak, _) => Derivation::default(),
         (PropertyInput::Cycle(kinds), _) => races::anomaly(kinds, log),
         (PropertyInput::Waits, _) => waits::remaining(trace, events),
         (_, Some(victim)) => waits::deadlock(trace, log, victim),
@@ -151,7 +158,9 @@ fn derive_from_effects(
             })
         }),
     };
+    let is_leak = matches!(input, PropertyInput::Leak);
     if effects.evidence.is_judged
+        && !is_leak
         && victim.is_none()
         && let Some(victim) = victim_that_gave_up(trace, log)
     {
@@ -170,7 +179,11 @@ fn derive_from_effects(
             log,
             side_effects,
         };
-        run.complete(&mut found);
+        if let Some(pooled) = run.pooled_lock(&found) {
+            found = pooled;
+        } else if !is_leak {
+            run.complete(&mut found);
+        }
     }
     races::add_other_reads(&mut found, log);
     if !found.is_ambiguous {
@@ -241,7 +254,10 @@ fn find_effects<'a>(
                 failure.filter(|step| Some(*step) >= effects.evidence.window_start_step());
             effects.steps.extend(effects.failure);
         }
-        PropertyInput::Cycle(_) | PropertyInput::Waits | PropertyInput::Other => {}
+        PropertyInput::Cycle(_)
+        | PropertyInput::Waits
+        | PropertyInput::Leak
+        | PropertyInput::Other => {}
     }
     let written = Vec::from_iter(effects.writes.iter().map(|write| write.step));
     effects.steps.extend(written);
