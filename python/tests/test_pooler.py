@@ -2,9 +2,12 @@
 
 import platform
 import select
+import subprocess
 
 import psycopg
 import pytest
+
+from rowlock import find_binary
 
 SCHEMA = "CREATE TABLE counter (n int NOT NULL); INSERT INTO counter VALUES (0)"
 INCREMENT = "UPDATE counter SET n = n + 1"
@@ -23,6 +26,36 @@ def alone(rowlock, program):
     return rowlock.setup(SCHEMA).process(program).allow_no_contention()
 
 
+def test_a_lock_that_stays_on_a_server_connection_gets_advice_and_no_trial_of_fixes(rowlock):
+    program = sending("SELECT pg_advisory_lock(1)", "SELECT pg_advisory_unlock(1)")
+    explorer = alone(rowlock, program).pooler(2).options("--fixes=always")
+    report = explorer.assert_violated("no leak").report
+    assert "pg_advisory_lock(1)" in report
+    assert "`pg_advisory_xact_lock`" in report
+    assert "No fix was found" not in report
+
+
+@pytest.mark.parametrize("option", ["--kills", "--pooler"])
+def test_an_option_that_needs_the_simulator_is_named(option, tmp_path):
+    setup = tmp_path / "schema.sql"
+    setup.write_text(SCHEMA)
+    command = [find_binary(), "run", "--setup", setup, option, "1", "--on", "postgres", "true"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.stderr.startswith(f"error: {option} cannot be explored on a real database")
+
+
+@pytest.mark.long
+def test_an_ordinary_lost_update_is_not_blamed_on_the_pool(rowlock):
+    def program(url):
+        with psycopg.connect(url, autocommit=True) as connection:
+            (n,) = connection.execute("SELECT n FROM counter").fetchone()
+            connection.execute("UPDATE counter SET n = %s", [n + 1])
+
+    explorer = rowlock.setup(SCHEMA).process(program, count=2).pooler(2)
+    assert "advisory" not in explorer.assert_violated("no race").report
+
+
+@pytest.mark.long
 def test_prepared_statements_and_the_time_zone_follow_their_client(rowlock):
     def program(url):
         with psycopg.connect(url, autocommit=True, prepare_threshold=0) as connection:
@@ -35,11 +68,13 @@ def test_prepared_statements_and_the_time_zone_follow_their_client(rowlock):
     rowlock.at_end("both have counted", "SELECT n FROM counter WHERE n <> 2").assert_holds()
 
 
+@pytest.mark.long
 def test_reset_undoes_the_setting_of_an_earlier_transaction(rowlock):
     program = sending("SET search_path = elsewhere", "RESET ALL", INCREMENT)
     alone(rowlock, program).pooler(1).assert_holds()
 
 
+@pytest.mark.long
 def test_a_pipeline_keeps_its_server_connection(rowlock):
     def program(url):
         with psycopg.connect(url, autocommit=True) as connection, connection.pipeline():
@@ -50,20 +85,23 @@ def test_a_pipeline_keeps_its_server_connection(rowlock):
     alone(rowlock, program).pooler(2).assert_holds()
 
 
+@pytest.mark.long
 def test_a_failure_on_another_server_connection_is_no_serial_outcome(rowlock):
     program = sending("CREATE TEMP TABLE scratch (n int)", "DROP TABLE scratch", INCREMENT)
     rowlock.setup(SCHEMA).process(program, count=2).pooler(2).assert_violated("failed")
 
 
 @pytest.mark.usefixtures("real_server")
+@pytest.mark.long
 def test_a_search_does_not_move_to_a_server_without_its_pooler(rowlock):
     explorer = alone(rowlock, sending("SELECT xmlcomment('a')")).pooler(2)
     result = explorer.options("--real-server=auto").check()
     assert result.verdict == "unsupported"
-    assert "only the simulator can explore a pooler" in result.report
+    assert "`pooler` cannot be explored on a real server" in " ".join(result.report.split())
 
 
 @pytest.mark.usefixtures("real_server")
+@pytest.mark.long
 def test_a_server_confirms_a_session_that_is_terminated_before_its_first_statement(rowlock):
     explorer = alone(rowlock, sending(INCREMENT)).kills(1).confirm()
     explorer.at_end("it has counted", "SELECT n FROM counter WHERE n = 0")
@@ -74,6 +112,7 @@ def test_a_server_confirms_a_session_that_is_terminated_before_its_first_stateme
     (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs virtual time"
 )
 @pytest.mark.usefixtures("real_server")
+@pytest.mark.long
 def test_a_listener_learns_that_its_session_is_terminated(rowlock):
     def listener(url):
         connection = psycopg.connect(url, autocommit=True)
