@@ -101,7 +101,6 @@ def test_a_search_does_not_move_to_a_server_without_its_pooler(rowlock):
 
 
 @pytest.mark.usefixtures("real_server")
-@pytest.mark.long
 def test_a_server_confirms_a_session_that_is_terminated_before_its_first_statement(rowlock):
     explorer = alone(rowlock, sending(INCREMENT)).kills(1).confirm()
     explorer.at_end("it has counted", "SELECT n FROM counter WHERE n = 0")
