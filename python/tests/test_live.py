@@ -94,10 +94,13 @@ def test_a_pass_is_not_called_holds(rowlock):
 
 PRODUCER = """
 import os, sys, psycopg
-connection = psycopg.connect(os.environ["DATABASE_URL"], autocommit=sys.argv[1] == "commits")
+connection = psycopg.connect(os.environ["DATABASE_URL"], autocommit=sys.argv[1] != "forgets")
 for count, line in enumerate(sys.stdin, 1):
     assert int(line) == count, "one process gets all jobs"
-    connection.execute("INSERT INTO job VALUES (%s)", [count])
+    if sys.argv[1] == "rolls back":
+        connection.execute(f"BEGIN; INSERT INTO job VALUES ({count}); ROLLBACK")
+    else:
+        connection.execute("INSERT INTO job VALUES (%s)", [count])
 """
 
 
@@ -111,6 +114,7 @@ def test_one_producer_adds_all_jobs(rowlock):
     assert queue_with_producer(rowlock, "commits").assert_no_violation().live["jobs"] >= 10
 
 
-def test_a_producer_that_does_not_commit_is_not_blamed_on_the_workers(rowlock):
+@pytest.mark.parametrize("behavior", ["forgets", "rolls back", "{n}"])
+def test_a_producer_that_does_not_commit_is_not_blamed_on_the_workers(rowlock, behavior):
     with pytest.raises(RowlockError, match="without having committed job 1"):
-        queue_with_producer(rowlock, "forgets").assert_no_violation()
+        queue_with_producer(rowlock, behavior).assert_no_violation()

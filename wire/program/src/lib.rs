@@ -172,6 +172,17 @@ impl Program {
         self
     }
 
+    /// Returns whether the standard input of the program [is a pipe](Self::with_stdin).
+    pub fn has_stdin(&self) -> bool {
+        matches!(
+            self.kind,
+            Kind::Command {
+                has_stdin: true,
+                ..
+            }
+        )
+    }
+
     /// Declares that a [command](Self::command) of a scan is a server that has been told to listen at
     /// `port`. See [`Instance::moved_ports`].
     #[must_use]

@@ -2,10 +2,11 @@
 //!
 //! * `history` drives the runs, and keeps the one line of inputs that each has had.
 //! * `process` presents a worker, and the command that adds jobs, to the explorer.
-//! * `producer` decides when that command has added a job.
+//! * `producer` decides when that command has added a job, and `commits` follows its transactions.
 //! * `excuse` decides whether the exit of a worker is due to a fault.
 //! * `setup` runs the setup command under virtual time, so that a seed means the same every time.
 
+mod commits;
 mod excuse;
 mod history;
 mod process;

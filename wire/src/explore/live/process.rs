@@ -17,6 +17,7 @@ use rowlock_model::program::{CALL_STEP, WAKE_STEP};
 use rowlock_model::{Host, Session, Value};
 use rowlock_program::{Exit, Program};
 
+use super::commits::Transaction;
 use super::excuse::Excuse;
 use super::history::{Histories, Input, StepId};
 use super::producer::Producer;
@@ -105,10 +106,11 @@ pub(super) async fn produce(
     let mut job = 1;
     host.await_job(job).await;
     loop {
-        let mut producer = Producer::new(job);
+        let program = program_for(job);
+        let mut producer = Producer::new(job, program.has_stdin());
         let first = histories
             .borrow_mut()
-            .start(program_for(job), job.into(), host.tick(0));
+            .start(program, job.into(), host.tick(0));
         let ending = follow(histories, host, first, BTreeMap::new(), Some(&mut producer)).await;
         let ending = match ending {
             Ok(ending) => ending,
@@ -124,9 +126,11 @@ pub(super) async fn produce(
         if let Some(failure) = ending.exit.failure() {
             return Ended(Some(failure + &output_tail(&ending.output)));
         }
-        job = producer.job;
-        if !producer.leaves_job() {
-            job += 1;
+        job = match producer.job_for_next_run() {
+            Ok(job) => job,
+            Err(failure) => return Ended(Some(failure + &output_tail(&ending.output))),
+        };
+        if job != producer.job {
             host.await_job(job).await;
         }
     }
@@ -151,7 +155,7 @@ async fn timer(host: &SimHost, wait_micros: Option<i64>) {
 }
 
 /// Waits until the scheduler asks for the job `next`, or forever if there is none.
-async fn job(host: &SimHost, next: Option<u32>) -> u32 {
+async fn await_next_job(host: &SimHost, next: Option<u32>) -> u32 {
     let Some(job) = next else {
         return pending().await;
     };
@@ -171,6 +175,9 @@ async fn follow(
     let mut in_flight = FuturesUnordered::new();
     // The time at which each outstanding request was sent, by session.
     let mut sent_at = BTreeMap::new();
+    // The outstanding request and the open transaction of a producer, by session.
+    let mut requests = BTreeMap::new();
+    let mut transactions = BTreeMap::<usize, Transaction>::new();
     let mut held = VecDeque::<Reply>::new();
     let mut holds_next = false;
     let mut calls = Vec::<RecordedCall>::new();
@@ -197,6 +204,7 @@ async fn follow(
             // Closing a simulated session cannot fail.
             let _ = session.close().await;
         }
+        transactions.retain(|at, _| !behavior.closed.contains(at));
         if let Some(exit) = behavior.exit.clone() {
             return Ok(Ending {
                 exit,
@@ -208,6 +216,9 @@ async fn follow(
         for (at, request) in &behavior.requests {
             listening.extend(listens(request).then_some(*at));
             sent_at.insert(*at, since);
+            if producer.is_some() {
+                requests.insert(*at, request.clone());
+            }
             let origin = RequestOrigin {
                 step: id,
                 session: *at,
@@ -218,13 +229,13 @@ async fn follow(
         let (input, call) = loop {
             let is_idle = sent_at.is_empty() && calls.is_empty();
             if let Some(producer) = &mut producer
-                && let Some(job) = producer.note_step(is_idle, step.has_unread_job)
+                && let Some(job) = producer.advance_stage(is_idle, step.has_unread_job)
             {
                 break (Input::Job(job), None);
             }
             let next_job = producer.as_deref().and_then(Producer::next_job);
             let awaits_only_input = is_idle && step.timer_due.is_none() && listening.is_empty();
-            if producer.is_some() && next_job.is_none() && awaits_only_input {
+            if awaits_only_input && producer.as_deref().is_some_and(Producer::has_pending_line) {
                 return Err(Stalled { output });
             }
             let may_hold = !holds_next && !in_flight.is_empty();
@@ -251,7 +262,9 @@ async fn follow(
                     .map(Arrival::Notification)
                     .boxed_local(),
                 timer(host, wait).map(|()| Arrival::Timer).boxed_local(),
-                job(host, next_job).map(Arrival::Job).boxed_local(),
+                await_next_job(host, next_job)
+                    .map(Arrival::Job)
+                    .boxed_local(),
             ];
             let arrival = select_all(waits).await.0;
 
@@ -292,13 +305,15 @@ async fn follow(
                     continue;
                 }
             };
+            let dialect = session.dialect();
             idle.insert(at, session);
             let error = reply.response.error().map(|error| error.class);
             excuse.note_reply(sent_at.remove(&at).unwrap_or(now), error, now);
             if let Some(producer) = &mut producer
-                && error.is_none()
+                && let Some(request) = requests.remove(&at)
             {
-                producer.note_success(reply.report.status);
+                let transaction = transactions.entry(at).or_default();
+                producer.record_outcome(transaction.record(&request, &reply, dialect));
             }
             break (Input::Reply(at, reply), None);
         };

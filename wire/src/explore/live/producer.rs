@@ -1,24 +1,25 @@
 //! Decides when a *producer*, the program that adds jobs, is ready for the next job.
 //!
 //! A producer gets the number of each job as a line on its standard input, and acknowledges nothing. It
-//! has added the job once it has read the line, then ended a transaction, and has no request outstanding.
-//! A producer that never reads its input has added its job when it exits.
+//! has added the job once it has read the line, then [committed](super::commits) a write or found a
+//! duplicate, and has no request outstanding. A producer that has no input, or never reads it, must do
+//! the same before it exits.
 //!
 //! Being idle is not enough. A producer that forgets to commit is idle too, and its job would be reported
 //! as lost by the workers.
 
-use rowlock_model::TransactionStatus;
+use super::commits::Outcome;
 
 /// How far a producer has come with a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
+    /// The command has the number in place of `{n}`, so this run gets no line and no other job.
+    InArguments,
     /// The line is held back until the producer is idle. For example, Node.js's `readline` drops a
     /// line that arrives while the program is still connecting.
     Due,
     Written,
     Read,
-    /// A transaction has ended since the producer read the line.
-    Committed,
     Added,
 }
 
@@ -30,37 +31,62 @@ pub(super) struct Producer {
     /// The last job that the scheduler has asked for.
     pub(super) job: u32,
     stage: Stage,
+    outcome: Outcome,
 }
 
 impl Producer {
-    pub(super) fn new(job: u32) -> Producer {
+    pub(super) fn new(job: u32, has_stdin: bool) -> Producer {
         Producer {
             first_job: job,
             job,
-            stage: Stage::Due,
+            stage: if has_stdin {
+                Stage::Due
+            } else {
+                Stage::InArguments
+            },
+            outcome: Outcome::Nothing,
         }
     }
 
-    /// Records the state of the program after a step. It `is_idle` if it has no request outstanding.
-    /// Returns the number of a job if that is to be written to its input now.
-    pub(super) fn note_step(&mut self, is_idle: bool, has_unread_job: bool) -> Option<u32> {
+    /// Moves to the next stage if the state of the program allows it. The program `is_idle` if it has no
+    /// request outstanding. Returns the number of a job if that is to be written to its input now.
+    pub(super) fn advance_stage(&mut self, is_idle: bool, has_unread_job: bool) -> Option<u32> {
         match self.stage {
             Stage::Due if is_idle => {
                 self.stage = Stage::Written;
                 return Some(self.job);
             }
-            Stage::Written if !has_unread_job => self.stage = Stage::Read,
-            Stage::Committed if is_idle => self.stage = Stage::Added,
+            Stage::Written if !has_unread_job => {
+                self.stage = Stage::Read;
+                self.outcome = Outcome::Nothing;
+            }
+            Stage::Read if is_idle && self.has_added_job() => self.stage = Stage::Added,
             _ => {}
         }
         None
     }
 
-    /// Records a reply without an error, which leaves its session with this status.
-    pub(super) fn note_success(&mut self, status: TransactionStatus) {
-        if self.stage == Stage::Read && status == TransactionStatus::Idle {
-            self.stage = Stage::Committed;
+    /// Records what a request has achieved. Before the program has read its line, the request can only
+    /// concern the job for which the run was started.
+    pub(super) fn record_outcome(&mut self, outcome: Outcome) {
+        if self.stage == Stage::Read || self.job == self.first_job {
+            self.outcome = self.outcome.max(outcome);
         }
+    }
+
+    fn has_added_job(&self) -> bool {
+        match self.outcome {
+            _ if self.stage == Stage::Added => true,
+            Outcome::Committed | Outcome::Duplicate => true,
+            // The first job cannot be a duplicate of an earlier one.
+            Outcome::LookedUp => self.job > 1,
+            Outcome::Nothing | Outcome::Uncommitted => false,
+        }
+    }
+
+    /// Returns whether the program has been given a line, and has yet to add that job.
+    pub(super) fn has_pending_line(&self) -> bool {
+        matches!(self.stage, Stage::Written | Stage::Read)
     }
 
     /// Returns the number of the next job, if the producer is ready for it.
@@ -72,12 +98,32 @@ impl Producer {
     pub(super) fn begin(&mut self, job: u32) {
         self.job = job;
         self.stage = Stage::Due;
+        self.outcome = Outcome::Nothing;
     }
 
-    /// Returns whether a run that has exited successfully leaves its last job to another run. For example,
-    /// a program that reads only one line may be given a second one while it waits for its pool to close.
-    pub(super) fn leaves_job(&self) -> bool {
-        self.job != self.first_job && self.stage < Stage::Committed
+    /// Returns the job for which to start the program again after it has exited successfully. That can be
+    /// the current job: a program that reads only one line may be given a second one while it waits for
+    /// its pool to close.
+    ///
+    /// # Errors
+    /// Returns a message for the user if the run has added no job at all.
+    pub(super) fn job_for_next_run(&self) -> Result<u32, String> {
+        let job = self.job;
+        if self.has_added_job() {
+            return Ok(job + 1);
+        }
+        if job != self.first_job {
+            return Ok(job);
+        }
+        let advice = if self.stage == Stage::InArguments {
+            "the command contains `{n}`, so it runs once for each job, with the number in place of \
+             `{n}` and nothing on its standard input"
+        } else {
+            "the command must add and commit a job after each line of its standard input"
+        };
+        Err(format!(
+            "it exits without having committed job {job}; {advice}"
+        ))
     }
 }
 
@@ -85,54 +131,65 @@ impl Producer {
 mod tests {
     use super::*;
 
-    /// Returns a producer that has connected, and has then been given job 1.
-    fn started() -> Producer {
-        let mut producer = Producer::new(1);
-        assert_eq!(producer.note_step(false, false), None);
-        producer.note_success(TransactionStatus::Idle);
-        assert_eq!(producer.note_step(true, false), Some(1));
+    /// Returns a producer that has written something at its start, and has then been given a job.
+    fn started(job: u32) -> Producer {
+        let mut producer = Producer::new(job, true);
+        assert_eq!(producer.advance_stage(false, false), None);
+        producer.record_outcome(Outcome::Committed);
+        assert_eq!(producer.advance_stage(true, false), Some(job));
         producer
     }
 
     /// Lets the producer run one statement and become idle. Returns the job that it is then ready for.
-    fn run(
-        producer: &mut Producer,
-        status: TransactionStatus,
-        has_unread_job: bool,
-    ) -> Option<u32> {
-        producer.note_step(false, has_unread_job);
-        producer.note_success(status);
+    fn run(producer: &mut Producer, outcome: Outcome, has_unread_job: bool) -> Option<u32> {
+        producer.advance_stage(false, has_unread_job);
+        producer.record_outcome(outcome);
         assert_eq!(producer.next_job(), None);
-        producer.note_step(true, has_unread_job);
+        assert_eq!(producer.advance_stage(true, has_unread_job), None);
         producer.next_job()
     }
 
     #[test]
-    fn a_job_is_added_only_when_its_transaction_has_ended() {
-        let mut producer = started();
-        assert_eq!(
-            run(&mut producer, TransactionStatus::InTransaction, false),
-            None
-        );
-        assert_eq!(run(&mut producer, TransactionStatus::Idle, false), Some(2));
+    fn a_job_is_added_only_when_it_is_committed() {
+        let mut producer = started(1);
+        assert_eq!(run(&mut producer, Outcome::LookedUp, false), None);
+        assert_eq!(run(&mut producer, Outcome::Uncommitted, false), None);
+        assert!(producer.job_for_next_run().is_err());
+        assert_eq!(run(&mut producer, Outcome::Committed, false), Some(2));
+    }
+
+    #[test]
+    fn a_duplicate_counts_as_added() {
+        assert_eq!(run(&mut started(1), Outcome::Duplicate, false), Some(2));
+        assert_eq!(run(&mut started(2), Outcome::LookedUp, false), Some(3));
     }
 
     #[test]
     fn a_program_that_does_not_read_its_input_adds_one_job() {
-        let mut producer = started();
-        assert_eq!(run(&mut producer, TransactionStatus::Idle, true), None);
-        assert!(!producer.leaves_job());
+        let mut producer = started(1);
+        assert_eq!(run(&mut producer, Outcome::Committed, true), None);
+        assert_eq!(producer.job_for_next_run(), Ok(2));
+    }
+
+    #[test]
+    fn a_command_with_a_placeholder_must_add_its_job_and_gets_no_other() {
+        let mut producer = Producer::new(1, false);
+        assert!(producer.job_for_next_run().unwrap_err().contains("`{n}`"));
+        for _ in 0..3 {
+            assert_eq!(run(&mut producer, Outcome::Committed, false), None);
+        }
+        assert_eq!(producer.job_for_next_run(), Ok(2));
     }
 
     #[test]
     fn a_job_that_an_exiting_program_has_ignored_is_left_to_the_next_run() {
-        let mut producer = started();
-        run(&mut producer, TransactionStatus::Idle, false);
+        let mut producer = started(1);
+        run(&mut producer, Outcome::Committed, false);
         producer.begin(2);
-        assert_eq!(producer.note_step(true, false), Some(2));
-        producer.note_step(true, false);
-        assert!(producer.leaves_job());
-        run(&mut producer, TransactionStatus::Idle, false);
-        assert!(!producer.leaves_job());
+        assert_eq!(producer.advance_stage(true, false), Some(2));
+        run(&mut producer, Outcome::Committed, true);
+        assert_eq!(producer.job_for_next_run(), Ok(2));
+        run(&mut producer, Outcome::Committed, false);
+        assert_eq!(producer.job_for_next_run(), Ok(3));
     }
 }

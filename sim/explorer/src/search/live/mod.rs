@@ -340,8 +340,7 @@ impl<'a> SeriesRun<'a> {
             // The reason of the program takes the place of this one, unless a limit has stopped it.
             Ok(Outcome::CutOff) => stopped(interrupt::description().unwrap_or_default()),
             Ok(Outcome::Blocked) => stopped(
-                "adding a job does not finish; either it waits for a lock, or the enqueue command \
-                 does not add and commit a job after each line of its standard input"
+                "adding a job does not finish; it waits for a lock, or the job is never committed"
                     .to_owned(),
             ),
             Ok(Outcome::TooLong) => stopped(format!(

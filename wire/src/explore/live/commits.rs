@@ -1,0 +1,159 @@
+//! Follows the transactions of a producer, to find out whether it has committed its job.
+//!
+//! The number of written rows cannot tell that, because a producer may find that its job is a duplicate,
+//! as with `ON CONFLICT DO NOTHING`. What counts is the commit of a statement that can write.
+
+use rowlock_engine::database::Response;
+use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
+use rowlock_model::sql_text::{Statement, TransactionControl, Verb};
+use rowlock_model::{Dialect, ErrorClass, TransactionStatus};
+use rowlock_sql_postgres::plan::oid::is_builtin_function;
+use rowlock_sql_postgres::plan::qualified::quote_identifier;
+
+use crate::explore::sql_of;
+
+/// What a producer has done about a job. Of several outcomes, the one that is listed last counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Outcome {
+    #[default]
+    Nothing,
+    /// A transaction has only read a table, where it may have found a duplicate of the job.
+    LookedUp,
+    /// A write has failed, or has been rolled back, or has not been committed yet.
+    Uncommitted,
+    /// A unique index has rejected a write.
+    Duplicate,
+    Committed,
+}
+
+/// The open transaction of one session.
+#[derive(Debug, Default)]
+pub(super) struct Transaction {
+    has_write: bool,
+    has_lookup: bool,
+    /// The name of each savepoint, with the value of `has_write` at that point.
+    savepoints: Vec<(String, bool)>,
+}
+
+impl Transaction {
+    /// Records the reply to a request, and returns what the request has achieved.
+    pub(super) fn record(
+        &mut self,
+        request: &ClientRequest,
+        reply: &ClientReply,
+        dialect: Dialect,
+    ) -> Outcome {
+        let results = match &reply.response {
+            Response::Exec(Ok(result)) => std::slice::from_ref(result),
+            Response::Batch(Ok(batch)) => &batch.replies[..],
+            Response::Exec(Err(_)) | Response::Batch(Err(_)) => &[],
+        };
+        let (executes, awaits_sync) = match request {
+            ClientRequest::Query(_) => (true, false),
+            ClientRequest::Extended(step, _) => (
+                step.action != ExtendedAction::Describe,
+                dialect == Dialect::Postgres && !step.syncs,
+            ),
+        };
+        let mut outcome = Outcome::Nothing;
+        if executes {
+            for (statement, result) in Statement::batch(sql_of(request), dialect).zip(results) {
+                outcome = outcome.max(self.execute(&statement, &result.tag));
+            }
+        }
+        let error = reply.response.error().map(|error| error.class);
+        if reply.report.status == TransactionStatus::Idle && (error.is_some() || !awaits_sync) {
+            outcome = outcome.max(self.end(error.is_none()));
+        }
+        outcome.max(match error {
+            None => Outcome::Nothing,
+            Some(ErrorClass::Unique) => Outcome::Duplicate,
+            Some(_) => Outcome::Uncommitted,
+        })
+    }
+
+    /// Records a statement that has succeeded with this command tag.
+    fn execute(&mut self, statement: &Statement<'_>, tag: &str) -> Outcome {
+        let position = |name| self.savepoints.iter().rposition(|(n, _)| *n == name);
+        match statement.transaction_control() {
+            // PostgreSQL answers the `COMMIT` of a failed transaction with this tag.
+            Some(TransactionControl::Commit { .. }) => return self.end(tag != "ROLLBACK"),
+            Some(TransactionControl::Rollback { .. }) => return self.end(false),
+            Some(TransactionControl::Savepoint(name)) => {
+                self.savepoints.push((name, self.has_write))
+            }
+            Some(TransactionControl::RollbackTo(name)) => {
+                if let Some(at) = position(name) {
+                    self.has_write = self.savepoints[at].1;
+                    self.savepoints.truncate(at + 1);
+                }
+            }
+            Some(TransactionControl::Release(name)) => {
+                self.savepoints.truncate(position(name).unwrap_or(0));
+            }
+            Some(TransactionControl::Begin) => {}
+            None if can_add_job(statement) => {
+                self.has_write = true;
+                return Outcome::Uncommitted;
+            }
+            None => self.has_lookup |= !statement.searched_tables().is_empty(),
+        }
+        Outcome::Nothing
+    }
+
+    fn end(&mut self, commits: bool) -> Outcome {
+        let ended = std::mem::take(self);
+        if ended.has_write && commits {
+            Outcome::Committed
+        } else if ended.has_lookup {
+            Outcome::LookedUp
+        } else {
+            Outcome::Nothing
+        }
+    }
+}
+
+/// Returns whether a statement writes rows, sends a notification, or runs code that may do so, as in
+/// `SELECT add_job(1)`.
+fn can_add_job(statement: &Statement<'_>) -> bool {
+    let may_write = |(name, _): (&str, usize)| {
+        let name = name.to_ascii_lowercase();
+        // A word such as `in` or `exists` precedes a parenthesis without being a function.
+        let is_keyword = quote_identifier(&name) != name;
+        name == "pg_notify" || !(is_keyword || is_builtin_function(&name))
+    };
+    !statement.writes().is_empty()
+        || statement.is(0, &["call", "do", "execute", "notify"])
+        || (statement.verb() == Verb::Select && statement.functions().any(may_write))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_commit_of_a_statement_that_can_write_adds_a_job() {
+        use Outcome::{Committed, LookedUp, Nothing, Uncommitted};
+        for (script, expected) in [
+            ("SELECT 1; SELECT now(); COMMIT", Nothing),
+            ("SELECT count(*) FROM job WHERE id IN (1); COMMIT", LookedUp),
+            ("INSERT INTO job VALUES (1)", Uncommitted),
+            ("INSERT INTO job VALUES (1); ROLLBACK; COMMIT", Uncommitted),
+            (
+                "SAVEPOINT s; CALL add(1); ROLLBACK TO s; COMMIT",
+                Uncommitted,
+            ),
+            ("CALL add(1); SAVEPOINT s; ROLLBACK TO s; COMMIT", Committed),
+            (
+                "INSERT INTO job VALUES (1) ON CONFLICT DO NOTHING; COMMIT",
+                Committed,
+            ),
+            ("SELECT * FROM queue.add_job(1); COMMIT", Committed),
+        ] {
+            let mut transaction = Transaction::default();
+            let statements = Statement::batch(script, Dialect::Postgres);
+            let outcomes = statements.map(|statement| transaction.execute(&statement, ""));
+            assert_eq!(outcomes.max(), Some(expected), "{script}");
+        }
+    }
+}
