@@ -382,21 +382,23 @@ fn a_script_that_a_statement_timeout_stops_does_not_pass_silently() {
 
 #[test]
 fn a_connect_script_that_switches_the_journal_mode_gets_a_note() {
-    let check = |setup: &str| {
+    let check = |setup: &str, code| {
         let text = format!(
             "title = 't'\ndatabases = ['sqlite']\nguarantees = ['no race']\n\
-             setup = '{setup}CREATE TABLE a (id int)'\n\
+             setup = '{setup}'\n\
              [[process]]\nname = 'w'\ncount = 2\n\
-             connect = 'PRAGMA busy_timeout = 5000; PRAGMA journal_mode = WAL'\n\
+             connect = 'PRAGMA busy_timeout = 5000; PRAGMA journal_mode = WAL; \
+             CREATE TABLE IF NOT EXISTS a (id int)'\n\
              step = [{{ sql = 'INSERT INTO a VALUES (1)' }}]"
         );
-        rowlock(project(&[("m.toml", &text)]), &["check", "m.toml"], 0)
+        rowlock(project(&[("m.toml", &text)]), &["check", "m.toml"], code)
     };
-    assert_contains(
-        &check(""),
-        "the first switch of the journal mode was not raced",
-    );
-    assert!(!check("PRAGMA journal_mode = WAL; ").contains("raced"));
+    let note = "switches the journal mode";
+    assert_contains(&check("CREATE TABLE a (id int)", 0), note);
+    assert!(!check("PRAGMA journal_mode = WAL; CREATE TABLE a (id int)", 0).contains(note));
+    let without_table = check("PRAGMA journal_mode = WAL", 3);
+    assert_contains(&without_table, "changes the schema");
+    assert!(!without_table.contains(note));
 }
 
 #[test]

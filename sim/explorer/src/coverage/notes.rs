@@ -3,13 +3,14 @@
 use rowlock_model::finding::FindingKind;
 use rowlock_model::inconclusive::{RejectedStep, VacuousReason};
 use rowlock_model::note::{Note, NoteKind, Setting};
-use rowlock_model::sql_text::{Statement, names_clock, statements, words};
+use rowlock_model::sql_text::{names_clock, statements, words};
 use rowlock_model::verdict::{Bounds, Verdict};
 use rowlock_model::{DbError, Dialect, ErrorClass, Property};
 
 use super::{Coverage, SleepCoverage, StatementCoverage};
 use crate::explorer::ActiveExploration;
 use crate::program::DeclaredStep;
+use crate::state::connect_script::ConnectChange;
 
 /// The number of characters of its SQL by which a note identifies an unnamed step.
 const SQL_SHOWN_MAX: usize = 60;
@@ -34,28 +35,23 @@ impl ActiveExploration {
                     .find_map(|c| c.dead_end(self.global.db.dialect()))
             })
             .or_else(|| coverage.iter().find_map(|c| c.endless_sleep(bounds)))
-            .or_else(|| self.unraced_schema_change())
+            .or_else(|| self.schema_change_on_connect())
     }
 
-    /// Returns the name of a process whose connect script has changed the database, and has a statement
-    /// that `is_change`. Such a change can fail beside another process, but these scripts run one after
-    /// another, before the search.
-    fn unraced_on_connect(&self, is_change: impl Fn(&Statement<'_>) -> bool) -> Option<&str> {
+    /// Returns the name of a process whose connect script has made `change`. The change could fail beside
+    /// another process, but these scripts run one after another, before the search.
+    fn process_that_changed(&self, change: ConnectChange) -> Option<&str> {
         let config = &self.global.config;
         if config.actors.len() < 2 {
             return None;
         }
-        config.writers_on_connect.iter().find_map(|program| {
-            let spec = &self.specs[*program];
-            let mut script = Statement::batch(spec.connect.as_ref()?, self.global.db.dialect());
-            script
-                .any(|statement| is_change(&statement))
-                .then_some(&*spec.name)
-        })
+        let mut changes = config.changes_on_connect.iter();
+        let (_, program) = changes.find(|(made, _)| *made == change)?;
+        Some(&self.specs[*program].name)
     }
 
-    fn unraced_schema_change(&self) -> Option<String> {
-        let name = self.unraced_on_connect(|statement| statement.changes_schema())?;
+    fn schema_change_on_connect(&self) -> Option<String> {
+        let name = self.process_that_changed(ConnectChange::Schema)?;
         Some(format!(
             "the connect script of `{name}` changes the schema, but no other process runs at that \
              time; make the change a step to check a first start, or do it in the setup"
@@ -64,12 +60,11 @@ impl ActiveExploration {
 
     /// Most applications set SQLite's journal mode whenever they connect. That changes the file only the
     /// first time, so the search still covers every later start.
-    fn unraced_journal_switch(&self) -> Option<Note> {
-        let name =
-            self.unraced_on_connect(|statement| statement.requested_journal_mode().is_some())?;
+    fn journal_mode_note(&self) -> Option<Note> {
+        let name = self.process_that_changed(ConnectChange::JournalMode)?;
         Some(Note::assumption(format!(
-            "the first switch of the journal mode was not raced, because the connect script of \
-             `{name}` runs alone; make the switch a step to check a first start"
+            "the connect script of `{name}` switches the journal mode while no other process runs, so a \
+             conflict at that moment is not checked; make the switch a step to check a first start"
         )))
     }
 
@@ -141,7 +136,7 @@ impl ActiveExploration {
                  count as a deadlock because the server reports none",
             ));
         }
-        notes.extend(self.unraced_journal_switch());
+        notes.extend(self.journal_mode_note());
         notes.extend(self.start_time_notes().into_iter().map(Note::assumption));
         if self.global.findings.has_skipped_deadlines {
             notes.push(Note::assumption(

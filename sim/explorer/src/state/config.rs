@@ -9,6 +9,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::finding::Finding;
 
 use super::client_actions::SIGNALS_MAX;
+use super::connect_script::ConnectChange;
 use super::global::PathAbort;
 use super::stops::Ticks;
 use super::trie::NodeId;
@@ -25,8 +26,8 @@ pub(crate) struct Config {
     pub(crate) first_session: u8,
     /// The server's count of writes after the setup.
     pub(crate) initial_writes: u64,
-    /// The programs whose connect script has changed the committed state before the first step.
-    pub(crate) writers_on_connect: Vec<usize>,
+    /// What the connect scripts have changed before the first step, each with the index of its program.
+    pub(crate) changes_on_connect: Vec<(ConnectChange, usize)>,
     /// Whether every process was declared with exactly one session.
     pub(super) one_session_each: bool,
     /// Whether a finished process must have released all its resources.

@@ -347,8 +347,9 @@ impl GlobalState {
         }
         let mut connections = Vec::new();
         let mut base = None;
-        let mut writers_on_connect = Vec::new();
+        let mut changes_on_connect = Vec::new();
         for (process, actor) in actors.iter().enumerate() {
+            let changes = super::connect_script::changes(&db, actor);
             let version = db.committed_version();
             for local in 0..actor.sessions {
                 let id = open_session(&mut db, actor, local as u16)?;
@@ -356,7 +357,7 @@ impl GlobalState {
                 connections.push(Connection::open(process, local as u16));
             }
             if db.committed_version() != version {
-                writers_on_connect.push(actor.trie);
+                changes_on_connect.extend(changes.into_iter().map(|change| (change, actor.trie)));
             }
         }
         let processes = vec![
@@ -380,7 +381,7 @@ impl GlobalState {
             initial_nodes: Vec::new(),
             first_session: base.unwrap_or(0),
             initial_writes: 0,
-            writers_on_connect,
+            changes_on_connect,
             one_session_each,
             no_leak: false,
             tolerated: Vec::new(),

@@ -8,6 +8,7 @@ pub(crate) mod choices;
 mod client_actions;
 mod clock_experiment;
 mod config;
+pub(crate) mod connect_script;
 pub(crate) mod delays;
 pub(crate) mod deliver;
 pub(crate) mod describe;
