@@ -46,7 +46,7 @@ const ROW_TYPES: &str = "
 const EXTENSIONS: &str = "
     CREATE EXTENSION cube;
     CREATE EXTENSION ltree;
-    ALTER TABLE team ADD bounds cube, ADD path ltree;
+    ALTER TABLE team ADD bounds cube, ADD terms tsvector, ADD path ltree;
     ALTER TABLE job ADD path ltree;
     CREATE INDEX ON team (path);
     CREATE INDEX ON job (state, path)";
@@ -117,8 +117,9 @@ const POSTGRES: &[Case] = &[
     ("", ROW_TYPES, &["SELECT by_column()", "TRUNCATE team"]),
     ("", ROW_TYPES, &["SELECT by_rowtype()", "TRUNCATE job; CREATE INDEX ON team (n)"]),
     ("", ROW_TYPES, &["SELECT by_rowtype() FROM team", "TRUNCATE team"]),
-    ("Unchecked values of extensions", EXTENSIONS, &["!UPDATE team SET bounds = '1, 2'"]),
-    ("Indexes with a key of an extension", EXTENSIONS, &["!SELECT id FROM job WHERE state = 'new'"]),
+    ("Unchecked values", EXTENSIONS, &["!UPDATE team SET bounds = '1, 2'"]),
+    ("Unchecked values", EXTENSIONS, &["!UPDATE team SET terms = 'b a'"]),
+    ("Indexes with a key of unknown order", EXTENSIONS, &["!SELECT id FROM job WHERE state = 'new'"]),
     ("", EXTENSIONS, &["UPDATE team SET path = 'a.b'"]),
 ];
 

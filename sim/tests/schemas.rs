@@ -75,6 +75,89 @@ fn values_of_extension_types_are_carried_but_not_operated_on() {
 }
 
 #[test]
+fn a_value_that_the_setup_cannot_compute_stops_only_the_statements_that_use_its_column() {
+    let setup = "CREATE EXTENSION postgis; CREATE EXTENSION ltree;
+        CREATE TABLE t (id int, plain geometry(Point, 4326), input geometry(PointZ), list geometry[],
+            made geometry NOT NULL DEFAULT ST_MakePoint(0, 0), price money,
+            path ltree UNIQUE DEFAULT text2ltree(md5(random()::text)));
+        INSERT INTO t VALUES (1, 'POINT(1 2)', 'POINT Z(1 2 3)'), (2, NULL, NULL);
+        UPDATE t SET list = '{POINT EMPTY}', price = 1.5;
+        ALTER TABLE t ADD added geometry DEFAULT 'POINT EMPTY';
+        CREATE FUNCTION clear() RETURNS void LANGUAGE plpgsql
+            AS 'BEGIN UPDATE t SET plain = ''POINT EMPTY'' WHERE id = 3; END';
+        SELECT clear();
+        CREATE VIEW v AS SELECT input FROM t;
+        CREATE MATERIALIZED VIEW m AS SELECT input FROM t;
+        CREATE TABLE p (id int, place geometry) PARTITION BY LIST (id);
+        CREATE TABLE p1 PARTITION OF p DEFAULT;
+        INSERT INTO p1 SELECT 1, 'POINT EMPTY'";
+    check(
+        &load(setup).unwrap_or_else(|error| panic!("{error}")),
+        "UPDATE t SET id = 3 WHERE id = 1 RETURNING plain => 0101000020E6100000000000000000F03F0000000000000040
+         SELECT * FROM t => unsupported: t.input, t.list, t.made, t.price, t.path, t.added
+         SELECT * FROM v => unsupported: t.input
+         SELECT clear() => unsupported: geometry
+         SELECT * FROM m => unsupported: m.input
+         SELECT place FROM p => unsupported: p.place
+         INSERT INTO t VALUES (3) => unsupported: the default of t.made
+         UPDATE t SET plain = 'POINT EMPTY' => unsupported: geometry",
+    );
+    let error =
+        load(&format!("{setup}; SELECT input::text FROM t")).expect_err("it reads the value");
+    assert_eq!(error.class, ErrorClass::Unsupported);
+}
+
+#[test]
+fn values_of_unmodeled_builtin_types_are_carried() {
+    let setup = "CREATE TABLE t (id int, terms tsvector, place point, body xml, price money,
+            at time with time zone, span numrange, boxes box[], bits varbit);
+        CREATE INDEX ON t USING gin (terms);
+        INSERT INTO t VALUES (1, NULL, '(1,2)', '<a/>')";
+    check(
+        &load(setup).unwrap_or_else(|error| panic!("{error}")),
+        "WITH d AS (DELETE FROM t RETURNING *) SELECT place, body FROM d WHERE terms IS NULL => (1,2)|<a/>
+         UPDATE t SET place = '(3,4)'::point, boxes = '{(1,1),(0,0);(2,2),(0,0)}' RETURNING place, boxes[2] => (3,4)|(2,2),(0,0)
+         SELECT format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 't'::regclass AND attname = 'at' => time with time zone
+         SELECT terms || terms FROM t => unsupported: tsvector
+         SELECT 1 FROM t, unnest(terms) => unsupported: not modeled
+         SELECT unnest(terms) FROM t => unsupported: not modeled
+         SELECT place[0] FROM t => unsupported: point
+         SELECT ~bits FROM t => unsupported: varbit
+         SELECT substring(bits FROM 1) FROM t => unsupported: varbit
+         SELECT sum(price) OVER () FROM t => unsupported: not modeled
+         SELECT nullif(price, price) FROM t => unsupported: money
+         SELECT extract(hour FROM t.at) FROM t => unsupported: not modeled
+         SELECT t.at AT TIME ZONE 'UTC' FROM t => unsupported: not modeled
+         SELECT lower(span) FROM t => unsupported: numrange
+         SELECT numrange(1, 2) => unsupported: numrange
+         SELECT point(1, 2) => unsupported: point
+         SELECT body::text FROM t => unsupported: from xml to text
+         UPDATE t SET price = 1 => unsupported: from integer to money
+         ALTER TABLE t ALTER price TYPE numeric => unsupported: money
+         SELECT '1,2,3'::circle => unsupported: circle
+         CREATE TABLE u (version semver) => 42704",
+    );
+}
+
+#[test]
+fn values_of_an_unknown_extension_are_carried() {
+    let setup = "CREATE EXTENSION semver;
+        CREATE DOMAIN odd AS text CHECK (is_semver(VALUE));
+        CREATE TABLE t (version public.semver DEFAULT '1.0.0'::public.semver, older semver[]);
+        CREATE TABLE u (checked odd);
+        INSERT INTO t (older) VALUES ('{0.1.0}')";
+    check(
+        &load(setup).unwrap_or_else(|error| panic!("{error}")),
+        "WITH d AS (DELETE FROM t RETURNING *) SELECT version, older[1] FROM d => 1.0.0|0.1.0
+         UPDATE t SET version = '2.0.0'::semver RETURNING version => 2.0.0
+         SELECT typname FROM pg_type WHERE oid = 'semver'::regtype => semver
+         SELECT 1 FROM t ORDER BY version => unsupported: semver
+         SELECT 'a'::semvr => unsupported: semvr
+         SELECT * FROM u => unsupported: u.checked",
+    );
+}
+
+#[test]
 fn one_error_lists_all_unsupported_statements_of_a_setup() {
     let script = "CREATE TABLE t (id int PRIMARY KEY);\n\
         COPY t (id) FROM stdin;\n1\n2\n\\.\n\

@@ -69,7 +69,7 @@ fn every_use_of_a_generated_name_is_renamed() {
 #[test]
 fn serializability_is_checked_beside_a_column_that_is_not_modeled() {
     let counter = |steps: &[&str]| {
-        let setup = "CREATE TABLE page (views int, words tsvector);
+        let setup = "CREATE TABLE page (views int, words varbit(8));
             INSERT INTO page (views) VALUES (0)";
         script(rowlock::postgres().setup(setup), "reader", steps)
             .count(2)

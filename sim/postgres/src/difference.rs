@@ -100,19 +100,20 @@ pub(crate) static ROW_TYPE_LOCK: KnownDifference = KnownDifference {
 };
 
 pub(crate) static UNCHECKED_VALUES: KnownDifference = KnownDifference {
-    name: "Unchecked values of extensions",
-    description: "The simulator keeps the values of some types of extensions, such as `cube` and \
+    name: "Unchecked values",
+    description: "The simulator keeps the values of some types, such as `tsvector`, `cube` and \
         `halfvec`, as they were written. The server may reject, reformat or round them.",
     condition: "it stores such a value, even in the setup",
-    note: "may fail or store another value on a real server, because a value of an extension's type \
+    note: "may fail or store another value on a real server, because a value of an unmodeled type \
         is kept as it was written, without being checked",
 };
 
 pub(crate) static EXTENSION_INDEX_ORDER: KnownDifference = KnownDifference {
-    name: "Indexes with a key of an extension",
+    name: "Indexes with a key of unknown order",
     description: "The simulator does not know the order of a type such as `ltree`, so it never scans \
         an index on `(state, path)`. The server may search that index by `state`.",
-    condition: "it scans several rows of a table, and an index of that table has keys of both kinds",
+    condition: "it scans several rows of a table, and an index of that table has both a key \
+        of such a type and a key of an ordinary type",
     note: "may find rows in another order on a real server, through an index that includes a column \
-        of an extension's type, which is not checked",
+        of an unmodeled type, which is not checked",
 };

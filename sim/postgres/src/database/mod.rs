@@ -5,6 +5,7 @@ mod abstraction;
 mod audit;
 mod backtrack;
 mod deadlines;
+mod placeholders;
 mod protocol;
 mod reduce;
 mod request;
@@ -675,6 +676,9 @@ impl Configure for Postgres {
     }
 
     fn set_loading(&mut self, is_loading: bool) {
+        if !is_loading {
+            self.store.mark_columns_with_placeholders();
+        }
         let edit = crate::storage::catalog::Edit::Loading(is_loading);
         self.store.catalog_mut().publish(&edit);
         self.store.observations.set_loading(is_loading);

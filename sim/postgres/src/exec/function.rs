@@ -76,6 +76,7 @@ impl Exec<'_> {
             }
             F::NextVal => self.next_value(text(args, 0)),
             F::CurrVal => self.current_value(text(args, 0)),
+            F::Unmodeled if self.schema.is_loading && args.len() > 1 => Ok(args[1].clone()),
             F::Unmodeled => Err(DbError::unsupported(text(args, 0), None).into()),
             F::LastVal => self.last_value(),
             F::SetVal => self.set_value(

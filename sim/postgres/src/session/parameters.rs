@@ -33,7 +33,7 @@ const POLICIES: &str = "statements on tables with row-level security are unsuppo
 const SPEED: &str = "it affects only speed, and a statement may take any time";
 const SPELLING: &str = "the value is another name for the default";
 const TEXT_SEARCH: &str = "text search is unsupported";
-const XML: &str = "the xml type is unsupported";
+const XML: &str = "xml values are not parsed";
 
 const C_LOCALES: &[&str] = &["POSIX", "C.UTF-8", "C.utf8"];
 

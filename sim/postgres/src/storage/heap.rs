@@ -256,6 +256,11 @@ impl Store {
             self.world.footprint.read(name::table(rel));
         }
         self.mark_order_observed(rel);
+        self.scan_unrecorded(rel)
+    }
+
+    /// Like [`scan`](Self::scan), for a read that no statement makes.
+    pub(crate) fn scan_unrecorded(&mut self, rel: RelId) -> Items {
         Items(self.world.share(self.heap_slot(rel)))
     }
 

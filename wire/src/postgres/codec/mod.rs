@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use postgres_types::{Kind, Type};
 use rowlock_engine::protocol::{ColumnDescription, Oid, TypeInfo, TypeKind};
 use rowlock_model::{DbError, Value};
-use rowlock_sql_postgres::plan::oid::extension_type;
+use rowlock_sql_postgres::plan::types::extension::CatalogType;
 use rowlock_sql_postgres::plan::types::{Type as SqlType, output};
 
 pub(crate) use self::decode::decode;
@@ -154,7 +154,7 @@ pub(crate) fn text(value: &Value, ty: &TypeInfo) -> String {
                 _ => Value::text(text(item, element)),
             });
             // The elements are text by now, so their type only selects the delimiter.
-            let element = extension_type(element.oid).and_then(|ty| ty.to_type());
+            let element = CatalogType::with_oid(element.oid).and_then(|ty| ty.to_type());
             output::array(&Vec::from_iter(items), element.unwrap_or(SqlType::Unknown))
         }
         (Value::Float(_), _) if ty.oid == Type::FLOAT4.oid() => {

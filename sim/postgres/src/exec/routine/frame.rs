@@ -355,8 +355,8 @@ impl Exec<'_> {
         // The server prefers a cast of the extension, such as that from `geometry` to `bytea`.
         let is_text =
             from == Type::Record || matches!(category(from), Category::String | Category::Unknown);
-        if !is_text && let Some(ty) = carried_in(from).or(carried_in(to.ty)) {
-            let feature = format!("this cast for type {}", ty.name());
+        if !is_text && carried_in(from).or(carried_in(to.ty)).is_some() {
+            let feature = format!("the cast from {from} to {}", to.ty);
             return Err(DbError::unsupported(feature, None).into());
         }
         let text = Value::text(output::text(value, from));

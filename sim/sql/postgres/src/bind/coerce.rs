@@ -89,7 +89,7 @@ impl Binder<'_> {
         let is_allowed = can_coerce(typed.ty, target.ty, context);
         // An extension can define casts of its own, such as the one from `hstore` to `json`.
         if !is_allowed || !super::carried::is_modeled_cast(typed.ty, target.ty) {
-            super::carried::reject("this cast", [typed.ty, target.ty], typed.at)?;
+            self.reject_carried_cast(typed.ty, target.ty, typed.at)?;
         }
         if !is_allowed {
             return Ok(None);
@@ -103,6 +103,18 @@ impl Binder<'_> {
             _ => Ok(cast),
         }
         .map(Some)
+    }
+
+    /// Like [`coerce`](Self::coerce), for a value that the statement stores in a column of this type.
+    pub(super) fn coerce_to_column(
+        &mut self,
+        typed: Typed,
+        column: DeclaredType,
+    ) -> Result<Option<Typed>, DbError> {
+        match self.assign_carried_in_setup(&typed, column) {
+            None => self.coerce(typed, column, Context::Assignment),
+            assigned => Ok(assigned),
+        }
     }
 
     /// Inserts the cast, unless it is a no-op.
@@ -315,7 +327,7 @@ impl Binder<'_> {
     ) -> Result<Typed, DbError> {
         let ty = typed.ty;
         let at = typed.at;
-        match self.coerce(typed, column.declared, Context::Assignment)? {
+        match self.coerce_to_column(typed, column.declared)? {
             Some(typed) => Ok(typed),
             None => error(
                 "42804",
@@ -347,7 +359,7 @@ impl Binder<'_> {
             Ok(common) => common,
             Err((a, b)) => {
                 let at = list.iter().find(|t| t.ty == b).map_or(self.begin, |t| t.at);
-                super::carried::reject("this cast", [a, b], at)?;
+                self.reject_carried_cast(a, b, at)?;
                 return error(
                     "42804",
                     format!(

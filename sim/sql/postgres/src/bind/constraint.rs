@@ -18,6 +18,7 @@ use crate::plan::catalog::{
 use crate::plan::ddl::NewForeignKey;
 use crate::plan::expr::Expr;
 use crate::plan::types::coerce::{Context, can_coerce};
+use crate::plan::types::extension::carried_in;
 use crate::plan::types::{Type, citext};
 use crate::plan::unmodeled::ObjectKind;
 use crate::plan::walk;
@@ -356,21 +357,22 @@ impl Binder<'_> {
     fn check_comparable(&self, name: &str, child: &Column, parent: &Column) -> Result<(), DbError> {
         let a = child.declared.ty;
         let b = parent.declared.ty;
-        let is_isolated = |c: &Column| {
-            c.unmodeled_type
-                .as_deref()
-                .is_some_and(|ty| ISOLATED_TYPES.contains(&ty))
+        let type_name = |c: &Column| match &c.unmodeled_type {
+            Some(ty) => ty.to_string(),
+            None => self.type_name(c.declared.ty),
         };
-        let is_comparable = match (&child.unmodeled, &parent.unmodeled) {
-            (None, None) => {
+        let is_modeled = |c: &Column| c.unmodeled.is_none() && carried_in(c.declared.ty).is_none();
+        let is_isolated = |c: &Column| ISOLATED_TYPES.contains(&type_name(c).as_str());
+        let is_comparable = match (is_modeled(child), is_modeled(parent)) {
+            (true, true) => {
                 let is_lossy =
                     matches!(a, Type::Numeric | Type::Float4 | Type::Float8) && b != Type::Float4;
                 a == b
                     || can_coerce(a, b, Context::Implicit)
                     || (can_coerce(b, a, Context::Implicit) && !is_lossy)
             }
-            (Some(_), Some(_)) => {
-                let is_array = |c: &Column| c.unmodeled_type.iter().any(|ty| ty.ends_with("[]"));
+            (false, false) => {
+                let is_array = |c: &Column| type_name(c).ends_with("[]");
                 !(is_isolated(child) && is_array(parent) || is_array(child) && is_isolated(parent))
             }
             _ => !is_isolated(child) && !is_isolated(parent),
@@ -378,10 +380,7 @@ impl Binder<'_> {
         if is_comparable {
             return Ok(());
         }
-        let [a, b] = [child, parent].map(|column| match &column.unmodeled_type {
-            Some(ty) => ty.to_string(),
-            None => self.type_name(column.declared.ty),
-        });
+        let [a, b] = [child, parent].map(type_name);
         let detail = format!(
             "Key columns \"{}\" and \"{}\" are of incompatible types: {a} and {b}.",
             child.name, parent.name

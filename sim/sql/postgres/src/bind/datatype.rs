@@ -7,7 +7,8 @@ use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInf
 
 use super::{Binder, error, ident, reject_if, unsupported};
 use crate::plan::catalog::Relation;
-use crate::plan::oid::find_extension_type;
+use crate::plan::oid::{builtin_named, find_extension_type};
+use crate::plan::types::extension::CatalogType;
 use crate::plan::types::{DeclaredType, Modifier, RegKind, Type, composite, range};
 
 /// The modeled array types. An array's element type must have a `'static` lifetime.
@@ -180,7 +181,7 @@ impl Binder<'_> {
                 ) {
                     return error("42704", format!("type \"{name}\" does not exist"), at);
                 }
-                unsupported(format!("the type {name}"), at)
+                plain(self.stored_builtin(self.builtin_with_keywords(&name), &name, at)?)
             }
         }
     }
@@ -189,6 +190,10 @@ impl Binder<'_> {
         let name = parts.last().map_or("", String::as_str);
         let schema = parts.len().checked_sub(2).map(|at| parts[at].as_str());
         let of_extension = |name| find_extension_type(schema, name, self.catalog);
+        let builtin = || {
+            let ty = builtin_named(name).and_then(|ty| CatalogType::with_oid(ty.oid));
+            self.stored_builtin(ty, name, at)
+        };
         let ty = match name {
             "xid" => Type::Xid,
             "xid8" => Type::Xid8,
@@ -231,9 +236,7 @@ impl Binder<'_> {
             "serial" | "bigserial" | "smallserial" | "serial4" | "serial8" | "serial2" => {
                 return error("42704", format!("type \"{name}\" does not exist"), at);
             }
-            "money" | "varbit" | "timetz" | "xml" | "numrange" | "tsvector" | "point" => {
-                return unsupported(format!("the type {name}"), at);
-            }
+            "money" | "varbit" | "timetz" | "xml" | "numrange" | "tsvector" | "point" => builtin()?,
             _ if let Some((_, element)) = range::ELEMENTS.iter().find(|(of, _)| *of == name) => {
                 Type::Range(element)
             }
@@ -245,9 +248,7 @@ impl Binder<'_> {
                     }
                     Type::Row(table.row_type())
                 }
-                None if super::builtins::has_type(schema, name) => {
-                    return unsupported(format!("the type {name}"), at);
-                }
+                None if super::builtins::has_type(schema, name) => builtin()?,
                 None if self.catalog.domain(schema, name).is_some() => {
                     return unsupported(format!("the domain {name} outside a table column"), at);
                 }

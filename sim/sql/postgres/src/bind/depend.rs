@@ -120,7 +120,8 @@ impl Binder<'_> {
             function: HostFunction::Unmodeled,
             args,
         }) = &column.default
-            && let [Expr::Const(description)] = &args[..]
+            && let [Expr::Const(description), value_in_setup @ ..] = &args[..]
+            && (value_in_setup.is_empty() || !self.catalog.is_loading())
         {
             self.depend_on(description.as_str().unwrap_or_default());
         }

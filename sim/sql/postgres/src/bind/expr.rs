@@ -337,9 +337,14 @@ impl Binder<'_> {
     }
 
     fn unary(&mut self, op: UnaryOperator, inner: &ast::Expr, at: usize) -> Result<Typed, DbError> {
+        let operand = |this: &mut Self| {
+            let typed = this.expr(inner)?;
+            super::carried::reject(format_args!("the operator {op}"), [typed.ty], at)
+                .map(|()| typed)
+        };
         match op {
             UnaryOperator::Not => {
-                let typed = self.expr(inner)?;
+                let typed = operand(self)?;
                 let expr = self.condition(typed, "NOT")?;
                 Ok(Typed::new(Expr::Not(Box::new(expr)), Type::Bool, at))
             }
@@ -350,11 +355,11 @@ impl Binder<'_> {
                 {
                     return self.number(&format!("-{text}"), at);
                 }
-                let typed = self.expr(inner)?;
+                let typed = operand(self)?;
                 self.negate(typed, at)
             }
             UnaryOperator::Plus => {
-                let typed = self.expr(inner)?;
+                let typed = operand(self)?;
                 match typed.ty {
                     Type::Int2
                     | Type::Int4
@@ -371,7 +376,7 @@ impl Binder<'_> {
                 }
             }
             UnaryOperator::BitwiseNot => {
-                let typed = self.expr(inner)?;
+                let typed = operand(self)?;
                 match typed.ty {
                     Type::Int2 | Type::Int4 | Type::Int8 => {
                         let expr = Expr::Call {

@@ -8,7 +8,7 @@ use Type::{
 use super::operator::{Candidate, Implementation, candidate};
 use crate::plan::expr::function::{Arithmetic, Rounding, Side};
 use crate::plan::expr::{Function, HostFunction};
-use crate::plan::types::extension::ExtensionType;
+use crate::plan::types::extension::CatalogType;
 use crate::plan::types::{Type, range};
 
 /// `text[]`.
@@ -50,7 +50,7 @@ pub(super) fn of_extension(name: &str) -> Option<(&'static str, Vec<Candidate>)>
     let function = match name {
         "gen_random_uuid" => return Some(("pgcrypto", vec![random()])),
         "hstore" => {
-            let result = Type::Carried(ExtensionType::named(name)?);
+            let result = Type::Carried(CatalogType::named(name)?);
             let overloads =
                 [Text, TEXT_ARRAY].map(|ty| pure(&[ty, ty], result, Function::MakeHstore));
             return Some(("hstore", overloads.into()));

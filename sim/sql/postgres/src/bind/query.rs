@@ -323,7 +323,7 @@ impl<'c> Binder<'c> {
                     for typed in &mut column {
                         let plain = typed.clone();
                         *typed = self
-                            .coerce(typed.clone(), *declared, Context::Assignment)?
+                            .coerce_to_column(typed.clone(), *declared)?
                             .unwrap_or(plain);
                     }
                     declared.ty
@@ -404,7 +404,7 @@ impl<'c> Binder<'c> {
             let ty = match common_type(&[a, b]) {
                 Ok(ty) => ty,
                 Err((a, b)) => {
-                    super::carried::reject("this cast", [a, b], self.begin)?;
+                    self.reject_carried_cast(a, b, self.begin)?;
                     return error(
                         "42804",
                         format!(

@@ -316,12 +316,25 @@ impl Binder<'_> {
                 opaque_value()
             });
         }
+        // A dump writes `DEFAULT ''::tsvector`, although the catalog has no column of that type yet.
+        let tree = match tree {
+            ast::Expr::Cast {
+                expr, data_type, ..
+            } if matches!(**expr, ast::Expr::Value(_))
+                && self.carried_column_type(data_type, self.begin) == Some(column.declared.ty) =>
+            {
+                expr
+            }
+            _ => tree,
+        };
         let default = self.attempt(|this| this.default_expr(column, tree))?;
         Ok(default.unwrap_or_else(|reason| {
             let description = format!("the default of {table}.{} ({reason})", column.name);
+            let mut args = vec![Expr::Const(Value::text(description))];
+            args.extend(super::carried::default_in_setup(column.declared.ty));
             Expr::Host {
                 function: HostFunction::Unmodeled,
-                args: vec![Expr::Const(Value::text(description))],
+                args,
             }
         }))
     }

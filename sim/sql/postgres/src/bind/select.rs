@@ -23,7 +23,6 @@ use crate::plan::query::{
     Source,
 };
 use crate::plan::routine::{Returns, Routine};
-use crate::plan::types::coerce::Context;
 use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
 
@@ -422,7 +421,7 @@ impl Binder<'_> {
             let plain = typed.clone();
             if let Some(declared) = expected.get(i) {
                 *typed = self
-                    .coerce(plain.clone(), *declared, Context::Assignment)?
+                    .coerce_to_column(plain.clone(), *declared)?
                     .unwrap_or(plain);
             } else if !keep_untyped {
                 *typed = self.resolve_unknown(plain)?;

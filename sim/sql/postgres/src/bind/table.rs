@@ -378,6 +378,9 @@ impl Binder<'_> {
         }
         match self.attempt(|this| this.data_type(ty, at))? {
             Ok(declared) => column.declared = declared,
+            Err(_) if let Some(ty) = self.carried_column_type(ty, at) => {
+                column.declared = ty.into()
+            }
             Err(_) => {
                 let name = ty.to_string().to_lowercase();
                 make_opaque(&mut column, &format!("the type {name}"));

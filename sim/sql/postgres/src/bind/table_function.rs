@@ -226,6 +226,7 @@ impl Binder<'_> {
             let mut array = super::system::as_array(array).0;
             self.resolve_param_type(&mut array);
             let Type::Array(element) = array.ty else {
+                super::carried::reject("the function unnest", [array.ty], at)?;
                 return error(
                     "42883",
                     format!(

@@ -4,11 +4,12 @@
 //! relation, enum type, function and schema. Objects that belong to one of these, such as a table's
 //! row type and its constraints, have an OID that is [`derived`] from it.
 
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use super::catalog::{Catalog, Domain, Relation, RelationId};
 use super::qualified::{self, full_name, quote_identifier};
-use super::types::extension::ExtensionType;
+use super::types::extension::CatalogType;
 use super::types::{DeclaredType, EnumId, Modifier, Type};
 use super::unmodeled::ObjectKind;
 
@@ -42,18 +43,14 @@ const HEADER_BYTES: i32 = 4;
 /// The bits of an `interval` modifier that select all fields (`INTERVAL_FULL_RANGE`).
 const ALL_INTERVAL_FIELDS: i32 = 0x7fff << 16;
 
-/// The OID of the first [`ExtensionType`]. The OIDs above those types are left for domains.
-const FIRST_EXTENSION_TYPE: u32 = LAST_STORED - 16_384;
-
-/// Returns the OID of a type of an extension, which is the same in every simulated database.
-pub fn of_extension_type(ty: ExtensionType) -> u32 {
-    FIRST_EXTENSION_TYPE + u32::from(ty.0)
-}
+/// The OIDs of the types of extensions. The OIDs above them are left for domains.
+pub(super) const EXTENSION_TYPES: Range<u32> = LAST_STORED - 16_384..LAST_STORED - 8_192;
 
 /// Returns the type of an extension that has this OID.
-pub fn extension_type(oid: u32) -> Option<ExtensionType> {
-    let at = oid.checked_sub(FIRST_EXTENSION_TYPE)?;
-    ExtensionType::all().nth(at as usize)
+pub fn extension_type(oid: u32) -> Option<CatalogType> {
+    EXTENSION_TYPES
+        .contains(&oid)
+        .then(|| CatalogType::with_oid(oid))?
 }
 
 /// Looks up a type of an installed extension by its `typname`, in `schema` or on the search path.
@@ -61,9 +58,9 @@ pub fn find_extension_type(
     schema: Option<&str>,
     name: &str,
     catalog: &dyn Catalog,
-) -> Option<ExtensionType> {
-    ExtensionType::named(name)
-        .filter(|ty| catalog.has_extension_in(schema, ty.definition().extension))
+) -> Option<CatalogType> {
+    CatalogType::of_extensions(catalog)
+        .find(|ty| ty.name() == name && catalog.has_extension_in(schema, ty.definition().extension))
 }
 
 /// Returns the OID of the dependent object in slot `slot` of `owner`.
@@ -187,8 +184,8 @@ pub fn of_type(ty: Type, catalog: &dyn Catalog) -> u32 {
     match ty {
         Type::Array(element) => array_type(of_type(*element, catalog)),
         Type::Enum(id) => id.0,
-        Type::Citext => of_extension_type(ExtensionType::CITEXT),
-        Type::Carried(ty) => of_extension_type(ty),
+        Type::Citext => CatalogType::citext().oid(),
+        Type::Carried(ty) => ty.oid(),
         Type::Row(row) => catalog.row_type_owner(row).map_or(RECORD, row_type),
         other => builtin_named(other.internal_name()).map_or(0, |ty| ty.oid),
     }
@@ -340,7 +337,7 @@ pub fn find_type(schema: Option<&str>, name: &str, catalog: &dyn Catalog) -> Opt
     if let Some(ty) =
         find_extension_type(schema, name, catalog).filter(|ty| ty.definition().is_base)
     {
-        return Some(of_extension_type(ty));
+        return Some(ty.oid());
     }
     if let Some(domain) = catalog.domain(schema, name) {
         return Some(of_domain(&domain, catalog));

@@ -13,7 +13,7 @@ use rowlock_sql_postgres::plan::deparsed::referenced_columns;
 use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::oid::{self, BuiltinType, FIRST_FREE_SLOT, SLOTS};
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
-use rowlock_sql_postgres::plan::types::extension::ExtensionType;
+use rowlock_sql_postgres::plan::types::extension::CatalogType;
 use rowlock_sql_postgres::plan::types::{DeclaredType, Type};
 use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
@@ -680,11 +680,11 @@ pub(super) fn type_functions(schema: &Schema) -> Vec<(&'static str, u32)> {
 
 /// Returns the base types of the installed extensions.
 fn extension_types(schema: &Schema) -> impl Iterator<Item = TypeEntry<'_>> {
-    let base_types = ExtensionType::all().filter(|ty| ty.definition().is_base);
+    let base_types = CatalogType::of_extensions(schema).filter(|ty| ty.definition().is_base);
     base_types.filter_map(|ty| {
         let definition = ty.definition();
         let namespace = schema.extensions.get(definition.extension)?;
-        let oid = oid::of_extension_type(ty);
+        let oid = ty.oid();
         let text = layout_of("text");
         let like = BuiltinType {
             length: definition.length,
@@ -693,7 +693,7 @@ fn extension_types(schema: &Schema) -> impl Iterator<Item = TypeEntry<'_>> {
             delimiter: definition.delimiter,
             alignment: definition.alignment,
             storage: definition.storage,
-            collation: if ty == ExtensionType::CITEXT {
+            collation: if ty == CatalogType::citext() {
                 text.collation
             } else {
                 0

@@ -264,6 +264,11 @@ pub enum Function {
     },
     /// `hstore(key, value)` or `hstore(keys, values)`.
     MakeHstore,
+    /// Returns a [placeholder](extension::placeholder) of this type instead of its argument.
+    Placeholder(Type),
+    /// Parses a text as this type, with the type modifier in its second argument. Returns a
+    /// [placeholder](extension::placeholder) if that input is not modeled.
+    InputOrPlaceholder(Type),
 }
 
 /// Unwraps an argument that the binder has checked to be an integer.
@@ -425,6 +430,8 @@ impl Function {
             F::MatchArray {
                 ignore_case, all, ..
             } => F::Like(ignore_case).quantify(args[0], args[1], all),
+            F::Placeholder(ty) => Ok(extension::placeholder::new(args[0], ty)),
+            F::InputOrPlaceholder(ty) => extension::placeholder::parse_or_new(args[0], args[1], ty),
             F::MakeHstore => extension::make_hstore(args[0], args[1]),
             F::RowField(at, ty) => composite::field(string(args[0]), at, ty),
             F::RowIsNull(negated) => Ok(Value::Bool(match args[0] {

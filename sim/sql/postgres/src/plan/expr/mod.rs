@@ -535,6 +535,7 @@ pub enum HostFunction {
     SetVal,
     /// An expression that is not modeled. Evaluating it is unsupported, for the reason in its
     /// argument.
+    /// If there is a second argument, the setup gets that value instead.
     Unmodeled,
     /// `lastval()`.
     LastVal,

@@ -6,6 +6,7 @@ use rowlock_engine::{clock, interrupt};
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 
+use super::extension::{carried_in, placeholder};
 use super::json::{self, Json};
 use super::{Modifier, Type, bits, coerce, datetime, input, network, number, output, zone};
 use crate::plan::catalog::EnumType;
@@ -56,6 +57,11 @@ fn is_text(ty: Type) -> bool {
 
 fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbError> {
     let from = conversion.from;
+    if let Some(ty) = carried_in(from)
+        && placeholder::is_in(value)
+    {
+        return Err(ty.unreadable());
+    }
     let to = conversion.to;
     Ok(match (value, to) {
         (Value::Text(s), _) if is_text(from) && !is_text(to) => from_text(s, conversion)?,
@@ -265,6 +271,7 @@ fn apply_modifier(
                 .collect();
             Value::Array(items?.into())
         }
+        (value, _) if matches!(ty, Type::Carried(_)) && placeholder::is_in(&value) => value,
         (Value::Text(s), _) if let Type::Carried(ty) = ty => Value::text(ty.fit(&s, modifier)?),
         (Value::Text(s), Modifier::Length(length)) if ty == Type::Bit => {
             Value::text(bits::fit(&s, length as usize, explicit)?)

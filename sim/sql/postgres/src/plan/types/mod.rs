@@ -113,8 +113,8 @@ pub enum Type {
     Cidr,
     /// `macaddr`.
     MacAddr,
-    /// A type of an [`extension`] whose values can be stored and returned, but not operated on.
-    Carried(extension::ExtensionType),
+    /// A type whose values can be stored and returned, but not operated on. See [`extension`].
+    Carried(extension::CatalogType),
 }
 
 /// The kinds of objects that an object identifier type can name (manual, "Object Identifier
