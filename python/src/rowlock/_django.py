@@ -43,11 +43,12 @@ def redirect() -> None:
             _inherited.append(connections[alias])
             del connections[alias]
     vendor = vendor_of(os.environ["DATABASE_URL"])
+    files: dict[str, int] = {}
     for settings in all_settings(connections):
         engine = _engine(settings, vendor)
         options = settings["OPTIONS"] if engine == settings["ENGINE"] else {}
         if vendor == "sqlite":
-            settings["NAME"] = sqlite_file_for(settings["NAME"])
+            settings["NAME"] = sqlite_file_for(settings["NAME"], files)
         settings.update(
             {key: os.environ[variable] for key, variable in _VARIABLES[vendor].items()},
             ENGINE=engine,

@@ -23,17 +23,16 @@ SERVER_OPTIONS = (
     "user",
 )
 
-_sqlite_files: dict[str, int] = {}
 
-
-def sqlite_file_for(configured: object) -> str:
+def sqlite_file_for(configured: object, numbers: dict[str, int]) -> str:
     """Returns the file that replaces a configured SQLite file. The first one is the checked file.
 
     Two databases in one file would wait for each other's locks, so each gets a file of its own.
+    `numbers` remembers the files of one framework between calls.
     """
     if str(configured).lstrip("/").startswith(os.environ["DATABASE_PATH"].lstrip("/")):
         return str(configured)
-    number = _sqlite_files.setdefault(os.path.abspath(str(configured)), len(_sqlite_files))
+    number = numbers.setdefault(os.path.abspath(str(configured)), len(numbers))
     return os.environ["DATABASE_PATH"] + (f".{number}" if number else "")
 
 

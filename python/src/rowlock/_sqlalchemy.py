@@ -79,7 +79,7 @@ def _redirect(vendor: str, engines: list[Any], registries: list[Any]) -> None:
     engine_class = sqlalchemy.engine.Engine
     url = sqlalchemy.engine.make_url(os.environ["DATABASE_URL"])
     if vendor == "sqlite":
-        connect = functools.partial(_open_file, [engine.dialect for engine in engines])
+        connect = functools.partial(_open_file, [engine.dialect for engine in engines], {})
     else:
         connect = functools.partial(_connect, url)
     # This also covers the engines that the function creates from a URL that was read earlier.
@@ -133,11 +133,16 @@ def _connect(url: Any, dialect: Any, _record: Any, args: list[Any], params: dict
 
 
 def _open_file(
-    inherited_dialects: list[Any], dialect: Any, _record: Any, args: list[Any], _params: Any
+    inherited_dialects: list[Any],
+    files: dict[str, int],
+    dialect: Any,
+    _record: Any,
+    args: list[Any],
+    _params: Any,
 ) -> None:
     """Like `_connect`, for SQLite. A database that the function creates in memory stays there."""
     if _is_for(dialect, "sqlite") and (dialect in inherited_dialects or args[0] != ":memory:"):
-        args[0] = sqlite_file_for(args[0])
+        args[0] = sqlite_file_for(args[0], files)
 
 
 def _is_for(dialect: Any, vendor: str) -> bool:
