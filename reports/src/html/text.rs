@@ -81,7 +81,15 @@ impl<'a> View<'a> {
 
     /// Returns the label of a lock's owner.
     pub(super) fn owner(&self, id: Option<SessionId>) -> &'a str {
-        id.map_or("prepared transaction", |id| self.label(id))
+        let mut actions = self.run.steps.iter().flat_map(|step| &step.actions);
+        match id {
+            Some(id) => self.label(id),
+            // Behind a pooler, a lock can also stay on a server connection that is not in use.
+            None if actions.any(|action| matches!(action.frame.kind, EventKind::Route(_))) => {
+                "no client"
+            }
+            None => "prepared transaction",
+        }
     }
 
     /// Returns the class that selects the color of a session, or of a transaction whose label
