@@ -1,10 +1,13 @@
 """Checks functions that share a SQLite file through the fixture."""
 
 import platform
+import time
 from functools import partial
 
 import pytest
 from sqlalchemy import create_engine
+
+from rowlock._drivers import sqlite_file_for
 
 pytestmark = pytest.mark.skipif(
     (platform.system(), platform.machine()) != ("Linux", "x86_64"), reason="needs the supervisor"
@@ -19,7 +22,16 @@ def claim(*, engine, locks):
         if locks:
             connection.exec_driver_sql("BEGIN IMMEDIATE")
         for (job,) in connection.exec_driver_sql("SELECT id FROM job WHERE runs = 0").all():
+            # The stack logger must add no step after a sleep, or the report would lose its lines.
+            time.sleep(1)
             connection.exec_driver_sql("UPDATE job SET runs = runs + 1 WHERE id = ?", (job,))
+
+
+def test_two_configured_files_stay_separate(monkeypatch):
+    monkeypatch.setenv("DATABASE_PATH", "/run/checked.db")
+    numbers = {}
+    files = [sqlite_file_for(name, numbers) for name in ("a", "b", "./a", "/run/checked.db")]
+    assert files == ["/run/checked.db", "/run/checked.db.1", "/run/checked.db", "/run/checked.db"]
 
 
 @pytest.mark.parametrize("locks", [False, True])

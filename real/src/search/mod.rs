@@ -332,6 +332,8 @@ fn with_runner<T>(
             probes: true,
             sleeps: case.bounds.sleeps,
             may_start_late: case.bounds.delays > Some(0),
+            // This is the resolution of SQLite's clock.
+            step_time: Duration::from_millis(1),
         };
     }
     if let Some(test) = test {

@@ -1,16 +1,15 @@
-//! Lets the query of a property see the time of the programs, whose clocks can be ahead of the real one.
+//! Lets the query of a property see the virtual time of the programs.
 //!
 //! See "Date And Time Functions" in the SQLite manual for the ways in which SQL reads the clock.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::Statement;
 
-/// Rewrites a query so that each of its readings of the clock is later by `lead`.
-pub(super) fn put_forward(sql: &str, lead: Duration) -> String {
-    let now = format!("julianday('now', '+{:.3} seconds')", lead.as_secs_f64());
+/// Rewrites a query so that each of its readings of the clock gives a time, in microseconds since the Unix epoch.
+pub(super) fn at_time(sql: &str, micros: i64) -> String {
+    let now = format!("julianday({} / 1e3, 'unixepoch')", micros / 1_000);
     let statements = Statement::batch(sql, Dialect::Sqlite);
     let mut edits = Vec::from_iter(statements.flat_map(|statement| replacements(&statement, &now)));
     edits.sort_by_key(|(bytes, _)| bytes.start);
@@ -64,33 +63,23 @@ fn replacements(statement: &Statement<'_>, now: &str) -> Vec<(Range<usize>, Stri
 mod tests {
     use super::*;
 
-    /// SQLite reads the clock once for a whole statement, so the comparisons are exact.
     #[test]
-    fn every_reading_of_the_clock_is_put_forward() {
+    fn every_reading_of_the_clock_gives_the_virtual_time() {
         let connection = rusqlite::Connection::open_in_memory().unwrap();
         for (written, expected) in [
-            ("CURRENT_TIMESTAMP", "datetime('now', '+25 hours')"),
+            ("CURRENT_TIMESTAMP", "'1970-01-02 01:00:00'"),
+            ("current_date || current_time", "'1970-01-0201:00:00'"),
+            ("unixepoch()", "90000"),
+            ("unixepoch('subsec')", "90000.25"),
+            ("strftime('%s')", "'90000'"),
+            ("strftime('%s', datetime('NOW', '-25 hours'))", "'0'"),
             (
-                "current_date || ' ' || current_time",
-                "datetime('now', '+25 hours')",
-            ),
-            ("unixepoch() - 90000", "unixepoch()"),
-            (
-                "unixepoch('subsec')",
-                "unixepoch('now', '+25 hours', 'subsec')",
-            ),
-            ("strftime('%s') - 90000", "unixepoch()"),
-            (
-                "strftime('%s', datetime('NOW', '-25 hours'))",
-                "strftime('%s')",
-            ),
-            (
-                "timediff('now', '2020-01-01')",
-                "timediff(julianday('now', '+25 hours'), '2020-01-01')",
+                "timediff('now', '1970-01-02')",
+                "'+0000-00-00 01:00:00.250'",
             ),
             ("date('2020-01-01') || upper('now')", "'2020-01-01NOW'"),
         ] {
-            let rewritten = put_forward(&format!("SELECT {written}"), Duration::from_secs(90_000));
+            let rewritten = at_time(&format!("SELECT {written}"), 90_000_250_000);
             let sql = format!("SELECT ({rewritten}) = {expected}");
             assert_eq!(
                 connection.query_row(&sql, [], |row| row.get(0)),

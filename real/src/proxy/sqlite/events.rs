@@ -61,6 +61,11 @@ fn is_calculation(sql: &str) -> bool {
     statement.is_some_and(|query| query.verb() == Verb::Select && !query.has_phrase(&["from"]))
 }
 
+fn may_commit(sql: &str) -> bool {
+    let mut statements = sql_text::Statement::batch(sql, Dialect::Sqlite);
+    statements.any(|statement| statement.verb().is_write() || statement.ends_transaction())
+}
+
 fn described(text: &str) -> Statement {
     ClientAction::UseFile(text.into()).to_statement()
 }
@@ -71,26 +76,26 @@ impl Execution<'_> {
         let mover = self.file.as_mut().filter(|file| file.mover.0 == process);
         let stop = mover.and_then(|file| file.mover.1.take());
         let actor = self.file_label(process, stop.as_ref().and_then(|stop| stop.connection));
-        for (logged, result) in step.results() {
-            if let Err(error) = &result {
-                self.activity.last_errors.insert(process, error.clone());
-            } else if is_calculation(&logged.sql) {
-                continue;
-            }
-            self.record_statement(process, &actor, logged, Outcome::from_result(&result));
-        }
-        let mut stops = self.stops(process).into_iter();
-        let next = stop.and_then(|stop| stops.find(|next| next.thread == stop.thread));
-        let blockers = next.into_iter().flat_map(|next| next.blockers);
-        let blockers = Vec::from_iter(
-            blockers.map(|(owner, number)| self.file_label(owner, Some(number)).to_string()),
-        );
+        // The statements after the commit have taken no lock, like a plain `BEGIN`.
+        let mut results = Vec::from_iter(step.results());
+        let commit = results
+            .iter()
+            .rposition(|(logged, _)| may_commit(&logged.sql));
+        let after_commit = results.split_off(commit.map_or(results.len(), |at| at + 1));
+        self.record_results(process, &actor, results);
         let describe = |run: &mut Self, text: &str, outcome| {
             run.record_step(process, &actor, described(text), outcome, CallStack::new());
         };
         for text in step.changes.iter().flat_map(TableChange::describe) {
             describe(self, &format!("committed: {text}"), None);
         }
+        self.record_results(process, &actor, after_commit);
+        let mut stops = self.stops(process).into_iter();
+        let next = stop.and_then(|stop| stops.find(|next| next.thread == stop.thread));
+        let blockers = next.into_iter().flat_map(|next| next.blockers);
+        let blockers = Vec::from_iter(
+            blockers.map(|(owner, number)| self.file_label(owner, Some(number)).to_string()),
+        );
         if let Some(error) = step.unlogged_refusal() {
             describe(self, "lock the database", Some(Outcome::Failed(error)));
         } else if !blockers.is_empty() && step.accesses.refusal.is_none() {
@@ -103,12 +108,28 @@ impl Execution<'_> {
         } else if let Some(text) = step.describe_locks() {
             describe(self, text, None);
         }
-        if !step.accesses.slept.is_zero() {
-            let ms = (step.accesses.slept.as_secs_f64() * 1e3).round() as u64;
+        if !step.slept.is_zero() {
+            let ms = (step.slept.as_secs_f64() * 1e3).round() as u64;
             // It has no statement, so that it does not count as work of the program.
             let (id, number) = self.next_request(process);
             let event = self.record(Choice::Step(id, number), actor, None);
             self.events[event].step = Some(format!("(sleep for {})", duration_text(ms)).into());
+        }
+    }
+
+    fn record_results(
+        &mut self,
+        process: usize,
+        actor: &Arc<str>,
+        results: Vec<(&SqliteStatement, Result<QueryResult, DbError>)>,
+    ) {
+        for (logged, result) in results {
+            if let Err(error) = &result {
+                self.activity.last_errors.insert(process, error.clone());
+            } else if is_calculation(&logged.sql) {
+                continue;
+            }
+            self.record_statement(process, actor, logged, Outcome::from_result(&result));
         }
     }
 

@@ -34,6 +34,7 @@ use super::dbms::sqlite::{Sqlite, unusable};
 use super::driver::Input;
 use super::execution::Execution;
 use super::process::Phase;
+use super::recording::now_micros;
 use crate::error::from_io;
 use crate::halt::{Halt, ProxyError, Retry};
 
@@ -42,6 +43,8 @@ use crate::halt::{Halt, ProxyError, Retry};
 pub(crate) struct FileStep {
     pub(crate) process: usize,
     pub(crate) accesses: Accesses,
+    /// How long the process has slept.
+    pub(crate) slept: Duration,
     /// The statements that have ended, and those in progress. Only a stack logger shows any.
     pub(crate) statements: Vec<SqliteStatement>,
     /// The changes that it has committed.
@@ -101,9 +104,11 @@ pub(crate) struct FileRun<'a> {
 impl<'a> FileRun<'a> {
     /// Starts from the initial state of the database.
     pub(super) fn new(dbms: &'a Sqlite, rules: StopRules) -> Result<FileRun<'a>, Halt> {
+        // From a whole millisecond, the readings of a clock are rounded in the same way in every run.
+        let start = Duration::from_millis(now_micros().unsigned_abs().div_ceil(1_000));
         Ok(FileRun {
             dbms,
-            scheduled: ScheduledFile::new(dbms.path(), rules),
+            scheduled: ScheduledFile::new(dbms.path(), rules, start),
             copy: dbms.copy_template()?,
             installed: None,
             directory: None,
@@ -165,8 +170,13 @@ impl<'a> FileRun<'a> {
 
     /// Runs a query on the committed rows, at the time of the programs.
     pub(super) fn query(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        let lead = self.scheduled.scheduler().clock_lead();
-        self.copy.query(&clock::put_forward(sql, lead), args)
+        self.copy
+            .query(&clock::at_time(sql, self.now_micros()), args)
+    }
+
+    /// Returns the virtual time of day, in microseconds since the Unix epoch.
+    pub(crate) fn now_micros(&self) -> i64 {
+        self.scheduled.scheduler().time().as_micros() as i64
     }
 
     /// See [`Dbms::skip_keys`](super::dbms::Dbms::skip_keys). No program may have started.
@@ -285,6 +295,7 @@ impl Execution<'_> {
                 is_writing: scheduled.scheduler().is_writing(process),
                 ..FileStep::default()
             };
+            step.slept = scheduled.scheduler().take_sleep(process);
             if process == mover {
                 step.accesses = std::mem::take(&mut accesses);
             }

@@ -37,6 +37,10 @@ use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories, Reuse};
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::warm::Pair;
 
+/// The number of different lengths that a step has in the serial runs of programs on SQLite. They are few, so that
+/// no lease expires because of them.
+const STEP_TIMES: u32 = 7;
+
 /// Sees a concurrent run before its sessions end, and may change its record.
 type Inspect = Rc<dyn Fn(&mut Execution<'_>, &mut RunRecord) -> Result<(), Halt>>;
 
@@ -166,11 +170,12 @@ impl Runner for ServerRunner<'_> {
     fn run_serial(&mut self, plan: &SerialPlan<'_>) -> Result<SerialRecord, Halt> {
         let case = self.case;
         let mut policy = self.serial_policy();
-        // The judge learns which values are random by comparing serial runs.
+        // The judge learns which values are random, or are measured durations, by comparing serial runs.
         for number in &mut policy.seeds {
             *number = seed::in_later_check(*number, self.serial_runs);
         }
         self.serial_runs += 1;
+        policy.stop_rules.step_time *= 1 + self.serial_runs as u32 % STEP_TIMES;
         // Only a scan records the reactions of its serial runs, since it reuses every reaction at once.
         let processes = self.test.map_or(Processes::Unrecorded, |_| plan.processes);
         self.histories.reuse = Reuse::Never;

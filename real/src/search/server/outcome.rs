@@ -8,6 +8,7 @@ use rowlock_scenarios::Case;
 use crate::halt::Halt;
 use crate::proxy::execution::Execution;
 use crate::proxy::recording::now_micros;
+use crate::proxy::sqlite::FileRun;
 
 /// The tables and the time at which a run started.
 #[derive(Clone, Debug)]
@@ -17,12 +18,19 @@ pub(super) struct Start {
 }
 
 impl Execution<'_> {
+    /// Returns the time of day that the programs see, in microseconds since the Unix epoch.
+    fn program_time(&self) -> i64 {
+        self.file
+            .as_ref()
+            .map_or_else(now_micros, FileRun::now_micros)
+    }
+
     /// Starts to record the parts of an [outcome](Self::outcome).
     pub(super) fn record_outcome(&mut self) -> Result<Start, Halt> {
         self.log_commits();
         Ok(Start {
             tables: self.initial_tables()?,
-            micros: now_micros(),
+            micros: self.program_time(),
         })
     }
 
@@ -93,17 +101,13 @@ impl Execution<'_> {
             }
             processes.push(participant);
         }
-        let lead = self
-            .file
-            .as_ref()
-            .map(|file| file.scheduled.scheduler().clock_lead());
         Ok(Run {
             initial: Arc::clone(&start.tables),
             tables: self.tables()?,
             events,
             processes,
             start_micros: start.micros,
-            end_micros: now_micros() + lead.unwrap_or_default().as_micros() as i64,
+            end_micros: now_micros().max(self.program_time()),
         })
     }
 }

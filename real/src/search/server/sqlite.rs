@@ -16,14 +16,17 @@ use crate::search::run::{Footprint, Move, Object, Pattern};
 /// with the writes to other tables. That spares the search the orders of most statements at a program's start.
 fn footprint_of(
     FileStep {
-        accesses, tables, ..
+        accesses,
+        tables,
+        slept,
+        ..
     }: &FileStep,
 ) -> Footprint {
     let mut footprint = Footprint::default();
     footprint.is_global = accesses.has_locked_other_file;
     let is_write = accesses.has_written || accesses.conflicts_with_readers;
     // Sleeps commute with each other, but not with a step that catches up with them.
-    if !accesses.slept.is_zero() || accesses.has_caught_up {
+    if !slept.is_zero() || accesses.has_caught_up {
         footprint.add(Object::Clock, accesses.has_caught_up, Pattern::new());
     }
     if is_write && tables.is_none() {

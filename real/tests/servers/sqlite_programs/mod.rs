@@ -64,6 +64,10 @@ pub(crate) fn trials() -> Vec<Trial> {
             "the_first_switch_to_wal_mode_is_not_raced",
             the_first_switch_to_wal_mode_is_not_raced,
         ),
+        long(trial("read_locks_that_are_kept_deadlock", || {
+            let script = format!("PRAGMA locking_mode = EXCLUSIVE | {CLAIM}");
+            expect("DELETE", NEVER_TWICE, &[&*script; 2], LOCKED);
+        })),
         long(trial("finds_the_outcomes_of_all_orders", || {
             (140..152).for_each(enumeration::compare)
         })),
@@ -316,6 +320,11 @@ fn the_judge_compares_rows_apart_from_their_generated_keys(journal: &str) {
         &["INSERT INTO t (n) VALUES (3) | INSERT INTO t (n) VALUES (4)"; 2],
         HOLDS,
     );
+    let now = "CAST(unixepoch('subsec') * 1000 AS INT)";
+    let timed = format!(
+        "SELECT {now} FROM t | UPDATE t SET n = n + 1 | INSERT INTO u VALUES ({now} - $last)"
+    );
+    expect(journal, keys, &[&*timed; 2], HOLDS);
     let add = |amount: u32| format!("SELECT n FROM t | UPDATE t SET n = $last + {amount}");
     expect(journal, keys, &[&add(1), &add(2)], &["Violated", "Lost"]);
     // Without the statements, an update to the same value looks like one that has matched no row.

@@ -316,14 +316,7 @@ impl State {
             return Ok(Answer::Proceed);
         };
         if change.is_own(&view) {
-            // Programs keep files of their own beside a SQLite database, such as lock files.
-            let directory = self
-                .config
-                .sqlite
-                .as_ref()
-                .and_then(|(file, _)| file.path.parent());
-            let is_shared = directory.is_some_and(|directory| change.path.starts_with(directory));
-            return Ok(if is_shared {
+            return Ok(if self.is_beside_sqlite_file(&change.path) {
                 Answer::Change(*call, OnExit::EndChange)
             } else {
                 Answer::Proceed

@@ -174,7 +174,10 @@ impl State {
             }
             _ if reads_wall_clock(call) => Operation::ReadClock,
             libc::SYS_connect if self.may_call_service(call) => Operation::Effect,
-            _ if changed_path(call).is_some_and(|path| file.part(&path).is_none()) => {
+            _ if changed_path(call).is_some_and(|path| {
+                file.part(&path).is_none() && !self.is_rowlocks_file(&path)
+            }) =>
+            {
                 Operation::ChangeOtherFile
             }
             _ => return Ok(None),
@@ -229,6 +232,23 @@ impl State {
         apply(scheduler.decide(caller, operation), call)
     }
 
+    /// Returns whether a path is in the directory of the database, where programs keep lock files, for example.
+    pub(super) fn is_beside_sqlite_file(&self, path: &Path) -> bool {
+        let directory = self
+            .config
+            .sqlite
+            .as_ref()
+            .and_then(|(file, _)| file.path.parent());
+        directory.is_some_and(|directory| path.starts_with(directory))
+    }
+
+    /// Returns whether a path is one like the log of a stack logger. A thread must not stop there, or the run that
+    /// collects the source lines would have other steps than the run that it repeats.
+    fn is_rowlocks_file(&self, path: &Path) -> bool {
+        let mut views = self.config.view.iter();
+        views.any(|view| view.owns(path)) && !self.is_beside_sqlite_file(path)
+    }
+
     fn writes_event(&self, call: &Call) -> bool {
         let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
         let pipe = self.config.event_pipe.as_deref().and_then(identity);
@@ -255,10 +275,10 @@ impl State {
         }
     }
 
-    /// Returns the [lead](super::time::Clock::lead) of the wall clock, if the program is on SQLite.
-    pub(super) fn sqlite_clock_lead(&self, tid: Pid) -> Option<Duration> {
+    /// Reads the time of day from the scheduler, if the program is on SQLite.
+    pub(super) fn read_sqlite_clock(&self, tid: Pid) -> Option<Duration> {
         let (file, caller) = self.sqlite_caller(tid)?;
-        Some(file.scheduler().lead_of(caller))
+        Some(file.scheduler().read_clock(caller))
     }
 
     /// Tells the scheduler that a thread has ended, or has replaced the program of its process.

@@ -110,9 +110,9 @@ pub(super) struct Clock {
     pub(super) elapsed: Duration,
     /// `None` for the real wall clock.
     wall: Option<Duration>,
-    /// If set, the real wall clock is put forward by this much and by `elapsed`, so that sleeps show on it. That
-    /// is right only for a program on SQLite, which shares no clock with a server.
-    pub(super) lead: Option<Duration>,
+    /// If set, the wall clock is this plus `elapsed`, so that sleeps show on it. That is right only for a program
+    /// on SQLite, which shares no clock with a server.
+    wall_at_start: Option<Duration>,
     /// The number of readings by each thread since the wall clock was set.
     wall_ticks: BTreeMap<Pid, u64>,
     pub(super) is_wall_read: bool,
@@ -134,8 +134,8 @@ impl Clock {
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default()
         };
-        let lead = self.lead.map_or(Duration::ZERO, |lead| lead + self.elapsed);
-        self.wall.unwrap_or_else(|| real() + lead)
+        let running = self.wall_at_start.map(|start| start + self.elapsed);
+        self.wall.or(running).unwrap_or_else(real)
     }
 
     fn read_wall(&mut self, tid: Pid) -> Duration {
@@ -195,8 +195,11 @@ impl State {
         let memory = call.memory();
         let [first, second, ..] = call.args;
         self.thread(call.tid).clock_streak = streak.saturating_add(1);
-        if reads_wall_clock(call) {
-            self.clock.lead = self.sqlite_clock_lead(call.tid);
+        if reads_wall_clock(call)
+            && let Some(now) = self.read_sqlite_clock(call.tid)
+        {
+            self.clock.wall_at_start = Some(now - self.clock.elapsed);
+            self.clock.wall_ticks.clear();
         }
         match call.number {
             libc::SYS_time => {

@@ -17,8 +17,11 @@
 //!
 //! # Time
 //!
+//! The time of day is virtual, so that no result depends on the speed of the machine. It advances by a fixed amount
+//! whenever a thread proceeds, and by a microsecond with each reading.
+//!
 //! The caller ends each sleep of a program at once, by moving only that program's clock. So a sleep rules out
-//! no order. A busy timeout runs out if the holder of the lock has slept for as long while it held it, or if
+//! no order. A busy timeout expires if the holder of the lock has slept for as long while it held it, or if
 //! nothing else can move. A program that polls would never let the others finish, so after a few sleeps
 //! without a write, its stop is [postponed](Stop::postponement). The last of those sleeps stands for all the polls
 //! that are left out, so it brings the program's wall clock up to that of the program that has slept longest.
@@ -54,9 +57,9 @@ pub struct ScheduledFile {
 }
 
 impl ScheduledFile {
-    /// Describes a file on which nobody holds a lock yet.
-    pub fn new(path: PathBuf, rules: StopRules) -> ScheduledFile {
-        let scheduler = Arc::new(Mutex::new(LockScheduler::new(rules)));
+    /// Describes a file that has no locks yet. `start` is the time of day at which the run begins, since the Unix epoch.
+    pub fn new(path: PathBuf, rules: StopRules, start: Duration) -> ScheduledFile {
+        let scheduler = Arc::new(Mutex::new(LockScheduler::new(rules, start)));
         ScheduledFile { path, scheduler }
     }
 
@@ -97,6 +100,8 @@ pub struct StopRules {
     /// Whether a program also stops before it first reads the time of day, unless it has stopped earlier. It can
     /// then begin its work after a [delay](LockScheduler::delay).
     pub may_start_late: bool,
+    /// How far the time of day advances whenever a thread proceeds.
+    pub step_time: Duration,
 }
 
 /// A connection: the index of its program, and its position among that program's connections.
@@ -143,8 +148,6 @@ pub struct Accesses {
     /// their caches. It is `None` if those pages are unknown, or if the operations were anything but whole
     /// transactions.
     pub pages: Option<BTreeSet<u32>>,
-    /// How long a program has slept.
-    pub slept: Duration,
     /// Whether a polling program has brought its clock up to those of the others.
     pub has_caught_up: bool,
     /// Whether a program has used a lock on another file.

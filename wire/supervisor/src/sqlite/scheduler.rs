@@ -83,7 +83,9 @@ struct Program {
     refused: Option<(usize, LockRequest)>,
     /// The number of its stops since its last write that have followed a sleep or such an error.
     yields: u32,
-    /// How far its wall clock is ahead of the real one, in addition to its own sleeps.
+    /// The length of its sleeps since that was last [taken](LockScheduler::take_sleep).
+    slept: Duration,
+    /// How far its wall clock is ahead of the common time, in addition to its own sleeps.
     lead: Duration,
 }
 
@@ -104,16 +106,19 @@ pub struct LockScheduler {
     pub(crate) is_mapped: bool,
     /// Whether the holder of the write lock has written pages.
     is_dirty: bool,
-    /// See [`clock_lead`](Self::clock_lead).
+    /// The time of day apart from all sleeps and delays.
+    common_time: Duration,
+    /// How far the times in the database can be ahead of that.
     clock_lead: Duration,
     /// The files that the programs have used so far.
     pub file_use: FileUse,
 }
 
 impl LockScheduler {
-    pub(super) fn new(rules: StopRules) -> LockScheduler {
+    pub(super) fn new(rules: StopRules, start: Duration) -> LockScheduler {
         LockScheduler {
             rules,
+            common_time: start,
             ..LockScheduler::default()
         }
     }
@@ -178,10 +183,20 @@ impl LockScheduler {
         connections.any(|connection| connection.program == program && connection.is_writing())
     }
 
-    /// Returns how far the times in the database can be ahead of the real clock, because of skipped sleeps
-    /// and of delays.
-    pub fn clock_lead(&self) -> Duration {
-        self.clock_lead
+    /// Returns the time of day that the rows in the database reflect, since the Unix epoch.
+    pub fn time(&self) -> Duration {
+        self.common_time + self.clock_lead
+    }
+
+    /// Answers a program's reading of the time of day.
+    pub(crate) fn read_clock(&mut self, caller: Caller) -> Duration {
+        self.common_time += Duration::from_micros(1);
+        self.common_time + self.lead_of(caller) + caller.now
+    }
+
+    /// Returns how long a program has slept since the last call.
+    pub fn take_sleep(&mut self, program: usize) -> Duration {
+        std::mem::take(&mut self.programs.entry(program).or_default().slept)
     }
 
     /// Puts the time of day of all programs forward, as if their machine had been suspended for this long. Their
@@ -193,9 +208,9 @@ impl LockScheduler {
         }
     }
 
-    /// Returns how far a program's wall clock must be ahead of the real one in addition to its own sleeps. It
+    /// Returns how far a program's wall clock must be ahead of the common time in addition to its own sleeps. It
     /// must read no row from its future, and if it polls, it must outlast the sleeps of the others.
-    pub(crate) fn lead_of(&mut self, caller: Caller) -> Duration {
+    pub(super) fn lead_of(&mut self, caller: Caller) -> Duration {
         let program = self.program(caller);
         let has_slept = program.has_slept || caller.now >= program.clock + SHORTEST_SLEEP;
         let is_polling = program.yields + u32::from(has_slept) >= self.rules.sleeps.max(1);
@@ -259,6 +274,7 @@ impl LockScheduler {
 
     /// Lets a stopped thread pass when it repeats its call. `now` is the time on its monotonic clock.
     pub(crate) fn allow(&mut self, program: usize, thread: usize, now: Duration) {
+        self.common_time += self.rules.step_time;
         let program = self.programs.entry(program).or_default();
         // Only the background threads of a runtime have slept while this one was stopped.
         program.clock = now;
@@ -426,7 +442,7 @@ impl LockScheduler {
             return;
         }
         program.has_slept = true;
-        self.accesses.slept += slept;
+        program.slept += slept;
         for at in 0..self.connections.len() {
             let is_delayed = self.connections[at].attempts.is_some_and(|attempts| {
                 let mut holders = self.holders(at, attempts.request);
@@ -602,6 +618,11 @@ impl LockScheduler {
             self.end_unless_waiting(at);
             return Decision::Execute;
         };
+        // With `locking_mode = EXCLUSIVE`, a connection keeps its read lock while it waits, and so can deadlock.
+        if attempts.is_probe && self.connections[at].blocks_commits() {
+            self.accesses.needed_level =
+                self.accesses.needed_level.max(Some(StopLevel::WriteLocks));
+        }
         let decision = if self.holders(at, attempts.request).next().is_none() {
             Decision::Succeed
         } else if attempts.lag >= duration {

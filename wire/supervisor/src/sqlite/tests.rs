@@ -24,13 +24,14 @@ impl Programs {
         Programs::with_rules(StopRules {
             level,
             sleeps: 2,
+            step_time: Duration::from_millis(1),
             ..StopRules::default()
         })
     }
 
     fn with_rules(rules: StopRules) -> Programs {
         Programs {
-            scheduler: LockScheduler::new(rules),
+            scheduler: LockScheduler::new(rules, Duration::ZERO),
             clocks: Default::default(),
         }
     }
@@ -242,6 +243,19 @@ fn only_whole_transactions_have_pages_and_those_include_the_cached_ones() {
         programs.scheduler.take_accesses().pages,
         Some([1, 7].into())
     );
+}
+
+#[test]
+fn the_time_of_day_depends_only_on_the_steps_and_the_readings() {
+    let mut programs = Programs::new(StopLevel::Transactions);
+    programs.write(0);
+    let times = [0, 1].map(|at| {
+        programs
+            .scheduler
+            .read_clock(programs.caller(at))
+            .as_micros()
+    });
+    assert_eq!(times, [1_001, 1_002]);
 }
 
 #[test]
