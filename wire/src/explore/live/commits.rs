@@ -5,7 +5,7 @@
 
 use rowlock_engine::database::Response;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
-use rowlock_model::sql_text::{Statement, TransactionControl, Verb};
+use rowlock_model::sql_text::{Statement, Token, TransactionControl, Verb};
 use rowlock_model::{Dialect, ErrorClass, TransactionStatus};
 use rowlock_sql_postgres::plan::oid::is_builtin_function;
 use rowlock_sql_postgres::plan::qualified::quote_identifier;
@@ -17,7 +17,7 @@ use crate::explore::sql_of;
 pub(super) enum Outcome {
     #[default]
     Nothing,
-    /// A transaction has only read a table, where it may have found a duplicate of the job.
+    /// A query has read a table, where it may have found a duplicate of the job.
     LookedUp,
     /// A write has failed, or has been rolled back, or has not been committed yet.
     Uncommitted,
@@ -30,7 +30,6 @@ pub(super) enum Outcome {
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
     has_write: bool,
-    has_lookup: bool,
     /// The name of each savepoint, with the value of `has_write` at that point.
     savepoints: Vec<(String, bool)>,
 }
@@ -96,7 +95,8 @@ impl Transaction {
                 self.has_write = true;
                 return Outcome::Uncommitted;
             }
-            None => self.has_lookup |= !statement.searched_tables().is_empty(),
+            None if statement.searched_tables().is_empty() => {}
+            None => return Outcome::LookedUp,
         }
         Outcome::Nothing
     }
@@ -105,8 +105,6 @@ impl Transaction {
         let ended = std::mem::take(self);
         if ended.has_write && commits {
             Outcome::Committed
-        } else if ended.has_lookup {
-            Outcome::LookedUp
         } else {
             Outcome::Nothing
         }
@@ -116,11 +114,19 @@ impl Transaction {
 /// Returns whether a statement writes rows, sends a notification, or runs code that may do so, as in
 /// `SELECT add_job(1)`.
 fn can_add_job(statement: &Statement<'_>) -> bool {
-    let may_write = |(name, _): (&str, usize)| {
+    let may_write = |(name, first_argument): (&str, usize)| {
+        let before = |distance| {
+            statement
+                .tokens()
+                .get(first_argument.checked_sub(distance)?)
+        };
+        let has_other_schema = before(3) == Some(&Token::Symbol('.'))
+            && before(4).and_then(Token::name) != Some("pg_catalog");
         let name = name.to_ascii_lowercase();
         // A word such as `in` or `exists` precedes a parenthesis without being a function.
-        let is_keyword = quote_identifier(&name) != name;
-        name == "pg_notify" || !(is_keyword || is_builtin_function(&name))
+        let is_keyword =
+            matches!(before(2), Some(Token::Word(_))) && quote_identifier(&name) != name;
+        has_other_schema || name == "pg_notify" || !(is_keyword || is_builtin_function(&name))
     };
     !statement.writes().is_empty()
         || statement.is(0, &["call", "do", "execute", "notify"])
@@ -137,6 +143,9 @@ mod tests {
         for (script, expected) in [
             ("SELECT 1; SELECT now(); COMMIT", Nothing),
             ("SELECT count(*) FROM job WHERE id IN (1); COMMIT", LookedUp),
+            ("BEGIN; SELECT pg_catalog.now() FROM job", LookedUp),
+            ("SELECT queue.create(1); COMMIT", Committed),
+            (r#"SELECT "add-job"(1); COMMIT"#, Committed),
             ("INSERT INTO job VALUES (1)", Uncommitted),
             ("INSERT INTO job VALUES (1); ROLLBACK; COMMIT", Uncommitted),
             (

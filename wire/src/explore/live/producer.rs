@@ -80,7 +80,9 @@ impl Producer {
             Outcome::Committed | Outcome::Duplicate => true,
             // The first job cannot be a duplicate of an earlier one.
             Outcome::LookedUp => self.job > 1,
-            Outcome::Nothing | Outcome::Uncommitted => false,
+            // A command that has worked for the first number may ignore a later one.
+            Outcome::Nothing => self.job > 1 && self.stage == Stage::InArguments,
+            Outcome::Uncommitted => false,
         }
     }
 
@@ -115,7 +117,9 @@ impl Producer {
         if job != self.first_job {
             return Ok(job);
         }
-        let advice = if self.stage == Stage::InArguments {
+        let advice = if self.outcome == Outcome::Uncommitted {
+            "its statement has failed, or its transaction has ended without a commit"
+        } else if self.stage == Stage::InArguments {
             "the command contains `{n}`, so it runs once for each job, with the number in place of \
              `{n}` and nothing on its standard input"
         } else {
@@ -173,6 +177,7 @@ mod tests {
 
     #[test]
     fn a_command_with_a_placeholder_must_add_its_job_and_gets_no_other() {
+        assert_eq!(Producer::new(2, false).job_for_next_run(), Ok(3));
         let mut producer = Producer::new(1, false);
         assert!(producer.job_for_next_run().unwrap_err().contains("`{n}`"));
         for _ in 0..3 {
