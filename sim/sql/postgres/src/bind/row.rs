@@ -88,6 +88,8 @@ pub(super) fn field(row: Typed, name: &str, at: usize) -> Result<Typed, DbError>
             let message = format!("could not identify column \"{name}\" in record data type");
             return error("42703", message, at);
         }
+        // The type of an unknown extension may be composite.
+        super::carried::reject("the selection of a field", [row.ty], at)?;
         let message = format!(
             "column notation .{name} applied to type {}, which is not a composite type",
             row.ty.name()
