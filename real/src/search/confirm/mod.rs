@@ -5,6 +5,7 @@
 //! has no violation, and for the anomalies, which consist of the rows that were read and written.
 
 mod differences;
+mod producer;
 mod serializable;
 pub(super) mod transcript;
 
@@ -739,8 +740,14 @@ impl Follower<'_, '_> {
         // This process adds the jobs, and no case declares it.
         let statements = event.statement.iter();
         for statement in statements.filter(|statement| statement.kind == StatementKind::Sql) {
-            let result = self.run.observer.query(&statement.sql, &statement.args);
-            result.map_err(|error| Halt::Limit(format!("a job could not be added: {error}")))?;
+            let dialect = self.run.database.dbms.dialect();
+            let sql = producer::with_untyped_strings(&statement.sql, &statement.args, dialect);
+            let result = self.run.observer.query(&sql, &statement.args);
+            result.map_err(|error| {
+                Halt::Limit(format!(
+                    "Rowlock could not repeat a statement that adds a job: {error}"
+                ))
+            })?;
         }
         self.run.settle().map(|()| true)
     }
