@@ -92,6 +92,13 @@ def test_a_pass_is_not_called_holds(rowlock):
         rowlock.assert_holds()
 
 
+def test_a_pass_names_the_known_differences_that_apply(rowlock):
+    explorer = queue(rowlock, autocommit=False).crashes(0).episodes(10)
+    explorer.setup("ALTER TABLE job ADD place point DEFAULT '(1, 2)'")
+    explorer.enqueue("INSERT INTO job VALUES ({n}, '(3, 4)')")
+    assert "kept as it was written" in " ".join(explorer.assert_no_violation().report.split())
+
+
 PRODUCER = """
 import os, sys, psycopg
 connection = psycopg.connect(os.environ["DATABASE_URL"], autocommit=sys.argv[1] != "forgets")

@@ -14,7 +14,7 @@ const NAMES_SHOWN_MAX: usize = 3;
 
 impl ActiveExploration {
     /// Returns one note for each known difference that applies.
-    pub(super) fn difference_notes(&self) -> Vec<Note> {
+    pub(crate) fn difference_notes(&self) -> Vec<Note> {
         let note = |applied: &AppliedDifference| {
             let name = |sql: &Option<Arc<str>>| match sql {
                 Some(sql) => self.describe_sql(sql),

@@ -169,6 +169,7 @@ impl<'a> SeriesRun<'a> {
         }));
         if !matches!(halt, Some(Halt::Failed(_))) {
             notes.extend(self.run.pool_note());
+            notes.extend(self.run.difference_notes());
         }
         let mut key_steps = KeySteps::default();
         let invalid_sql = tally.invalid_sql.as_ref().map(|(label, error)| {
