@@ -193,9 +193,11 @@ fn reject_removed_options(args: &Args) -> Result<(), Failure> {
     }
 }
 
-/// Rejects the options that need the simulator, if `--on` names a real database.
+/// Rejects the options that need the simulator, if `--on` names a real server. SQLite has its own messages.
 fn reject_simulator_options(args: &Args) -> Result<(), Failure> {
-    if !args.options.on.iter().any(|on| config::is_real_server(on)) {
+    if !args.options.on.iter().any(|on| config::is_real_server(on))
+        || databases(args) == [Dialect::Sqlite]
+    {
         return Ok(());
     }
     let message = if args.kills > 0 {

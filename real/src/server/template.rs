@@ -131,7 +131,11 @@ fn copy_tree(from: &Path, to: &Path, user: &User) -> io::Result<()> {
             fs::set_permissions(&target, Permissions::from_mode(0o600))?;
             user.chown(&target)?;
         } else {
-            return Err(io::ErrorKind::InvalidData.into());
+            let message = format!(
+                "{} is neither a regular file nor a directory",
+                entry.path().display()
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
     }
     Ok(())

@@ -7,6 +7,12 @@ use std::ops::Range;
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::Statement;
 
+/// Returns a script for each view, which hides it behind a temporary copy that can then be [rewritten](at_time).
+/// SQLite normalizes the first words of a definition to `CREATE VIEW`.
+pub(super) const TEMPORARY_VIEWS: &str = r#"
+    SELECT format('DROP VIEW IF EXISTS temp."%w"; CREATE TEMP %s%s;', name, substr(sql, length('CREATE ')), char(10))
+    FROM sqlite_schema WHERE type = 'view'"#;
+
 /// Rewrites a query so that each of its readings of the clock gives a time, in microseconds since the Unix epoch.
 pub(super) fn at_time(sql: &str, micros: i64) -> String {
     let now = format!("julianday({} / 1e3, 'unixepoch')", micros / 1_000);

@@ -89,7 +89,7 @@ pub(crate) struct FileRun<'a> {
     directory: Option<(File, Files)>,
     /// The tables of `copy`, once they have been read.
     tables: Option<Vec<Table>>,
-    /// The same for its schema.
+    /// The schema of `copy`, once it has been read.
     schema: Option<Schema>,
     /// The process that has moved last, and its stop if it had one.
     mover: (usize, Option<Stop>),
@@ -170,8 +170,14 @@ impl<'a> FileRun<'a> {
 
     /// Runs a query on the committed rows, at the time of the programs.
     pub(super) fn query(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        self.copy
-            .query(&clock::at_time(sql, self.now_micros()), args)
+        let now = self.now_micros();
+        let views = self.copy.query(clock::TEMPORARY_VIEWS, &[])?;
+        let views = String::from_iter(views.rows.iter().filter_map(|row| row[0].as_str()));
+        let rewritten = clock::at_time(&views, now);
+        if rewritten != views {
+            self.copy.query(&rewritten, &[])?;
+        }
+        self.copy.query(&clock::at_time(sql, now), args)
     }
 
     /// Returns the virtual time of day, in microseconds since the Unix epoch.

@@ -25,9 +25,13 @@ fn footprint_of(
     let mut footprint = Footprint::default();
     footprint.is_global = accesses.has_locked_other_file;
     let is_write = accesses.has_written || accesses.conflicts_with_readers;
-    // Sleeps commute with each other, but not with a step that catches up with them.
-    if !slept.is_zero() || accesses.has_caught_up {
-        footprint.add(Object::Clock, accesses.has_caught_up, Pattern::new());
+    // Sleeps and readings concern only a program's own clock, and so commute with each other.
+    if !slept.is_zero() || accesses.has_read_clock || accesses.has_synchronized_clocks {
+        footprint.add(
+            Object::Clock,
+            accesses.has_synchronized_clocks,
+            Pattern::new(),
+        );
     }
     if is_write && tables.is_none() {
         footprint.write(Object::File);

@@ -49,6 +49,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         a_busy_timeout_expires_only_if_the_holder_sleeps_for_longer,
         a_sleep_rules_out_no_order_and_polling_ends,
         a_lease_expires_only_with_a_delay,
+        a_write_after_a_sleep_moves_the_clock_of_readers_and_of_views,
         each_copy_of_a_program_can_be_the_first,
         a_poller_sees_a_lease_expire_while_its_holder_sleeps,
         a_read_commutes_only_with_writes_that_it_cannot_see,
@@ -310,6 +311,27 @@ fn each_copy_of_a_program_can_be_the_first(journal: &str) {
             &["Violated"],
         );
     }
+}
+
+fn a_write_after_a_sleep_moves_the_clock_of_readers_and_of_views(journal: &str) {
+    let holder = "UPDATE t SET n = unixepoch() + 30 | open $path | sleep 60000 | INSERT INTO u VALUES (1) | DELETE FROM t";
+    let reaper = "if SELECT 1 FROM t WHERE n BETWEEN 1 AND unixepoch() | report expired";
+    for scripts in [[holder, reaper], [reaper, holder]] {
+        expect(
+            journal,
+            "never = [{ name = 'late', report = 'expired' }]",
+            &scripts,
+            &["(report expired)"],
+        );
+    }
+    let view = "CREATE VIEW future AS SELECT n FROM u WHERE n > unixepoch()";
+    let keys = "never = [{ name = 'future', sql = 'SELECT n FROM future' }]";
+    expect(
+        journal,
+        keys,
+        &[view, "sleep 9000000 | INSERT INTO u VALUES (unixepoch())"],
+        HOLDS,
+    );
 }
 
 fn the_judge_compares_rows_apart_from_their_generated_keys(journal: &str) {

@@ -138,6 +138,16 @@ impl Clock {
         self.wall.or(running).unwrap_or_else(real)
     }
 
+    /// Lets a little time pass for a reading that follows `streak` others. The step is too small for the number of
+    /// readings to matter, unless the thread spins until the clock moves.
+    fn tick(&mut self, streak: u32) {
+        self.elapsed += Duration::from_nanos(match streak {
+            0..64 => 1,
+            64..20_000 => 20,
+            _ => 100_000,
+        });
+    }
+
     fn read_wall(&mut self, tid: Pid) -> Duration {
         self.is_wall_read = true;
         let ticks = self.wall_ticks.entry(tid).or_default();
@@ -200,6 +210,7 @@ impl State {
         {
             self.clock.wall_at_start = Some(now - self.clock.elapsed);
             self.clock.wall_ticks.clear();
+            self.clock.tick(streak);
         }
         match call.number {
             libc::SYS_time => {
@@ -215,15 +226,10 @@ impl State {
             _ if reads_wall_clock(call) => {
                 memory.write_time(second, TIMESPEC, self.clock.read_wall(call.tid))?;
             }
-            // The clocks of processor time are answered likewise. The step is too small for the
-            // number of readings to matter, unless the thread spins until the clock moves.
+            // The clocks of processor time are answered likewise.
             _ => {
                 self.clock.is_monotonic_read = true;
-                self.clock.elapsed += Duration::from_nanos(match streak {
-                    0..64 => 1,
-                    64..20_000 => 20,
-                    _ => 100_000,
-                });
+                self.clock.tick(streak);
                 memory.write_time(second, TIMESPEC, BOOT + self.clock.elapsed)?;
             }
         }

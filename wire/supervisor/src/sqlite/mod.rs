@@ -17,7 +17,7 @@
 //!
 //! # Time
 //!
-//! The time of day is virtual, so that no result depends on the speed of the machine. It advances by a fixed amount
+//! The time of day is virtual, so that a slow machine expires no lease. It advances by a fixed amount
 //! whenever a thread proceeds, and by a microsecond with each reading.
 //!
 //! The caller ends each sleep of a program at once, by moving only that program's clock. So a sleep rules out
@@ -148,8 +148,11 @@ pub struct Accesses {
     /// their caches. It is `None` if those pages are unknown, or if the operations were anything but whole
     /// transactions.
     pub pages: Option<BTreeSet<u32>>,
-    /// Whether a polling program has brought its clock up to those of the others.
-    pub has_caught_up: bool,
+    /// Whether a program has read the time of day.
+    pub has_read_clock: bool,
+    /// Whether the sleeps of one program have reached the clock of another, because the first has written after
+    /// them, or because the second is polling.
+    pub has_synchronized_clocks: bool,
     /// Whether a program has used a lock on another file.
     pub has_locked_other_file: bool,
     /// The error of the last statement that did not get its lock.

@@ -191,6 +191,7 @@ impl LockScheduler {
     /// Answers a program's reading of the time of day.
     pub(crate) fn read_clock(&mut self, caller: Caller) -> Duration {
         self.common_time += Duration::from_micros(1);
+        self.accesses.has_read_clock = true;
         self.common_time + self.lead_of(caller) + caller.now
     }
 
@@ -214,7 +215,7 @@ impl LockScheduler {
         let program = self.program(caller);
         let has_slept = program.has_slept || caller.now >= program.clock + SHORTEST_SLEEP;
         let is_polling = program.yields + u32::from(has_slept) >= self.rules.sleeps.max(1);
-        self.accesses.has_caught_up |= is_polling;
+        self.accesses.has_synchronized_clocks |= is_polling;
         let awaited = self.programs.values().filter(|_| is_polling);
         let least = awaited
             .map(|other| other.lead + other.clock)
@@ -604,7 +605,9 @@ impl LockScheduler {
             self.accesses.has_written = true;
             self.is_dirty = true;
             self.program(caller).yields = 0;
-            self.clock_lead = self.lead_of(caller) + caller.now;
+            let lead = self.lead_of(caller) + caller.now;
+            self.accesses.has_synchronized_clocks |= lead >= self.clock_lead + SHORTEST_SLEEP;
+            self.clock_lead = lead;
         }
         Decision::Execute
     }
