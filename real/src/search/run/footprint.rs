@@ -21,6 +21,8 @@ pub(crate) enum Object {
     File,
     /// The sequence of the committed states of that file, each of which the properties must see.
     Commits,
+    /// The read locks on that file that are held from one step to a later one, with a row for each process.
+    ReadLocks,
     /// The graph of waits, which decides on deadlocks.
     Waits,
     /// The dependencies between PostgreSQL's serializable transactions.

@@ -19,6 +19,7 @@ fn footprint_of(
         accesses,
         tables,
         slept,
+        process,
         ..
     }: &FileStep,
 ) -> Footprint {
@@ -37,8 +38,16 @@ fn footprint_of(
         footprint.write(Object::File);
     } else if accesses.has_used_locks {
         footprint.read(Object::File);
-        if is_write || tables.is_none() {
-            footprint.add(Object::Commits, is_write, Pattern::new());
+        if tables.is_none() {
+            // A transaction that only reads begins or ends, and others can run while it is open.
+            footprint.read(Object::Commits);
+            let holder = Pattern::from([("process".into(), process.to_string().into())]);
+            footprint.add(Object::ReadLocks, true, holder);
+        } else if accesses.has_written {
+            footprint.write(Object::Commits);
+        } else if accesses.conflicts_with_readers {
+            // With a rollback journal, even a commit that changes nothing waits for the readers.
+            footprint.read(Object::ReadLocks);
         }
         for table in tables.iter().flatten() {
             footprint.add(

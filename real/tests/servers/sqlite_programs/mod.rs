@@ -140,6 +140,8 @@ fn only_an_immediate_transaction_protects_a_claim(journal: &str) {
     assert!(expect(journal, NEVER_TWICE, &[&*deferred; 2], LOCKED) <= 45);
     // After the serial run, there is one run for each worker that can get the job.
     assert_eq!(expect(journal, NEVER_TWICE, &[&*immediate; 3], HOLDS), 4);
+    let always_commits = "BEGIN IMMEDIATE | UPDATE t SET n = 1 WHERE n = 0 | COMMIT";
+    assert_eq!(expect(journal, NEVER_TWICE, &[always_commits; 3], HOLDS), 4);
 }
 
 fn the_connections_of_one_process_race(journal: &str) {
