@@ -77,6 +77,15 @@ pub enum Response {
 }
 
 impl Response {
+    /// Returns the results of the statements that have succeeded.
+    pub fn replies(&self) -> &[QueryResult] {
+        match self {
+            Response::Exec(Ok(result)) => std::slice::from_ref(result),
+            Response::Batch(Ok(batch)) => &batch.replies,
+            Response::Exec(Err(_)) | Response::Batch(Err(_)) => &[],
+        }
+    }
+
     /// Returns the error of the statement or script, if any.
     pub fn error(&self) -> Option<&DbError> {
         match self {

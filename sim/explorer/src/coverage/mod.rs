@@ -13,7 +13,6 @@ mod vacuity;
 
 use std::sync::Arc;
 
-use rowlock_engine::database::Response;
 use rowlock_model::inconclusive::is_rejection;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::{DbError, Dialect, ErrorClass};
@@ -168,11 +167,7 @@ impl StatementCoverage {
         let results = match response {
             HostResponse::Exec(Ok(result)) => std::slice::from_ref(result),
             HostResponse::Batch(Ok(batch)) => &batch.replies,
-            HostResponse::Client(reply) => match &reply.response {
-                Response::Exec(Ok(result)) => std::slice::from_ref(result),
-                Response::Batch(Ok(batch)) => &batch.replies,
-                _ => &[],
-            },
+            HostResponse::Client(reply) => reply.response.replies(),
             _ => &[],
         };
         for result in results

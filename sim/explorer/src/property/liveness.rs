@@ -188,11 +188,8 @@ impl<'a> LivenessChecker<'a> {
                     ErrorClass::Serialization | ErrorClass::Deadlock | ErrorClass::Contention
                 )
             });
-            let ends_block = response.is_some_and(|response| match response {
-                Response::Exec(Ok(result)) => &*result.tag == "COMMIT",
-                Response::Batch(Ok(batch)) => batch.replies.iter().any(|r| &*r.tag == "COMMIT"),
-                _ => false,
-            });
+            let ends_block = response
+                .is_some_and(|response| response.replies().iter().any(|r| &*r.tag == "COMMIT"));
             let changes = self.global.db.committed_version() != before;
             let (finds, skipped) = skip_locked_outcome(&self.global.traces);
             let process = self.global.process_of(choice);

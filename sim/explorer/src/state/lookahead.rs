@@ -375,11 +375,7 @@ fn execute(db: &mut BoxedEngine, session: SessionId, request: &Request) -> Optio
             let record = |result: &QueryResult| {
                 comparisons::record((result.affected, result.rows.len()), &result.rows);
             };
-            match &response {
-                Response::Exec(Ok(result)) => record(result),
-                Response::Batch(Ok(batch)) => batch.replies.iter().for_each(record),
-                Response::Exec(Err(_)) | Response::Batch(Err(_)) => {}
-            }
+            response.replies().iter().for_each(record);
             let class = response.error().map(|error| error.class);
             comparisons::record(class, ());
             return (class != Some(ErrorClass::Unsupported)).then_some(response);

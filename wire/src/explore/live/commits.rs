@@ -3,7 +3,6 @@
 //! The number of written rows cannot tell that, because a producer may find that its job is a duplicate,
 //! as with `ON CONFLICT DO NOTHING`. What counts is the commit of a statement that can write.
 
-use rowlock_engine::database::Response;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_model::sql_text::{Statement, Token, TransactionControl, Verb};
 use rowlock_model::{Dialect, ErrorClass, TransactionStatus};
@@ -42,11 +41,7 @@ impl Transaction {
         reply: &ClientReply,
         dialect: Dialect,
     ) -> Outcome {
-        let results = match &reply.response {
-            Response::Exec(Ok(result)) => std::slice::from_ref(result),
-            Response::Batch(Ok(batch)) => &batch.replies[..],
-            Response::Exec(Err(_)) | Response::Batch(Err(_)) => &[],
-        };
+        let results = reply.response.replies();
         let (executes, awaits_sync) = match request {
             ClientRequest::Query(_) => (true, false),
             ClientRequest::Extended(step, _) => (

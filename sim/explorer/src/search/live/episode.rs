@@ -23,7 +23,6 @@ use crate::property::check::{PropertyChecker, PropertyKind};
 use crate::runtime::RESTART_EVENT;
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
-use crate::state::outcome::tally::replies;
 use crate::state::trie::Action;
 
 /// The time after which a worker that has ended starts again, as under a process manager.
@@ -578,7 +577,12 @@ impl<'a> Episode<'a> {
             && let Some((node, at)) = global.effects.request
             && let Some(sql) = trie.node(node).host_request(at).sql()
         {
-            counted.extend(inserts.record(connection, sql, replies(response), global.db.dialect()));
+            counted.extend(inserts.record(
+                connection,
+                sql,
+                response.replies(),
+                global.db.dialect(),
+            ));
         }
         let has_transaction = |at| global.db.has_transaction(global.server_id(at));
         counted.extend(inserts.end_step(connection, has_written, has_transaction));

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use rowlock_engine::database::Response;
 use rowlock_oracle::{Access, Oracle, Table, without};
 
-use super::tally::replies;
 use crate::state::global::GlobalState;
 use crate::state::hash::digest_of;
 
@@ -44,7 +43,7 @@ impl GlobalState {
     pub(super) fn record_statement(&mut self, conn: usize, sql: &Arc<str>, response: &Response) {
         if self.watched_tables().next().is_some() && response.error().is_none() {
             let client = (self.state.connections[conn].process.into(), conn);
-            let results = replies(response).to_vec();
+            let results = response.replies().to_vec();
             self.push_access(Access::Statement(client, Arc::clone(sql), results));
         }
     }

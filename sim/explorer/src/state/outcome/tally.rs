@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use rowlock_engine::database::Response;
 use rowlock_engine::protocol::{ClientRequest, ExtendedAction};
-use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, http};
+use rowlock_model::{DbError, Dialect, ErrorClass, http};
 use rowlock_oracle::{Answer, Event, Exchange, StatementSummary};
 
 use crate::program::DeclaredStep;
@@ -53,15 +53,6 @@ pub(crate) enum Lapse {
     LongerJump,
     /// A sleep or a timeout ends.
     Wait,
-}
-
-/// Returns the results of the statements that have succeeded.
-pub(crate) fn replies(response: &Response) -> &[QueryResult] {
-    match response {
-        Response::Exec(Ok(result)) => std::slice::from_ref(result),
-        Response::Batch(Ok(batch)) => &batch.replies,
-        Response::Exec(Err(_)) | Response::Batch(Err(_)) => &[],
-    }
 }
 
 /// Returns whether a request analyzes its statement without executing it.
@@ -185,7 +176,7 @@ impl GlobalState {
         let exchange = Exchange {
             connection: connection.local.into(),
             sql: &sql,
-            replies: replies(response),
+            replies: response.replies(),
             error,
             accepts_error: error
                 .and_then(|_| self.pending_step(process, request))
