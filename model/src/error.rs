@@ -166,6 +166,15 @@ impl DbError {
         DbError::new(ErrorClass::from_sqlstate(code), code, message)
     }
 
+    /// Creates a SQLite error, deriving its class from the extended result code.
+    pub fn sqlite(code: u32, message: impl Into<Arc<str>>) -> DbError {
+        DbError::new(
+            ErrorClass::from_sqlite_code(code),
+            &code.to_string(),
+            message,
+        )
+    }
+
     /// Creates an error with no optional fields set.
     pub fn new(class: ErrorClass, code: &str, message: impl Into<Arc<str>>) -> DbError {
         DbError {

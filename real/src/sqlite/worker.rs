@@ -247,9 +247,5 @@ fn convert_error(failure: rusqlite::Error) -> DbError {
         other => return DbError::new(ErrorClass::Other, "driver", other.to_string()),
     };
     let code = error.extended_code.unsigned_abs();
-    DbError::new(
-        ErrorClass::from_sqlite_code(code),
-        &code.to_string(),
-        message,
-    )
+    DbError::sqlite(code, message)
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::schedule::Choice;
-use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
+use rowlock_model::{DbError, QueryResult, Value};
 use rowlock_oracle::Table;
 use rowlock_program::sqlite::{
     Accesses, ConnectionName, FileUse, Refusal, ScheduledFile, Stop, StopRules,
@@ -66,13 +66,7 @@ impl FileStep {
             .statements
             .iter()
             .any(|statement| matches!(statement.end, Some(Err(_))));
-        (!is_logged).then(|| {
-            DbError::new(
-                ErrorClass::from_sqlite_code(code),
-                &code.to_string(),
-                "database is locked",
-            )
-        })
+        (!is_logged).then(|| DbError::sqlite(code, "database is locked"))
     }
 }
 

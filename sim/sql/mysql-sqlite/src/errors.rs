@@ -14,11 +14,7 @@ pub fn mysql(number: u16, sqlstate: &str, message: impl Into<String>) -> DbError
 /// Creates a SQLite error from its extended result code (SQLite documentation, "Result Codes").
 pub fn sqlite(code: u32, message: impl Into<String>) -> DbError {
     let message: String = message.into();
-    DbError::new(
-        ErrorClass::from_sqlite_code(code),
-        &code.to_string(),
-        message,
-    )
+    DbError::sqlite(code, message)
 }
 
 /// Creates a name resolution or analysis error that both MySQL and SQLite have, in the dialect's

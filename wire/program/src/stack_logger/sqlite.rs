@@ -133,11 +133,7 @@ pub(super) struct DriverError {
 impl From<DriverError> for DbError {
     fn from(DriverError { code, message }: DriverError) -> DbError {
         match code {
-            Some(code) => DbError::new(
-                ErrorClass::from_sqlite_code(code),
-                &code.to_string(),
-                message,
-            ),
+            Some(code) => DbError::sqlite(code, message),
             None => DbError::new(ErrorClass::Other, "driver", message),
         }
     }
