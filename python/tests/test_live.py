@@ -56,7 +56,6 @@ def test_a_double_claim_is_explained_by_the_claims_and_not_by_earlier_polls(rowl
     assert "Check then act: claim-" in rowlock.assert_violated("once").report
 
 
-@pytest.mark.long
 def test_a_session_is_terminated_while_it_guards_a_job(rowlock):
     def guarded(url):
         connection = psycopg.connect(url, autocommit=True)
@@ -75,7 +74,6 @@ def test_a_session_is_terminated_while_it_guards_a_job(rowlock):
     rowlock.assert_violated("once")
 
 
-@pytest.mark.long
 def test_faults_are_aimed_at_writes_behind_a_pooler(rowlock):
     rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=True)).pooler(2)
     rowlock.enqueue("INSERT INTO job VALUES ({n})").drops(1).delays(0).episodes(20)

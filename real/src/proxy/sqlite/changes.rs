@@ -24,9 +24,9 @@ pub(super) fn changes(before: &[Table], after: &[Table]) -> Vec<TableChange> {
     let change = |new: &Table| {
         let old = before.iter().find(|old| old.name == new.name);
         let old_rows = old.map_or(&[][..], |old| &old.rows);
-        let mut rows =
-            Vec::from_iter(without(old_rows, &new.rows).map(|row| (Some(Arc::clone(row)), None)));
-        let keys = without(old_rows, &new.rows).map(|row| row.first());
+        let removed = Vec::from_iter(without(old_rows, &new.rows));
+        let mut rows = Vec::from_iter(removed.iter().map(|&row| (Some(Arc::clone(row)), None)));
+        let keys = removed.iter().map(|row| row.first());
         let mut positions: HashMap<_, usize> = keys.zip(0..).collect();
         for row in without(&new.rows, old_rows) {
             match positions.remove(&row.first()) {

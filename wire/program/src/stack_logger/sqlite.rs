@@ -143,10 +143,7 @@ impl From<DriverError> for DbError {
 /// report the count of an earlier one.
 fn has_row_count(sql: &str) -> bool {
     let verb = Statement::parse(sql, Dialect::Sqlite).map(|statement| statement.verb());
-    matches!(
-        verb,
-        Some(Verb::Insert | Verb::Update | Verb::Delete | Verb::Replace)
-    )
+    verb.is_some_and(Verb::is_write)
 }
 
 /// The statements that are in progress, by their IDs in the log.
