@@ -73,7 +73,7 @@ pub trait ClientConnection: Send {
     /// Delivers notifications to an idle client, if the protocol has them.
     fn notify(&mut self, _notifications: &[Notification]) {}
 
-    /// Delivers what the server has sent to a listening client between two requests: notifications, or
+    /// Delivers the messages that the server has sent to a listening client between two requests: notifications, or
     /// the error that ends its session.
     fn wake_listener(&mut self, reply: &ClientReply) {
         match reply.response.error() {

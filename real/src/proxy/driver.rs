@@ -46,7 +46,7 @@ const TERMINATE: &[u8] = b"X\0\0\0\x04";
 pub(crate) enum Input {
     Send(ConnectionId, Arc<[u8]>),
     Close(ConnectionId),
-    /// Lets this thread go on, which has stopped at the lock of a SQLite file.
+    /// Resumes this thread, which has stopped at the lock of a SQLite file.
     Proceed(usize),
     /// Sends the HTTP request with this title.
     Request(Arc<str>),

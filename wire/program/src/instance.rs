@@ -545,7 +545,7 @@ impl Instance {
         self.note_input();
     }
 
-    /// Lets a [stopped](Program::stops) thread of the idle program go on.
+    /// Resumes a [stopped](Program::stops) thread of the idle program.
     pub fn proceed(&mut self, thread: usize) {
         if self.http.is_none() {
             self.begin_work();

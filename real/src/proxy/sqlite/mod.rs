@@ -227,7 +227,7 @@ impl Execution<'_> {
         driver.map_or(Vec::new(), |driver| driver.program.stops())
     }
 
-    /// Lets one of the [`stops`](Self::stops) of a process go on, and waits until everything is idle.
+    /// Resumes a [stopped](Self::stops) thread of a process, and waits until everything is idle.
     pub(crate) fn proceed(&mut self, process: usize, position: usize) -> Result<(), Halt> {
         let (Some(stop), Some(file)) = (
             self.stops(process).into_iter().nth(position),
@@ -263,9 +263,9 @@ impl Execution<'_> {
             .for_each(|file| file.mover = (process, None));
     }
 
-    /// Records what the programs have done with the file since the last call. They must be idle.
+    /// Records the accesses to the database file since the last call. The programs must be idle.
     pub(super) fn complete_file_step(&mut self) -> Result<(), Halt> {
-        // The kernel wakes a program that waits for the lock of another file, and tells nobody.
+        // The kernel wakes a program that waits for the lock of another file, without notifying the supervisor.
         for process in 0..self.members.len() {
             if self.file.is_some()
                 && self.members[process]

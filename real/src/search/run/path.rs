@@ -11,7 +11,7 @@ use super::Footprint;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Move {
     Release(usize),
-    /// A thread of a program on SQLite goes on. The first index is that of the process, and the second is the
+    /// A stopped thread of a program on SQLite resumes. The first index is that of the process, and the second is the
     /// position of the thread among its stopped threads.
     Proceed(usize, usize),
     /// The server detects that the client has disconnected.

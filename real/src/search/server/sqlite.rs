@@ -102,7 +102,7 @@ impl FileTracker {
         (process, chosen): (usize, Move),
     ) -> (Footprint, u64) {
         let mut footprint = std::mem::take(&mut self.footprint);
-        // Any step can decide whether a waiter may go on, as that of the last reader does for a commit.
+        // Any step can unblock a waiting thread. For example, a commit waits for the last reader to finish.
         let has_waiter = run
             .file
             .iter()

@@ -53,7 +53,7 @@ fn random_script(random: &mut ChaCha8Rng) -> Vec<&'static str> {
     script
 }
 
-/// Returns what two scripts print if their statements run in an order, which has a bit for each statement.
+/// Returns the output of two scripts if their statements run in an order, which has a bit for each statement.
 /// Returns `None` if a statement would wait, and so would run later.
 fn run_order(file: &Path, scripts: &[Vec<&str>; 2], order: u32) -> Option<[String; 2]> {
     let mut connections = [0, 1].map(|_| {

@@ -228,7 +228,7 @@ impl<D: Poolable> Pooler<D> {
         self.db.set_tracked_settings(inner, &assigned.settings);
         if assigned.is_attached {
             self.db.attach(inner);
-            // The pooler has discarded what the backend sent while it had no client, such as notifications.
+            // The pooler has discarded the messages that the backend sent while it had no client, such as notifications.
             self.db.take_report(inner);
         }
         (inner, assigned.waiting.clone())
@@ -261,7 +261,7 @@ impl<D: Poolable> Pooler<D> {
             let report = is_attached.then(|| self.db.take_report(inner));
             let settings = self.db.tracked_settings(inner);
             if is_attached {
-                // Nobody can read the tracked settings of an idle backend, because its next client replaces
+                // No client can read the tracked settings of an idle backend, because its next client replaces
                 // them. Resetting them lets the search merge states that differ only in, for example, the
                 // `application_name` of the backend's last client.
                 self.db

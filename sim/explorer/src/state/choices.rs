@@ -99,7 +99,7 @@ impl GlobalState {
 
     /// Reduces the choices from `out[start]` on to those of the pooler, if it can act. This loses no outcome:
     ///
-    /// * Nobody can observe when the pooler notices the disconnect of a client without a transaction.
+    /// * No process can observe when the pooler notices the disconnect of a client without a transaction.
     /// * A request that waits although a server connection is free could as well have been sent later.
     ///
     /// There is no partial-order reduction behind a pooler. Without this one, a program that closes a pool

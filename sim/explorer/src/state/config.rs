@@ -26,7 +26,7 @@ pub(crate) struct Config {
     pub(crate) first_session: u8,
     /// The server's count of writes after the setup.
     pub(crate) initial_writes: u64,
-    /// What the connect scripts have changed before the first step, each with the index of its program.
+    /// The changes that the connect scripts have made before the first step, each with the index of its program.
     pub(crate) changes_on_connect: Vec<(ConnectChange, usize)>,
     /// Whether every process was declared with exactly one session.
     pub(super) one_session_each: bool,

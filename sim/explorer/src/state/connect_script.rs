@@ -1,4 +1,4 @@
-//! Finds out what the connect script of a process changes before the search begins.
+//! Detects the changes that the connect script of a process makes before the search begins.
 
 use rowlock_engine::database::{BoxedEngine, Progress, Request};
 use rowlock_model::sql_text::Statement;

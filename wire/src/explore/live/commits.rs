@@ -1,7 +1,7 @@
 //! Follows the transactions of a producer, to find out whether it has committed its job.
 //!
 //! The number of written rows cannot tell that, because a producer may find that its job is a duplicate,
-//! as with `ON CONFLICT DO NOTHING`. What counts is the commit of a statement that can write.
+//! as with `ON CONFLICT DO NOTHING`. A job counts as added when a statement that can write is committed.
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_model::sql_text::{Statement, Token, TransactionControl, Verb};
@@ -11,7 +11,7 @@ use rowlock_sql_postgres::plan::qualified::quote_identifier;
 
 use crate::explore::sql_of;
 
-/// What a producer has done about a job. Of several outcomes, the one that is listed last counts.
+/// The outcome of a producer's attempt to add a job. Of several outcomes, the one that is listed last counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
     #[default]
@@ -34,7 +34,7 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    /// Records the reply to a request, and returns what the request has achieved.
+    /// Records the reply to a request, and returns the outcome of that request.
     pub(super) fn record(
         &mut self,
         request: &ClientRequest,

@@ -66,7 +66,7 @@ impl Producer {
         None
     }
 
-    /// Records what a request has achieved. Before the program has read its line, the request can only
+    /// Records the outcome of a request. Before the program has read its line, the request can only
     /// concern the job for which the run was started.
     pub(super) fn record_outcome(&mut self, outcome: Outcome) {
         if self.stage == Stage::Read || self.job == self.first_job {

@@ -243,7 +243,7 @@ impl Supervisor {
         lock(&self.state).expire_next();
     }
 
-    /// Lets a [stopped](crate::sqlite::Stop) thread of a program on SQLite go on. The program must be idle.
+    /// Resumes a [stopped](crate::sqlite::Stop) thread of a program on SQLite. The program must be idle.
     pub fn proceed(&self, thread: usize) {
         lock(&self.state).proceed(thread);
     }

@@ -52,7 +52,7 @@ pub(super) struct Attempts {
     pub(super) has_slept: bool,
     /// How much longer the holders have slept with the lock than the busy handler has waited for it.
     pub(super) lag: Duration,
-    /// Whether nothing else could move, so that the busy timeout is left to run out.
+    /// Whether the busy timeout is allowed to expire, because no other step was enabled.
     pub(super) is_expiring: bool,
 }
 
@@ -134,7 +134,7 @@ impl Connection {
         }
     }
 
-    /// Notes that it goes on after its stop before a transaction. `header` is the current one.
+    /// Records that the connection resumes to begin a transaction. `header` is the current header of the WAL index.
     pub(super) fn begin_transaction(&mut self, header: Option<IndexHeader>) {
         // SQLite reads the header before it takes a read mark, and takes another one if it has changed.
         self.expected_marks = 1 + u32::from(self.snapshot != header);

@@ -23,7 +23,7 @@ struct CriticalSection<'a> {
 
 impl Run<'_> {
     /// Returns the cause of the violation, if that is an advisory lock on a server connection of a pooler.
-    /// `found` is what the reads, writes and waits alone have shown.
+    /// `found` is the cause that was derived from the reads, writes and waits alone.
     pub(super) fn pooled_lock(&self, found: &Derivation) -> Option<Derivation> {
         if self.side_effects.routes.is_empty() {
             return None;

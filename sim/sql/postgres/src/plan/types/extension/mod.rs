@@ -123,7 +123,7 @@ enum ModifierKind {
     Spatial { default_srid: u32 },
 }
 
-/// What is modeled of a carried type. By default, nothing is.
+/// The modeled features of a carried type. By default, it has none.
 #[derive(Default)]
 struct Support {
     format: Option<Format>,
