@@ -11,7 +11,7 @@ use rowlock_pipeline::report::scan::{Occurrence, RaceReport, text};
 use rowlock_pipeline::report::text::{pluralize, with_separators};
 use rowlock_pipeline::report::{Case, Palette, RenderOptions};
 use rowlock_pipeline::run::Observer;
-use rowlock_pipeline::scan::{ScanObserver, ScanProgress};
+use rowlock_pipeline::scan::{RecordingStage, ScanObserver, ScanProgress};
 
 use crate::output::{self, Output};
 
@@ -43,18 +43,24 @@ pub(crate) struct ProgressBar {
     shown: Once,
 }
 
+/// Returns the style of a bar that counts cases or races, or else of a spinner with a message.
+fn style(has_count: bool) -> ProgressStyle {
+    let template = if has_count {
+        "{spinner} {elapsed} [{bar:16}] {pos}/{len} {wide_msg}"
+    } else {
+        "{spinner} {elapsed} {wide_msg}"
+    };
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
+    style.progress_chars("=> ")
+}
+
 impl ProgressBar {
     /// Creates a bar for this number of cases.
     pub(crate) fn new(output: &Output, cases: usize) -> ProgressBar {
-        let template = match cases {
-            1 => "{spinner} {elapsed} {wide_msg}",
-            _ => "{spinner} {elapsed} [{bar:16}] {pos}/{len} {wide_msg}",
-        };
-        let style = ProgressStyle::with_template(template).expect("the template is valid");
         let hidden = ProgressDrawTarget::hidden();
         let bar = indicatif::ProgressBar::with_draw_target(Some(cases as u64), hidden);
         ProgressBar {
-            bar: bar.with_style(style.progress_chars("=> ")),
+            bar: bar.with_style(style(cases != 1)),
             output: *output,
             has_json_notices: false,
             activity: Mutex::new("starting".to_owned()),
@@ -185,13 +191,15 @@ impl Drop for ProgressBar {
 
 /// Shows the progress of a scan, and its findings as they are confirmed, on standard error. The bar waits
 /// for the tests, which print their own progress. Until then, and without a terminal, a line is printed
-/// from time to time.
+/// from time to time. With `--server`, the output of the tests is hidden, so a spinner shows their progress.
 #[derive(Debug)]
 pub(crate) struct ScanDisplay {
     progress: ProgressBar,
     output: Output,
     /// When the last line of progress was printed, or the scan began.
     last_line: Mutex<Instant>,
+    /// The stage of the recording that the spinner shows.
+    stage: Mutex<Option<RecordingStage>>,
     have_tests_ended: AtomicBool,
     /// Whether a test runner may have left its line unfinished.
     is_line_open: AtomicBool,
@@ -201,9 +209,10 @@ impl ScanDisplay {
     /// `shares_terminal` is whether the tests print to the same place.
     pub(crate) fn new(output: &Output, shares_terminal: bool) -> ScanDisplay {
         ScanDisplay {
-            progress: ProgressBar::new(output, 0),
+            progress: ProgressBar::new(output, 1),
             output: *output,
             last_line: Mutex::new(Instant::now()),
+            stage: Mutex::default(),
             have_tests_ended: AtomicBool::new(false),
             is_line_open: AtomicBool::new(shares_terminal),
         }
@@ -214,6 +223,19 @@ impl ScanDisplay {
             palette: Palette::plain(),
             ..self.output.render_options
         }
+    }
+
+    /// Returns whether the next line of progress is due, and if so, starts the interval until the one after it.
+    fn take_turn_to_print(&self) -> bool {
+        let mut last = self
+            .last_line
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let is_due = last.elapsed() >= LINE_INTERVAL;
+        if is_due {
+            *last = Instant::now();
+        }
+        is_due
     }
 
     fn print(&self, text: &str) {
@@ -236,7 +258,31 @@ fn time_left(progress: ScanProgress) -> String {
     }
 }
 
+fn describe(stage: RecordingStage) -> String {
+    match stage {
+        RecordingStage::Setup => "setting up the database".to_owned(),
+        RecordingStage::ServerStart => "waiting for the server to listen".to_owned(),
+        RecordingStage::Traffic { requests } => {
+            format!(
+                "recording the tests: {} so far",
+                pluralize(requests as u64, "request")
+            )
+        }
+    }
+}
+
 impl ScanObserver for ScanDisplay {
+    fn recording(&self, stage: RecordingStage) {
+        if self.output.show_progress {
+            let mut shown = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
+            if shown.replace(stage) != Some(stage) {
+                self.progress.announce(&describe(stage));
+            }
+        } else if self.take_turn_to_print() {
+            self.print(&describe(stage));
+        }
+    }
+
     fn update(&self, progress: ScanProgress) {
         let ScanProgress { done, planned, .. } = progress;
         let left = time_left(progress);
@@ -244,11 +290,7 @@ impl ScanObserver for ScanDisplay {
         self.progress.bar.set_position(done as u64);
         if self.output.show_progress && self.have_tests_ended.load(Relaxed) {
             self.progress.announce(&format!("races{left}"));
-        } else if let Ok(mut last) = self.last_line.lock()
-            && last.elapsed() >= LINE_INTERVAL
-            && done < planned
-        {
-            *last = Instant::now();
+        } else if done < planned && self.take_turn_to_print() {
             let begun = match progress.begun {
                 0 => String::new(),
                 count => format!(", {count} more begun"),
@@ -262,6 +304,7 @@ impl ScanObserver for ScanDisplay {
     }
 
     fn recorded(&self) {
+        self.progress.bar.set_style(style(true));
         self.have_tests_ended.store(true, Relaxed);
     }
 }

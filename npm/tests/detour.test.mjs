@@ -95,6 +95,26 @@ test("concurrent calls get their own responses", async () => {
   assert.deepEqual(pairs, ["/200 200", "/409 409"]);
 });
 
+const lastMatch = () => {
+  const { target, mount_parameters, pattern } = entries("route").at(-1);
+  return [target, mount_parameters, pattern];
+};
+
+test("Express reports its route with the parameters of the routers that lead to it", async () => {
+  const express = require("express");
+  const tags = express.Router().post("/tags/:tag", ({ baseUrl, route }, response) => response.send(baseUrl + route.path));
+  const app = express().use("/:unrelated", express.Router()).use("/teams/:team", tags);
+  const { text } = await require("supertest")(app).post("/teams/blue/tags/new?a=1");
+  assert.equal(text, "/teams/blue/tags/:tag");
+  assert.deepEqual(lastMatch(), ["/teams/blue/tags/new?a=1", [["team", "blue"]], "/tags/:tag"]);
+});
+
+test("Fastify reports its route with the prefix of its plugin", async () => {
+  const app = require("fastify")().register(async (team) => team.post("/tags/:tag", () => ""), { prefix: "/:team" });
+  await app.inject({ method: "POST", url: "/blue/tags/new" });
+  assert.deepEqual(lastMatch(), ["/blue/tags/new", [], "/:team/tags/:tag"]);
+});
+
 function fail() {
   throw new RangeError("injected\nsecret");
 }

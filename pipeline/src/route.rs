@@ -1,15 +1,99 @@
-//! Guesses the route of a request from its path, since a proxy cannot ask the application.
+//! Determines the route of a request, such as `/orders/{id}`. It comes from the application's router if that
+//! has reported a match, and is otherwise guessed from the path.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use percent_encoding::percent_decode_str;
+use regex::Regex;
 use rowlock_model::http::Request;
 use rowlock_model::redact::{self, Secrets};
+use rowlock_program::RouteMatch;
 
 use crate::run::Case;
+
+/// The routes that a router has reported, by the method and the target of their request.
+#[derive(Debug, Default)]
+pub(crate) struct Routes(BTreeMap<(String, String), String>);
+
+impl Routes {
+    pub(crate) fn add(&mut self, matched: RouteMatch) {
+        let route = of_match(&matched);
+        self.0.insert((matched.method, matched.target), route);
+    }
+
+    /// Returns the route of a request, whose `target` is its path with the query.
+    pub(crate) fn of(&self, method: &str, target: &str) -> String {
+        let reported = self.0.get(&(method.to_owned(), target.to_owned()));
+        reported.cloned().unwrap_or_else(|| route(path_of(target)))
+    }
+}
+
+fn path_of(target: &str) -> &str {
+    target.split('?').next().unwrap_or_default()
+}
+
+/// Returns the whole route of a match.
+///
+/// A [plain pattern](plain_pattern) stands for the last segments of the path. In the other segments, parameters
+/// are recognized by their values, or else guessed. The segments that a wildcard has matched are guessed too,
+/// because a route such as `/api/*` usually leads to another router with many handlers.
+fn of_match(matched: &RouteMatch) -> String {
+    let mut segments = Vec::from_iter(path_of(&matched.target).split_terminator('/').skip(1));
+    let mut parameters = Vec::from_iter(&matched.mount_parameters);
+    let pattern = matched.pattern.as_deref();
+    let plain = pattern.and_then(plain_pattern);
+    if let Some(plain) = &plain {
+        let count = plain.split_terminator('/').skip(1).count();
+        segments.truncate(segments.len().saturating_sub(count));
+    } else {
+        let is_wildcard = |name: &str| {
+            let forms = [
+                format!("*{name}"),
+                format!("{name}*"),
+                format!("{name}+"),
+                format!("{name}(.*)"),
+            ];
+            pattern.is_some_and(|pattern| forms.iter().any(|form| pattern.contains(form)))
+        };
+        parameters.extend(
+            matched
+                .parameters
+                .iter()
+                .filter(|(name, _)| !is_wildcard(name)),
+        );
+    }
+    let mut whole = plain.filter(|plain| plain != "/").unwrap_or_default();
+    // A parameter usually follows a fixed segment, which may have the same text, as in `/users/users`.
+    for segment in segments.into_iter().rev() {
+        let text = percent_decode_str(segment).decode_utf8_lossy();
+        whole = match parameters.iter().rposition(|(_, value)| *value == text) {
+            Some(at) => format!("/{{{}}}{whole}", parameters.remove(at).0),
+            None => format!("/{}{whole}", route(segment)),
+        };
+    }
+    if whole.is_empty() {
+        "/".to_owned()
+    } else {
+        whole
+    }
+}
+
+/// Returns a pattern with its parameters in braces, if it consists only of fixed text and required parameters.
+fn plain_pattern(pattern: &str) -> Option<String> {
+    static PARAMETER: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r":(\w+)").expect("the pattern is valid"));
+    static PLAIN: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"^/([\w/.~@%-]|\{\w+\})*$").expect("the pattern is valid"));
+    let converted = PARAMETER.replace_all(pattern, "{$1}");
+    PLAIN.is_match(&converted).then(|| converted.into_owned())
+}
 
 /// Returns what a baseline knows a case by: the routes of its requests, and the groups of its other
 /// processes.
 pub(crate) fn of_case(case: &Case) -> Vec<String> {
     let endpoint = |request: &Request| {
-        let path = request.path.split('?').next().unwrap_or_default();
+        let path = path_of(&request.path);
         let route = without_secrets(&route(path), &redact::known());
         format!("{} {route}", request.method)
     };
@@ -35,7 +119,7 @@ pub(crate) fn without_secrets(route: &str, secrets: &Secrets) -> String {
 }
 
 /// Returns the path with `{id}` in place of each segment that looks like a parameter.
-pub(crate) fn route(path: &str) -> String {
+fn route(path: &str) -> String {
     mask(path, |segment| is_number(segment) || is_token(segment))
 }
 
@@ -87,7 +171,46 @@ fn is_token(segment: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{route, without_tokens};
+    use super::*;
+
+    #[test]
+    fn a_reported_match_replaces_the_guess() {
+        let pairs = |text: &str| {
+            url::form_urlencoded::parse(text.as_bytes())
+                .into_owned()
+                .collect()
+        };
+        for (target, mount, pattern, own, expected) in [
+            (
+                "/tags/red?a=1",
+                "",
+                "/tags/:name",
+                "name=red",
+                "/tags/{name}",
+            ),
+            ("/2024/red/", "", "/2024/{name}", "name=red", "/2024/{name}"),
+            ("/a.png", "", "/:name.:type", "", "/{name}.{type}"),
+            ("/", "", "/", "", "/"),
+            ("/o/o/", "org=o", "/", "", "/o/{org}"),
+            ("/x/x/x", "a=x&b=x", "/:c", "c=x", "/{a}/{b}/{c}"),
+            ("/a%20b/7/pay", "org=a b", "/pay", "", "/{org}/{id}/pay"),
+            ("/t/red", "", "/t{/:name}", "name=red", "/t/{name}"),
+            ("/t/red", "", r"/t/:name(\w+)", "name=red", "/t/{name}"),
+            ("/api/orders/7", "", "/api/*", "", "/api/orders/{id}"),
+            ("/api/login", "", "/api/{rest*}", "rest=login", "/api/login"),
+        ] {
+            let mut routes = Routes::default();
+            routes.add(RouteMatch {
+                method: "POST".to_owned(),
+                target: target.to_owned(),
+                pattern: Some(pattern.to_owned()),
+                parameters: pairs(own),
+                mount_parameters: pairs(mount),
+            });
+            assert_eq!(routes.of("POST", target), expected);
+            assert_eq!(routes.of("PUT", target), route(path_of(target)));
+        }
+    }
 
     #[test]
     fn parameters_are_masked_and_names_are_kept() {

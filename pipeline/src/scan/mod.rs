@@ -98,8 +98,25 @@ pub struct ScanProgress {
     pub remaining: Option<Duration>,
 }
 
+/// What `rowlock scan --server` is doing before its races begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordingStage {
+    /// It starts the database server and runs the setup.
+    Setup,
+    /// It waits until the application listens.
+    ServerStart,
+    /// It runs the traffic command.
+    Traffic {
+        /// The number of requests that have been recorded so far.
+        requests: usize,
+    },
+}
+
 /// Receives the progress of a scan, from any of its threads. `()` ignores it.
 pub trait ScanObserver: Sync {
+    /// Is called when the setup of [`record`] begins, and many times a second during the later stages.
+    fn recording(&self, _stage: RecordingStage) {}
+
     /// Is called when the progress changes, and about once a second after the tests have ended.
     fn update(&self, _progress: ScanProgress) {}
 

@@ -17,7 +17,7 @@ use self::tracker::Tracker;
 use super::capture::{Origin, Test};
 use super::queue::Wait;
 use super::state::States;
-use super::{ScanObserver, ScanOptions, lock, workers};
+use super::{RecordingStage, ScanObserver, ScanOptions, lock, workers};
 use crate::live::Target;
 use crate::run::real::{interruption, target_for, temporary_target};
 use crate::run::{Case, Failure, ProgramScenario, RealServer, Services};
@@ -57,7 +57,7 @@ pub fn record(
         let database_url = std::env::var("DATABASE_URL").ok();
         scan.protect(database_url.as_slice())?;
         // The races come later, because other instances of the application could disturb the traffic.
-        let recording = run(traffic, options, &scan.states)?;
+        let recording = run(traffic, options, &scan.states, progress)?;
         if recording.tests.is_empty() {
             return Err(Failure::Usage(recording.problem.unwrap_or_default()));
         }
@@ -132,7 +132,13 @@ fn setup_case(traffic: &Traffic, options: &ScanOptions) -> Result<Case, Failure>
     Ok(scenario.cases.remove(0))
 }
 
-fn run(traffic: &Traffic, options: &ScanOptions, states: &States) -> Result<Recording, Failure> {
+fn run(
+    traffic: &Traffic,
+    options: &ScanOptions,
+    states: &States,
+    progress: &dyn ScanObserver,
+) -> Result<Recording, Failure> {
+    progress.recording(RecordingStage::Setup);
     let case = setup_case(traffic, options)?;
     let target = target(options, &case)?;
     let http = HttpProxy::listen(traffic.port.unwrap_or(0)).map_err(|error| {
@@ -160,7 +166,8 @@ fn run(traffic: &Traffic, options: &ScanOptions, states: &States) -> Result<Reco
     let mut proxy = Proxy::open(&target, options.check.sandbox).map_err(failure)?;
     let recorded = proxy.host(&case, &interruption(Duration::ZERO), |live| {
         let tracker = Tracker::new(&http, states, target.dialect(), command);
-        Session::start(live, &http, tracker, server)?.record(http.client(client))
+        Session::start(live, &http, tracker, http.server(server), progress)?
+            .record(http.client(client))
     });
     recorded.map_err(failure)?
 }

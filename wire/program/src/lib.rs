@@ -73,7 +73,7 @@ pub use files::{Files, SharedDirectory, is_confined};
 pub use http::ServerState;
 pub use http::call::{Call, CallResponse};
 pub use http::credential::Credential;
-pub use http::journal::{Entry as JournalEntry, Worker};
+pub use http::journal::{Entry as JournalEntry, RouteMatch, Worker};
 pub use http::proxy::{Exchange, HttpProxy, Reply};
 pub use idle_signal::START_UP_ADVICE;
 pub use instance::Instance;

@@ -12,6 +12,7 @@ use rowlock_program::{
 use rowlock_real::proxy::{Live, ProgramId};
 use rowlock_reports::scan::Reason;
 
+use super::super::ScanObserver;
 use super::super::capture::Captured;
 use super::failure;
 use super::tracker::{Ending, Instance, Key, Tracker};
@@ -121,6 +122,7 @@ pub(super) struct Session<'a, 'b> {
     live: &'a mut Live<'b>,
     http: &'a HttpProxy,
     tracker: Tracker<'a>,
+    progress: &'a dyn ScanObserver,
     server: ProgramId,
     /// The files that the server sees.
     files: Files,
@@ -138,6 +140,7 @@ impl<'a, 'b> Session<'a, 'b> {
         http: &'a HttpProxy,
         tracker: Tracker<'a>,
         server: Program,
+        progress: &'a dyn ScanObserver,
     ) -> Result<Session<'a, 'b>, Failure> {
         let files = Files::for_recording();
         let server = live.add("the server", server, files.clone());
@@ -147,6 +150,7 @@ impl<'a, 'b> Session<'a, 'b> {
             live,
             http,
             tracker,
+            progress,
             waiting: Vec::new(),
             is_serving: false,
             pause: PAUSES.0,
@@ -338,6 +342,7 @@ impl<'a, 'b> Session<'a, 'b> {
             obstacle,
             denial,
         };
+        self.tracker.read_journal(self.live);
         self.tracker.end(self.live, &key_of(&exchange), ending);
         if handling.program == self.server {
             self.resume_timers();
@@ -388,6 +393,7 @@ impl<'a, 'b> Session<'a, 'b> {
 
     /// Lets the programs proceed. If they have not, pauses and returns the time that this has taken.
     fn step(&mut self) -> Result<Option<Duration>, Failure> {
+        self.progress.recording(self.tracker.stage());
         let start = Instant::now();
         if !self.is_serving
             && let Some(server) = self.live.instance(self.server)

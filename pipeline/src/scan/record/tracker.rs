@@ -13,12 +13,13 @@ use rowlock_real::proxy::{Catalog, Live, Place, ProgramId, Reader, Sent, Session
 use rowlock_real::search::{RacedRequest, RecordedRequest};
 use rowlock_reports::scan::Reason;
 
+use super::super::RecordingStage;
 use super::super::capture::{Captured, Handler, Replay};
 use super::super::shape::Usage;
 use super::super::state::{Additions, Source, State, States};
 use super::login::History;
 use crate::Dialect;
-use crate::route::{route, without_tokens};
+use crate::route::{Routes, without_tokens};
 use crate::run::HttpRequest;
 
 /// A state, or why it cannot be read.
@@ -95,6 +96,9 @@ pub(super) struct Tracker<'a> {
     watches: BTreeMap<Key, Watch>,
     latest_tests: BTreeMap<Instance, LatestTest>,
     history: History,
+    routes: Routes,
+    /// The number of requests in `tests`.
+    request_count: usize,
     /// The requests, divided wherever the traffic command has changed the rows itself.
     pub(super) tests: Vec<Vec<Captured>>,
     /// The errors of the hooks in the Node.js processes of the tests.
@@ -181,6 +185,8 @@ impl<'a> Tracker<'a> {
             watches: BTreeMap::new(),
             latest_tests: BTreeMap::new(),
             history: History::default(),
+            routes: Routes::default(),
+            request_count: 0,
             tests: Vec::new(),
             hook_errors: BTreeSet::new(),
         }
@@ -216,6 +222,16 @@ impl<'a> Tracker<'a> {
         self.rows.clone()
     }
 
+    /// Returns how far the recording has come.
+    pub(super) fn stage(&self) -> RecordingStage {
+        match self.traffic {
+            None => RecordingStage::ServerStart,
+            Some(_) => RecordingStage::Traffic {
+                requests: self.request_count,
+            },
+        }
+    }
+
     /// Returns whether the traffic command has handled a request itself.
     pub(super) fn has_worker(&self) -> bool {
         self.latest_tests.keys().any(|key| *key != Instance::Server)
@@ -247,6 +263,7 @@ impl<'a> Tracker<'a> {
                 JournalEntry::Connection { worker, port } => {
                     self.owners.insert(port, worker);
                 }
+                JournalEntry::Route(matched) => self.routes.add(matched),
                 JournalEntry::Error { message } => {
                     self.hook_errors.insert(message);
                 }
@@ -356,6 +373,7 @@ impl<'a> Tracker<'a> {
             None => {
                 let test = self.test_of(&key.instance, &watch);
                 self.tests[test].push(request);
+                self.request_count += 1;
                 (test, self.tests[test].len() - 1)
             }
         };
@@ -440,7 +458,7 @@ impl<'a> Tracker<'a> {
         Captured {
             method: request.method.clone(),
             path: without_tokens(path),
-            route: route(path),
+            route: self.routes.of(&request.method, &request.path),
             input: format!("{}\n{}", request.path, request.body),
             headers: Captured::hash_headers(&request.headers),
             status,

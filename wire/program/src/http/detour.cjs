@@ -2,81 +2,23 @@
 // process, as supertest does. Their connections to it then take a detour through the proxy, which
 // proxy.rs describes. The same application still answers, so the mocks of the tests stay in effect.
 // What cannot take that detour is reported in the journal, which journal.rs describes.
-//
-// No error of this script may reach a test. Each hook does its own work within `attempt`, and calls the
-// function that it wraps outside of it, so that function runs exactly once and its errors pass unchanged.
 'use strict'
 
 const { AsyncLocalStorage } = require('async_hooks')
 const diagnostics = require('diagnostics_channel')
 const { once } = require('events')
-const { existsSync, openSync, readFileSync, readlinkSync, writeSync } = require('fs')
+const { readFileSync } = require('fs')
 const http = require('http')
 const net = require('net')
-const { basename } = require('path')
-const { isMainThread, threadId } = require('worker_threads')
+const { WORKER, attempt, report, reportError } = require('./journal.cjs')
+require('./routes.cjs')
 
 const PROXY_PORT = Number(process.env.ROWLOCK_HTTP_PORT)
 const LOCAL_HOSTS = new Set(['localhost', '127.0.0.1', '0.0.0.0', '::1', '::'])
-const JOURNAL = process.env.ROWLOCK_JOURNAL
-const ownThread = () => (existsSync('/proc/thread-self') ? basename(readlinkSync('/proc/thread-self')) : threadId)
-const WORKER = isMainThread ? `${process.pid}` : `${process.pid}.${ownThread()}`
 // Each server, and the port that it has asked for.
 const servers = new Map()
 // Bound here, since tests replace them by mocks.
 const { createServer, request: sendRequest } = http
-const { stringify } = JSON
-const SCRIPT = process.argv[1] ?? 'Node.js'
-
-let journal
-
-function report(type, details) {
-  // Unlike `appendFileSync`, these call no function of `fs` on which a test may spy.
-  journal ??= openSync(JOURNAL, 'a')
-  writeSync(journal, `${stringify({ type, worker: WORKER, ...details })}\n`)
-}
-
-// Returns the result of `work`. If that throws, it returns undefined, and the scan is incomplete.
-function attempt(work, ...values) {
-  try {
-    return work(...values)
-  } catch (error) {
-    reportError(error)
-  }
-}
-
-// Maps the description of each error to whether it has been written to the journal.
-const errors = new Map()
-process.once('exit', flushErrors)
-
-function reportError(error) {
-  const message = `Rowlock could not record a test of ${SCRIPT} (${describe(error)})`
-  if (!errors.has(message)) errors.set(message, false)
-  flushErrors()
-}
-
-function flushErrors() {
-  try {
-    for (const [message, isWritten] of errors) {
-      // The journal accepts only valid Unicode.
-      if (!isWritten) report('error', { message: Buffer.from(message).toString() })
-      errors.set(message, true)
-    }
-  } catch {
-    // The journal cannot be opened while a test mocks the file system, so this runs again at the exit.
-  }
-}
-
-// Returns a text such as `TypeError at rowlock.cjs:12: Invalid URL`.
-function describe(error) {
-  try {
-    const line = parseInt(`${error.stack}`.split(`${__filename}:`)[1])
-    const place = line ? ` at ${basename(__filename)}:${line}` : ''
-    return `${error.name ?? 'Error'}${place}: ${`${error.message ?? error}`.split('\n')[0]}`
-  } catch {
-    return 'an unknown error'
-  }
-}
 
 // The application's own calls, as to a stub of a payment service, belong to the request that it handles.
 const handling = new AsyncLocalStorage()

@@ -1,4 +1,4 @@
-//! The file in which `detour.cjs` reports what the proxy cannot see, as one JSON object in each line.
+//! The file in which `detour.cjs` and `routes.cjs` report what the proxy cannot see, as one JSON object in each line.
 //!
 //! A process appends to it synchronously. So a reader that has received a statement finds everything
 //! that preceded it.
@@ -74,11 +74,30 @@ pub enum Entry {
         #[serde(deserialize_with = "reply")]
         reply: Reply,
     },
-    /// A hook of `detour.cjs` has failed, so requests may be missing. The test has not noticed.
+    /// Its router has matched a request. A later match of the same request replaces this one. The server
+    /// of the scan reports this too.
+    Route(RouteMatch),
+    /// A hook has failed, so requests may be missing. The test has not noticed.
     Error {
         /// Names the test file, the error and its place.
         message: String,
     },
+}
+
+/// The route that the router of a Node.js framework has chosen for a request.
+#[derive(Debug, Default, Deserialize)]
+pub struct RouteMatch {
+    /// The method of the request.
+    pub method: String,
+    /// The path and the query of the request, as the client has sent them.
+    pub target: String,
+    /// The route in the syntax of the framework, such as `/orders/:id`, without the path at which its router
+    /// is mounted. It is `None` for a regular expression or a list of patterns.
+    pub pattern: Option<String>,
+    /// The name and the decoded value of each parameter of the route, from left to right.
+    pub parameters: Vec<(String, String)>,
+    /// The same for the path at which the router is mounted.
+    pub mount_parameters: Vec<(String, String)>,
 }
 
 /// Reads a request, and has its secrets masked in all output.

@@ -18,7 +18,6 @@ use std::thread;
 
 use httparse::Status;
 use rowlock_scenarios::scenario::{HttpRequest, ServiceAddress, Services};
-use tempfile::TempDir;
 
 use super::call::{Call, Parsed};
 use super::credential::Credential;
@@ -27,9 +26,18 @@ use super::port::{self, Port};
 use super::response::{BODY_MAX_BYTES, HEADERS_MAX, Problem, message};
 use crate::service::{Service, join};
 use crate::stack_logger::node_preload;
-use crate::{PrivateListener, Program, Scanning, watchdog};
+use crate::{PrivateListener, Program, Scanning, SharedDirectory};
 
 const DETOUR_SCRIPT: &str = "rowlock.cjs";
+
+const ROUTES_SCRIPT: &str = "routes.cjs";
+
+/// The name and the text of each script for Node.js.
+const SCRIPTS: [(&str, &str); 3] = [
+    (DETOUR_SCRIPT, include_str!("detour.cjs")),
+    (ROUTES_SCRIPT, include_str!("routes.cjs")),
+    ("journal.cjs", include_str!("journal.cjs")),
+];
 
 const JOURNAL: &str = "journal";
 
@@ -45,8 +53,8 @@ pub struct HttpProxy {
     journal: RefCell<Journal>,
     arrivals: Receiver<Exchange>,
     is_closed: Arc<AtomicBool>,
-    /// Holds the [`DETOUR_SCRIPT`] and the [`JOURNAL`].
-    directory: TempDir,
+    /// Holds the [`SCRIPTS`] and the [`JOURNAL`], to which the confined server writes too.
+    directory: SharedDirectory,
 }
 
 /// A request that has arrived. The end of its response is withheld until this is dropped.
@@ -108,11 +116,10 @@ impl HttpProxy {
     pub fn listen(port: u16) -> io::Result<HttpProxy> {
         let listener = PrivateListener::bind(port)?;
         let (sender, arrivals) = channel();
-        let directory = watchdog::temporary_directory()?;
-        fs::write(
-            directory.path().join(DETOUR_SCRIPT),
-            include_bytes!("detour.cjs"),
-        )?;
+        let directory = SharedDirectory::create()?;
+        for (name, text) in SCRIPTS {
+            fs::write(directory.path().join(name), text)?;
+        }
         let reserved_port = Port::reserve()?;
         let proxy = HttpProxy {
             address: listener.address(),
@@ -140,12 +147,22 @@ impl HttpProxy {
         Ok(proxy)
     }
 
-    /// Makes the Node.js processes of a command reach their own HTTP servers through the proxy.
-    pub fn client(&self, command: Program) -> Program {
-        let (name, value) = node_preload(&self.directory.path().join(DETOUR_SCRIPT));
-        let command = command
+    fn preload(&self, command: Program, script: &str) -> Program {
+        let (name, value) = node_preload(&self.directory.path().join(script));
+        command
             .with_variable(name, value)
             .with_variable("ROWLOCK_JOURNAL", self.directory.path().join(JOURNAL))
+    }
+
+    /// Makes the Node.js processes of the server report the routes of their requests.
+    pub fn server(&self, command: Program) -> Program {
+        self.preload(command, ROUTES_SCRIPT)
+    }
+
+    /// Makes the Node.js processes of a command reach their own HTTP servers through the proxy.
+    pub fn client(&self, command: Program) -> Program {
+        let command = self
+            .preload(command, DETOUR_SCRIPT)
             .with_variable("ROWLOCK_HTTP_PORT", self.port().to_string());
         // The tests of an application with a fixed port are likely to have that port too.
         match Scanning::current().and_then(|scan| scan.fixed_port.get().copied()) {
