@@ -73,6 +73,16 @@ runs:
         fi
         "${install[@]}"
 
+    # The setting applies to the whole machine, so it is changed only on one that is discarded after the job.
+    - name: Allow user namespaces
+      if: ${{ runner.os == 'Linux' && runner.environment == 'github-hosted' }}
+      shell: bash
+      run: |
+        setting=kernel.apparmor_restrict_unprivileged_userns
+        if [[ $(sysctl -n "$setting" 2>/dev/null) == 1 ]]; then
+          sudo -n sysctl -w "$setting=0" || echo "User namespaces stay restricted. The scan will say if it needs them."
+        fi
+
     - name: Scan
       id: scan
       shell: bash
