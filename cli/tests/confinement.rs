@@ -47,28 +47,72 @@ fn each_run_changes_its_own_copies_of_the_files() {
 }
 
 #[test]
+fn without_user_namespaces_private_files_behave_like_real_ones() {
+    let project = directory();
+    let shell = |command: &str| {
+        let output = Command::new("sh")
+            .args(["-ec", command])
+            .current_dir(project.path())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    fs::write(
+        project.path().join("script"),
+        include_str!("file_operations.sh"),
+    )
+    .unwrap();
+    shell(
+        "mkdir -p real/media real/tree/branch; cd real; ln -s log link
+         echo first | tee log tool media/old tree/branch/leaf
+         cp -a . ../confined; sh ../script >../expected",
+    );
+    let snapshot = || shell(r"find confined -printf '%p %m %s %C@\n'");
+    let before = snapshot();
+    let command = format!(
+        "({}) && cd {}/confined && sh ../script | diff ../expected -",
+        shell_command("SELECT 1"),
+        project.path().display()
+    );
+    assert_reports(
+        &run_without(UNSHARE, &["run", "--count=1"], &command),
+        0,
+        &[" holds "],
+    );
+    assert_eq!(snapshot(), before);
+}
+
+#[test]
 fn without_user_namespaces_a_denied_change_is_named() {
     let elsewhere = directory();
     let path = elsewhere.path().join("upload").display().to_string();
     let worker = shell_command("SELECT 1");
     let check = |command: String| run_without(UNSHARE, &["run", "--count=1"], &command);
+    // The times of a real directory cannot be redirected.
+    fs::create_dir(&path).unwrap();
     let denied = format!("denied a change to {path}");
     assert_reports(
         &check(format!("({worker}); touch {path}; true")),
         3,
-        &[&denied],
+        &[&denied, "seccomp=unconfined"],
     );
     assert_reports(&check(format!("touch {path} && {worker}")), 3, &[&denied]);
-    // A program that starts without its log is checked.
+    // A program that starts without that change is checked.
     assert_reports(&check(format!("touch {path}; {worker}")), 0, &[&denied]);
     assert_reports(&check(format!("mktemp -d && {worker}")), 0, &[" holds "]);
-    assert!(!elsewhere.path().join("upload").exists());
+    fs::remove_dir(&path).unwrap();
 
     // Landlock covers neither the mode of a file nor its flags. 16 is `ioctl`.
     fs::write(&path, "").unwrap();
     let set_flags =
         r#"open($f, shift); syscall(16, fileno($f), 0x40086602, $flags = pack("q", 64))"#;
-    for change in ["chmod 0".to_owned(), format!("perl -e '{set_flags}'")] {
+    for change in [
+        "perl -e 'open($f, shift); chmod(0, $f)'".to_owned(),
+        format!("perl -e '{set_flags}'"),
+        // The reader would not see what is written to a copy.
+        format!("exec 8<{path}; echo line >>"),
+    ] {
         assert_reports(
             &check(format!("({worker}); {change} {path}; true")),
             3,
@@ -80,7 +124,7 @@ fn without_user_namespaces_a_denied_change_is_named() {
     assert_reports(
         &check(format!("echo row >>{path}")),
         3,
-        &[&denied, "SQLite file"],
+        &[&path, "SQLite file"],
     );
 }
 

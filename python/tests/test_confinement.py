@@ -121,7 +121,7 @@ class World:
         return self.tests(*(f"--rowlock-{option}" for option in options))
 
     def server_scan(self):
-        routes = [*ROUTES, "/stall"]
+        routes = [*ROUTES, "/stall", "/folder"]
         tables = [f'CREATE TABLE "{route[1:]}" (id text PRIMARY KEY);' for route in routes]
         schema = self.report.with_name("schema.sql")
         schema.write_text("\n".join(tables))
@@ -184,14 +184,9 @@ def without_scan(*routes):
         return world.files(), world.calls()
 
 
-def assert_skips_name_their_causes(world, has_overlay, always_raced):
+def assert_skips_name_their_causes(world):
     skipped, found = world.results("skipped"), world.results("finding")
     causes = {"/broker": "stubs/broker", "/pipe": "stubs/pipe", "/signal": "a signal"}
-    if not has_overlay:
-        files = ["uploads/image", "ledger", "countdown", "service.log", "relative"]
-        causes |= {route: f"project/{name}" for route, name in zip(FILE_ROUTES, files, strict=True)}
-    for route in always_raced:
-        causes.pop(route, None)
     assert sorted(skipped) == sorted(causes)
     for route, cause in causes.items():
         assert cause in skipped[route]["reason"]
@@ -202,21 +197,21 @@ def assert_skips_name_their_causes(world, has_overlay, always_raced):
 @pytest.mark.parametrize(
     "has_overlay", ["overlay", pytest.param("landlock", marks=pytest.mark.long)], indirect=True
 )
-def test_a_scan_of_tests_leaves_what_the_tests_alone_leave(world, has_overlay):
+def test_a_scan_of_tests_leaves_what_the_tests_alone_leave(world):
     world.start(world.pytest_scan()).wait()
     assert (world.files(), world.calls()) == without_scan(*ROUTES)
-    assert_skips_name_their_causes(world, has_overlay, always_raced=["/inherited"])
+    assert_skips_name_their_causes(world)
     world.wait_until_clean()
 
 
 @pytest.mark.long
-def test_a_scan_of_a_server_leaves_only_what_the_traffic_writes(world, has_overlay):
+def test_a_scan_of_a_server_leaves_only_what_the_traffic_writes(world):
     before = world.files()
     world.start(world.server_scan()).wait()
     after = world.files()
     assert after.pop("results") and after == before
     assert set(world.calls().values()) == {0}
-    assert_skips_name_their_causes(world, has_overlay, always_raced=[])
+    assert_skips_name_their_causes(world)
     world.wait_until_clean()
 
 
@@ -242,6 +237,17 @@ def test_a_killed_scan_leaves_nothing(world, kind):
     else:
         assert after.pop("results") and after == before
         assert set(world.calls().values()) == {0}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_overlay", ["landlock"], indirect=True)
+@pytest.mark.parametrize("kind", ["pytest", "server"])
+def test_a_scan_does_not_pass_if_the_machine_makes_it_skip_a_request(world, kind):
+    command = world.pytest_scan() if kind == "pytest" else world.server_scan()
+    assert world.start(command, ["/folder", "/upload", "/harmless"]).wait() == 3
+    [skipped] = world.results("skipped").values()
+    assert skipped["cause"] == "machine"
+    assert "Docker" in skipped["remedy"] and "Ubuntu" in skipped["remedy"]
 
 
 def have_tests_ended(world):

@@ -34,7 +34,8 @@ mod workers;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rowlock_reports::scan::{Occurrence, RaceReport};
+use rowlock_program::Denial;
+use rowlock_reports::scan::{Occurrence, RaceReport, Reason};
 
 pub use protocol::capture;
 pub use record::{Traffic, record};
@@ -129,6 +130,20 @@ pub trait ScanObserver: Sync {
 }
 
 impl ScanObserver for () {}
+
+/// Returns why a request cannot be raced after a denial.
+fn reason_for(denial: &Denial) -> Reason {
+    let cause = format!("the application {denial}");
+    let remedy = denial.advice().to_owned();
+    if denial.needs_namespaces() {
+        Reason::Machine { cause, remedy }
+    } else {
+        Reason::Obstacle {
+            cause,
+            remedy: Some(remedy),
+        }
+    }
+}
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

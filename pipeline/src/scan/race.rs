@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_oracle::Table;
+use rowlock_program::Scanning;
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_real::search::{Layouts, ProbedTurn, ServerProfile, TimeSlice};
 use rowlock_reports::check::CaseReport;
@@ -325,14 +326,19 @@ impl<'a> Racer<'a> {
             is_on_server: server.is_some(),
             report: &mut report,
         };
-        let ending = supervise::catch(|| match server {
+        let race = || match server {
             Some(proxy) => attempt.on_server(proxy, &case),
             None => attempt.on_simulator(case),
-        });
+        };
+        let (ending, denial) = Scanning::with_machine_denial(|| supervise::catch(race));
         let ending = ending.flatten().unwrap_or_else(|failure| {
             self.discard_server(spec);
             Err(Reason::Failed(failure.to_string()))
         });
+        let ending = match (ending, denial) {
+            (Ok(Verdict::Incomplete(_)) | Err(_), Some(denial)) => Err(super::reason_for(&denial)),
+            (ending, _) => ending,
+        };
         let has_yielded = time_slice.is_some_and(|slice| slice.has_yielded());
         let is_out_of_time = has_yielded || assignment.is_overdue(Instant::now());
         let timeout = is_out_of_time.then_some(Reason::OutOfTime);

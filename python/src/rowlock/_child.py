@@ -67,11 +67,12 @@ class Child:
         # A collection would copy the parent's pages and finalize the parent's garbage.
         gc.freeze()
         signal.set_wakeup_fd(-1)
-        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         os.dup2(self._stdout.fileno(), 1)
         os.dup2(self._stderr.fileno(), 2)
         if "supervisor" in request:
             _confinement.submit(request, self._stderr)
+        # Until now, a filter that was inherited from the fork server may have made `open` fail.
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         if "view" in request:
             _inherited.make_private(request["view"]["directory"])
         self._channels = _network.InheritedChannels()

@@ -35,8 +35,6 @@ def install_filter(instructions: Sequence[int]) -> None:
 def submit(request: Mapping[str, Any], connection: socket.socket) -> None:
     """Waits for the supervisor, and enters the view if the request has one."""
     supervisor = request["supervisor"]
-    if "view" in request and len(os.listdir("/proc/self/task")) > 1:
-        raise OSError("a library has started a thread in the forked process")
     _system_call(_SYS_PRCTL, _PR_SET_DUMPABLE, 1)
     # Only kernels with the Yama module know this, and only they need it.
     with contextlib.suppress(OSError):
@@ -51,7 +49,9 @@ def submit(request: Mapping[str, Any], connection: socket.socket) -> None:
         _vdso.bypass()
     if "view" not in request:
         return
-    if request["view"]["copy_on_write"]:
+    if len(os.listdir("/proc/self/task")) > 1:
+        raise OSError("a library has started a thread in the forked process")
+    if request["view"]["overlay"]:
         _join(*entrance)
         # The children of a fork server have to join other namespaces.
         if "url" in request and os.geteuid() != 0:

@@ -121,5 +121,6 @@ BY_ROUTE = {
     "/pipe": write_to_pipe,
     "/signal": reload_peer,
     "/harmless": use_own_means,
+    "/folder": lambda: os.utime("uploads"),
     "/stall": stall,
 }

@@ -286,6 +286,7 @@ impl<'a> Findings<'a> {
         if !worst.is_success() {
             worst
         } else if !self.is_whole()
+            || self.is_limited_by_machine()
             || self.is_mostly_skipped()
             || self.is_mostly_unrecorded()
             || self.has_only_failures()
@@ -342,6 +343,16 @@ impl<'a> Findings<'a> {
     /// Returns whether there are requests to race, but all belong to other shards.
     pub(super) fn is_empty_shard(&self) -> bool {
         self.scan.distinct + self.scan.distinct_calls > 0 && self.scan.races.is_empty()
+    }
+
+    /// Returns whether a race was skipped or cut short only because of the machine on which the scan ran.
+    pub(super) fn is_limited_by_machine(&self) -> bool {
+        let mut reasons = self
+            .scan
+            .races
+            .iter()
+            .filter_map(|race| skip(race).or(cut(race)));
+        reasons.any(|reason| matches!(reason, Reason::Machine { .. }))
     }
 
     /// Returns whether all requests were recorded, and the scan was left to finish.

@@ -17,6 +17,13 @@ pub enum Reason {
         /// The action that would remove the obstacle, if there is one.
         remedy: Option<String>,
     },
+    /// This machine cannot run a request safely, although another could. The scan then does not pass.
+    Machine {
+        /// What the application was denied.
+        cause: String,
+        /// How to configure the machine.
+        remedy: String,
+    },
     /// A request behaved differently when it was sent again, as described.
     Departed(String),
     /// The simulator could not run the requests, as described.
@@ -37,6 +44,7 @@ impl Reason {
             Reason::CrowdedOut => "too many pairs were waiting for the rest of the time budget",
             Reason::Interrupted => "the scan was interrupted",
             Reason::Obstacle { cause: text, .. }
+            | Reason::Machine { cause: text, .. }
             | Reason::Departed(text)
             | Reason::Simulator(text)
             | Reason::Unfinished(text)
@@ -51,6 +59,7 @@ impl Reason {
             Reason::OutOfTime | Reason::CrowdedOut => "time-budget",
             Reason::Interrupted => "interrupted",
             Reason::Obstacle { .. } => "not-recorded",
+            Reason::Machine { .. } => "machine",
             Reason::Departed(_) => "not-repeatable",
             Reason::Simulator(_) => "simulator",
             Reason::Unfinished(_) => "unfinished",
@@ -78,7 +87,7 @@ impl Reason {
             Reason::Obstacle {
                 remedy: Some(remedy),
                 ..
-            } => remedy.clone(),
+            } | Reason::Machine { remedy, .. } => remedy.clone(),
             Reason::Departed(_) => "keep what the request depends on in the database, since no \
                 service is reset before a race, and sign cookies and tokens with a fixed secret"
                 .to_owned(),

@@ -430,6 +430,11 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
              (with pytest, --rowlock-update-baseline)."
             .to_owned(),
         _ if findings.raced().next().is_none() => format!("Nothing was raced: {}.", hint(findings)),
+        Status::Inconclusive if findings.is_limited_by_machine() => {
+            format!(
+                "There is no {new}finding so far, but this machine could not race every request."
+            )
+        }
         Status::Inconclusive if findings.has_only_failures() => format!(
             "There is no {new}finding, but no request that writes has succeeded. {CHECK_TRAFFIC}."
         ),

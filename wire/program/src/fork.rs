@@ -19,7 +19,7 @@
 //! `fstat`, which fail until that byte arrives. It then bypasses the vDSO if time is virtual,
 //! and seeds its random number generator again.
 //!
-//! If the request also has `"view": {"copy_on_write": BOOL, "directory": PATH}`, that byte comes with
+//! If the request also has `"view": {"overlay": BOOL, "directory": PATH}`, that byte comes with
 //! the descriptors of [`View::entrance`](rowlock_supervisor::View::entrance). The child enters the
 //! view, and stops sharing its open files and its mapped memory with the server. The directory is real,
 //! and belongs to the processes in the view.
@@ -100,7 +100,7 @@ impl ForkRequest<'_> {
         }
         if let Some(view) = &config.view {
             request["view"] = serde_json::json!({
-                "copy_on_write": view.is_copy_on_write(),
+                "overlay": view.has_overlay(),
                 "directory": self.directory.map(Path::to_string_lossy),
             });
         }

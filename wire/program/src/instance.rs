@@ -242,7 +242,15 @@ impl Instance {
 
     /// Returns the program's distinct attempts that were denied, in order.
     pub fn denials(&self) -> Vec<Denial> {
-        self.process.denials()
+        let denials = self.process.denials();
+        if let Some(denial) = denials
+            .iter()
+            .find(|each| each.ends_run() && each.needs_namespaces())
+            && let Some(scanning) = crate::Scanning::current()
+        {
+            scanning.add_machine_denial(denial);
+        }
+        denials
     }
 
     /// Returns the database that the program has used so far.
@@ -295,10 +303,7 @@ impl Instance {
     /// Returns whether the program holds an exclusive lock on a file that a program in another view
     /// could lock at the same time.
     pub fn holds_private_file_lock(&self) -> bool {
-        let has_copies = self
-            .view()
-            .is_some_and(|private| private.view.is_copy_on_write());
-        has_copies && self.supervisor().is_some_and(Supervisor::holds_file_lock)
+        self.view().is_some() && self.supervisor().is_some_and(Supervisor::holds_file_lock)
     }
 
     /// Returns whether the program has done something to its files that another one in the same view

@@ -20,8 +20,6 @@ const UNAVAILABLE: &str = "Rowlock cannot keep programs away from your own datab
 pub struct Denial {
     pub(crate) attempt: Attempt,
     pub(crate) is_function: bool,
-    /// Whether the program's view is copy-on-write.
-    pub(crate) has_copies: bool,
     /// Whether the program has failed before its work began.
     pub(crate) has_failed_to_start: bool,
 }
@@ -31,6 +29,11 @@ impl Denial {
     pub fn ends_run(&self) -> bool {
         let is_datagram = matches!(self.attempt.target, Target::Socket(Address::Ip(_)));
         self.attempt.is_essential || (self.has_failed_to_start && !is_datagram)
+    }
+
+    /// Returns whether it was denied only because this machine forbids user namespaces.
+    pub fn needs_namespaces(&self) -> bool {
+        self.attempt.needs_namespaces
     }
 
     /// Returns whether it was a request to a name server.
@@ -63,13 +66,14 @@ impl Denial {
         match &self.attempt.target {
             Target::Socket(address) => self.advice_on_socket(address),
             Target::Process(_) => "every run would send that signal again",
-            Target::File(_) if self.has_copies => {
+            Target::File(_) if !self.needs_namespaces() => {
                 "Rowlock cannot give it a private copy of a pipe, a device, a renamed directory, or a \
                  file in a directory that has a mount point below it or belongs to another user or group"
             }
             Target::File(_) | Target::IpcObject => {
-                "Rowlock can give it a private copy only where user namespaces are allowed, which \
-                 they are not here. It can write to the directory in TMPDIR"
+                "allow user namespaces, which Rowlock needs to keep this change private: start Docker with \
+                 `--security-opt seccomp=unconfined --security-opt apparmor=unconfined`, and on Ubuntu \
+                 24.04 or later run `sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0`"
             }
         }
     }

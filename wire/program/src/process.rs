@@ -302,10 +302,6 @@ impl Process {
         let denial = |attempt| Denial {
             attempt,
             is_function: self.is_function(),
-            has_copies: self
-                .view
-                .as_ref()
-                .is_some_and(|private| private.view.is_copy_on_write()),
             has_failed_to_start: has_failed && !self.is_working,
         };
         let attempts = self.supervisor().into_iter().flat_map(|s| s.usage().denied);

@@ -2,18 +2,20 @@
 //!
 //! A scan has its own options, and unlike a check it runs beside a database that the application knows.
 
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::thread::{self, ThreadId};
 use std::time::Instant;
 
 use rowlock_scenarios::scenario::{ServiceAddress, Services};
 use rowlock_supervisor::Address;
 
-use crate::WireProtocol;
 use crate::files::RecordedChanges;
 use crate::identify::{Identity, identify};
 use crate::service::Service;
+use crate::{Denial, WireProtocol};
 
 /// The usual ports of PostgreSQL, MySQL and their poolers. A longer port may contain one, as 15432 does.
 const DATABASE_PORTS: [&str; 6] = ["5432", "5433", "6432", "3306", "3307", "6033"];
@@ -50,7 +52,7 @@ struct Examined {
     retry_at: Option<Instant>,
 }
 
-/// A scan in progress. While it exists, every [`Denial`](crate::Denial) gives the advice for a scan, and
+/// A scan in progress. While it exists, every [`Denial`] gives the advice for a scan, and
 /// no program starts if one of the scan's services is a database server.
 #[derive(Debug, Default)]
 pub struct Scanning {
@@ -58,6 +60,8 @@ pub struct Scanning {
     databases: Mutex<Vec<ServiceAddress>>,
     examined: Mutex<Vec<Examined>>,
     refusal: OnceLock<DatabaseService>,
+    /// The latest denial for lack of user namespaces among the programs that each thread runs.
+    machine_denial_by_thread: Mutex<HashMap<ThreadId, Denial>>,
     /// The changes with which the view of each race begins.
     pub(crate) changes: OnceLock<RecordedChanges>,
     /// The port at which the application serves HTTP, if it ignores the one that it is given.
@@ -84,6 +88,19 @@ impl Scanning {
     /// Returns the first service that has turned out to be a database server.
     pub fn refusal(&self) -> Option<DatabaseService> {
         self.refusal.get().cloned()
+    }
+
+    pub(crate) fn add_machine_denial(&self, denial: &Denial) {
+        lock(&self.machine_denial_by_thread).insert(thread::current().id(), denial.clone());
+    }
+
+    /// Calls `race`. Also returns a denial that [needs namespaces](Denial::needs_namespaces), if one has ended
+    /// a program that ran on the calling thread. The verdict of a search has such a denial only as text.
+    pub fn with_machine_denial<T>(race: impl FnOnce() -> T) -> (T, Option<Denial>) {
+        let take =
+            || lock(&Scanning::current()?.machine_denial_by_thread).remove(&thread::current().id());
+        take();
+        (race(), take())
     }
 
     fn refuse(&self, service: &ServiceAddress, kind: &'static str) {

@@ -164,6 +164,8 @@ pub struct Attempt {
     /// and for a change after [`Supervisor::begin_work`]. It is not so for a datagram, a name lookup,
     /// or a socket that does not exist.
     pub is_essential: bool,
+    /// Whether it was denied only because the system forbids user namespaces.
+    pub needs_namespaces: bool,
 }
 
 impl Attempt {

@@ -34,7 +34,7 @@ impl View {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub fn is_copy_on_write(&self) -> bool {
+    pub fn has_overlay(&self) -> bool {
         match self.0 {}
     }
 

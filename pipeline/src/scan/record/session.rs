@@ -10,10 +10,9 @@ use rowlock_program::{
     DatabaseUse, Exchange, Files, HttpProxy, Program, Reply, SqliteFile, Worker,
 };
 use rowlock_real::proxy::{Live, ProgramId};
-use rowlock_reports::scan::Reason;
 
-use super::super::ScanObserver;
 use super::super::capture::Captured;
+use super::super::{ScanObserver, reason_for};
 use super::failure;
 use super::tracker::{Ending, Instance, Key, Tracker};
 use crate::run::Failure;
@@ -332,10 +331,7 @@ impl<'a, 'b> Session<'a, 'b> {
             .into_iter()
             .skip(handling.earlier_denials);
         let denial = denials.find(|denial| exchange.worker.is_none() && denial.ends_run());
-        let denial = denial.map(|denial| Reason::Obstacle {
-            cause: format!("the server {denial}"),
-            remedy: Some(denial.advice().to_string()),
-        });
+        let denial = denial.as_ref().map(reason_for);
         let ending = Ending {
             request: &exchange.request,
             reply: ending.unwrap_or_default(),

@@ -18,9 +18,9 @@ use nix::unistd::Pid;
 use super::journal::Modification;
 use super::layout::{is_foreign, is_writable};
 use super::listeners::{numbered_entries, read};
-use super::overlay;
 use super::tracer::{Answer, Call, OnExit, State};
 use super::view::{DEVICES, View, descriptor_path};
+use super::{overlay, paths};
 use crate::Target;
 
 /// The flags with which `open` may change a file.
@@ -43,8 +43,8 @@ pub(super) const FLAG_REQUESTS: [i32; 2] = [0x4008_6602, 0x401c_5820];
 const WRITTEN_MAX: usize = 256;
 
 /// Calls from Linux 6.13 that `libc` does not name.
-const SYS_SETXATTRAT: i64 = 463;
-const SYS_REMOVEXATTRAT: i64 = 466;
+pub(super) const SYS_SETXATTRAT: i64 = 463;
+pub(super) const SYS_REMOVEXATTRAT: i64 = 466;
 
 /// What a call does to its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,9 +137,12 @@ pub(super) fn is_change(number: i64) -> bool {
     CHANGES.iter().any(|change| change.0 == number)
 }
 
-/// Returns the absolute path of the file that a call names, if the call is one of [`CHANGES`].
+/// Returns the absolute path of the file that a call names, if the call may change it.
 pub(super) fn changed_path(call: &Call) -> Option<PathBuf> {
-    let (.., operand) = CHANGES.iter().find(|change| change.0 == call.number)?;
+    let (_, operation, operand) = CHANGES.iter().find(|change| change.0 == call.number)?;
+    if operation.open_flags(call).is_some_and(only_reads) {
+        return None;
+    }
     operand.read(call)
 }
 
@@ -169,8 +172,40 @@ pub(super) fn absolute_path(tid: Pid, directory: i32, path: &Path) -> Option<Pat
     Some(start.components().chain(path.components()).collect())
 }
 
+fn only_reads(open_flags: i32) -> bool {
+    OPEN_FLAGS.iter().all(|flag| open_flags & flag == 0)
+}
+
+impl Operation {
+    /// Returns the flags of a call that opens a file.
+    pub(super) fn open_flags(self, call: &Call) -> Option<i32> {
+        match self {
+            Operation::Open(at) => Some(call.args[at] as i32),
+            Operation::OpenHow(at) => Some(call.memory().read_word(call.args[at]).ok()? as i32),
+            Operation::Create => Some(libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC),
+            _ => None,
+        }
+    }
+}
+
 impl Operand {
-    fn read(self, call: &Call) -> Option<PathBuf> {
+    /// Returns the position of the path among the arguments.
+    pub(super) fn path_position(self) -> Option<usize> {
+        match self {
+            Named(at) => Some(at),
+            Relative(at) => Some(at + 1),
+            Opened => None,
+        }
+    }
+
+    /// Returns the absolute path of the file.
+    pub(super) fn read(self, call: &Call) -> Option<PathBuf> {
+        let (directory, path) = self.given(call)?;
+        absolute_path(call.tid, directory, &path)
+    }
+
+    /// Returns the descriptor and the path as the program has given them.
+    pub(super) fn given(self, call: &Call) -> Option<(i32, PathBuf)> {
         let (directory, address) = match self {
             Named(at) => (libc::AT_FDCWD, call.args[at]),
             Relative(at) => (call.args[at] as i32, call.args[at + 1]),
@@ -180,7 +215,7 @@ impl Operand {
             0 => PathBuf::new(),
             _ => call.memory().read_path(address).ok()?,
         };
-        absolute_path(call.tid, directory, &path)
+        Some((directory, path))
     }
 }
 
@@ -199,17 +234,12 @@ impl Change {
     /// Returns `None` if the call only reads, or names nothing that has a path.
     fn read(call: &Call, view: &View) -> Option<Change> {
         let (_, operation, operand) = *CHANGES.iter().find(|change| change.0 == call.number)?;
-        let flags = match operation {
-            Operation::Open(at) => Some(call.args[at] as i32),
-            Operation::OpenHow(at) => Some(call.memory().read_word(call.args[at]).ok()? as i32),
-            Operation::Create => Some(libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC),
-            _ => None,
-        };
-        if flags.is_some_and(|flags| OPEN_FLAGS.iter().all(|flag| flags & flag == 0)) {
+        let flags = operation.open_flags(call);
+        if flags.is_some_and(only_reads) {
             return None;
         }
         let path = operand.read(call)?;
-        let follows_link = flags.is_some() || operation == OF_FILE;
+        let follows_link = flags.is_some() || (operation == OF_FILE && paths::follows_link(call));
         let resolve = |path: PathBuf| view.resolve(&path, follows_link).unwrap_or(path);
         let destination = match operation {
             Operation::Rename(operand) => Some(resolve(operand.read(call)?)),
@@ -245,8 +275,11 @@ impl Change {
 
     /// Returns the path that is to blame if the view has made the change fail.
     fn obstacle(&self, view: &View) -> &Path {
-        let is_writable =
-            |path: &Path| view.owns(path) || path.parent().is_some_and(|p| view.copies(p));
+        let is_writable = |path: &Path| {
+            view.owns(path)
+                || view.is_in_store(path)
+                || path.parent().is_some_and(|p| view.copies(p))
+        };
         let destination = self.destination.as_deref();
         destination
             .filter(|_| is_writable(&self.path))
@@ -317,30 +350,32 @@ impl State {
         };
         if change.is_own(&view) {
             return Ok(if self.is_beside_sqlite_file(&change.path) {
-                Answer::Change(*call, OnExit::EndChange)
+                Answer::Change(*call, OnExit::EndChange(*call))
             } else {
                 Answer::Proceed
             });
         }
         let file = view.metadata(&change.path, false);
-        let is_denied = match change.operation {
-            Operation::Attributes { .. } => {
-                let is_unnamed = file.is_none() && !change.path.starts_with("/proc");
-                !view.is_copy_on_write() && !is_unnamed
-            }
-            _ if change.flags.is_some() => {
-                let file = file.as_ref();
-                file.is_some_and(|file| self.leads_outside(&change.path, file))
-            }
-            _ => false,
-        };
-        if is_denied {
-            self.deny(Target::File(change.path), self.is_working);
+        let is_unnamed = file.is_none() && !change.path.starts_with("/proc");
+        let is_protected = view.has_overlay() || view.is_in_store(&change.path) || is_unnamed;
+        if matches!(change.operation, Operation::Attributes { .. }) && !is_protected {
+            self.deny_for_view(Target::File(change.path), self.is_working);
+            return Err(Errno::EACCES);
+        }
+        if change.flags.is_some()
+            && file
+                .as_ref()
+                .is_some_and(|file| self.leads_outside(&change.path, file))
+        {
+            self.deny(
+                Target::File(view.visible_path(&change.path)),
+                self.is_working,
+            );
             return Err(Errno::EACCES);
         }
         change.save_originals(&view);
         // An overlay cannot copy a file of a user or a group that the namespace does not know.
-        if view.is_copy_on_write()
+        if view.has_overlay()
             && !overlay::has_all_ids()
             && change.operation != Operation::Entry
             && file.is_some_and(|file| file.is_file() && is_foreign(&file))
@@ -348,7 +383,7 @@ impl State {
             // After a failure, the call itself fails.
             let _ = copy_within(&view, &change.path, &change.path);
         }
-        Ok(Answer::Change(*call, OnExit::EndChange))
+        Ok(Answer::Change(*call, OnExit::EndChange(*call)))
     }
 
     /// Returns whether data written to a file leaves the view even on a read-only mount.
@@ -373,26 +408,27 @@ impl State {
         };
         if let Some(destination) = &change.destination
             && result == -i64::from(libc::EXDEV)
-            && view.is_copy_on_write()
+            && view.has_overlay()
             && (call.number != libc::SYS_renameat2 || call.args[4] as u32 == 0)
             && move_within(&view, &change.path, destination).is_ok()
         {
             result = 0;
         }
         let file = view.metadata(&change.path, false);
+        let visible = view.visible_path(&change.path);
         if let Some(flags) = change.flags {
             let is_ordinary = file.is_some_and(|file| file.is_file());
             if is_ordinary && !change.path.starts_with("/proc") {
                 if result >= 0 && flags & libc::O_APPEND == 0 {
-                    self.note_change(&change.path);
+                    self.note_change(&visible);
                 }
                 let written = &mut self.files.written;
-                if written.len() < WRITTEN_MAX && !written.contains(&change.path) {
-                    written.push(change.path.clone());
+                if written.len() < WRITTEN_MAX && !written.contains(&visible) {
+                    written.push(visible);
                 }
             }
         } else if result == 0 {
-            self.note_change(&change.path);
+            self.note_change(&visible);
             let is_new = matches!(call.number, libc::SYS_mknod | libc::SYS_mknodat);
             let pipe = file.filter(|file| is_new && file.file_type().is_fifo());
             self.files
@@ -420,14 +456,16 @@ impl State {
             return result;
         };
         let is_essential = match Errno::from_raw(-result as i32) {
-            Errno::EACCES if !view.is_copy_on_write() => self.is_working,
-            Errno::EROFS | Errno::EOVERFLOW if view.is_copy_on_write() => self.is_working,
+            Errno::EACCES if !view.has_overlay() => self.is_working,
+            Errno::EROFS | Errno::EOVERFLOW if view.has_overlay() => self.is_working,
+            // Before Linux 5.19, Landlock lets no file move to another directory.
+            Errno::EXDEV if view.is_in_store(path) => self.is_working,
             // Programs expect this of `rename` and `link`, and often copy the file instead.
             Errno::EXDEV => false,
             _ => return result,
         };
         if is_really_writable(path) {
-            self.deny(Target::File(path.to_owned()), is_essential);
+            self.deny_for_view(Target::File(view.visible_path(path)), is_essential);
         } else if result == -i64::from(libc::EROFS) {
             return -i64::from(libc::EACCES);
         }

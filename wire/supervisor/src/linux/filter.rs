@@ -12,6 +12,8 @@ use seccompiler::{
 use super::files::{CHANGES, FLAG_REQUESTS, LOCK_COMMANDS, OPEN_FLAGS, Operation};
 use super::identity::TAKES_PID;
 use super::ipc::{IPC, SIGNALS};
+use super::paths::{EXECUTIONS, LOOKUPS};
+use super::redirect::NAMING_CALLS;
 use super::sqlite;
 use super::time::{Timeout, UNAVAILABLE, WAITS};
 use crate::Config;
@@ -110,6 +112,39 @@ pub(super) fn compile(config: &Config, has_view: bool) -> Result<BpfProgram, Bac
             rules.insert(number, vec![rule]);
         }
     }
+    if config.view.as_ref().is_some_and(|view| !view.has_overlay()) {
+        let opens = [libc::SYS_open, libc::SYS_openat];
+        let lookups = LOOKUPS
+            .map(|lookup| lookup.0)
+            .into_iter()
+            .chain(opens)
+            .chain(NAMING_CALLS);
+        rules.extend(lookups.map(|number| (number, vec![])));
+        if config.sqlite.is_none() {
+            let of_path = rule(3, SeccompCmpOp::Ne, libc::AT_EMPTY_PATH)?;
+            rules.insert(libc::SYS_newfstatat, vec![of_path]);
+        }
+    }
+    stop_at(rules)
+}
+
+/// Compiles a filter for the calls that execute a file.
+pub(super) fn for_executions() -> Result<BpfProgram, BackendError> {
+    stop_at(EXECUTIONS.map(|(number, _)| (number, vec![])).into())
+}
+
+/// Returns a filter as an array of `sock_filter`.
+pub(super) fn to_bytes(filter: &BpfProgram) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for instruction in filter {
+        bytes.extend(instruction.code.to_ne_bytes());
+        bytes.extend([instruction.jt, instruction.jf]);
+        bytes.extend(instruction.k.to_ne_bytes());
+    }
+    bytes
+}
+
+fn stop_at(rules: BTreeMap<i64, Vec<SeccompRule>>) -> Result<BpfProgram, BackendError> {
     let otherwise = SeccompAction::Allow;
     let on_match = SeccompAction::Trace(0);
     SeccompFilter::new(rules, otherwise, on_match, TargetArch::x86_64)?.try_into()

@@ -77,10 +77,10 @@ impl State {
     pub(super) fn check_ipc(&mut self) -> nix::Result<Answer> {
         // A view with copies of the files also has an IPC namespace of its own.
         let view = self.config.view.as_ref();
-        if view.is_none_or(|view| view.is_copy_on_write()) {
+        if view.is_none_or(|view| view.has_overlay()) {
             return Ok(Answer::Proceed);
         }
-        self.deny(Target::IpcObject, self.is_working);
+        self.deny_for_view(Target::IpcObject, self.is_working);
         Err(Errno::EACCES)
     }
 }

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 
 use nix::fcntl::OFlag;
 
-use super::view::{View, descriptor_path};
+use super::view::{Tree, descriptor_path};
 
 /// What was at a path at the checkpoint.
 #[derive(Debug)]
@@ -57,11 +57,11 @@ struct Entry {
 }
 
 impl Entry {
-    fn open(view: &View, path: &Path) -> io::Result<Entry> {
+    fn open(tree: &Tree, path: &Path) -> io::Result<Entry> {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
-        let directory = view.open_with(parent, OFlag::O_PATH)?;
+        let directory = tree.open_with(parent, OFlag::O_PATH)?;
         Ok(Entry {
             path: descriptor_path(&directory).join(name),
             _directory: directory,
@@ -70,14 +70,14 @@ impl Entry {
 }
 
 impl Original {
-    fn read(view: &View, path: &Path) -> io::Result<Original> {
-        let Some(metadata) = view.metadata(path, false) else {
+    fn read(tree: &Tree, path: &Path) -> io::Result<Original> {
+        let Some(metadata) = tree.metadata(path, false) else {
             return Ok(Original::Absent);
         };
         if metadata.is_dir() {
             Ok(Original::Directory(metadata.permissions()))
         } else if metadata.is_symlink() {
-            fs::read_link(&Entry::open(view, path)?.path).map(Original::Link)
+            fs::read_link(&Entry::open(tree, path)?.path).map(Original::Link)
         } else if metadata.is_file() {
             Ok(Original::File(SavedFile {
                 length: metadata.len(),
@@ -91,8 +91,8 @@ impl Original {
     }
 
     /// Removes what is at `path` now, unless it can be turned into the original in place.
-    fn make_room(&self, view: &View, path: &Path) -> io::Result<()> {
-        let Some(current) = view.metadata(path, false) else {
+    fn make_room(&self, tree: &Tree, path: &Path) -> io::Result<()> {
+        let Some(current) = tree.metadata(path, false) else {
             return Ok(());
         };
         let is_kept = match self {
@@ -103,7 +103,7 @@ impl Original {
                 current.is_file() && (current.nlink() == 1 || saved.contents.is_none())
             }
         };
-        let entry = Entry::open(view, path)?;
+        let entry = Entry::open(tree, path)?;
         match (is_kept, current.is_dir()) {
             (true, _) => Ok(()),
             (false, true) => fs::remove_dir_all(&entry.path),
@@ -111,13 +111,13 @@ impl Original {
         }
     }
 
-    fn restore(&self, view: &View, path: &Path) -> io::Result<()> {
-        let current = view.metadata(path, false);
+    fn restore(&self, tree: &Tree, path: &Path) -> io::Result<()> {
+        let current = tree.metadata(path, false);
         match self {
             Original::Absent => Ok(()),
-            Original::Link(target) => symlink(target, &Entry::open(view, path)?.path),
+            Original::Link(target) => symlink(target, &Entry::open(tree, path)?.path),
             Original::Directory(permissions) => {
-                let entry = Entry::open(view, path)?;
+                let entry = Entry::open(tree, path)?;
                 match current {
                     Some(current) if current.permissions() == *permissions => return Ok(()),
                     Some(_) => {}
@@ -127,8 +127,8 @@ impl Original {
             }
             Original::File(saved) => {
                 let mut file = match current {
-                    Some(_) => view.open_with(path, OFlag::O_WRONLY | OFlag::O_NOFOLLOW)?,
-                    None => File::create_new(&Entry::open(view, path)?.path)?,
+                    Some(_) => tree.open_with(path, OFlag::O_WRONLY | OFlag::O_NOFOLLOW)?,
+                    None => File::create_new(&Entry::open(tree, path)?.path)?,
                 };
                 file.write_all(saved.contents.as_deref().unwrap_or_default())?;
                 file.set_len(saved.length)?;
@@ -141,13 +141,13 @@ impl Original {
 
 impl Journal {
     /// Saves the file at a resolved path, which is about to be changed.
-    pub(super) fn save(&mut self, view: &View, path: &Path, modification: Modification) {
-        self.has_gap |= self.try_save(view, path, modification).is_err();
+    pub(super) fn save(&mut self, tree: &Tree, path: &Path, modification: Modification) {
+        self.has_gap |= self.try_save(tree, path, modification).is_err();
     }
 
-    fn try_save(&mut self, view: &View, path: &Path, modification: Modification) -> io::Result<()> {
+    fn try_save(&mut self, tree: &Tree, path: &Path, modification: Modification) -> io::Result<()> {
         if !self.originals.contains_key(path) {
-            let original = Original::read(view, path)?;
+            let original = Original::read(tree, path)?;
             self.originals.insert(path.to_owned(), original);
         }
         match (self.originals.get_mut(path), modification) {
@@ -158,7 +158,7 @@ impl Journal {
                 if saved.contents.is_none() =>
             {
                 let mut contents = Vec::new();
-                let file = view.open(path)?;
+                let file = tree.open(path)?;
                 file.take(saved.length).read_to_end(&mut contents)?;
                 saved.contents = Some(contents);
                 Ok(())
@@ -168,16 +168,16 @@ impl Journal {
     }
 
     /// Puts the saved files back.
-    pub(super) fn undo(self, view: &View) -> io::Result<()> {
+    pub(super) fn undo(self, tree: &Tree) -> io::Result<()> {
         if self.has_gap {
             return Err(io::Error::other("a change to a file cannot be undone"));
         }
         // A directory precedes its entries in this order.
         for (path, original) in self.originals.iter().rev() {
-            original.make_room(view, path)?;
+            original.make_room(tree, path)?;
         }
         for (path, original) in &self.originals {
-            original.restore(view, path)?;
+            original.restore(tree, path)?;
         }
         Ok(())
     }

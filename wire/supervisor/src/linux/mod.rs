@@ -7,8 +7,10 @@
 //! * `ports` moves the fixed ports of a server.
 //! * `listeners` finds out who listens at an address.
 //! * `view` keeps changes from the real files, with the mounts of `overlay`, which `layout` chooses.
+//! * Without user namespaces, `redirect` leads the calls that `paths` describes to the files of `copies` instead.
 //! * `journal` undoes the changes in a view.
 
+mod copies;
 mod files;
 mod filter;
 mod identity;
@@ -19,7 +21,9 @@ mod listeners;
 mod memory;
 mod network;
 mod overlay;
+mod paths;
 mod ports;
+mod redirect;
 mod runtimes;
 mod sqlite;
 mod time;
@@ -36,13 +40,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use nix::errno::Errno;
 use nix::libc;
 use nix::unistd::{Pid, gettid};
 use rustix::event::{EventfdFlags, eventfd};
 
-pub use self::overlay::Layer;
 use self::tracer::State;
-pub use self::view::{View, can_confine};
+pub use self::view::{Layer, View, can_confine};
 use crate::{Config, Usage, sys};
 
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
@@ -59,8 +63,12 @@ pub struct Supervisor {
     tracer: Option<JoinHandle<()>>,
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+fn errno(error: io::Error) -> Errno {
+    error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns whether the system permits the calls that access the memory of a program.
@@ -91,18 +99,14 @@ impl Supervisor {
     /// Returns the seccomp filter that [`attach`](Self::attach) needs, as an array of `sock_filter`.
     /// Until a process that has installed it is supervised, it can reach no socket, and if the filter
     /// is for a program that `has_view`, it can open no file for writing. The view of `config` need not exist yet.
+    /// If that view exists and has no overlay, the process cannot look up any path either.
     /// With the filter for a program on SQLite, the process cannot even write to a file or close it until then.
     ///
     /// # Errors
     /// Fails if the filter cannot be compiled.
     pub fn filter(config: &Config, has_view: bool) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        for instruction in filter::compile(config, has_view).map_err(io::Error::other)? {
-            bytes.extend(instruction.code.to_ne_bytes());
-            bytes.extend([instruction.jt, instruction.jf]);
-            bytes.extend(instruction.k.to_ne_bytes());
-        }
-        Ok(bytes)
+        let filter = filter::compile(config, has_view).map_err(io::Error::other)?;
+        Ok(filter::to_bytes(&filter))
     }
 
     /// Supervises a running process. It must have installed the [`filter`](Self::filter) for

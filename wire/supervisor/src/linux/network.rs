@@ -156,6 +156,16 @@ impl State {
         } else if let Address::Path(path) = address
             && let Some(path) = absolute_path(call.tid, libc::AT_FDCWD, &path)
         {
+            // The address of a socket is too short to be redirected, so the kernel has seen the real files.
+            let copies = self
+                .config
+                .view
+                .as_ref()
+                .and_then(|view| view.private_files());
+            if copies.is_some_and(|copies| copies.resolve(call.tid, &path, false).is_diverted) {
+                self.deny_for_view(Target::File(path), self.is_working);
+                return -i64::from(libc::EACCES);
+            }
             return self.explain_failure(&path, result);
         }
         result
@@ -298,7 +308,7 @@ impl State {
         }
         // In a view with copies of the files, a socket's file is a copy that nobody listens on.
         let real_path = match (address, &self.config.view) {
-            (Address::Path(path), Some(view)) if view.is_copy_on_write() => {
+            (Address::Path(path), Some(view)) if view.has_overlay() => {
                 let path = absolute_path(call.tid, libc::AT_FDCWD, path);
                 path.and_then(|path| view.resolve(&path, true))
             }

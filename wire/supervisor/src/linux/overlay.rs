@@ -124,9 +124,9 @@ pub(super) fn has_all_ids() -> bool {
     UserNamespace::get().is_some_and(|namespace| namespace.has_all_ids)
 }
 
-/// The changes that were made in a [`View`](super::View).
+/// The changes that were made in an [`Overlay`].
 #[derive(Debug)]
-pub struct Layer {
+pub(super) struct Layer {
     /// A mount namespace that has them at `store`, and the real files everywhere else.
     namespace: OwnedFd,
     store: PathBuf,
@@ -157,12 +157,13 @@ impl Overlay {
     pub(super) fn create(
         config: ViewConfig<'_>,
         own_directories: &[PathBuf],
+        base: Option<&Layer>,
     ) -> io::Result<(Overlay, OwnedFd)> {
         let user = UserNamespace::get().ok_or(io::ErrorKind::Unsupported)?;
         let layout = Layout::around(config.working_directory, user.has_all_ids);
         let store = fs::canonicalize(config.mount_point)?;
-        user.with_new_mounts(config.base.map(|base| &base.namespace), || {
-            let bases = layout.roots.iter().map(|root| config.base?.open(root));
+        user.with_new_mounts(base.map(|base| &base.namespace), || {
+            let bases = layout.roots.iter().map(|root| base?.open(root));
             let bases: Vec<Option<File>> = bases.collect();
             mount_memory(&store)?;
             let mut layer = None;

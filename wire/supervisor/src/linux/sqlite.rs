@@ -158,6 +158,7 @@ impl State {
                 file.scheduler().close(caller.process, descriptor);
                 return Ok(None);
             }
+            libc::SYS_newfstatat if call.args[3] as i32 != libc::AT_EMPTY_PATH => return Ok(None),
             libc::SYS_fstat | libc::SYS_newfstatat if part() == Some(Part::Database) => {
                 file.scheduler().select(caller, descriptor);
                 return Ok(Some(Answer::Change(*call, OnExit::SeparateConnection)));

@@ -18,6 +18,7 @@ use nix::sys::ptrace;
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
 
+use super::errno;
 use super::tracer::{Answer, Call, OnExit, State};
 use super::view::View;
 use crate::sys;
@@ -29,10 +30,6 @@ static CAN_COPY_DESCRIPTORS: LazyLock<bool> = LazyLock::new(|| {
     io::pipe()
         .is_ok_and(|(reader, _)| sys::copy_descriptor(Pid::this(), reader.as_raw_fd()).is_ok())
 });
-
-fn errno(error: io::Error) -> Errno {
-    error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
-}
 
 /// A pipe that a program can open by a path, until this is dropped.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Mutex;
 
@@ -25,6 +25,7 @@ use super::ipc::IPC;
 use super::listeners::{SocketId, numbered_entries};
 use super::lock;
 use super::memory::Memory;
+use super::redirect::{self, Listing, Redirection};
 use super::sqlite::separate_connection;
 use super::time::{Clock, UNAVAILABLE, Wait, create_timer};
 use super::timerfd::TimerPipe;
@@ -69,6 +70,12 @@ impl Call {
         [r.rdi, r.rsi, r.rdx, r.r10, r.r8, r.r9] = self.args;
     }
 
+    /// Moves a thread back to the instruction of this call, and returns the value that `rax` must have there.
+    fn repeat(&self, r: &mut user_regs_struct) -> i64 {
+        r.rip -= SYSCALL_INSTRUCTION_BYTES;
+        self.number
+    }
+
     pub(super) fn memory(&self) -> Memory {
         Memory(self.tid)
     }
@@ -95,13 +102,17 @@ pub(super) enum OnExit {
     RestoreAddress([u8; 24], usize),
     /// The call has created a process, whose ID it returns.
     TranslateChild,
-    /// The call was meant to change a file.
-    EndChange,
+    /// The call was meant to change a file, and the kernel has executed it in this form.
+    EndChange(Call),
+    /// The program gets this result, unless the call has failed.
+    ReplaceSuccess(i64),
+    /// The thread has mapped its scratch memory instead of making the call, and now makes it again.
+    EndScratch,
     /// The call was a `bind`.
     EndBind,
     /// The call was a `bind` whose port has been overwritten, and was this one.
     EndMovedBind(u16),
-    /// The thread has waited instead of making the call, and now makes it again.
+    /// The thread has made another call instead, such as a wait, and now makes its own again.
     Repeat,
     /// The call was an `fstat` on a SQLite database.
     SeparateConnection,
@@ -123,6 +134,9 @@ pub(super) struct Thread {
     pub(super) clock_streak: u32,
     /// The pipe that it was last told to open in place of a timerfd.
     pub(super) timer_pipe: Option<TimerPipe>,
+    /// The address of the memory in which it gets the paths of redirected calls. Its stack may be too small for
+    /// them, as in Go.
+    pub(super) scratch: Option<u64>,
     pub(super) scheduling: Scheduling,
 }
 
@@ -138,6 +152,10 @@ pub(super) struct State {
     pub(super) timer_pipes: BTreeSet<u64>,
     pub(super) usage: Usage,
     pub(super) files: FileLog,
+    /// The latest listing of each directory with private entries, by the process and the descriptor that read it.
+    pub(super) listings: BTreeMap<(Pid, i32, PathBuf), Listing>,
+    /// Whether the program has the filter with which `execve` is redirected.
+    pub(super) stops_at_executions: bool,
     /// The Unix sockets that the program has bound.
     pub(super) own_sockets: BTreeSet<SocketId>,
     /// See [`Supervisor::begin_work`](super::Supervisor::begin_work).
@@ -202,6 +220,8 @@ impl State {
             timer_pipes: BTreeSet::new(),
             usage: Usage::default(),
             files: FileLog::default(),
+            listings: BTreeMap::new(),
+            stops_at_executions: false,
             own_sockets: BTreeSet::new(),
             is_working: false,
             releases_children: false,
@@ -244,6 +264,7 @@ impl State {
             interrupted: None,
             clock_streak: 0,
             timer_pipe: None,
+            scratch: None,
             scheduling: Scheduling::Free,
         };
         self.threads.insert(tid, thread);
@@ -257,12 +278,32 @@ impl State {
 
     /// Records an attempt that is being denied.
     pub(super) fn deny(&mut self, target: Target, is_essential: bool) {
-        let attempt = Attempt {
+        self.add_attempt(Attempt {
             target,
             is_essential,
-        };
+            needs_namespaces: false,
+        });
+    }
+
+    /// Records an attempt that is being denied because the view has no private copy of its target.
+    pub(super) fn deny_for_view(&mut self, target: Target, is_essential: bool) {
+        let needs_namespaces = self
+            .config
+            .view
+            .as_ref()
+            .is_some_and(|view| !view.has_overlay());
+        self.add_attempt(Attempt {
+            target,
+            is_essential,
+            needs_namespaces,
+        });
+    }
+
+    fn add_attempt(&mut self, attempt: Attempt) {
         let denied = &mut self.usage.denied;
-        let alike = denied.iter().filter(|old| old.is_essential == is_essential);
+        let alike = denied
+            .iter()
+            .filter(|old| old.is_essential == attempt.is_essential);
         if alike.count() < ATTEMPTS_MAX && !denied.contains(&attempt) {
             denied.push(attempt);
         }
@@ -329,6 +370,7 @@ impl State {
         self.threads
             .retain(|other, thread| *other == tid || thread.process != tid);
         self.thread(tid).pending = None;
+        self.thread(tid).scratch = None;
         self.thread(tid).scheduling = Scheduling::Free;
         if self.config.environment.is_some() || self.config.has_virtual_timers {
             self.patch_auxiliary_vector(tid)?;
@@ -385,10 +427,22 @@ impl State {
 
     fn answer(&mut self, call: &Call) -> nix::Result<Answer> {
         let thread = self.thread(call.tid);
-        let process = thread.process;
         let streak = std::mem::take(&mut thread.clock_streak);
         thread.interrupted.take_if(|(earlier, _)| earlier != call);
         self.check_signal(call)?;
+        let redirected = match self.redirect(call)? {
+            Redirection::Call(redirected) => redirected,
+            Redirection::Answered(answer) => return Ok(answer),
+        };
+        Ok(match self.dispatch(&redirected, streak)? {
+            Answer::Proceed if redirected != *call => Answer::Change(redirected, OnExit::Keep),
+            answer => answer,
+        })
+    }
+
+    /// Passes a call to the module that answers it. `streak` is the thread's [`Thread::clock_streak`].
+    fn dispatch(&mut self, call: &Call, streak: u32) -> nix::Result<Answer> {
+        let process = self.thread(call.tid).process;
         if let Some(answer) = self.answer_for_sqlite(call)? {
             return Ok(answer);
         }
@@ -396,6 +450,7 @@ impl State {
             libc::SYS_bind => Ok(self.begin_bind(call)),
             libc::SYS_flock | libc::SYS_fcntl => Ok(self.note_lock()),
             number if files::is_change(number) => self.begin_change(call),
+            number if redirect::is_lookup(number) => Ok(Answer::Proceed),
             number if IPC.contains(&number) => self.check_ipc(),
             libc::SYS_connect | libc::SYS_sendto | libc::SYS_sendmsg | libc::SYS_sendmmsg => {
                 self.check_destination(call)
@@ -431,10 +486,13 @@ impl State {
         registers.rax = match on_exit {
             OnExit::EndWait(wait) => self.end_wait(&call, wait, result),
             OnExit::Keep => result,
-            OnExit::Repeat => {
-                registers.rip -= SYSCALL_INSTRUCTION_BYTES;
-                call.number
+            OnExit::ReplaceSuccess(_) | OnExit::EndScratch if result < 0 => result,
+            OnExit::ReplaceSuccess(value) => value,
+            OnExit::EndScratch => {
+                self.thread(tid).scratch = Some(result as u64);
+                call.repeat(&mut registers)
             }
+            OnExit::Repeat => call.repeat(&mut registers),
             OnExit::SeparateConnection => separate_connection(&call, result),
             OnExit::RestoreAddress(bytes, length) => {
                 if self.overwritten_address(&call).is_none() {
@@ -443,7 +501,7 @@ impl State {
                 result
             }
             OnExit::TranslatePid => self.translate_result(&call, result),
-            OnExit::EndChange => self.end_change(&call, result),
+            OnExit::EndChange(executed) => self.end_change(&executed, result),
             OnExit::EndBind => self.end_bind(&call, result),
             OnExit::EndMovedBind(port) => self.end_moved_bind(&call, port, result),
             OnExit::TranslateChild => self.virtual_pid(result),

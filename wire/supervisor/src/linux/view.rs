@@ -12,8 +12,9 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use landlock::{ABI, AccessFs, Ruleset, RulesetAttr, RulesetCreatedAttr, path_beneath_rules};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
+use super::copies::Copies;
 use super::journal::{Journal, Modification};
-use super::overlay::{self, Layer, Overlay};
+use super::overlay::{self, Overlay};
 use crate::{ViewConfig, sys};
 
 /// The devices that a program may write to, because nothing of that remains, and the directory of
@@ -32,12 +33,13 @@ pub(super) const DEVICES: [&str; 8] = [
 /// The files as the processes of one run see them. The kernel keeps them from changing the real ones,
 /// apart from those in the view's own directories.
 ///
-/// Where user namespaces are allowed, the view is [copy-on-write](Self::is_copy_on_write): changes
-/// succeed, and vanish with the view. Otherwise Landlock denies them; see landlock(7).
+/// Changes succeed, and vanish with the view. Where user namespaces are allowed, the view [has an
+/// overlay](Self::has_overlay). Otherwise the supervisor redirects changes to private copies, and Landlock
+/// denies those that it has not redirected; see landlock(7).
 #[derive(Debug)]
 pub struct View {
-    /// Its root directory.
-    root: OwnedFd,
+    /// The files as the kernel shows them to a program, without any redirection.
+    root: Tree,
     own_directories: Vec<PathBuf>,
     method: Method,
     /// The changes since the last checkpoint, if there has been one.
@@ -47,8 +49,46 @@ pub struct View {
 #[derive(Debug)]
 enum Method {
     Overlay(Overlay),
-    /// The descriptor of a ruleset.
-    Landlock(OwnedFd),
+    Landlock {
+        ruleset: OwnedFd,
+        copies: Arc<Copies>,
+        keeps_changes: bool,
+    },
+}
+
+/// The changes that were made in a [`View`].
+#[derive(Debug)]
+pub struct Layer(Changes);
+
+#[derive(Debug)]
+enum Changes {
+    Overlay(Arc<overlay::Layer>),
+    Copies(Arc<Copies>),
+}
+
+/// A directory whose files are opened as if it were the root directory.
+#[derive(Debug)]
+pub(super) struct Tree(pub(super) OwnedFd);
+
+impl Tree {
+    /// Opens a file for reading. It does not wait if that is a named pipe.
+    pub(super) fn open(&self, path: &Path) -> io::Result<File> {
+        self.open_with(path, OFlag::O_RDONLY | OFlag::O_NONBLOCK)
+    }
+
+    pub(super) fn open_with(&self, path: &Path, flags: OFlag) -> io::Result<File> {
+        open_in(self.0.as_fd(), path, flags)
+    }
+
+    fn open_path(&self, path: &Path, follows_link: bool) -> Option<File> {
+        let mut flags = OFlag::O_PATH;
+        flags.set(OFlag::O_NOFOLLOW, !follows_link);
+        self.open_with(path, flags).ok()
+    }
+
+    pub(super) fn metadata(&self, path: &Path, follows_link: bool) -> Option<Metadata> {
+        self.open_path(path, follows_link)?.metadata().ok()
+    }
 }
 
 /// Returns whether a [`View`] can be created. The first call tries it.
@@ -101,15 +141,25 @@ impl View {
     pub fn create(config: ViewConfig<'_>) -> io::Result<View> {
         let own_directories = config.own_directories.iter().map(fs::canonicalize);
         let own_directories = own_directories.collect::<io::Result<Vec<_>>>()?;
+        let (base_overlay, base_copies) = match config.base {
+            Some(Layer(Changes::Overlay(layer))) => (Some(&**layer), None),
+            Some(Layer(Changes::Copies(copies))) => (None, Some(&**copies)),
+            None => (None, None),
+        };
         let (root, method) = if overlay::is_available() {
-            let (overlay, root) = Overlay::create(config, &own_directories)?;
+            let (overlay, root) = Overlay::create(config, &own_directories, base_overlay)?;
             (root, Method::Overlay(overlay))
         } else {
-            let ruleset = landlock_ruleset(&own_directories)?;
-            (File::open("/")?.into(), Method::Landlock(ruleset))
+            let parent = own_directories.first().ok_or(io::ErrorKind::InvalidInput)?;
+            let method = Method::Landlock {
+                ruleset: landlock_ruleset(&own_directories)?,
+                copies: Arc::new(Copies::create(parent, base_copies)?),
+                keeps_changes: config.keeps_changes,
+            };
+            (File::open("/")?.into(), method)
         };
         Ok(View {
-            root,
+            root: Tree(root),
             own_directories,
             method,
             journal: Mutex::default(),
@@ -119,37 +169,73 @@ impl View {
     fn overlay(&self) -> Option<&Overlay> {
         match &self.method {
             Method::Overlay(overlay) => Some(overlay),
-            Method::Landlock(_) => None,
+            Method::Landlock { .. } => None,
         }
     }
 
-    /// Returns whether a program changes private copies of the files, as opposed to being denied.
-    pub fn is_copy_on_write(&self) -> bool {
+    /// Returns the files to which calls are redirected, unless the view has an overlay.
+    pub(super) fn private_files(&self) -> Option<&Copies> {
+        match &self.method {
+            Method::Overlay(_) => None,
+            Method::Landlock { copies, .. } => Some(copies),
+        }
+    }
+
+    /// Returns whether a resolved path is the location of one of the [private files](Self::private_files).
+    pub(super) fn is_in_store(&self, path: &Path) -> bool {
+        self.private_files()
+            .is_some_and(|copies| path.starts_with(copies.store()))
+    }
+
+    /// Returns the path by which a program knows the file that a redirected call names.
+    pub(super) fn visible_path(&self, path: &Path) -> PathBuf {
+        let visible = self
+            .private_files()
+            .and_then(|copies| copies.visible_path(path));
+        visible.unwrap_or_else(|| path.to_owned())
+    }
+
+    /// Returns the tree that holds the changed files at their visible paths. No real file can be changed in it.
+    fn changed_tree(&self) -> &Tree {
+        self.private_files()
+            .map_or(&self.root, |copies| &copies.tree)
+    }
+
+    /// Returns whether the view consists of namespaces, in which the kernel makes the private copies.
+    pub fn has_overlay(&self) -> bool {
         self.overlay().is_some()
     }
 
-    /// Returns whether a program can write to a private copy of this directory.
+    /// Returns whether an overlay covers this directory.
     pub fn copies(&self, directory: &Path) -> bool {
         let directory = fs::canonicalize(directory);
         let overlay = self.overlay();
         directory.is_ok_and(|directory| overlay.is_some_and(|overlay| overlay.covers(&directory)))
     }
 
-    /// Returns the changes that are made in the view, if it is copy-on-write and was asked to keep
+    /// Returns the changes that are made in the view, if it was asked to keep
     /// them. They can be the base of another view once this one is gone.
     pub fn layer(&self) -> Option<Arc<Layer>> {
-        self.overlay()?.layer.clone()
+        let changes = match &self.method {
+            Method::Overlay(overlay) => Changes::Overlay(overlay.layer.clone()?),
+            Method::Landlock {
+                copies,
+                keeps_changes,
+                ..
+            } => keeps_changes.then(|| Changes::Copies(Arc::clone(copies)))?,
+        };
+        Some(Arc::new(Layer(changes)))
     }
 
     /// Returns the descriptors with which a running process enters the view.
     ///
-    /// If the view is copy-on-write, the process passes each to setns(2), and then enters its working
+    /// If the view has an overlay, the process passes each to setns(2), and then enters its working
     /// directory again. The first is the user namespace, which all views share. Otherwise it passes
     /// the only descriptor to landlock_restrict_self(2). It must have only one thread.
     pub fn entrance(&self) -> Vec<BorrowedFd<'_>> {
         match &self.method {
             Method::Overlay(overlay) => overlay.namespaces().into(),
-            Method::Landlock(ruleset) => vec![ruleset.as_fd()],
+            Method::Landlock { ruleset, .. } => vec![ruleset.as_fd()],
         }
     }
 
@@ -179,14 +265,15 @@ impl View {
     pub fn roll_back(&self) -> io::Result<()> {
         let mut journal = self.journal();
         let changes = journal.as_mut().map(std::mem::take);
-        changes.map_or(Ok(()), |changes| changes.undo(self))
+        changes.map_or(Ok(()), |changes| changes.undo(self.changed_tree()))
     }
 
     /// Notes that a program is about to change the file at a resolved path.
     pub(super) fn save_original(&self, path: &Path, modification: Modification) {
-        let has_copy = self.overlay().is_some_and(|overlay| overlay.covers(path));
+        let has_copy =
+            self.is_in_store(path) || self.overlay().is_some_and(|overlay| overlay.covers(path));
         if let Some(journal) = self.journal().as_mut().filter(|_| has_copy) {
-            journal.save(self, path, modification);
+            journal.save(self.changed_tree(), &self.visible_path(path), modification);
         }
     }
 
@@ -195,11 +282,12 @@ impl View {
     /// # Errors
     /// Fails as [`File::open`] does.
     pub fn open(&self, path: &Path) -> io::Result<File> {
-        self.open_with(path, OFlag::O_RDONLY | OFlag::O_NONBLOCK)
+        let location = self.private_files().map(|copies| copies.location(path));
+        self.root.open(location.as_deref().unwrap_or(path))
     }
 
     pub(super) fn open_with(&self, path: &Path, flags: OFlag) -> io::Result<File> {
-        open_in(self.root.as_fd(), path, flags)
+        self.root.open_with(path, flags)
     }
 
     /// Opens a directory of the view, after creating it and its parents if necessary. Changes that are made
@@ -240,7 +328,9 @@ impl View {
                 let directory = CString::new(directory.into_os_string().into_vec())?;
                 sys::join_on_exec(command, namespaces, directory);
             }
-            Method::Landlock(ruleset) => sys::restrict_on_exec(command, ruleset.try_clone()?),
+            Method::Landlock { ruleset, .. } => {
+                sys::restrict_on_exec(command, ruleset.try_clone()?)
+            }
         }
         Ok(())
     }
@@ -255,25 +345,22 @@ impl View {
         self.own_directories
             .iter()
             .any(|directory| path.starts_with(directory))
-    }
-
-    fn open_path(&self, path: &Path, follows_link: bool) -> Option<File> {
-        let mut flags = OFlag::O_PATH;
-        flags.set(OFlag::O_NOFOLLOW, !follows_link);
-        self.open_with(path, flags).ok()
+            && !self.is_in_store(path)
     }
 
     /// Returns the metadata of a file in the view, if it exists.
     pub(super) fn metadata(&self, path: &Path, follows_link: bool) -> Option<Metadata> {
-        self.open_path(path, follows_link)?.metadata().ok()
+        self.root.metadata(path, follows_link)
     }
 
     /// Returns an absolute path without `..` and symbolic links. Only its directory has to exist.
     pub(super) fn resolve(&self, path: &Path, follows_link: bool) -> Option<PathBuf> {
         let name_of = |file: File| fs::read_link(descriptor_path(&file)).ok();
-        match self.open_path(path, follows_link) {
+        match self.root.open_path(path, follows_link) {
             Some(file) => name_of(file),
-            None => Some(name_of(self.open_path(path.parent()?, true)?)?.join(path.file_name()?)),
+            None => {
+                Some(name_of(self.root.open_path(path.parent()?, true)?)?.join(path.file_name()?))
+            }
         }
     }
 

@@ -1,0 +1,251 @@
+//! The private files of a view that has no overlay. `redirect` leads the calls of a program to them.
+//!
+//! Just before a program first changes a path, that path becomes *private*: the real file, if there is one, is
+//! copied to the same path below a temporary directory, the *store*. From then on, only the store decides what is
+//! at that path and below it. For example, a private path with nothing in the store is a file that was removed.
+//!
+//! The *visible* path of a file is the one that the program uses, and its *location* is where it really is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::fs::{self, File, Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use nix::errno::Errno;
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+use super::layout::is_writable;
+use super::listeners::numbered_entries;
+use super::lock;
+use super::view::Tree;
+
+/// The number of symbolic links that Linux follows in one path.
+const LINKS_MAX: usize = 40;
+
+#[derive(Debug)]
+pub(super) struct Copies {
+    store: TempDir,
+    /// The store as a root directory, so that no symbolic link in it leads to a real file.
+    pub(super) tree: Tree,
+    /// The visible paths that have been made private.
+    private: Mutex<BTreeSet<PathBuf>>,
+    /// The processes that have used the view.
+    processes: Mutex<BTreeSet<Pid>>,
+}
+
+/// The result of [`Copies::resolve`].
+pub(super) struct Resolved {
+    /// The visible path without `..` and symbolic links, or the error for a directory on the way.
+    pub(super) path: nix::Result<PathBuf>,
+    /// Whether the way has led through a private path, so that the kernel would come to another result.
+    pub(super) is_diverted: bool,
+}
+
+impl Copies {
+    /// Creates a store in `parent`, which must be a resolved path. It begins with the files of `base`.
+    pub(super) fn create(parent: &Path, base: Option<&Copies>) -> io::Result<Copies> {
+        let store = TempDir::with_prefix_in("files-", parent)?;
+        let mut private = BTreeSet::new();
+        if let Some(base) = base {
+            private.clone_from(&lock(&base.private));
+            copy_entries(base.store(), store.path())?;
+        }
+        Ok(Copies {
+            tree: Tree(File::open(store.path())?.into()),
+            store,
+            private: Mutex::new(private),
+            processes: Mutex::default(),
+        })
+    }
+
+    pub(super) fn store(&self) -> &Path {
+        self.store.path()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.private).is_empty()
+    }
+
+    pub(super) fn is_private(&self, path: &Path) -> bool {
+        let private = lock(&self.private);
+        path.ancestors().any(|each| private.contains(each))
+    }
+
+    fn in_store(&self, path: &Path) -> PathBuf {
+        self.store().join(path.strip_prefix("/").unwrap_or(path))
+    }
+
+    /// Returns the location of a resolved visible path.
+    pub(super) fn location(&self, path: &Path) -> PathBuf {
+        if self.is_private(path) {
+            self.in_store(path)
+        } else {
+            path.to_owned()
+        }
+    }
+
+    /// Returns the visible path of a location, if that is in the store.
+    pub(super) fn visible_path(&self, location: &Path) -> Option<PathBuf> {
+        Some(Path::new("/").join(location.strip_prefix(self.store()).ok()?))
+    }
+
+    /// Resolves an absolute path for a thread, as path_resolution(7) describes. Its last name need not exist.
+    pub(super) fn resolve(&self, tid: Pid, path: &Path, follows_link: bool) -> Resolved {
+        let reversed = |path: &Path| Vec::from_iter(path.iter().rev().map(OsString::from));
+        let mut remaining = reversed(path);
+        let mut current = PathBuf::new();
+        let mut is_diverted = false;
+        let mut links = 0;
+        let path = loop {
+            let Some(name) = remaining.pop() else {
+                break Ok(current);
+            };
+            if name == ".." {
+                current.pop();
+            } else if name != "." {
+                current.push(name);
+            }
+            // The kernel names a private working directory by its location.
+            if current == self.store() {
+                current = "/".into();
+                is_diverted = true;
+            }
+            let location = self.location(&current);
+            is_diverted |= location != current;
+            let is_last = remaining.is_empty();
+            // A link such as `/proc/1/fd/2` stands for an open file, which may have no path.
+            if is_last && (!follows_link || current.starts_with("/proc")) {
+                break Ok(current);
+            }
+            if current == Path::new("/proc/self") || current == Path::new("/proc/thread-self") {
+                current.set_file_name(tid.to_string());
+                continue;
+            }
+            match location.symlink_metadata() {
+                Ok(file) if file.is_symlink() => match fs::read_link(&location) {
+                    Ok(_) if links == LINKS_MAX => break Err(Errno::ELOOP),
+                    Ok(target) => {
+                        links += 1;
+                        current.pop();
+                        remaining.extend(reversed(&target));
+                    }
+                    Err(error) => break Err(super::errno(error)),
+                },
+                _ if is_last => {}
+                Ok(file) if file.is_dir() => {}
+                Ok(_) => break Err(Errno::ENOTDIR),
+                Err(error) => break Err(super::errno(error)),
+            }
+        };
+        Resolved { path, is_diverted }
+    }
+
+    /// Makes a resolved path private. If it is a directory, its [listing](Self::list) must be empty.
+    ///
+    /// # Errors
+    /// Fails for a pipe, a socket or a device, or if the file cannot be copied. The path then stays real.
+    pub(super) fn make_private(&self, path: &Path) -> io::Result<()> {
+        // The supervisor of another program in the view may be about to copy the same file.
+        let mut private = lock(&self.private);
+        if path.ancestors().any(|each| private.contains(each)) {
+            return Ok(());
+        }
+        // No ancestor is private, so no program can have put a symbolic link on the way to the copy.
+        let copy = self.in_store(path);
+        fs::create_dir_all(copy.parent().unwrap_or(self.store()))?;
+        match path.symlink_metadata() {
+            Ok(original) => {
+                copy_file(path, &original, &copy).inspect_err(|_| drop(fs::remove_file(&copy)))?
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        private.insert(path.to_owned());
+        Ok(())
+    }
+
+    /// Returns whether the entries of a real directory may differ from those that a program is to see.
+    pub(super) fn has_changed_entries(&self, directory: &Path) -> bool {
+        self.is_private(directory) || !self.private_entries(directory).is_empty()
+    }
+
+    fn private_entries(&self, directory: &Path) -> Vec<OsString> {
+        let private = lock(&self.private);
+        let below = private
+            .range(directory.to_owned()..)
+            .take_while(|path| path.starts_with(directory));
+        let entries = below.filter(|path| path.parent() == Some(directory));
+        entries
+            .filter_map(|path| Some(path.file_name()?.to_owned()))
+            .collect()
+    }
+
+    /// Returns the entries that a program sees in a directory, without `.` and `..`.
+    pub(super) fn list(&self, directory: &Path) -> io::Result<BTreeMap<OsString, Metadata>> {
+        let mut names = self.private_entries(directory);
+        for entry in fs::read_dir(self.location(directory))? {
+            names.push(entry?.file_name());
+        }
+        let existing = names.into_iter().filter_map(|name| {
+            let file = self.location(&directory.join(&name)).symlink_metadata();
+            Some((name, file.ok()?))
+        });
+        Ok(existing.collect())
+    }
+
+    pub(super) fn add_process(&self, process: Pid) {
+        lock(&self.processes).insert(process);
+    }
+
+    /// Returns whether a process in the view has the real file at `path` open.
+    pub(super) fn is_open(&self, path: &Path) -> bool {
+        lock(&self.processes).iter().any(|process| {
+            let descriptors = numbered_entries(&format!("/proc/{process}/fd"));
+            descriptors.into_iter().any(|number| {
+                fs::read_link(format!("/proc/{process}/fd/{number}")).is_ok_and(|file| file == path)
+            })
+        })
+    }
+}
+
+/// Copies a regular file, a symbolic link, or a directory without its entries.
+fn copy_file(from: &Path, original: &Metadata, to: &Path) -> io::Result<()> {
+    if original.is_symlink() {
+        return symlink(fs::read_link(from)?, to);
+    }
+    if original.is_dir() {
+        fs::create_dir_all(to)?;
+    } else if original.is_file() {
+        io::copy(&mut File::open(from)?, &mut File::create_new(to)?)?;
+    } else {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    File::open(to)?.set_modified(original.modified()?)?;
+    let mut mode = original.mode() & 0o777;
+    // Only root can give a file away. Another user owns the copy, and needs the same access to it.
+    if lchown(to, Some(original.uid()), Some(original.gid())).is_err() && is_writable(from) {
+        mode |= 0o600;
+    }
+    fs::set_permissions(to, Permissions::from_mode(mode))
+}
+
+/// Copies everything below a directory, except for pipes and sockets, whose other ends are gone.
+fn copy_entries(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let original = entry.metadata()?;
+        let copy = to.join(entry.file_name());
+        if original.is_dir() {
+            fs::create_dir(&copy)?;
+            copy_entries(&entry.path(), &copy)?;
+        }
+        if original.is_dir() || original.is_file() || original.is_symlink() {
+            copy_file(&entry.path(), &original, &copy)?;
+        }
+    }
+    Ok(())
+}
