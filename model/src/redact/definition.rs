@@ -1,6 +1,8 @@
 //! What a secret is. The same definition applies to environment variables, options, headers, cookies,
 //! fields and columns: the name suggests a [`Kind`] of secret, and the value is not too ordinary for it.
 
+use super::random::is_random;
+
 /// The words that name a password. Text that assigns a value to one is masked whatever the value is.
 pub(super) const PASSWORDS: [&str; 4] = ["password", "passwd", "pwd", "pass"];
 
@@ -34,6 +36,9 @@ const MIN_SUFFIX_LEN: usize = 5;
 pub(super) enum Kind {
     /// A name that mentions a secret, such as `SECRET_FOR_STRIPE` or `token_owner`.
     Mention,
+    /// The name `key` alone. Its value is a secret if it is generated, like the key of an invitation, and not
+    /// if it is a name, like the key of a setting.
+    Key,
     /// A name that is also used for counters and labels, such as `token` or `provider_key`.
     Token,
     /// A name that has no other use, such as `password` or `api_key`.
@@ -41,7 +46,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Returns the kind of secret that a variable, an option, a header or a field holds.
+    /// Returns the kind of secret that a name suggests, such as that of a header or a field.
     pub(super) fn of(name: &str) -> Option<Kind> {
         // The shell's working directory.
         if name == "PWD" {
@@ -59,17 +64,26 @@ impl Kind {
         (is_mentioned && !is_attribute).then_some(Kind::Mention)
     }
 
+    /// Returns the kind of secret that an environment variable or an option holds. There, `key` can also be
+    /// a secret that a person has made up, as in `--key my-signing-key-2026`.
+    pub(super) fn of_option(name: &str) -> Option<Kind> {
+        match Kind::of(name)? {
+            Kind::Key => Some(Kind::Mention),
+            kind => Some(kind),
+        }
+    }
+
     /// Returns the kind of secret that a parameter of a query or a form holds. There, `code` is also
     /// OAuth's authorization code (RFC 6749, section 4.1.2).
     pub(super) fn of_parameter(name: &str) -> Option<Kind> {
         Kind::of(name).or((name == "code").then_some(Kind::Mention))
     }
 
-    /// Returns the kind of secret that a column holds. One that is only called `key` or `value` holds
-    /// what its table is named after. `table` is empty if it is unknown.
+    /// Returns the kind of secret that a column holds. One that is only called `key` or `value` can also
+    /// hold what its table is named after. `table` is empty if it is unknown.
     pub(super) fn of_column(table: &str, column: &str) -> Option<Kind> {
         if is_generic(column) {
-            Kind::of(table)
+            Kind::of(table).max(Kind::of(column))
         } else if column.eq_ignore_ascii_case("id") {
             // The ID of a session is its cookie.
             Kind::of(table).map(|_| Kind::Mention)
@@ -105,7 +119,7 @@ impl Kind {
         } else if is_in(IDENTIFIERS, previous) && (is_last("key") || is_last("token")) {
             None
         } else if others.is_empty() && is_last("key") {
-            Some(Kind::Mention)
+            Some(Kind::Key)
         } else {
             TOKENS.split(' ').any(is_last).then_some(Kind::Token)
         }
@@ -124,8 +138,9 @@ impl Kind {
         match self {
             Kind::Credential => !is_number || value.len() > 6,
             // A fencing token can be a time in milliseconds.
-            Kind::Token if is_number => value.len() > 13,
+            Kind::Token | Kind::Key if is_number => value.len() > 13,
             Kind::Token => value.len() >= 8 && !is_label(value),
+            Kind::Key => is_uuid(value) || is_random(value),
             Kind::Mention => value.len() >= 16 && is_generated(value) && !is_uuid(value),
         }
     }
@@ -187,7 +202,7 @@ fn is_date(value: &str) -> bool {
         && matches!(value.as_bytes().get(10), None | Some(b' ' | b'T'))
 }
 
-fn is_uuid(value: &str) -> bool {
+pub(super) fn is_uuid(value: &str) -> bool {
     const FORM: &str = "00000000-0000-0000-0000-000000000000";
     value.len() == FORM.len() && starts_with_form(value, FORM, u8::is_ascii_hexdigit)
 }

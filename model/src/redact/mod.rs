@@ -8,6 +8,7 @@
 mod definition;
 mod http;
 mod patterns;
+mod random;
 mod shapes;
 mod sql;
 #[cfg(test)]
@@ -21,7 +22,7 @@ use std::{env, fmt};
 use percent_encoding::percent_decode_str;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::definition::Kind;
+use self::definition::{Kind, is_uuid};
 use self::shapes::MIN_KEY_LEN;
 use self::values::Values;
 
@@ -99,7 +100,12 @@ enum Tag {
 
 impl Tag {
     fn of(value: &str) -> Tag {
-        let hash = xxh3_64(value.as_bytes());
+        // Both spellings of a UUID get the same tag.
+        let hash = if is_uuid(value) {
+            xxh3_64(value.replace('-', "").as_bytes())
+        } else {
+            xxh3_64(value.as_bytes())
+        };
         if value.len() < 16 {
             Tag::Short(hash as u8)
         } else {
@@ -168,7 +174,7 @@ impl Secrets {
     /// Adds the secrets in an environment variable or a setting. That is the whole value if it has a
     /// name such as `PGPASSWORD` or `STRIPE_API_KEY`.
     pub fn add_variable(&mut self, name: &str, value: &str) {
-        self.add(Kind::of(name), value, |_| None, MAX_NESTING);
+        self.add(Kind::of_option(name), value, |_| None, MAX_NESTING);
         self.add_arguments(&[value]);
     }
 
@@ -176,7 +182,7 @@ impl Secrets {
         let mut previous = "";
         for word in words.iter().map(AsRef::as_ref) {
             let is_value = patterns::is_option(previous) && !previous.contains('=');
-            let kind = Kind::of(previous).filter(|_| is_value && !word.starts_with("--"));
+            let kind = Kind::of_option(previous).filter(|_| is_value && !word.starts_with("--"));
             self.add(kind, word, |_| None, MAX_NESTING);
             if let Some((before, password, after)) = patterns::in_argument(previous, word) {
                 self.add_phrase(&before, password, after);
@@ -196,7 +202,7 @@ impl Secrets {
             let is_assigned = |name: &str| is_name(name) && (!is_command || name.starts_with('-'));
             if let Some((name, value)) = word.split_once('=').filter(|(name, _)| is_assigned(name))
             {
-                self.add(Kind::of(name), value, |_| None, MAX_NESTING);
+                self.add(Kind::of_option(name), value, |_| None, MAX_NESTING);
                 self.add_words(&[value], nesting);
             } else if let Some((name, value)) = header() {
                 self.add_header(name, value);
@@ -224,7 +230,9 @@ impl Secrets {
                 }
                 return;
             }
-            if let Some((scheme, credential)) = value.split_once(' ').filter(|_| kind.is_some()) {
+            // A key with a space is a phrase, such as the key of a translation.
+            let may_have_scheme = kind.is_some_and(|kind| kind != Kind::Key);
+            if may_have_scheme && let Some((scheme, credential)) = value.split_once(' ') {
                 self.add_credential(scheme, credential, tag);
             }
         }

@@ -255,7 +255,8 @@ pub(super) fn skip_spaces(text: &str) -> &str {
     text.trim_start_matches([' ', '\t'])
 }
 
-/// Returns the content of the quotes at `start`. Unclosed quotes extend to the end of the line.
+/// Returns the content of the quotes at `start`. Unclosed quotes extend to the end of the line, or to the
+/// ellipsis with which a report has shortened the value.
 pub(super) fn quoted_value(text: &str, start: usize) -> Option<Range<usize>> {
     let (open, close) = QUOTES
         .iter()
@@ -271,12 +272,18 @@ pub(super) fn quoted_value(text: &str, start: usize) -> Option<Range<usize>> {
     while at < bytes.len() && bytes[at] != b'\n' {
         at += match &bytes[at..] {
             [first, second, ..] if close == [*first] && first == second => 2,
-            rest if rest.starts_with(close) => break,
+            rest if rest.starts_with(close) || is_cut(rest) => break,
             [b'\\', b'\\' | b'\'' | b'"', ..] => 2,
             _ => 1,
         };
     }
     Some(start..at)
+}
+
+/// Returns whether `text` starts with an ellipsis that ends a word.
+fn is_cut(text: &[u8]) -> bool {
+    let after = text.strip_prefix("…".as_bytes());
+    after.is_some_and(|after| after.first().is_none_or(u8::is_ascii_whitespace))
 }
 
 /// Returns the value at `start`, which ends with its word or at the next parameter of a URL.

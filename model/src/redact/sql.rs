@@ -83,7 +83,7 @@ impl Secrets {
                     .and_then(|before| row.values.get(before)?.as_deref());
                 let setting = || Kind::of_setting(column, previous?);
                 if let Some(Some(value)) = row.values.get(at) {
-                    self.add_data(kind.or_else(setting), value);
+                    self.add_data(kind.max(setting()), value);
                 }
             }
         }
@@ -109,7 +109,7 @@ impl Secrets {
         let mut previous = None;
         for (column, value) in columns.iter().map(AsRef::as_ref).zip(row) {
             let setting = || Kind::of_setting(column, previous?);
-            self.add_value(Kind::of_column(table, column).or_else(setting), value);
+            self.add_value(Kind::of_column(table, column).max(setting()), value);
             previous = value.as_str();
         }
     }
@@ -196,10 +196,7 @@ impl Secrets {
     fn add_row(&mut self, columns: &[Target<'_>], cells: &[&[Token]]) {
         let mut previous = "";
         for (column, cell) in columns.iter().zip(cells) {
-            if let Some(kind) = column
-                .kind
-                .or_else(|| Kind::of_setting(column.name, previous))
-            {
+            if let Some(kind) = column.kind.max(Kind::of_setting(column.name, previous)) {
                 self.add_values(Some(kind), cell);
             }
             previous = match cell.first() {

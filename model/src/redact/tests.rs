@@ -315,3 +315,86 @@ fn the_elements_of_xml_are_fields() {
     let text = format!("<a><name>order-77-visible</name><x:password>{SECRET}</x:password></a>");
     assert_eq!(Secrets::none().mask(&text), text.replace(SECRET, MASK));
 }
+
+/// Returns the secrets that are known after `value` has been seen in a column `key`, once for each way to see it.
+fn with_key(table: &str, value: &str) -> [Secrets; 4] {
+    let row = [Value::text(value)];
+    let mut all: [Secrets; 4] = Default::default();
+    all[0].add_column("", "Key", &row[0]);
+    all[1].add_table_row(table, &["key"], &row);
+    all[2].add_sql(
+        &format!("INSERT INTO {table} (`key`) VALUES (?)"),
+        &row,
+        Dialect::MySql,
+    );
+    all[3].add_sql(
+        &format!(r#"SELECT 1 FROM {table} t WHERE t."key" = $1"#),
+        &row,
+        Dialect::Postgres,
+    );
+    all
+}
+
+#[test]
+fn a_generated_key_is_masked_in_any_table() {
+    for key in [
+        "u0vq3kzt8hw1mc5ynr7bd2xj9fa4lse6",
+        "hRtWqLzoPbnXaKeV",
+        "mosetrinaqulbedwapicorfu",
+        "x7K-q2m_Zp4",
+        "invitation_to_the_team_x7Kq2mZp",
+        "41907a35",
+        "1b9d6bcd-bbfd-4b2d-9b5d-ab8dfbbd4bed",
+        "8301957264019385",
+    ] {
+        for secrets in with_key("invitation", key) {
+            let text = format!("POST /accept/{key}/?next={key} with $1 = '{key}'");
+            let replacement = secrets.mask(key);
+            assert!(is_mask(&replacement), "{key}");
+            assert_eq!(secrets.mask(&text), text.replace(key, &replacement));
+        }
+    }
+}
+
+#[test]
+fn a_key_that_is_a_name_stays_readable() {
+    for key in [
+        "site_title",
+        "oauth2_client_timeout",
+        "feature.s3.uploads.enabled",
+        "enableOAuth2LoginForAllAccounts",
+        "AWS_S3_BUCKET",
+        "user:12345678:profile",
+        "report:2026-12-29T10:00:00Z",
+        "PROJ-1234",
+        "Welcome message-of-the-day",
+    ] {
+        for mut secrets in with_key("setting", key) {
+            secrets.add_request(&format!("/?key={key}"), &format!(r#"{{"key": "{key}"}}"#));
+            check(&secrets, &format!("WHERE key = '{key}'"));
+        }
+    }
+}
+
+#[test]
+fn a_uuid_is_one_secret_with_and_without_its_hyphens() {
+    let spellings = [
+        "1b9d6bcd-bbfd-4b2d-9b5d-ab8dfbbd4bed",
+        "1b9d6bcdbbfd4b2d9b5dab8dfbbd4bed",
+    ];
+    let [first, second] = spellings.map(|key| with_key("invitation", key));
+    let masked = first[0].mask(spellings[1]);
+    assert!(is_mask(&masked));
+    assert_eq!(second[0].mask(spellings[0]), masked);
+}
+
+#[test]
+fn a_shortened_secret_does_not_take_the_rest_of_its_line() {
+    for marked in [
+        "insert into kv: key = '<1b9d6bcd-bbfd-4b2d-9b>…",
+        "SET api_key = '<Zq9-hid>…   1 row: 'a'",
+        "SET password = '<hunt>…   1 row",
+    ] {
+        check(&Secrets::none(), marked);
+    }
+}

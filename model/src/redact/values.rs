@@ -10,6 +10,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
+use super::definition::is_uuid;
 use super::{MIN_SECRET_LEN, Occurrence, Tag};
 
 /// The length from which a secret is also recognized in Base64 and in hexadecimal.
@@ -48,6 +49,9 @@ impl Values {
         self.originals.insert(value.to_owned(), tag);
         self.insert_spelling(Folded::decoded(value), tag);
         self.insert_spelling(Folded::verbatim(value), tag);
+        if let Some(other) = other_spelling_of_uuid(value) {
+            self.insert_spelling(Folded::verbatim(&other), tag);
+        }
         if value.len() < MIN_ENCODED_LEN {
             return;
         }
@@ -160,6 +164,20 @@ impl Values {
         let lengths = MIN_SECRET_LEN..=text.len().min(MAX_TAIL_LEN);
         Some((lengths.rev().find(is_tail)?, None))
     }
+}
+
+/// Removes the hyphens of a UUID, or adds them if it has none. An ORM may store a UUID as 32 hexadecimal
+/// digits, while a URL has it with hyphens.
+fn other_spelling_of_uuid(value: &str) -> Option<String> {
+    if is_uuid(value) {
+        return Some(value.replace('-', ""));
+    }
+    let is_plain = value.len() == 32 && value.bytes().all(|b| b.is_ascii_hexdigit());
+    is_plain.then(|| {
+        [0..8, 8..12, 12..16, 16..20, 20..32]
+            .map(|group| &value[group])
+            .join("-")
+    })
 }
 
 /// Returns the range of the mark at `at`, if it says that text was left out.
