@@ -5,6 +5,7 @@
 //! command of a statement, the tables that it writes, and its clauses.
 
 mod name;
+mod pending;
 mod statement;
 #[cfg(test)]
 mod statement_tests;
@@ -15,6 +16,7 @@ mod write;
 use std::ops::Range;
 
 pub use name::{TableName, fold, is_named};
+pub use pending::PendingWrites;
 pub use statement::Statement;
 pub use token::{Token, tokenize, top_level};
 pub use verb::{TransactionControl, Verb};

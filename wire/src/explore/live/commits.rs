@@ -4,7 +4,7 @@
 //! as with `ON CONFLICT DO NOTHING`. A job counts as added when a statement that can write is committed.
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
-use rowlock_model::sql_text::{Statement, Token, TransactionControl, Verb};
+use rowlock_model::sql_text::{PendingWrites, Statement, Token, Verb};
 use rowlock_model::{Dialect, ErrorClass, TransactionStatus};
 use rowlock_sql_postgres::plan::oid::is_builtin_function;
 use rowlock_sql_postgres::plan::qualified::quote_identifier;
@@ -28,9 +28,7 @@ pub(super) enum Outcome {
 /// The open transaction of one session.
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
-    has_write: bool,
-    /// The name of each savepoint, with the value of `has_write` at that point.
-    savepoints: Vec<(String, bool)>,
+    writes: PendingWrites<()>,
 }
 
 impl Transaction {
@@ -68,37 +66,25 @@ impl Transaction {
 
     /// Records a statement that has succeeded with this command tag.
     fn execute(&mut self, statement: &Statement<'_>, tag: &str) -> Outcome {
-        let position = |name| self.savepoints.iter().rposition(|(n, _)| *n == name);
-        match statement.transaction_control() {
-            // PostgreSQL answers the `COMMIT` of a failed transaction with this tag.
-            Some(TransactionControl::Commit { .. }) => return self.end(tag != "ROLLBACK"),
-            Some(TransactionControl::Rollback { .. }) => return self.end(false),
-            Some(TransactionControl::Savepoint(name)) => {
-                self.savepoints.push((name, self.has_write))
+        if let Some(control) = statement.transaction_control() {
+            if self.writes.apply(control, tag).is_empty() {
+                Outcome::Nothing
+            } else {
+                Outcome::Committed
             }
-            Some(TransactionControl::RollbackTo(name)) => {
-                if let Some(at) = position(name) {
-                    self.has_write = self.savepoints[at].1;
-                    self.savepoints.truncate(at + 1);
-                }
-            }
-            Some(TransactionControl::Release(name)) => {
-                self.savepoints.truncate(position(name).unwrap_or(0));
-            }
-            Some(TransactionControl::Begin) => {}
-            None if can_add_job(statement) => {
-                self.has_write = true;
-                return Outcome::Uncommitted;
-            }
-            None if statement.searched_tables().is_empty() => {}
-            None => return Outcome::LookedUp,
+        } else if can_add_job(statement) {
+            self.writes.push(());
+            Outcome::Uncommitted
+        } else if statement.searched_tables().is_empty() {
+            Outcome::Nothing
+        } else {
+            Outcome::LookedUp
         }
-        Outcome::Nothing
     }
 
     fn end(&mut self, commits: bool) -> Outcome {
-        let ended = std::mem::take(self);
-        if ended.has_write && commits {
+        let has_write = !self.writes.end().is_empty();
+        if has_write && commits {
             Outcome::Committed
         } else {
             Outcome::Nothing

@@ -3,24 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use rowlock_model::sql_text::{Statement, TransactionControl, Verb};
+use rowlock_model::sql_text::{PendingWrites, Statement, TransactionControl, Verb};
 use rowlock_model::{Dialect, QueryResult};
-
-/// A step of a transaction that is still open.
-#[derive(Debug, PartialEq, Eq)]
-enum Pending {
-    /// An insert into the table with this name.
-    Insert(String),
-    Savepoint(String),
-}
 
 /// Follows the inserts of the workers until their transactions end.
 #[derive(Debug, Default)]
 pub(super) struct InsertTracker {
     /// The names of the properties that read each table, until an insert into that table is committed.
     readers: BTreeMap<String, Vec<String>>,
-    /// The open transaction of each connection, from its first write.
-    open: BTreeMap<usize, Vec<Pending>>,
+    /// For each connection whose open transaction has written, the tables of its inserts.
+    open: BTreeMap<usize, PendingWrites<String>>,
 }
 
 impl InsertTracker {
@@ -50,37 +42,22 @@ impl InsertTracker {
         for (statement, result) in Statement::batch(sql, dialect).zip(results) {
             let pending = self.open.entry(connection).or_default();
             match statement.transaction_control() {
-                // PostgreSQL answers the `COMMIT` of a failed transaction with this tag.
-                Some(TransactionControl::Commit { .. }) if &*result.tag == "ROLLBACK" => {
-                    pending.clear()
-                }
-                Some(TransactionControl::Commit { .. }) => {
-                    properties.extend(self.commit(connection))
-                }
                 // In MySQL, `BEGIN` commits the open transaction.
                 Some(TransactionControl::Begin) if dialect != Dialect::Postgres => {
                     properties.extend(self.commit(connection));
                 }
-                Some(TransactionControl::Rollback { .. }) => pending.clear(),
-                Some(TransactionControl::Savepoint(name)) => pending.push(Pending::Savepoint(name)),
-                Some(TransactionControl::RollbackTo(name)) => {
-                    let savepoint = Pending::Savepoint(name);
-                    // A savepoint that is not listed precedes the first write.
-                    let position = pending.iter().rposition(|step| *step == savepoint);
-                    pending.truncate(position.map_or(0, |at| at + 1));
-                }
-                Some(TransactionControl::Release(name)) => {
-                    let savepoint = Pending::Savepoint(name);
-                    if let Some(at) = pending.iter().rposition(|step| *step == savepoint) {
-                        pending.remove(at);
-                    }
+                Some(control) => {
+                    let committed = pending.apply(control, &result.tag);
+                    properties.extend(self.take_readers(&committed));
                 }
                 None if result.affected > 0 => {
                     let writes = statement.writes().into_iter();
                     let inserts = writes.filter(|write| write.verb == Verb::Insert);
-                    pending.extend(inserts.map(|write| Pending::Insert(write.table.name)));
+                    for insert in inserts {
+                        pending.push(insert.table.name);
+                    }
                 }
-                _ => {}
+                None => {}
             }
         }
         properties
@@ -89,13 +66,14 @@ impl InsertTracker {
     /// Records a commit, and returns the names of the properties that read a table which thereby gets its
     /// first new row.
     fn commit(&mut self, connection: usize) -> Vec<String> {
-        let mut properties = Vec::new();
-        for step in self.open.remove(&connection).unwrap_or_default() {
-            if let Pending::Insert(table) = step {
-                properties.extend(self.readers.remove(&table).unwrap_or_default());
-            }
-        }
-        properties
+        let tables = self.open.remove(&connection).unwrap_or_default().end();
+        self.take_readers(&tables)
+    }
+
+    /// Stops following `tables`, and returns the names of the properties that read them.
+    fn take_readers(&mut self, tables: &[String]) -> Vec<String> {
+        let readers = tables.iter().filter_map(|table| self.readers.remove(table));
+        readers.flatten().collect()
     }
 
     /// Ends a step of a connection, and returns the result of [`commit`](Self::commit) if the step has
