@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cause::{Cause, Fact};
+use crate::cause::{Cause, Fact, LockFate};
 use crate::schedule::SessionId;
 use crate::table_lock::TableLockMode;
 
@@ -42,6 +42,21 @@ pub struct Trace {
 }
 
 impl Trace {
+    /// Returns the step in which the server took an advisory lock from its holder, if `fact` says that it did.
+    pub fn advisory_lock_loss(&self, fact: &Fact) -> Option<usize> {
+        let &Fact::Held {
+            state,
+            lock,
+            fate: LockFate::Lost { step, .. },
+            ..
+        } = fact
+        else {
+            return None;
+        };
+        let lock = self.states.get(state)?.locks.get(lock)?;
+        lock.is_advisory().then_some(step)
+    }
+
     /// Looks up the locks of a fact, if it is a [`Fact::Waits`].
     pub fn wait(&self, fact: &Fact) -> Option<ResolvedWait<'_>> {
         let &Fact::Waits {
@@ -279,6 +294,11 @@ pub struct LockEntry {
 }
 
 impl LockEntry {
+    /// Returns whether it is on a key or a name whose meaning is up to the program.
+    pub fn is_advisory(&self) -> bool {
+        matches!(&*self.kind, "advisory" | "USER LEVEL LOCK")
+    }
+
     /// Returns whether both are of one kind and on one object.
     pub fn is_on_object_of(&self, other: &LockEntry) -> bool {
         self.kind == other.kind && self.object == other.object

@@ -123,3 +123,21 @@ def test_a_listener_learns_that_its_session_is_terminated(rowlock):
     explorer = alone(rowlock, listener).kills(1).confirm()
     explorer.never("it has reconnected", "SELECT n FROM counter WHERE n = 1")
     assert explorer.assert_violated("it has reconnected").confirmation == "confirmed"
+
+
+@pytest.mark.long
+def test_an_update_that_is_lost_with_its_lock_is_found_without_a_property(rowlock):
+    def program(url):
+        guard = psycopg.connect(url, autocommit=True)
+        connection = psycopg.connect(url, autocommit=True)
+        guard.execute("SELECT pg_advisory_lock(1)")
+        (n,) = connection.execute("SELECT n FROM counter").fetchone()
+        connection.execute("UPDATE counter SET n = %s", [n + 1])
+        guard.execute("SELECT pg_advisory_unlock(1)")
+
+    explorer = rowlock.setup(SCHEMA).process(program, count=2).kills(1).options("--fixes=always")
+    result = explorer.check()
+    assert result.verdict == "review"
+    report = " ".join(result.report.split())
+    assert "an advisory lock ends with its session" in report
+    assert "FOR UPDATE" not in report

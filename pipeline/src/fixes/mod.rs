@@ -5,6 +5,7 @@
 //! change. `trial` searches the case with it, on the backend of the finding. The work is bounded by counts,
 //! so the result is as reproducible as that of the finding. Only a scan also limits its time.
 
+mod advisory;
 mod derive;
 mod edit;
 mod history;
@@ -23,10 +24,10 @@ use std::time::Duration;
 
 use rowlock_engine::{interrupt, limits};
 use rowlock_reports::check::CaseReport;
-use rowlock_reports::explain::is_due_to_pooled_lock;
 use rowlock_reports::fixes::{Change, Fix, Fixes, Orm};
 use rowlock_scenarios::scenario::{Body, Launch, Process};
 
+pub(crate) use self::advisory::advice_on_failed_lock;
 use self::derive::Deriver;
 use self::history::History;
 pub(crate) use self::index::may_violate;
@@ -65,11 +66,11 @@ impl Checker<'_> {
             TryFixes::Auto => !report.result()?.as_expected,
             TryFixes::Always => true,
         };
-        // A row lock or an isolation level could hide one symptom of an advisory lock that fails behind a
-        // pooler, but that lock would still admit two clients and leak.
+        // A row lock or an isolation level could hide one symptom of an advisory lock that has failed, but
+        // that lock would still admit two clients.
         report
             .violation()
-            .filter(|found| is_wanted && !is_due_to_pooled_lock(found))
+            .filter(|found| is_wanted && advice_on_failed_lock(found).is_none())
     }
 
     /// Adds the unchecked advice for the violation in `report`, if that is wanted.

@@ -12,7 +12,6 @@ use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::{ErrorClass, Guarantee};
 use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
-use rowlock_reports::explain::is_due_to_pooled_lock;
 use rowlock_reports::shorten::one_line;
 use rowlock_scenarios::scenario::{Body, Launch, Process, SetupStep};
 use rowlock_scenarios::setup::Setup;
@@ -23,6 +22,7 @@ use rowlock_wire::{ServeError, serve_command};
 use super::attempt::{Attempt, Rejected, catch_panic, cross_check_obstacle, internal_error};
 use super::{CaseOutcome, ExploreOptions, check_on, live};
 use crate::database::simulator;
+use crate::fixes::advice_on_failed_lock;
 
 /// The programs of a case, which remember their runs, and the time at which they start.
 pub(crate) type Programs = (StartTime, Vec<ProcessSpec>);
@@ -227,13 +227,7 @@ fn search(
                         .map(Note::hint),
                 );
             }
-            if is_due_to_pooled_lock(violation) {
-                notes.push(Note::hint(
-                    "a session-level advisory lock does not work behind a transaction pooler; take it \
-                     on a direct connection, or use `pg_advisory_xact_lock` or its `try` form in a \
-                     transaction that stays open until the protected work is done",
-                ));
-            }
+            notes.extend(advice_on_failed_lock(violation).map(Note::hint));
             // A violation is reported without its scope.
             notes.extend(
                 case.deployment()

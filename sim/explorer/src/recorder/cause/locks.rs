@@ -11,11 +11,6 @@ use super::accesses::Target;
 use super::results::{Found, Run};
 use super::{PropertyInput, error_class, process, waits};
 
-/// Returns whether a lock is on a key or a name whose meaning is up to the program.
-pub(super) fn is_advisory(lock: &LockEntry) -> bool {
-    matches!(&*lock.kind, "advisory" | "USER LEVEL LOCK")
-}
-
 fn is_on_row(lock: &LockEntry) -> bool {
     lock.kind == "row" || lock.range.as_ref().is_some_and(|range| range.covers_record)
 }
@@ -32,7 +27,7 @@ pub(super) fn steps_that_leave_a_lock(states: &[ServerState]) -> impl Iterator<I
     let is_new = |before: &ServerState, lock: &LockEntry| on_object(before, lock).next().is_none();
     let steps = states.windows(2).enumerate().filter(move |(_, pair)| {
         granted(&pair[1])
-            .any(|(_, lock)| is_advisory(lock) && lock.session.is_none() && is_new(&pair[0], lock))
+            .any(|(_, lock)| lock.is_advisory() && lock.session.is_none() && is_new(&pair[0], lock))
     });
     steps.map(|(step, _)| step)
 }
@@ -146,9 +141,9 @@ impl Run<'_> {
             return refused(others.next().filter(|_| others.next().is_none())?.0);
         }
         self.result(step)?;
-        granted(before).find(|(_, lock)| is_advisory(lock))?;
+        granted(before).find(|(_, lock)| lock.is_advisory())?;
         let wanted = self.log.locks_alone(step)?;
-        let wanted = wanted.iter().find(|lock| is_advisory(lock))?;
+        let wanted = wanted.iter().find(|lock| lock.is_advisory())?;
         let holds = |state| on_object(state, wanted).find(|(_, lock)| lock.session == own);
         match (holds(before), holds(after)) {
             (Some((lock, _)), Some(_)) => {
@@ -201,7 +196,7 @@ impl Run<'_> {
         let rows = &self.result(step)?.rows;
         let is_same = |steps: &[usize]| Some(self.log.run_in_session(steps)?.0.rows == *rows);
         let mut locks = granted(self.trace.states.get(step)?)
-            .filter(|(_, lock)| is_advisory(lock) && lock.session == own);
+            .filter(|(_, lock)| lock.is_advisory() && lock.session == own);
         locks.find_map(|(_, lock)| {
             let ([taken, again, release], fact) = self.stacked(step, lock)?;
             let matters =
@@ -233,7 +228,7 @@ impl Run<'_> {
                 let is_used = next.is_some_and(|next| self.has_effect_from(next));
                 // The writes under a lock on a row are rolled back with it, so only a counted step lasts.
                 let was_counted = self.effects.steps.range(..step).any(is_holder);
-                let matters = if is_advisory(lock) {
+                let matters = if lock.is_advisory() {
                     is_used || self.has_effect_from(step)
                 } else {
                     is_on_row(lock) && is_used && was_counted
@@ -245,6 +240,17 @@ impl Run<'_> {
         Some((Pattern::LostLock, vec![fact?]))
     }
 
+    /// Finds an advisory lock whose holder lost it and then took part in the race that `facts` describe.
+    pub(super) fn lock_lost_before_race(&self, facts: &[Fact]) -> Option<Fact> {
+        let fact = self.lost_lock()?.1.pop()?;
+        let loss = self.trace.advisory_lock_loss(&fact)?;
+        let events = self.log.events;
+        let is_unprotected =
+            |step: usize| step > loss && process(&events[step]) == process(&events[loss]);
+        let mut steps = facts.iter().flat_map(Fact::steps);
+        (steps.any(is_unprotected) || self.has_effect_from(loss)).then_some(fact)
+    }
+
     /// Finds an advisory lock from `step` that remains at the end, if the violation ends with the sessions.
     pub(super) fn leaked_lock(&self, step: usize) -> Option<Fact> {
         let last = self.trace.states.len().checked_sub(1)?;
@@ -252,7 +258,7 @@ impl Run<'_> {
         let state = &self.trace.states[last];
         let (index, lock) = granted(state).find(|(_, lock)| {
             let start = super::start_of(self.log.events, step);
-            is_advisory(lock)
+            lock.is_advisory()
                 && lock.session == own
                 && self
                     .taken(last, lock)

@@ -8,7 +8,7 @@ use std::ops::Range;
 use rowlock_model::cause::{Fact, LockFate, Pattern};
 use rowlock_model::inspection::LockEntry;
 
-use super::locks::{granted, is_advisory, on_object};
+use super::locks::{granted, on_object};
 use super::results::Run;
 use super::{Derivation, PropertyInput, process, waits};
 
@@ -40,7 +40,7 @@ impl Run<'_> {
         let state = &self.trace.states[last];
         let without_client = || granted(state).filter(|(_, lock)| lock.session.is_none());
         // The locks of a prepared transaction have no client either. They include one on its ID.
-        if without_client().any(|(_, lock)| !is_advisory(lock)) {
+        if without_client().any(|(_, lock)| !lock.is_advisory()) {
             return None;
         }
         without_client().find_map(|(index, lock)| {
@@ -124,7 +124,7 @@ impl Run<'_> {
     /// Returns the critical section that `step` begins, if it asks for an exclusive advisory lock and gets it.
     fn critical_section(&self, step: usize) -> Option<CriticalSection<'_>> {
         let after = self.trace.states.get(step + 1)?;
-        let is_exclusive = |lock: &LockEntry| is_advisory(lock) && lock.mode == "ExclusiveLock";
+        let is_exclusive = |lock: &LockEntry| lock.is_advisory() && lock.mode == "ExclusiveLock";
         if !self.log.is_query(step) || !after.locks.iter().any(is_exclusive) {
             return None;
         }

@@ -85,6 +85,7 @@ impl Run<'_> {
         ];
         if cause.pattern.is_some() {
             cause.facts.extend(cascade);
+            cause.facts.extend(self.lock_lost_before_race(&cause.facts));
         } else if let Some((pattern, facts)) = derivations
             .iter()
             .find_map(|derive| derive(self))
