@@ -268,6 +268,29 @@ fn check(server: BoxedEngine, known: &[&KnownDifference], (name, setup, processe
     }
 }
 
+#[test]
+fn a_violation_names_only_the_differences_that_can_have_caused_it() {
+    let found = Explorer::from_boxed(Box::new(Postgres::default()))
+        .setup(SETUP)
+        .setup(EXTENSIONS)
+        .never("unchanged", "SELECT id FROM team WHERE n = 2")
+        .process("worker", |mut worker: Worker| async move {
+            let sql =
+                "SELECT id FROM job ORDER BY prio LIMIT 1; UPDATE team SET bounds = '1, 2', n = 2";
+            worker.session().batch_execute(sql).await?;
+            Ok::<(), DbError>(())
+        })
+        .run()
+        .unwrap();
+    assert!(found.verdict.violation().is_some(), "{found}");
+    assert_eq!(found.notes.len(), 1, "{found}");
+    assert!(
+        found.notes[0]
+            .to_string()
+            .contains("kept as it was written")
+    );
+}
+
 fn assert_all_tested<'c>(
     known: &[&KnownDifference],
     cases: impl Iterator<Item = &'c Case> + Clone,

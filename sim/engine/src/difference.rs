@@ -22,6 +22,8 @@ pub struct KnownDifference {
     pub condition: &'static str,
     /// The note, without its subject, which may be one statement or several.
     pub note: &'static str,
+    /// Whether it can also cause a violation that the server does not have. A violation then gets the note too.
+    pub can_cause_false_alarm: bool,
 }
 
 impl PartialEq for KnownDifference {

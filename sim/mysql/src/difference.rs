@@ -29,6 +29,7 @@ pub(crate) static ORDER_OF_TIES: KnownDifference = KnownDifference {
     condition: "its `LIMIT` follows a sort, and would keep other rows in a further order of ties",
     note: "may find other rows on a real server, because not all orders of rows with equal sort \
         keys are checked; add a unique column to the ORDER BY",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static LARGE_JOIN: KnownDifference = KnownDifference {
@@ -39,6 +40,7 @@ pub(crate) static LARGE_JOIN: KnownDifference = KnownDifference {
         read by a unique key",
     note: "may lock other rows on a real server, because only one order of a join of three or more \
         tables is checked; STRAIGHT_JOIN fixes the order",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static SUBQUERY_FIRST: KnownDifference = KnownDifference {
@@ -49,6 +51,7 @@ pub(crate) static SUBQUERY_FIRST: KnownDifference = KnownDifference {
         lookup by a unique key",
     note: "may lock the rows of the subquery and of the outer table in another order on a real \
         server, so a deadlock can be missed",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static LOCKING_DERIVED_TABLE: KnownDifference = KnownDifference {
@@ -59,6 +62,7 @@ pub(crate) static LOCKING_DERIVED_TABLE: KnownDifference = KnownDifference {
     condition: "it is such a write below REPEATABLE READ, and the derived table does not come first",
     note: "may lock the rows of the derived table earlier on a real server, so a deadlock can be \
         missed",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static UNCORRELATED_EXISTS: KnownDifference = KnownDifference {
@@ -68,6 +72,7 @@ pub(crate) static UNCORRELATED_EXISTS: KnownDifference = KnownDifference {
     condition: "it is such a write",
     note: "may lock a row on a real server even if the EXISTS condition is false, so a deadlock can \
         be missed",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static PREFIX_INDEX: KnownDifference = KnownDifference {
@@ -77,6 +82,7 @@ pub(crate) static PREFIX_INDEX: KnownDifference = KnownDifference {
     condition: "it locks the rows that it finds through an index such as `KEY (url(10))`",
     note: "may lock the whole table on a real server, which does not use a prefix index for a value \
         that is longer than the prefix",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static SEMIJOIN_KEEPS_LOCKS: KnownDifference = KnownDifference {
@@ -85,6 +91,7 @@ pub(crate) static SEMIJOIN_KEEPS_LOCKS: KnownDifference = KnownDifference {
         not match. The simulator releases them.",
     condition: "it is such an update below REPEATABLE READ, and not one by a unique key",
     note: "may keep locks on rows that do not match on a real server, so a deadlock can be missed",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static ORDER_OF_ASSIGNMENTS: KnownDifference = KnownDifference {
@@ -95,6 +102,7 @@ pub(crate) static ORDER_OF_ASSIGNMENTS: KnownDifference = KnownDifference {
     condition: "it is such an update, and reads a column after assigning to it",
     note: "may read the old value of an assigned column on a real server, which runs the subquery \
         as a join; put that assignment last",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static EXCHANGED_KEYS: KnownDifference = KnownDifference {
@@ -104,6 +112,7 @@ pub(crate) static EXCHANGED_KEYS: KnownDifference = KnownDifference {
         server, and both fail with 1062 in the simulator.",
     condition: "it fails on a unique key that another failing update tries to give up",
     note: "may deadlock on a real server while two rows exchange a unique key, which is not checked",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static DEADLOCK_VICTIM: KnownDifference = KnownDifference {
@@ -112,6 +121,7 @@ pub(crate) static DEADLOCK_VICTIM: KnownDifference = KnownDifference {
         larger tables the server may choose another victim.",
     condition: "it completes a deadlock on a table of more than 100 rows",
     note: "can deadlock on a large table, where a real server may roll back another transaction",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static TIME_OF_DETECTION: KnownDifference = KnownDifference {
@@ -122,6 +132,7 @@ pub(crate) static TIME_OF_DETECTION: KnownDifference = KnownDifference {
         several others",
     note: "can deadlock among three or more transactions, which a real server may detect earlier \
         or later",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static AUTO_INC_DEADLOCK: KnownDifference = KnownDifference {
@@ -132,4 +143,5 @@ pub(crate) static AUTO_INC_DEADLOCK: KnownDifference = KnownDifference {
         lock",
     note: "can deadlock on the AUTO-INC lock, where a real server may wait for the lock timeout \
         instead",
+    can_cause_false_alarm: false,
 };

@@ -28,6 +28,7 @@ pub(crate) static SPACE_REUSE: KnownDifference = KnownDifference {
         tables, joins or simple views, and a process updates or deletes a row of one of those tables",
     note: "may find other rows on a real server, where new rows reuse the space of dead ones; give \
         the LIMIT an ORDER BY with a unique column",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static ORDER_OF_TIES: KnownDifference = KnownDifference {
@@ -37,6 +38,7 @@ pub(crate) static ORDER_OF_TIES: KnownDifference = KnownDifference {
     condition: "its `LIMIT` or `OFFSET` chooses among three or more different rows that tie",
     note: "may find other rows on a real server, because only two orders of rows with equal sort \
         keys are checked; add a unique column to the ORDER BY",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static STOPPED_CLOCK: KnownDifference = KnownDifference {
@@ -47,6 +49,7 @@ pub(crate) static STOPPED_CLOCK: KnownDifference = KnownDifference {
     condition: "it stores the time after those ticks are used up, even in the setup",
     note: "can store the time so often that the clock stops; later statements then see the same \
         `now()`",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static LOCKS_AFTER_ERROR: KnownDifference = KnownDifference {
@@ -57,6 +60,7 @@ pub(crate) static LOCKS_AFTER_ERROR: KnownDifference = KnownDifference {
         with a unique violation",
     note: "may meet the lock of an UPDATE that is about to fail on a real server, which is not \
         checked",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static CONCURRENT_UNIQUE_INDEX: KnownDifference = KnownDifference {
@@ -66,6 +70,7 @@ pub(crate) static CONCURRENT_UNIQUE_INDEX: KnownDifference = KnownDifference {
     condition: "its build fails on a duplicate that was committed during its second wait",
     note: "can fail on a duplicate key where a real server may instead reject the statement that \
         writes the key",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static GRANT_DURING_ALTER: KnownDifference = KnownDifference {
@@ -76,6 +81,7 @@ pub(crate) static GRANT_DURING_ALTER: KnownDifference = KnownDifference {
     condition: "it changes the privileges on a table that a process alters",
     note: "may wait or fail on a real server during an ALTER TABLE of the same table, which is not \
         checked",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static GENERIC_PLAN: KnownDifference = KnownDifference {
@@ -87,6 +93,7 @@ pub(crate) static GENERIC_PLAN: KnownDifference = KnownDifference {
         locks that partition in a conflicting mode without so locking its parent",
     note: "may lock every partition on a real server after running several times as a prepared \
         statement, and then conflict with the lock on another partition, which is not checked",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static ROW_TYPE_LOCK: KnownDifference = KnownDifference {
@@ -97,6 +104,7 @@ pub(crate) static ROW_TYPE_LOCK: KnownDifference = KnownDifference {
         on the table, and a process locks the table in `ACCESS EXCLUSIVE` mode",
     note: "may wait or deadlock on a real server, where declaring a variable of a table's row type \
         can wait for a schema change of that table, which is not checked; declare it as `record`",
+    can_cause_false_alarm: false,
 };
 
 pub(crate) static UNCHECKED_VALUES: KnownDifference = KnownDifference {
@@ -106,6 +114,7 @@ pub(crate) static UNCHECKED_VALUES: KnownDifference = KnownDifference {
     condition: "it stores such a value, even in the setup",
     note: "may fail or store another value on a real server, because a value of an unmodeled type \
         is kept as it was written, without being checked",
+    can_cause_false_alarm: true,
 };
 
 pub(crate) static EXTENSION_INDEX_ORDER: KnownDifference = KnownDifference {
@@ -116,4 +125,5 @@ pub(crate) static EXTENSION_INDEX_ORDER: KnownDifference = KnownDifference {
         of such a type and a key of an ordinary type",
     note: "may find rows in another order on a real server, through an index that includes a column \
         of an unmodeled type, which is not checked",
+    can_cause_false_alarm: false,
 };

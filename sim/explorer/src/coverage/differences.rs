@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rowlock_engine::difference::AppliedDifference;
+use rowlock_engine::difference::{AppliedDifference, KnownDifference};
 use rowlock_model::note::Note;
 
 use crate::explorer::ActiveExploration;
@@ -15,6 +15,15 @@ const NAMES_SHOWN_MAX: usize = 3;
 impl ActiveExploration {
     /// Returns one note for each known difference that applies.
     pub(crate) fn difference_notes(&self) -> Vec<Note> {
+        self.notes_on_differences(|_| true)
+    }
+
+    /// Returns one note for each known difference that applies and can be the cause of a violation.
+    pub(crate) fn false_alarm_notes(&self) -> Vec<Note> {
+        self.notes_on_differences(|difference| difference.can_cause_false_alarm)
+    }
+
+    fn notes_on_differences(&self, is_wanted: fn(&KnownDifference) -> bool) -> Vec<Note> {
         let note = |applied: &AppliedDifference| {
             let name = |sql: &Option<Arc<str>>| match sql {
                 Some(sql) => self.describe_sql(sql),
@@ -40,6 +49,7 @@ impl ActiveExploration {
             Note::assumption(format!("{subject} {}", applied.difference.note))
         };
         let applied = self.global.db.applied_differences();
-        applied.iter().map(note).collect()
+        let wanted = applied.iter().filter(|each| is_wanted(each.difference));
+        wanted.map(note).collect()
     }
 }

@@ -86,6 +86,7 @@ impl ActiveExploration {
                     .coverage()
                     .iter()
                     .filter_map(|coverage| coverage.uncommitted_note(dialect))
+                    .chain(self.false_alarm_notes())
                     .collect();
             }
             Verdict::Violated(_) | Verdict::Review(_) => {
@@ -94,7 +95,8 @@ impl ActiveExploration {
                     .iter()
                     .filter_map(|each| each.spec.external.as_ref());
                 let notes = programs.flat_map(|program| program.notes(has_reported_failure));
-                return notes.filter(|note| note.kind == NoteKind::Hint).collect();
+                let hints = notes.filter(|note| note.kind == NoteKind::Hint);
+                return hints.chain(self.false_alarm_notes()).collect();
             }
             Verdict::Incomplete(_) => return self.reduction_notes(),
             _ => return Vec::new(),

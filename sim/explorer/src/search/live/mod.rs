@@ -167,7 +167,9 @@ impl<'a> SeriesRun<'a> {
             );
             Note::assumption(text).setting(Setting::MaxDelay, " to reach their end")
         }));
-        if !matches!(halt, Some(Halt::Failed(_))) {
+        if matches!(halt, Some(Halt::Failed(_))) {
+            notes.extend(self.run.false_alarm_notes());
+        } else {
             notes.extend(self.run.pool_note());
             notes.extend(self.run.difference_notes());
         }
