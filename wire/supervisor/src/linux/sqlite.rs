@@ -3,6 +3,7 @@
 //! A thread stops as it does for a virtual timer: its call becomes `pause`, which the supervisor interrupts.
 //! The thread then makes its call again. So it counts as asleep, and gives up its turn.
 
+use std::cell::LazyCell;
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -136,20 +137,20 @@ impl State {
             return Ok(None);
         };
         let descriptor = call.args[0] as i32;
-        let part = || file.part(&fs::read_link(descriptor_link(call)).ok()?);
+        let part = LazyCell::new(|| file.part(&fs::read_link(descriptor_link(call)).ok()?));
         let sleep = |at: usize| {
             call.memory()
                 .read_time(call.args[at], TIMESPEC)
                 .map(Operation::Sleep)
         };
         if matches!(call.number, libc::SYS_pread64 | libc::SYS_pwrite64)
-            && let Some(page) = part().and_then(|part| page_number(call, part))
+            && let Some(page) = part.and_then(|part| page_number(call, part))
         {
             file.scheduler().use_page(caller.program, page);
         }
         let operation = match call.number {
             libc::SYS_mmap => {
-                file.scheduler().is_mapped |= part() == Some(Part::Database);
+                file.scheduler().is_mapped |= *part == Some(Part::Database);
                 return Ok(None);
             }
             // No machine crashes, so nothing has to reach the disk.
@@ -158,11 +159,11 @@ impl State {
                 file.scheduler().close(caller.process, descriptor);
                 return Ok(None);
             }
-            libc::SYS_fstat | libc::SYS_newfstatat if part() == Some(Part::Database) => {
+            libc::SYS_fstat | libc::SYS_newfstatat if *part == Some(Part::Database) => {
                 file.scheduler().select(caller, descriptor);
                 return Ok(Some(Answer::Change(*call, OnExit::SeparateConnection)));
             }
-            libc::SYS_write | libc::SYS_writev | libc::SYS_pwrite64 => match part() {
+            libc::SYS_write | libc::SYS_writev | libc::SYS_pwrite64 => match *part {
                 Some(part @ (Part::Database | Part::Log)) => Operation::Write(part),
                 None if self.writes_event(call) => Operation::Effect,
                 _ => return Ok(None),
