@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::call_stack::StackFrame;
 use crate::cause::Change;
 use crate::finding::{Finding, FindingKind, Subject};
+use crate::sql_text::Verb;
 use crate::verdict::Violation;
 
 pub use identity::Identity;
@@ -69,10 +70,12 @@ pub struct BlamedStatement {
     /// One word that tells it from the other statements of the program without a line number or a
     /// value, such as `spend@3fa2c1`: its function or else its command, and a checksum.
     pub signature: String,
+    /// Its command. For a statement that writes inside `WITH`, this is the command of the first write.
+    pub verb: Verb,
 }
 
 impl BlamedStatement {
-    /// Creates one whose place and signature are left to
+    /// Creates one whose place, signature and command are left to
     /// [`Violation::place_blame`](crate::verdict::Violation::place_blame).
     pub fn new(event: usize, table: Option<String>) -> BlamedStatement {
         BlamedStatement {
@@ -81,6 +84,7 @@ impl BlamedStatement {
             place: None,
             caller: None,
             signature: String::new(),
+            verb: Verb::Other,
         }
     }
 }
@@ -167,6 +171,15 @@ impl Violation {
         let sql = event.statement.as_ref().map(|sent| &sent.sql);
         Some((sql, &event.step, self.stacks.get(&statement.event)))
     }
+}
+
+/// One way in which the outcome of a run differs from that of the closest serial run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Symptom {
+    /// The table whose rows differ. It is `None` for an effect, a response or an output.
+    pub table: Option<String>,
+    /// A clause such as `account.balance is 70 instead of 40`, with secrets masked.
+    pub text: String,
 }
 
 /// The rows of a table that tell the end of a run from the end of the closest serial run.

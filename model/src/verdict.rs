@@ -126,6 +126,10 @@ pub struct Violation {
     /// statement is known to have gone stale.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blame: Vec<crate::blame::Blame>,
+    /// The differences from the closest serial run, if the runs were compared. The most informative one
+    /// is first. Responses and outputs are listed only if the rows and the effects are equal.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub symptoms: Vec<crate::blame::Symptom>,
     /// The rows that differ from those of the closest serial run, if the runs were compared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub wrong_rows: Vec<crate::blame::WrongRows>,
@@ -521,6 +525,7 @@ mod tests {
             trace: None,
             finding: Some(Finding::of(kind)),
             blame: Vec::new(),
+            symptoms: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),
             answers: Vec::new(),

@@ -822,6 +822,7 @@ mod tests {
             trace: None,
             finding: None,
             blame: Vec::new(),
+            symptoms: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),
             answers: Vec::new(),

@@ -30,6 +30,7 @@ pub fn schedule(path: &str, file: &ScheduleFile, options: &RenderOptions) -> Str
         trace: None,
         finding: file.finding(),
         blame: Vec::new(),
+        symptoms: Vec::new(),
         wrong_rows: Vec::new(),
         serial_answers: Vec::new(),
         answers: Vec::new(),

@@ -31,6 +31,7 @@ fn violation(marks: &str) -> Violation {
         trace: None,
         finding: None,
         blame: Vec::new(),
+        symptoms: Vec::new(),
         wrong_rows: Vec::new(),
         serial_answers: Vec::new(),
         answers: Vec::new(),

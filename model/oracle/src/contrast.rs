@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use rowlock_model::blame::WrongRows;
+use rowlock_model::blame::{Symptom, WrongRows};
 use rowlock_model::finding::Subject;
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Value, redact};
@@ -23,6 +23,8 @@ const ROWS_SHOWN: usize = 6;
 /// It holds the values as they are. They are masked and cut only for a finding that is reported.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Contrast {
+    /// The differences in words. Unlike the rows, these are already masked.
+    pub(crate) symptoms: Vec<Symptom>,
     tables: Vec<TableContrast>,
     serial_answers: Vec<Arc<str>>,
 }
@@ -130,14 +132,16 @@ impl Contrast {
         let tables = names.into_iter().filter_map(table);
         let requests = serial.actors.iter().filter(|actor| actor.is_request());
         Contrast {
+            symptoms: Vec::new(),
             tables: tables.take(TABLES_SHOWN).collect(),
             serial_answers: requests.map(|r| Arc::clone(&r.answer.text)).collect(),
         }
     }
 
-    /// Sets the [wrong rows](Violation::wrong_rows) and the [serial answers](Violation::serial_answers)
+    /// Sets the symptoms, the [wrong rows](Violation::wrong_rows) and the [serial answers](Violation::serial_answers)
     /// of the violation that the run has. The secrets in the rows are [remembered](redact::remember).
     pub fn add_to(&self, violation: &mut Violation) {
+        violation.symptoms.clone_from(&self.symptoms);
         violation.wrong_rows = self.wrong_rows();
         violation.serial_answers = self.serial_answers.iter().map(|a| a.to_string()).collect();
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rowlock_model::blame::Symptom;
 use rowlock_model::finding::Subject;
 use rowlock_model::{Value, redact};
 
@@ -380,29 +381,46 @@ impl<'a> Difference<'a> {
         }
     }
 
-    fn join(&self, are_answers: bool) -> Option<String> {
-        let mut found = Vec::from_iter(self.groups(are_answers).filter_map(|g| self.remark(g)));
+    /// Describes each difference in the answers, or else each one in the data, in the order of their ranks.
+    fn ranked(&self, are_answers: bool) -> Vec<Symptom> {
+        let describe = |group: &Excess<'a>| {
+            let (rank, text) = self.remark(group)?;
+            let line = group.ours.iter().chain(&group.theirs).next()?;
+            let is_stored = matches!(line.source, Source::Row | Source::Shift | Source::Order);
+            let table = is_stored.then(|| line.table.to_string());
+            Some((rank, Symptom { table, text }))
+        };
+        let mut found = Vec::from_iter(self.groups(are_answers).filter_map(describe));
         found.sort_by_key(|(rank, _)| *rank);
-        let more = found.len().saturating_sub(DIFFERENCES_SHOWN);
-        let mut parts = Vec::from_iter(found.into_iter().map(|(_, text)| text));
-        parts.truncate(DIFFERENCES_SHOWN);
-        parts.extend((more > 0).then(|| format!("and {more} more")));
-        (!parts.is_empty()).then(|| parts.join("; "))
+        found.into_iter().map(|(_, symptom)| symptom).collect()
     }
 
-    /// Describes how the rows and the effects differ, if they do.
-    pub(crate) fn data_sentence(&self) -> Option<String> {
-        let keys = "new rows refer to the wrong keys, or share a generated value";
-        let of_keys = || (!self.has_equal_data()).then(|| keys.to_owned());
-        self.join(false).or_else(of_keys)
+    /// Describes how the rows and the effects differ, or else how the answers do. The result is not empty.
+    pub(crate) fn symptoms(&self) -> Vec<Symptom> {
+        let has_equal_data = self.has_equal_data();
+        let found = self.ranked(has_equal_data);
+        if !found.is_empty() {
+            return found;
+        }
+        let text = if has_equal_data {
+            "an answer has a key or a token that is not stored, or that of the wrong row"
+        } else {
+            "new rows refer to the wrong keys, or share a generated value"
+        };
+        vec![Symptom {
+            table: None,
+            text: text.to_owned(),
+        }]
     }
+}
 
-    /// Describes how the data differs, or else how the answers do.
-    pub(crate) fn sentence(&self) -> String {
-        let keys = "an answer has a key or a token that is not stored, or that of the wrong row";
-        let found = self.data_sentence().or_else(|| self.join(true));
-        found.unwrap_or_else(|| keys.to_owned())
-    }
+/// Joins the first symptoms with semicolons, and counts the rest.
+pub(crate) fn sentence(symptoms: &[Symptom]) -> String {
+    let more = symptoms.len().saturating_sub(DIFFERENCES_SHOWN);
+    let shown = symptoms.iter().take(DIFFERENCES_SHOWN);
+    let mut parts = Vec::from_iter(shown.map(|symptom| symptom.text.clone()));
+    parts.extend((more > 0).then(|| format!("and {more} more")));
+    parts.join("; ")
 }
 
 #[cfg(test)]

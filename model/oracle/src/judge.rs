@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::{Dialect, Value};
 
-use crate::describe::Difference;
+use crate::describe::{Difference, sentence};
 use crate::form::{Form, count};
 use crate::lines::{Atom, Cell, Line, Source};
 use crate::matching::{Comparison, Pairing};
@@ -406,9 +406,11 @@ impl Comparison<'_> {
             subjects: difference.subjects(),
         };
         let contrast = serial.map(|s| Contrast::new(&self.forms, &finding.subjects, &self.run, s));
+        let mut contrast = contrast.unwrap_or_default();
+        contrast.symptoms = difference.symptoms();
         let mut detail = format!(
             "unlike when they run one after another, {}",
-            difference.sentence()
+            sentence(&contrast.symptoms)
         );
         let mut detail_without_group = detail.clone();
         if let Some(actor) = failed {
@@ -421,8 +423,8 @@ impl Comparison<'_> {
                 ""
             };
             let mut failure = format!("{status}{}", actor.answer.text);
-            if let Some(data) = difference.data_sentence() {
-                failure += &format!("; unlike when they run one after another, {data}");
+            if !difference.has_equal_data() {
+                failure += &format!("; {detail}");
             }
             detail = format!("{}: {failure}", actor.name());
             // A request is named by its title.
@@ -436,7 +438,7 @@ impl Comparison<'_> {
             detail,
             detail_without_group,
             differences: difference.parts(),
-            contrast: contrast.unwrap_or_default(),
+            contrast,
             failed: failed.map(|actor| actor.process),
         }
     }

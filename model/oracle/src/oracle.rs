@@ -357,8 +357,9 @@ impl Oracle {
         let (base, repeated) = self.complete().next().zip(repeated)?;
         let ours = Vec::from_iter(data(repeated));
         let theirs = Vec::from_iter(base.data());
-        (forms.form(data(repeated)) != forms.form(base.data()))
-            .then(|| describe::Difference::new(&forms, ours, theirs).sentence())
+        (forms.form(data(repeated)) != forms.form(base.data())).then(|| {
+            describe::sentence(&describe::Difference::new(&forms, ours, theirs).symptoms())
+        })
     }
 
     /// Masks the parts of answers in which `repetitions` differ from the complete run of `order`, or

@@ -80,15 +80,38 @@ pub(super) fn signature(blamed: &BlamedStatement, sql: &str, dialect: Dialect) -
     }
     let covered = parts.join(";");
     let label = match (place, Verb::of(sql, dialect)) {
-        (Some(place), _) => {
-            let file = place.path.rsplit('/').next();
-            place.function.as_deref().or(file).unwrap_or_default()
-        }
+        (Some(place), _) => function_or_file(place),
         (None, Verb::Other) => "statement",
         (None, verb) => verb.keyword(),
     };
+    with_checksum(label, &covered)
+}
+
+impl StackFrame {
+    /// Returns a word such as `order@91bc02`, which identifies this line even after it has moved. The
+    /// checksum covers the name of the function and the text of the call. Baselines store this word.
+    pub fn signature(&self) -> String {
+        let label = function_or_file(self);
+        with_checksum(label, &format!("{label};{}", call_text(self)))
+    }
+}
+
+/// Returns the name of a frame's function, or that of its file if the function is anonymous.
+fn function_or_file(frame: &StackFrame) -> &str {
+    let file = frame.path.rsplit('/').next();
+    frame.function.as_deref().or(file).unwrap_or_default()
+}
+
+fn with_checksum(label: &str, covered: &str) -> String {
     let label = label.replace(|c: char| !c.is_alphanumeric() && c != '.', "_");
     format!("{label}@{:06x}", xxh3_64(covered.as_bytes()) >> 40)
+}
+
+/// Returns the [command](BlamedStatement::verb) of a statement, or of a batch of statements.
+pub(super) fn verb(sql: &str, dialect: Dialect) -> Verb {
+    let mut writes = Statement::batch(sql, dialect).flat_map(|statement| statement.writes());
+    let first = writes.next();
+    first.map_or_else(|| Verb::of(sql, dialect), |write| write.verb)
 }
 
 /// Returns the positions of the main `WHERE` clause, or else of the first one in a subquery. Without any,

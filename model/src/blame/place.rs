@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::identity::signature;
+use super::identity::{signature, verb};
 use super::{BlameKind, BlamedStatement};
 use crate::Dialect;
 use crate::call_stack::{CallStack, Mention, StackFrame, calls};
@@ -23,6 +23,7 @@ impl Violation {
             let sent = events.get(blamed.event).and_then(|e| e.statement.as_ref());
             let sql = sent.map_or("", |statement| &statement.sql);
             blamed.signature = signature(blamed, sql, dialect);
+            blamed.verb = verb(sql, dialect);
         };
         for blame in &mut self.blame {
             fill(&mut blame.check, blame.act.event, false);

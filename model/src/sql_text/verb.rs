@@ -1,10 +1,12 @@
 //! The commands that Rowlock tells apart without parsing a statement.
 
+use serde::{Deserialize, Serialize};
+
 use super::Statement;
 use crate::Dialect;
 
 /// The command of a statement, or of a command tag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Verb {
     /// `SELECT`, `VALUES` or `TABLE`.
     Select,

@@ -524,6 +524,7 @@ impl Explorer {
                     trace: None,
                     finding,
                     blame: Vec::new(),
+                    symptoms: Vec::new(),
                     wrong_rows: Vec::new(),
                     serial_answers: Vec::new(),
                     answers: Vec::new(),

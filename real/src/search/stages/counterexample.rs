@@ -68,6 +68,7 @@ impl Counterexample {
                 output: run.output.clone(),
                 stacks: run.stacks.clone(),
                 blame: Vec::new(),
+                symptoms: Vec::new(),
                 wrong_rows: Vec::new(),
                 serial_answers: Vec::new(),
                 relevant_events: Vec::new(),

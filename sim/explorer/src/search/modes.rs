@@ -180,6 +180,7 @@ impl ActiveExploration {
                     trace: None,
                     finding: None,
                     blame: Vec::new(),
+                    symptoms: Vec::new(),
                     wrong_rows: Vec::new(),
                     serial_answers: Vec::new(),
                     answers: Vec::new(),

@@ -67,6 +67,7 @@ impl ReplayResult {
             trace: self.trace,
             finding: self.finding,
             blame: self.blame,
+            symptoms: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),
             answers: self.answers,

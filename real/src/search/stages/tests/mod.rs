@@ -119,12 +119,10 @@ fn blame_window_start(violation: &mut Violation, observed: &Observed) {
 /// Makes an event both the check and the act of a violation.
 fn blame(violation: &mut Violation, event: usize) {
     let statement = BlamedStatement {
-        event,
-        // This tells the checks apart even in a violation without a schedule.
-        table: Some(event.to_string()),
         place: violation.stacks.get(&event).map(|stack| stack[0].clone()),
-        caller: None,
         signature: event.to_string(),
+        // The table tells the checks apart even in a violation without a schedule.
+        ..BlamedStatement::new(event, Some(event.to_string()))
     };
     violation.blame.push(Blame {
         kind: BlameKind::StaleRead,
