@@ -9,8 +9,8 @@ inputs:
     default: pytest --rowlock-scan
   fail-on:
     description: >-
-      The findings that fail the scan: `violated`, `review` or `error`. By default, the settings of the
-      project decide, or else it is `review`.
+      The findings that fail the scan: `violated` or `error`. By default, the settings of the
+      project decide, or else it is `error`.
   installer:
     description: "`pip`, which installs into the environment of `python`, or `npm`"
     default: pip

@@ -95,8 +95,8 @@ export interface Options {
   baseline?: string | URL;
   /** Accepts all findings, by adding them to the baseline. */
   updateBaseline?: boolean;
-  /** The findings that fail `assertHolds`: violations, all but those of the kind `error`, or by default all. */
-  failOn?: "violated" | "review" | "error";
+  /** The findings that fail `assertHolds`: only violations, or by default all. */
+  failOn?: "violated" | "error";
   /** The file for the HTML report. By default, that of a finding is kept in the temporary directory. */
   html?: string | URL;
   /** Further arguments of `rowlock run`. */

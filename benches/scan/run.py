@@ -40,7 +40,7 @@ COLUMNS = {
     "cut_short": "cut short",
     "violated": "violated",
     "review": "review",
-    "listed": "listed",
+    "in_libraries": "in libraries",
     "runs": "runs",
     "server_starts": "starts",
     "changed_tests": "changed tests",
@@ -192,7 +192,7 @@ def count(report: list[Counts], seconds: float, recording_seconds: float = 0) ->
     raced = summary["distinct_raced"]
     findings = [each for each in report if each["type"] == "finding"]
     races = [each for each in report if each["type"] in ("raced", "cut-short")]
-    failing = [each["verdict"] for each in findings if each["fails"]]
+    errors = [each["verdict"] for each in findings if each["level"] == "error"]
     return {
         "requests": summary["requests"],
         "distinct": summary["distinct"],
@@ -200,9 +200,9 @@ def count(report: list[Counts], seconds: float, recording_seconds: float = 0) ->
         "skipped": summary["distinct"] - raced,
         "pairs": sum(len(race["routes"]) > 1 for race in races),
         "cut_short": summary["cut_short"],
-        "violated": failing.count("violated"),
-        "review": failing.count("review"),
-        "listed": len(findings) - len(failing),
+        "violated": errors.count("violated"),
+        "review": errors.count("review"),
+        "in_libraries": sum(each["races"] for each in findings if each["level"] == "note"),
         "runs": summary["all_runs"],
         "server_starts": summary["server_starts"],
         "cpu": round(seconds, 1),

@@ -225,8 +225,7 @@ pub(crate) struct Findings {
     /// Accept all findings, by adding them to the baseline
     #[arg(long)]
     pub(crate) update_baseline: bool,
-    /// Findings that fail: `violated`, `review` (also differences for review) or `error` (also
-    /// unhandled errors that leave the data right) [default: error, or review for a scan]
+    /// Findings that fail: `violated`, or `error`, which adds those for review [default: error]
     #[arg(long, value_name = "LEVEL")]
     pub(crate) fail_on: Option<FailOn>,
     /// Directory of the settings and of the default baseline, for the pytest fixture
@@ -235,7 +234,7 @@ pub(crate) struct Findings {
 }
 
 /// Options that select the cases of a scenario.
-#[derive(Clone, Debug, clap::Args, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, clap::Args, serde::Serialize, serde::Deserialize)]
 pub(crate) struct CaseFilter {
     /// Select only this isolation level, such as 'read committed' (repeatable)
     #[arg(long, value_name = "LEVEL", help_heading = "Selection")]

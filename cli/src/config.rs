@@ -46,12 +46,12 @@ impl args::Findings {
     pub(crate) fn read(
         &self,
         settings: &Settings,
-        fail_on: FailOn,
+        fail_on: Option<FailOn>,
     ) -> Result<(PathBuf, Policy), Failure> {
         let named = self.baseline.as_ref().or(settings.baseline.as_ref());
         if let Some(path) = named.filter(|path| !path.exists() && !self.update_baseline) {
             return Err(Failure::Usage(format!(
-                "the baseline {} does not exist; --update-baseline creates it",
+                "the baseline {} does not exist; to start a new one, create an empty file",
                 path.display()
             )));
         }
@@ -59,7 +59,7 @@ impl args::Findings {
         let policy = Policy {
             entries: Baseline::read(&path)?.entries(),
             accepts_all: self.update_baseline,
-            fail_on: self.fail_on.unwrap_or(fail_on),
+            fail_on: self.fail_on.or(fail_on).unwrap_or_default(),
         };
         Ok((path, policy))
     }
@@ -122,8 +122,7 @@ impl Check {
             ..ExploreOptions::default()
         };
         let settings = Settings::read(args.findings.directory())?;
-        let fail_on = settings.fail_on.unwrap_or(FailOn::Error);
-        let (baseline, policy) = args.findings.read(&settings, fail_on)?;
+        let (baseline, policy) = args.findings.read(&settings, settings.fail_on)?;
         let options = CheckOptions {
             explore,
             policy,

@@ -16,7 +16,7 @@ use crate::{output, tips};
 const SECTIONS: [(&str, &[&str]); 4] = [
     (
         "Find race conditions",
-        &["scan", "run", "check", "merge", "replay"],
+        &["scan", "accept", "run", "check", "merge", "replay"],
     ),
     ("Inspect", &["show", "list", "locks"]),
     ("Other commands", &[]),

@@ -18,6 +18,7 @@ mod help;
 mod interrupt;
 mod output;
 mod progress;
+mod selection;
 mod tips;
 
 fn main() -> ExitCode {
@@ -60,6 +61,7 @@ fn run(args: Args, output: &output::Output) -> Result<exit::Exit, Failure> {
     match args.command {
         Command::Schema(_) => command::schema::run(output),
         Command::Scan(args) => command::scan::run(args, output),
+        Command::Accept(args) => command::accept::run(args, output),
         Command::Run(args) => command::run::run(args, output),
         Command::Check(args) => command::check::run(args, output),
         Command::Merge(args) => command::merge::run(args, output),

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressDrawTarget, ProgressStyle};
 use rowlock_pipeline::Progress;
+use rowlock_pipeline::report::Case;
 use rowlock_pipeline::report::scan::{Occurrence, RaceReport, text};
 use rowlock_pipeline::report::text::{pluralize, with_separators};
-use rowlock_pipeline::report::{Case, Palette, RenderOptions};
 use rowlock_pipeline::run::Observer;
 use rowlock_pipeline::scan::{ScanObserver, ScanProgress};
 
@@ -209,13 +209,6 @@ impl ScanDisplay {
         }
     }
 
-    fn plain(&self) -> RenderOptions {
-        RenderOptions {
-            palette: Palette::plain(),
-            ..self.output.render_options
-        }
-    }
-
     fn print(&self, text: &str) {
         if !self.output.show_progress && !self.output.log_progress {
             return;
@@ -258,7 +251,7 @@ impl ScanObserver for ScanDisplay {
     }
 
     fn found(&self, race: &RaceReport, occurrence: &Occurrence) {
-        self.print(&text::notice(race, occurrence, &self.plain()));
+        self.print(&text::notice(race, occurrence));
     }
 
     fn recorded(&self) {

@@ -8,19 +8,22 @@ use expect_test::expect;
 use rowlock_embedded::Verdict;
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
 use rowlock_model::call_stack::{Mention, StackFrame};
-use rowlock_model::cause::{Change, ChangeKind};
 use rowlock_model::finding::{Finding, Subject};
+use rowlock_model::sql_text::Verb;
 use rowlock_pipeline::baseline::Baseline;
+use rowlock_pipeline::last_scan;
 use rowlock_pipeline::report::policy::{Entry, FailOn, Policy};
 use rowlock_pipeline::report::scan::{
-    Basis, Cost, Coverage, FindingKind, Findings, Occurrence, Opponent, Race, RaceReport, Reason,
-    Replacement, ScanReport, formats, text,
+    Basis, Cost, Coverage, FindingKind, Findings, Level, Occurrence, Opponent, Race, RaceReport,
+    Reason, Replacement, ScanReport, formats, text,
 };
 use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions, Status};
 use rowlock_pipeline::run::{CheckOptions, RealServer, TryFixes, check};
 use rowlock_pipeline::run::{Scenario, Source};
 use rowlock_pipeline::settings::Settings;
 use rowlock_reports::html;
+use rowlock_reports::scan::saved::SavedReport;
+use rowlock_reports::site::{Owner, Site};
 use serde_json::Value;
 
 use crate::programs::{assert_reports, directory, rowlock};
@@ -68,12 +71,13 @@ fn occurrence(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Occ
             path: "bank.py".to_owned(),
             line,
             function: Some(function.to_owned()),
-            excerpt: vec![(12, "    account.save()".to_owned())],
+            excerpt: vec![(line, "    account.save()".to_owned())],
             orm: None,
             library: None,
             mention: Mention::Statement,
         }),
         signature: format!("{function}@1"),
+        verb: Verb::Update,
         ..BlamedStatement::new(0, Some("account".to_owned()))
     };
     let blame = |(line, function)| Blame {
@@ -82,12 +86,17 @@ fn occurrence(kind: FindingKind, table: &str, place: Option<(u32, &str)>) -> Occ
         act: statement(line + 1, function),
         interference: None,
     };
+    let blame = Vec::from_iter(place.map(blame));
     Occurrence {
         finding: Finding {
             kind,
             subjects: [Subject::Table(table.into())].into(),
         },
-        blame: Vec::from_iter(place.map(blame)),
+        site: Site::new(kind, &blame, &Default::default()),
+        blame,
+        checker: None,
+        is_checked_table_wrong: table == "account",
+        message: format!("{table} differs"),
         detail: format!("{table} differs"),
         answers: vec!["200".to_owned(), "200".to_owned()],
         report: None,
@@ -165,9 +174,18 @@ fn bank(shift: u32) -> ScanReport {
 fn policy(entries: Vec<Entry>) -> Policy {
     Policy {
         entries,
-        accepts_all: false,
-        fail_on: FailOn::Review,
+        ..Policy::default()
     }
+}
+
+/// Returns the entries that `rowlock accept` would add for a scan.
+fn entries(scan: &ScanReport) -> Vec<Entry> {
+    let json = formats::json(&Findings::new(scan, &Policy::default()), 1);
+    let report = SavedReport::parse(&json).unwrap();
+    report
+        .of_level(Level::Error)
+        .flat_map(|error| error.entries().unwrap())
+        .collect()
 }
 
 fn render(findings: &Findings<'_>, verbose: bool) -> String {
@@ -234,54 +252,148 @@ fn findings_are_grouped_by_line_and_ranked() {
 }
 
 #[test]
-fn each_check_is_one_finding_of_its_worst_kind_and_is_accepted_alone() {
+fn each_line_is_one_finding_of_its_worst_kind_and_a_wrong_checked_table_comes_first() {
     let scan = scan_of(vec![
         race(
             &["POST /a"],
             vec![
                 occurrence(FindingKind::Error, "account", Some((12, "withdraw"))),
-                occurrence(FindingKind::Lost, "audit", Some((3, "log"))),
+                occurrence(FindingKind::Twice, "audit", Some((3, "log"))),
             ],
         ),
         race(
             &["POST /b"],
             vec![
                 occurrence(FindingKind::Lost, "account", Some((12, "withdraw"))),
-                occurrence(FindingKind::Lost, "account", Some((20, "charge"))),
+                occurrence(FindingKind::Differs, "account", Some((7, "charge"))),
             ],
         ),
     ]);
     let new = |entries| {
         let findings = Findings::new(&scan, &policy(entries)).new.into_iter();
-        Vec::from_iter(findings.map(|found| found.occurrence.entry(&found.race.race).to_string()))
+        Vec::from_iter(findings.map(|found| {
+            (
+                found.line().unwrap().line,
+                found.occurrence.finding.kind.name(),
+            )
+        }))
     };
-    let all = new(Vec::new());
-    assert_eq!(
-        all,
-        [
-            "lost account POST /b | withdraw@1 > withdraw@1",
-            "lost account POST /b | charge@1 > charge@1",
-            "lost audit POST /a | log@1 > log@1",
-        ]
-    );
-    assert!(new(vec![all[0].parse().unwrap()]).contains(&all[1]));
+    let all = [(13, "lost"), (8, "differs"), (4, "twice")];
+    assert_eq!(new(Vec::new()), all);
+    assert_eq!(new(entries(&scan)[..1].to_vec()), all[1..]);
 }
 
 #[test]
-fn a_check_that_misses_a_new_row_is_another_race_than_one_whose_row_changes() {
-    let missing = |kind| {
-        let mut occurrence = occurrence(FindingKind::Lost, "account", Some((12, "save")));
-        occurrence.blame[0].interference = Some(Change {
-            step: 1,
-            kind,
-            table: "account".to_owned(),
-            key: Vec::new(),
-        });
-        race(&["POST /a"], vec![occurrence])
+fn an_occurrence_takes_its_rule_its_message_and_its_rank_from_the_run() {
+    let report = lost_update();
+    let mut violation = report.violation().unwrap().clone();
+    let mut log = violation.symptoms[0].clone();
+    log.table = Some("log".to_owned());
+    log.text = "log has 1 row too many".to_owned();
+    violation.symptoms.insert(0, log);
+    let found = Occurrence::new(&violation, report.case.database);
+    assert_eq!(found.site.rule.name(), "check-then-update");
+    assert_eq!(
+        found.message,
+        "account.balance is 70 instead of 40 where id = 1"
+    );
+    assert!(found.is_checked_table_wrong);
+    violation.blame[0].check.table = Some("session".to_owned());
+    assert!(!Occurrence::new(&violation, report.case.database).is_checked_table_wrong);
+    violation.blame.clear();
+    assert!(Occurrence::new(&violation, report.case.database).is_checked_table_wrong);
+}
+
+#[test]
+fn a_line_that_serves_several_tables_is_one_finding_and_stays_accepted_with_another() {
+    let of_table = |table: &str| {
+        let mut found = occurrence(FindingKind::Twice, table, Some((12, "validate")));
+        found.blame[0].act.verb = Verb::Insert;
+        found.blame[0].check.table = Some(table.to_owned());
+        found.site = Site::new(FindingKind::Twice, &found.blame, &Default::default());
+        race(&[&format!("POST /{table}")], vec![found])
     };
-    let kinds = [ChangeKind::Insert, ChangeKind::Update, ChangeKind::Delete];
-    let scan = scan_of(kinds.map(missing).into());
-    assert_eq!(Findings::new(&scan, &policy(Vec::new())).new.len(), 2);
+    let scan = scan_of(["a", "b", "c"].map(of_table).into());
+    assert_eq!(Findings::new(&scan, &Policy::default()).new.len(), 1);
+    let earlier = entries(&scan_of(vec![of_table("b")]));
+    assert_eq!(
+        Findings::new(&scan, &policy(earlier)).status(),
+        Status::Pass
+    );
+}
+
+#[test]
+fn races_without_lines_are_grouped_by_the_route_that_checks() {
+    let found = |checker| {
+        vec![Occurrence {
+            checker: Some(checker),
+            ..occurrence(FindingKind::Lost, "account", None)
+        }]
+    };
+    let scan = scan_of(vec![
+        race(&["POST /a"], found(1)),
+        race(&["POST /b"], found(0)),
+        race(&["POST /b", "POST /a"], found(1)),
+    ]);
+    let findings = Findings::new(&scan, &Policy::default()).new;
+    assert_eq!(
+        Vec::from_iter(findings.iter().map(|found| found.others.len())),
+        [1, 0]
+    );
+    assert_eq!(
+        Findings::new(&scan, &policy(entries(&scan))).status(),
+        Status::Pass
+    );
+}
+
+#[test]
+fn races_in_libraries_share_one_note_that_fails_in_no_format() {
+    let in_library = |(line, table): (u32, &str)| {
+        let mut found = occurrence(FindingKind::Twice, table, Some((line, "save")));
+        found.site.owner = Owner::Library(Some("django".to_owned()));
+        found.site.table = Some(table.to_owned());
+        race(&[&format!("POST /{table}")], vec![found])
+    };
+    let scan = scan_of([(1, "a"), (5, "b")].map(in_library).into());
+    let findings = Findings::new(&scan, &Policy::default());
+    assert_eq!((findings.new.len(), findings.status()), (1, Status::Pass));
+    let text = render(&findings, false);
+    assert!(
+        text.contains("note: 2 races lie entirely in the code of django, on a and 1 more table"),
+        "{text}"
+    );
+    assert_eq!(formats::annotations(&findings)[0].level, "notice");
+    assert!(formats::junit(&findings).contains("failures=\"0\""));
+    assert_eq!(entries(&scan), []);
+}
+
+#[test]
+fn three_errors_are_printed_in_full_and_a_table_that_they_share_may_be_a_log() {
+    let text = |count| {
+        let found =
+            (1..=count).map(|line| occurrence(FindingKind::Twice, "audit", Some((line, "f"))));
+        let scan = scan_of(vec![race(&["POST /a"], found.collect())]);
+        render(&Findings::new(&scan, &Policy::default()), false)
+    };
+    assert_eq!(text(4).matches("error[").count(), 3);
+    assert!(text(4).contains("\n4 bank.py:5  check-then-update  audit differs\n"));
+    assert_eq!(
+        [2, 3].map(|count| text(count).contains("If `audit` is a log")),
+        [false, true]
+    );
+}
+
+#[test]
+fn a_comment_accepts_one_of_two_lines() {
+    for (rule, errors) in [("check-then-update", 1), ("check-then-insert", 2)] {
+        let mut found =
+            [1, 5].map(|line| occurrence(FindingKind::Lost, "account", Some((line, "f"))));
+        if let Owner::Project(frame) = &mut found[0].site.owner {
+            frame.excerpt[0].1 += &format!("  # rowlock: ignore[{rule}] a counter");
+        }
+        let scan = scan_of(vec![race(&["POST /a"], found.into())]);
+        assert_eq!(Findings::new(&scan, &Policy::default()).new.len(), errors);
+    }
 }
 
 fn race_with(basis: Basis, route: &str, occurrences: Vec<Occurrence>) -> RaceReport {
@@ -419,7 +531,7 @@ fn a_pair_that_departs_from_its_test_has_a_remedy_of_its_own() {
 #[test]
 fn a_pass_states_its_bound_and_its_gaps() {
     let scan = bank(0);
-    let mut entries = Vec::from_iter(scan.entries());
+    let mut entries = entries(&scan);
     entries.push("error gone *".parse().unwrap());
     let findings = Findings::new(&scan, &policy(entries));
     assert_eq!(findings.status(), Status::Pass);
@@ -525,8 +637,7 @@ fn the_worst_finding_that_fails_decides_the_status() {
     for (kind, fail_on, expected) in [
         (FindingKind::Lost, FailOn::Violated, Status::Fail),
         (FindingKind::Differs, FailOn::Violated, Status::Pass),
-        (FindingKind::Differs, FailOn::Review, Status::Review),
-        (FindingKind::Error, FailOn::Review, Status::Pass),
+        (FindingKind::Differs, FailOn::Error, Status::Review),
         (FindingKind::Error, FailOn::Error, Status::Review),
     ] {
         let scan = scan_of(vec![race(&["POST /a"], vec![occurrence(kind, "a", None)])]);
@@ -578,9 +689,9 @@ fn the_formats_for_tools_point_at_the_source_line() {
     let sarif = formats::sarif(&findings, "1.0", &|path| Some(path.to_owned()));
     let sarif: Value = serde_json::from_str(&sarif).unwrap();
     let result = &sarif["runs"][0]["results"][0];
-    assert_eq!(result["ruleId"], "scan/lost");
+    assert_eq!(result["ruleId"], "scan/check-then-update");
     let place = &result["locations"][0]["physicalLocation"];
-    assert_eq!(place["region"]["startLine"], 12);
+    assert_eq!(place["region"]["startLine"], 13);
     assert!(result["codeFlows"].is_array());
     let related = result["relatedLocations"].as_array().unwrap().iter();
     let lines = related.map(|place| &place["physicalLocation"]["region"]["startLine"]);
@@ -626,53 +737,66 @@ fn the_formats_for_tools_point_at_the_source_line() {
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));
-    for part in ["3 findings", "bank.py:12", "it hangs", "Checked: "] {
+    for part in ["3 errors", "bank.py:12", "it hangs", "Checked: "] {
         assert!(page.contains(part), "{part}");
     }
 }
 
 #[test]
-fn a_baseline_survives_new_lines_and_partial_updates() {
+fn the_saved_report_is_shown_and_accepted_without_another_scan() {
     let directory = directory();
-    let path = directory.path().join(Baseline::FILE);
-    assert_eq!(Baseline::update(&path, bank(0).entries()).unwrap(), 4);
-    let text = fs::read_to_string(&path).unwrap();
-    let edited = text.replace(
-        "lost ledger POST /deposit, POST /withdraw | withdraw@1 > withdraw@1",
-        "# See the ticket.\r\nlost  ledger POST /withdraw,POST /deposit | *  # rare",
+    let project = directory.path();
+    let run = |words: &[&str]| rowlock(project, words);
+    assert_reports(&run(&["accept"]), 2, &["there is no .rowlock/report.json"]);
+    let json = formats::json(&Findings::new(&bank(0), &Policy::default()), 1);
+    last_scan::save(project, &json).unwrap();
+    assert_eq!(
+        fs::read_to_string(project.join(".rowlock/.gitignore")).unwrap(),
+        "*\n"
     );
-    fs::write(&path, edited).unwrap();
-    let accepted = policy(Baseline::read(&path).unwrap().entries());
-    let shifted = bank(7);
-    let findings = Findings::new(&shifted, &accepted);
+    assert_reports(
+        &run(&["show", "1"]),
+        0,
+        &["SELECT balance", "repeat it: pytest"],
+    );
+    assert_reports(&run(&["accept", "1", "4"]), 2, &["the last one is 3"]);
+    assert_reports(&run(&["accept", "1"]), 0, &["Added 1 line"]);
+    fs::write(project.join("ci.json"), json.lines().next().unwrap()).unwrap();
+    assert_reports(
+        &run(&["accept", "ci.json"]),
+        2,
+        &["not the complete JSON report"],
+    );
+    fs::write(project.join("ci.json"), json).unwrap();
+    assert_reports(&run(&["accept", "ci.json"]), 0, &["Added 2 lines"]);
+    assert_reports(&run(&["accept"]), 0, &["Added 0 lines"]);
+    let path = project.join(Baseline::FILE);
+    expect![[r#""#]].assert_eq(&fs::read_to_string(&path).unwrap());
+
+    // The lines have moved, and a new test shows a worse outcome on another route.
+    let mut later = bank(7);
+    let worse = occurrence(FindingKind::Twice, "mail", Some((10, "join")));
+    later.races.push(race(&["POST /invite"], vec![worse]));
+    let findings = Findings::new(&later, &policy(Baseline::read(&path).unwrap().entries()));
     assert_eq!((findings.new.len(), findings.unmatched), (0, 0));
 
-    // Another table at an accepted line, and an accepted table on another route, are new.
-    let partial = scan_of(vec![race(
-        &["POST /a#b"],
-        vec![
-            occurrence(FindingKind::Lost, "audit", Some((12, "withdraw"))),
-            occurrence(FindingKind::Error, "users", Some((40, "join"))),
-            occurrence(FindingKind::Twice, "mail", Some((50, "send"))),
-        ],
-    )]);
-    assert_eq!(Findings::new(&partial, &accepted).new.len(), 3);
-    Baseline::update(&path, partial.entries()).unwrap();
-    assert_eq!(Baseline::update(&path, partial.entries()).unwrap(), 0);
-    expect![[r#"
-        rowlock baseline 2
-        # The findings that are accepted, each as KIND SUBJECTS ROUTES | CHECK > ACT.
-        # Add a reason after a `#`. Delete a line to have its finding reported again.
-        twice mail POST /a%23b | send@1 > send@1
-        lost account POST /withdraw | withdraw@1 > withdraw@1
-        lost audit POST /a%23b | withdraw@1 > withdraw@1
-        # See the ticket.
-        lost  ledger POST /withdraw,POST /deposit | *  # rare
-        answer card DELETE /cards/{id}
-        error users POST /a%23b | join@1 > join@1
-        error users POST /users | join@1 > join@1
-    "#]]
-    .assert_eq(&fs::read_to_string(&path).unwrap());
+    let scan = run(&[
+        "scan",
+        "--update-baseline",
+        "--server",
+        "false",
+        "--",
+        "false",
+    ]);
+    assert_reports(&scan, 2, &["run `rowlock accept`"]);
+}
+
+#[test]
+fn the_report_is_not_saved_through_a_link() {
+    let directory = directory();
+    std::os::unix::fs::symlink(".", directory.path().join(".rowlock")).unwrap();
+    assert!(last_scan::save(directory.path(), "").is_err());
+    assert!(!directory.path().join(".gitignore").exists());
 }
 
 #[test]
@@ -717,7 +841,7 @@ fn a_mistake_in_a_file_is_reported_at_its_place_before_anything_runs() {
         (
             "rowlock.toml",
             "[scan]\nbaseline = 'missing.txt'",
-            ["missing.txt does not exist", "--update-baseline"],
+            ["missing.txt does not exist", "create an empty file"],
         ),
         (
             Baseline::FILE,
@@ -732,7 +856,7 @@ fn a_mistake_in_a_file_is_reported_at_its_place_before_anything_runs() {
         (
             "rowlock.toml",
             "fail-on = 'all'",
-            ["rowlock.toml:1:11", "violated, review or error"],
+            ["rowlock.toml:1:11", "violated or error"],
         ),
     ] {
         let directory = directory();

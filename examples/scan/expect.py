@@ -32,7 +32,11 @@ for each in objects:
     if each["type"] == "raced":
         continue
     assert each["type"] == "finding", f"a race was not completed: {each}"
-    place = each.get("location") or {"file": "", "line": 0}
+    assert each["level"] == "error" and each["fails"], each
+    blame = each["blame"][0]
+    place = blame["check"]["location"]
+    reported = "check" if each["rule"] == "check-then-insert" else "act"
+    assert each["location"] == blame[reported]["location"], each
     found.append((Path(place["file"]).name, place["line"], each["kind"], each["confirmation"]))
 assert sorted(found) == expected, f"expected {expected}, found {sorted(found)}"
 assert summary["raced"] >= len(KINDS) and summary["exit_code"] == bool(expected), summary

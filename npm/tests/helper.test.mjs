@@ -23,7 +23,7 @@ test("CommonJS gets the same functions", () => {
 test("a race fails assertHolds with the counterexample", async () => {
   const error = await assertHolds(claim).catch((error) => error);
   assert.match(error.message, /^expected holds, found violated: never/);
-  assert.match(error.message, /act +drivers\/claim\.js:10\s+UPDATE job/);
+  assert.match(error.message, /--> drivers\/claim\.js:10\n[^]*UPDATE job.*\n.*\^\^\^ act: updates 1 row/);
   const [, report] = error.message.match(/\nHTML report: (.*)$/);
   assert.ok(existsSync(report));
   rmSync(dirname(report), { recursive: true });
@@ -104,7 +104,7 @@ test("the command accepts every option, and an invalid setup is an error", async
     ...{ neverReports: "a", atMostOnce: "b", atLeastOnce: "c", guarantees: ["no race", "no leak"] },
     ...{ requests: [{ method: "GET", path: "/" }], singleServer: true, crashes: 1, drops: 1, maxDelay: 2 },
     ...{ isolation: "repeatable read", on: "sim:postgres", confirm: true, html: undefined },
-    ...{ failOn: "review", updateBaseline: false, seed: 2, maxTime: 86_400, pooler: 2, kills: 1 },
+    ...{ failOn: "violated", updateBaseline: false, seed: 2, maxTime: 86_400, pooler: 2, kills: 1 },
   };
   await assert.rejects(check(options), (error) => error instanceof RowlockError && /NOT SQL/.test(error.message));
 });

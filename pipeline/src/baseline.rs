@@ -14,7 +14,7 @@ const SIGNATURE: &str = "rowlock baseline";
 const VERSION: &str = "2";
 
 const INTRODUCTION: &str = "\
-# The findings that are accepted, each as KIND SUBJECTS ROUTES | CHECK > ACT.
+# The accepted findings, each as RULE TABLES FUNCTION@CHECKSUM or KIND SUBJECTS ROUTES | CHECK > ACT.
 # Add a reason after a `#`. Delete a line to have its finding reported again.
 ";
 
@@ -93,11 +93,15 @@ impl Baseline {
     }
 
     /// Adds to a file those of `found` that it does not accept yet, and returns their number. Nothing is
-    /// removed, because no command is known to have covered all that the file is for.
+    /// removed, because no command is known to have covered all that the file is for. Each entry can come
+    /// with a comment for its line.
     ///
     /// # Errors
     /// Fails as [`read`](Self::read) does, without changing the file, and if it cannot be written.
-    pub fn update(path: &Path, found: impl Iterator<Item = Entry>) -> Result<usize, Failure> {
+    pub fn update<'a>(
+        path: &Path,
+        found: impl IntoIterator<Item = (Entry, Option<&'a str>)>,
+    ) -> Result<usize, Failure> {
         // The file may have changed while the command ran.
         let mut baseline = Baseline::read(path)?;
         let added = baseline.add(found);
@@ -106,15 +110,18 @@ impl Baseline {
         Ok(added)
     }
 
-    fn add(&mut self, found: impl Iterator<Item = Entry>) -> usize {
+    fn add<'a>(&mut self, found: impl IntoIterator<Item = (Entry, Option<&'a str>)>) -> usize {
         let known = self.entries.len();
-        for entry in found {
+        for (entry, comment) in found {
             if !self
                 .entries
                 .iter()
                 .any(|(accepted, _)| accepted.accepts(&entry))
             {
-                let text = format!("{entry}\n");
+                let text = match comment {
+                    Some(text) => format!("{entry}  # {}\n", text.replace(char::is_control, " ")),
+                    None => format!("{entry}\n"),
+                };
                 self.entries.push((entry, text));
             }
         }
@@ -137,8 +144,8 @@ fn check_version(line: &str) -> Result<(), (String, String)> {
         Some("1") => Err((
             "this baseline is of version 1, whose lines cannot tell two races apart".to_owned(),
             format!(
-                "change this line to `{SIGNATURE} {VERSION}`, and run with --update-baseline; review \
-                 the lines that it adds, and delete the old ones that they replace"
+                "change this line to `{SIGNATURE} {VERSION}`, and accept the findings again with \
+                 `rowlock accept` or --update-baseline; review the new lines, and delete the old ones that they replace"
             ),
         )),
         Some(_) => Err((
@@ -149,7 +156,8 @@ fn check_version(line: &str) -> Result<(), (String, String)> {
             "this baseline has no version line".to_owned(),
             format!(
                 "if an earlier Rowlock wrote it, move it away and create a new one with \
-                 --update-baseline; if you wrote it, start it with the line `{SIGNATURE} {VERSION}`"
+                 `rowlock accept` or --update-baseline; if you wrote it, \
+                 start it with the line `{SIGNATURE} {VERSION}`"
             ),
         )),
     }
@@ -160,7 +168,8 @@ fn parse_entry(line: &str) -> Result<Entry, (String, String)> {
     line.parse().map_err(|error| {
         (
             format!("this is not an entry of a baseline: {error}"),
-            "an entry is KIND SUBJECTS ROUTES | CHECK > ACT, as --update-baseline writes it; \
+            "an entry is RULE TABLES FUNCTION@CHECKSUM, as `rowlock accept` writes it, or \
+             KIND SUBJECTS ROUTES | CHECK > ACT, as --update-baseline writes it; \
              `differs cart.total POST /cart | *` accepts any check and act"
                 .to_owned(),
         )
@@ -181,7 +190,7 @@ mod tests {
             parse("# ours\nrowlock baseline 2\nlost a.n *  # a counter\n# why\ntwice b app\n# end")
                 .unwrap();
         let found = ["lost a.n POST /a", "differs c.x app", "differs c.x app"];
-        let found = found.into_iter().map(|line| line.parse().unwrap());
+        let found = found.into_iter().map(|line| (line.parse().unwrap(), None));
         assert_eq!(baseline.add(found), 1);
         assert_eq!(
             baseline.into_text(),

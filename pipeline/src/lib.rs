@@ -10,6 +10,7 @@ mod failure;
 mod fixes;
 mod html;
 pub mod input;
+pub mod last_scan;
 pub mod live;
 pub mod locks;
 pub mod replay;

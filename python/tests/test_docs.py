@@ -160,7 +160,7 @@ class Sandbox:
         require(status != 4, f"`{command}` has found no server: {output}")
         expected = {
             0: True,
-            1: "violated" in output or "--update-baseline" in output or ">" in command,
+            1: "violated" in output or "rowlock accept" in output or ">" in command,
             2: "error" in shown,
             3: bool(shown.strip()),
         }

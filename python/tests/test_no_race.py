@@ -166,7 +166,7 @@ def test_an_error_that_needs_concurrency_fails_until_it_is_accepted(rowlock, tmp
     rowlock.setup(SCHEMA).process(program, count=2).delays(0)
     with pytest.raises(AssertionError, match=r"(?s)found review: error.*Unhandled error; the data"):
         rowlock.assert_holds()
-    assert rowlock.fail_on("review").assert_holds().verdict == "review"
+    assert rowlock.fail_on("violated").assert_holds().verdict == "review"
     baseline = tmp_path / "accepted.txt"
     baseline.write_text("rowlock baseline 2\nerror log,process:status program | *\n")
     assert "holds; 1 finding accepted" in str(rowlock.baseline(baseline).assert_holds())

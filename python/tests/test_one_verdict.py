@@ -180,7 +180,7 @@ def test_the_commands_agree(application, requests, verdict, kind, payments_url):
 
         # A scan records on a server, even if it races on the simulator.
         way = f"scan on {database}"
-        command = [str(find_binary()), "scan", *options, "--real-server=auto", "--fail-on=error"]
+        command = [str(find_binary()), "scan", *options, "--real-server=auto"]
         command += [f"--server={shlex.join(server)}"]
         process = execute([*command, "--", sys.executable, "traffic.py", *requests], variables)
         results[way] = read_scan(parse_lines(process.stdout), requests, races)

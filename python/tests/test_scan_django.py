@@ -15,6 +15,8 @@ import pytest
 from test_scan_sqlalchemy import postgres  # noqa: F401
 from waiting import wait_until_empty
 
+from rowlock import find_binary
+
 SOURCE = Path(__file__).with_name("scan_django")
 
 
@@ -73,7 +75,7 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
     assert source_of(buy, "act").endswith("# lost update")
     assert source_of(restock, "check").endswith("(Item.objects.get)(pk=key)")
     assert source_of(restock, "act").endswith("# lost asynchronous update")
-    assert buy["location"] == buy["blame"][0]["check"]["location"]
+    assert buy["location"] == buy["blame"][0]["act"]["location"]
     command = found["POST /items/{key}/buy"]["command"]
     assert command.replace(" -Wignore::DeprecationWarning", "").startswith(
         "pytest suite.py::Shop::test_buy -prowlock.pytest_plugin -q -Werror --rowlock-scan "
@@ -101,8 +103,9 @@ def test_the_fixed_application_is_silent(scan):
 
 @pytest.mark.long
 def test_a_baseline_survives_unrelated_lines_and_another_database(scan, postgres):  # noqa: F811
-    result, _ = scan("test_buy", "--rowlock-update-baseline", POSTGRES_HOST=postgres.query["host"])
-    assert result.returncode == 0
+    result, _ = scan("test_buy", POSTGRES_HOST=postgres.query["host"])
+    assert result.returncode == 1
+    subprocess.run([find_binary(), "accept"], cwd=scan.project / "shop", check=True)
     views = scan.project / "shop/urls.py"
     views.write_text("\n\n" + views.read_text())
     result, objects = scan("test_buy")
@@ -121,9 +124,10 @@ def test_the_database_of_the_tests_cannot_be_allowed(scan, postgres):  # noqa: F
 
 @pytest.mark.long
 def test_the_password_of_a_request_is_masked(scan):
-    result, objects = scan("test_join", "--rowlock-fixes=never")
-    assert "***" in result.stdout
-    assert "hunter2" not in result.stdout + json.dumps(objects)
+    result, objects = scan("test_join", "--rowlock-fixes=never", "--rowlock-verbose")
+    saved = (scan.project / ".rowlock/report.json").read_text()
+    assert "***" in result.stdout and "***" in saved
+    assert "hunter2" not in result.stdout + saved + json.dumps(objects)
 
 
 def test_a_race_does_not_replace_a_file_that_the_tests_need(scan):

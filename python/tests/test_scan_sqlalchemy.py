@@ -110,9 +110,11 @@ def assert_finds_the_lost_update(tmp_path):
         assert (finding["kind"], finding["confirmation"]) == ("lost", "confirmed")
         assert "7 instead of 9" in finding["detail"]
         lines = (SOURCE / "counters.py").read_text().splitlines()
-        assert "session.get(Counter" in lines[finding["location"]["line"] - 1]
+        check = finding["blame"][0]["check"]
+        assert "session.get(Counter" in lines[check["location"]["line"] - 1]
         act = finding["blame"][0]["act"]
         assert lines[act["location"]["line"] - 1].endswith("# The act")
+        assert finding["location"] == act["location"]
         # Three are the pairs of the routes that update the counter.
         # The request that creates one is paired only in a suite that gives it the same rows.
         pairs = [each["routes"] for each in objects if each.get("basis") == "other-test"]

@@ -273,9 +273,8 @@ test("the findings of a scan, and the view in which one opens", async () => {
   const { file, url } = report("scan", ...options, ...service, "--", "node", "--input-type=module", "-e", traffic);
   assert.ok(!readFileSync(file, "utf8").includes("k3y-that"));
   await page.goto(url);
-  assert.deepEqual(await texts(".findings h2"), ["Violated (1)", "Listed without failing (1)"]);
-  const routes = (await texts(".findings h3")).map((text) => text.split(", in ")[1]);
-  assert.deepEqual(routes, ["POST /buy", "POST /sign-up"]);
+  assert.deepEqual(await texts(".findings h2"), ["Errors (2)"]);
+  assert.deepEqual(await texts(".findings .routes"), ["POST /buy", "POST /sign-up"]);
   const [lostUpdate, errorPage] = await texts(".findings dl");
   assert.match(lostUpdate, /fix lock .* ✓ checked$/);
   assert.match(errorPage, /advice handle the duplicate key.* \(not checked\)$/);
@@ -283,7 +282,7 @@ test("the findings of a scan, and the view in which one opens", async () => {
   assert.deepEqual(await lines(".findings .place"), ["10", "11", "16", "18"]);
   await assertFitsPhone();
 
-  await page.getByRole("link", { name: "POST /buy" }).click();
+  await page.getByRole("link", { name: "product.stock is 9 instead of 8" }).click();
   await page.waitForSelector(".run:visible");
   assert.deepEqual(await lines(".blamed .place"), ["10", "11"]);
   const [check, act] = await texts(".blamed [aria-current]");

@@ -6,12 +6,14 @@ use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
 use rowlock_model::call_stack::{CallStack, Mention, StackFrame};
 use rowlock_model::cause::{Change, Fact, Pattern};
 use rowlock_model::schedule::{Event, final_outcome};
+use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
 
 use crate::explain::{self, Phrase};
 use crate::frame::{Frame, OutcomeText, Tone};
 use crate::layout::truncate;
 use crate::shorten::{one_line, shorten, without_qualifiers};
+use crate::site::Site;
 use crate::terminal::highlighted_events;
 
 /// The width of the text and of the result of a statement in [`StatementView::line`].
@@ -50,6 +52,8 @@ pub struct StatementView {
     pub caller: Option<StackFrame>,
     /// The table concerned, if it is known.
     pub table: Option<String>,
+    /// Its command.
+    pub verb: Verb,
 }
 
 /// The write of another process that made a check stale.
@@ -89,6 +93,7 @@ impl StatementView {
             place: place.cloned(),
             caller: blamed.caller.clone().filter(is_elsewhere),
             table: blamed.table.clone(),
+            verb: blamed.verb,
         })
     }
 
@@ -96,6 +101,14 @@ impl StatementView {
     pub(crate) fn is_at_view(&self) -> bool {
         let place = self.place.as_ref();
         place.is_some_and(|place| place.mention == Mention::Definition)
+    }
+
+    /// Returns whether it is shown as blocked or paused.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.frame
+            .outcome
+            .iter()
+            .any(|outcome| outcome.tone == Tone::Waits)
     }
 
     /// Returns a remark on its place: that the line does not send it, or which function has called there.
@@ -151,14 +164,22 @@ fn place<'a>(violation: &'a Violation, blamed: &'a BlamedStatement) -> Option<&'
     blamed.place.as_ref().or_else(nearest)
 }
 
-/// Returns the source line at which a violation is reported: that of its first check, or else that of
-/// the act. Without a blame, only a stated property has one: the last of its [`offending_steps`].
+/// Returns the source line at which a violation is reported: that of its [`Site`], or else that of its
+/// first check or act. Without a blame, only a stated property has one: the last of its [`offending_steps`].
 pub(crate) fn location(violation: &Violation) -> Option<&StackFrame> {
     let Some(blame) = violation.blame.first() else {
         return offending_steps(violation).pop().map(|(_, call)| call);
     };
     let spelled_out = blame.check.place.as_ref().or(blame.act.place.as_ref());
-    spelled_out
+    let site = Site::of(violation);
+    let statements = violation
+        .blame
+        .iter()
+        .flat_map(|pair| [&pair.check, &pair.act]);
+    let mut places = statements.filter_map(|statement| statement.place.as_ref());
+    places
+        .find(|place| site.line() == Some(place))
+        .or(spelled_out)
         .or_else(|| place(violation, &blame.check))
         .or_else(|| place(violation, &blame.act))
 }
@@ -293,21 +314,39 @@ fn join(answers: &[String]) -> String {
     }
 }
 
+/// Returns whether the same requests got other answers in the serial run, apart from their order.
+fn answers_differ(answers: &[String], serial: &[String]) -> bool {
+    let sorted = |answers: &[String]| {
+        let mut sorted = answers.to_vec();
+        sorted.sort_unstable();
+        sorted
+    };
+    serial.len() == answers.len() && sorted(serial) != sorted(answers)
+}
+
+/// Says what concurrent requests got, as in `INTRODUCTION: 201 and 201. In turns: 201 and 409.`
+pub(crate) fn short_answers(introduction: &str, answers: &[String], serial: &[String]) -> String {
+    let mut text = match answers {
+        [] => format!("{introduction}."),
+        _ => format!("{introduction}: {}.", join(answers)),
+    };
+    if answers_differ(answers, serial) {
+        text += &format!(" In turns: {}.", join(serial));
+    }
+    text
+}
+
 /// Returns a sentence with the answers of the serial run, after a space. It is empty unless the same
 /// requests got other answers in it. If `may_depend_on_order`, it says that it describes only one order.
+#[cfg(any(feature = "html", test))]
 fn serial_answers(answers: &[String], serial: &[String], may_depend_on_order: bool) -> String {
     let order = if may_depend_on_order {
         " in the most similar order"
     } else {
         ""
     };
-    let sorted = |answers: &[String]| {
-        let mut sorted = answers.to_vec();
-        sorted.sort_unstable();
-        sorted
-    };
     match serial {
-        _ if serial.len() != answers.len() || sorted(serial) == sorted(answers) => String::new(),
+        _ if !answers_differ(answers, serial) => String::new(),
         [first, second] if first == second => {
             format!(" Sent one at a time{order}, both get {first}.")
         }
@@ -319,6 +358,7 @@ fn serial_answers(answers: &[String], serial: &[String], may_depend_on_order: bo
 ///
 /// `routes` are those of a race of a scan, whose requests have the labels `request-1` and `request-2`.
 /// Otherwise there are none.
+#[cfg(any(feature = "html", test))]
 pub(crate) fn answers(routes: &[String], answers: &[String], serial: &[String]) -> Option<String> {
     let concurrent = match (routes, answers) {
         ([a, b], [x, y]) if a != b => {

@@ -1,9 +1,12 @@
 //! The words for a finding, which all formats share.
 
-use rowlock_model::blame::Blame;
 use rowlock_model::finding::{Finding, FindingKind, Subject};
+use rowlock_model::schedule::final_outcome;
 use rowlock_model::verdict::Violation;
+use rowlock_model::{DbError, ErrorClass, Outcome};
 use serde::Serialize;
+
+use crate::policy::Entry;
 
 /// Returns the words that introduce a finding, such as `Done twice`.
 pub(crate) fn headline(finding: &Finding) -> &'static str {
@@ -48,6 +51,68 @@ pub(crate) fn sentence(violation: &Violation) -> String {
     }
 }
 
+/// Names one thing that has gone wrong, in the checked table if possible, such as `shop_order has 1 row too
+/// many` or `duplicate key in shop_customer`.
+pub(crate) fn message(violation: &Violation) -> String {
+    let Some(finding) = &violation.finding else {
+        return format!("violates `{}`", violation.property);
+    };
+    let symptoms = &violation.symptoms;
+    let is_checked = |table: &Option<String>| {
+        table.is_some()
+            && violation
+                .blame
+                .iter()
+                .any(|pair| pair.check.table == *table)
+    };
+    let symptom = symptoms.iter().find(|symptom| is_checked(&symptom.table));
+    match (finding.kind, symptom.or(symptoms.first())) {
+        (FindingKind::Error, _) => failure(violation),
+        (FindingKind::Failed, symptom) => match symptom.filter(|symptom| symptom.table.is_some()) {
+            Some(symptom) => format!("{}, and {}", failure(violation), symptom.text),
+            None => failure(violation),
+        },
+        (FindingKind::Overwrite, _) => {
+            let columns = Vec::from_iter(finding.subjects.iter().map(Subject::to_string));
+            format!(
+                "a newer value of {} may be overwritten",
+                columns.join(" and ")
+            )
+        }
+        (_, Some(symptom)) => symptom.text.clone(),
+        (_, None) => violation
+            .detail
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .to_owned(),
+    }
+}
+
+/// Names the database error of an act, with its table. Without one, the application itself has raised the error.
+fn failure(violation: &Violation) -> String {
+    for act in violation.blame.iter().map(|pair| &pair.act) {
+        if let Some(Outcome::Failed(error)) = final_outcome(&violation.schedule.events, act.event) {
+            let table = act.table.iter().map(|table| format!(" in {table}"));
+            return error_name(error) + &String::from_iter(table);
+        }
+    }
+    "unhandled error".to_owned()
+}
+
+/// Returns a few words for a database error, such as `duplicate key`.
+pub(crate) fn error_name(error: &DbError) -> String {
+    let name = match error.class {
+        ErrorClass::Unique => "duplicate key",
+        ErrorClass::Constraint => "constraint violation",
+        ErrorClass::Deadlock => "deadlock",
+        ErrorClass::Serialization => "serialization failure",
+        ErrorClass::Contention => "lock not available",
+        _ => return format!("error {}", error.code),
+    };
+    name.to_owned()
+}
+
 /// The keys of a finding in JSON.
 #[derive(Serialize)]
 pub(crate) struct FindingKeys {
@@ -58,11 +123,11 @@ pub(crate) struct FindingKeys {
 }
 
 impl FindingKeys {
-    pub(crate) fn new(finding: &Finding, blame: &[Blame], routes: &[String]) -> FindingKeys {
+    pub(crate) fn new(finding: &Finding, entry: &Entry) -> FindingKeys {
         FindingKeys {
             kind: finding.kind.name(),
             subjects: finding.subjects.iter().map(ToString::to_string).collect(),
-            key: crate::policy::Entry::new(finding, blame, routes).to_string(),
+            key: entry.to_string(),
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::check::{CaseReport, detail};
 use crate::finding::{self, FindingKeys};
 use crate::frame::Frame;
 use crate::plans::{CoverageKeys, PlanObject};
+use crate::policy::Entry;
 use crate::terminal::{Case, CaseResult, Tally};
 
 /// The schema version written in every object.
@@ -111,7 +112,10 @@ impl<'a> OtherObject<'a> {
             let finding = violation.finding.as_ref()?;
             Some(OtherObject {
                 verdict: finding::verdict(finding.kind),
-                finding: FindingKeys::new(finding, &violation.blame, routes),
+                finding: FindingKeys::new(
+                    finding,
+                    &Entry::of_race(finding, &violation.blame, routes),
+                ),
                 detail: &violation.detail,
             })
         };
@@ -350,13 +354,7 @@ fn interleavings(count: Interleavings) -> String {
 pub fn case(result: &CaseResult) -> String {
     let exploration = result.exploration.as_ref();
     let violation = exploration.and_then(|e| e.verdict.violation());
-    let keys = |v: &Violation| {
-        Some(FindingKeys::new(
-            v.finding.as_ref()?,
-            &v.blame,
-            &result.routes,
-        ))
-    };
+    let keys = |v: &Violation| Some(FindingKeys::new(v.finding.as_ref()?, &result.entry(v)?));
     let (verdict, reason) = match exploration.map(|e| &e.verdict) {
         None => ("unsupported", result.reason.clone()),
         Some(Verdict::Holds) => ("holds", None),

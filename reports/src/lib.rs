@@ -11,6 +11,7 @@
 //! * [`html`]: the same results as a web page with a step player.
 //! * [`policy`]: which findings are accepted, and which fail a command.
 //! * [`blame`]: the check and the act of a violation.
+//! * [`site`]: the rule of a race, and the line at which it is reported.
 //! * [`explain`]: why a run violates its property, in a few sentences.
 //! * [`fixes`]: the changes that remove a violation.
 //! * [`plans`]: the findings under alternative query plans.
@@ -22,6 +23,7 @@ pub mod blame;
 mod brief;
 pub mod check;
 pub mod diagnose;
+mod excerpt;
 pub mod explain;
 mod finding;
 pub mod fixes;
@@ -40,6 +42,7 @@ pub mod sanitize;
 pub mod scan;
 pub mod shorten;
 pub mod show;
+pub mod site;
 pub mod status;
 pub mod style;
 pub mod terminal;

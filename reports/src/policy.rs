@@ -7,9 +7,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use rowlock_model::blame::Blame;
-use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::verdict::{Exploration, Violation};
 
+use crate::site::{Rule, Site};
 use crate::status::Status;
 
 /// The least severe findings that fail a command.
@@ -17,9 +18,7 @@ use crate::status::Status;
 pub enum FailOn {
     /// Only violations.
     Violated,
-    /// Also those for review, except an unhandled error that leaves the data right.
-    Review,
-    /// All findings.
+    /// Also those for review.
     #[default]
     Error,
 }
@@ -29,7 +28,6 @@ impl FailOn {
     pub fn fails(self, finding: &Finding) -> bool {
         match self {
             FailOn::Violated => finding.kind.is_violation(),
-            FailOn::Review => finding.kind != FindingKind::Error,
             FailOn::Error => true,
         }
     }
@@ -59,16 +57,129 @@ impl FromStr for FailOn {
     fn from_str(text: &str) -> Result<FailOn, String> {
         match text {
             "violated" => Ok(FailOn::Violated),
-            "review" => Ok(FailOn::Review),
             "error" => Ok(FailOn::Error),
-            _ => Err("expected violated, review or error".to_owned()),
+            _ => Err("expected violated or error".to_owned()),
         }
     }
 }
 
-/// A line of a baseline, such as `differs outbox.attempts app | poll@3fa2c1 > send@91bc02`.
+/// A line of a baseline.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Entry {
+pub enum Entry {
+    /// The form for a finding of a scan that has a source line.
+    Line(LineEntry),
+    /// The form for any other finding.
+    Race(RaceEntry),
+}
+
+impl Entry {
+    /// Returns the entry that accepts a finding among these routes or groups of processes.
+    pub fn of_race(finding: &Finding, blame: &[Blame], routes: &[String]) -> Entry {
+        Entry::Race(RaceEntry::new(finding, blame, routes))
+    }
+
+    /// Returns the entry that accepts the races at a site, unless that has no source line. `tables` are
+    /// those that the line is known to use.
+    pub fn of_line<'a>(site: &Site, tables: impl IntoIterator<Item = &'a str>) -> Option<Entry> {
+        let word = |table: &str| Subject::Table(table.into()).to_string();
+        Some(Entry::Line(LineEntry {
+            rule: site.rule,
+            tables: tables.into_iter().map(word).collect(),
+            signature: site.line()?.signature(),
+        }))
+    }
+
+    /// Returns whether it accepts the finding for which `other` was created.
+    pub fn accepts(&self, other: &Entry) -> bool {
+        match (self, other) {
+            (Entry::Line(listed), Entry::Line(found)) => listed.accepts(found),
+            (Entry::Race(listed), Entry::Race(found)) => listed.accepts(found),
+            _ => false,
+        }
+    }
+}
+
+impl fmt::Display for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Entry::Line(entry) => {
+                write!(
+                    f,
+                    "{} {} {}",
+                    entry.rule,
+                    format_list(&entry.tables),
+                    entry.signature
+                )
+            }
+            Entry::Race(entry) => entry.fmt(f),
+        }
+    }
+}
+
+impl FromStr for Entry {
+    type Err = String;
+
+    /// Parses a line without its comment.
+    fn from_str(line: &str) -> Result<Entry, String> {
+        let words = Vec::from_iter(line.split_whitespace());
+        let rule = Rule::WITH_LINE
+            .into_iter()
+            .find(|rule| words.first() == Some(&rule.name()));
+        match (rule, &words[..]) {
+            (None, _) => line.parse().map(Entry::Race),
+            (Some(rule), [_, tables, signature]) if signature.contains('@') => {
+                Ok(Entry::Line(LineEntry {
+                    rule,
+                    tables: parse_list(tables)?,
+                    signature: (*signature).to_owned(),
+                }))
+            }
+            (Some(_), _) => Err("expected a table and FUNCTION@CHECKSUM after the rule".to_owned()),
+        }
+    }
+}
+
+/// Joins words with commas. An empty list is `-`.
+fn format_list(words: &BTreeSet<String>) -> String {
+    if words.is_empty() {
+        return "-".to_owned();
+    }
+    Vec::from_iter(words.iter().map(String::as_str)).join(",")
+}
+
+fn parse_list(text: &str) -> Result<BTreeSet<String>, String> {
+    match text {
+        "-" => Ok(BTreeSet::new()),
+        _ if text.split(',').any(str::is_empty) => {
+            Err("tables and subjects are separated by commas without spaces".to_owned())
+        }
+        _ => Ok(text.split(',').map(str::to_owned).collect()),
+    }
+}
+
+/// An entry that accepts one rule at one source line, such as `check-then-update shop_product order@91bc02`.
+/// It has no route, kind or column, because other tests would change those.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LineEntry {
+    rule: Rule,
+    tables: BTreeSet<String>,
+    /// The [signature](rowlock_model::call_stack::StackFrame::signature) of the line.
+    signature: String,
+}
+
+impl LineEntry {
+    /// The tables only tell equal lines apart, such as `form.save()` in two methods named `post`. One
+    /// common table is therefore enough, and a line stays accepted when it comes to serve another model.
+    fn accepts(&self, other: &LineEntry) -> bool {
+        self.rule == other.rule
+            && self.signature == other.signature
+            && (self.tables == other.tables || !self.tables.is_disjoint(&other.tables))
+    }
+}
+
+/// An entry that accepts one race with one outcome, such as `differs outbox.attempts app | poll@3fa2c1 > send@91bc02`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RaceEntry {
     kind: FindingKind,
     /// As they are displayed.
     subjects: BTreeSet<String>,
@@ -79,11 +190,11 @@ pub struct Entry {
     pairs: Option<BTreeSet<(String, String)>>,
 }
 
-impl Entry {
+impl RaceEntry {
     /// Returns the entry that accepts a finding among these routes or groups of processes.
-    pub fn new(finding: &Finding, blame: &[Blame], routes: &[String]) -> Entry {
+    fn new(finding: &Finding, blame: &[Blame], routes: &[String]) -> RaceEntry {
         let pair = |blame: &Blame| (blame.check.signature.clone(), blame.act.signature.clone());
-        Entry {
+        RaceEntry {
             kind: finding.kind,
             subjects: finding.subjects.iter().map(ToString::to_string).collect(),
             routes: routes.iter().map(|route| escape(route)).collect(),
@@ -93,7 +204,7 @@ impl Entry {
 
     /// Returns whether it accepts the finding for which `other` was created: the kinds are equal, it lists
     /// all the subjects, and the routes, the checks and the acts are the same ones.
-    pub fn accepts(&self, other: &Entry) -> bool {
+    fn accepts(&self, other: &RaceEntry) -> bool {
         self.kind == other.kind
             && self.subjects.is_superset(&other.subjects)
             && self.has_routes(&other.routes)
@@ -130,7 +241,8 @@ fn is_route(listed: &str, route: &str) -> bool {
 fn fits(pattern: &str, segment: &str) -> bool {
     let (Some((start, _)), Some((_, end))) = (pattern.split_once('{'), pattern.rsplit_once('}'))
     else {
-        return pattern == segment;
+        // An entry that comes from a report has a mask in place of a secret.
+        return pattern == segment || pattern.starts_with("***");
     };
     let value = segment
         .strip_prefix(start)
@@ -138,17 +250,11 @@ fn fits(pattern: &str, segment: &str) -> bool {
     value.is_some_and(|value| !value.is_empty())
 }
 
-impl fmt::Display for Entry {
+impl fmt::Display for RaceEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let join = |words: &BTreeSet<String>, separator| {
-            Vec::from_iter(words.iter().map(String::as_str)).join(separator)
-        };
-        let subjects = if self.subjects.is_empty() {
-            "-".to_owned()
-        } else {
-            join(&self.subjects, ",")
-        };
-        write!(f, "{} {subjects} {}", self.kind, join(&self.routes, ", "))?;
+        let routes = Vec::from_iter(self.routes.iter().map(String::as_str)).join(", ");
+        let subjects = format_list(&self.subjects);
+        write!(f, "{} {subjects} {routes}", self.kind)?;
         let Some(pairs) = &self.pairs else {
             return f.write_str(" | *");
         };
@@ -160,11 +266,11 @@ impl fmt::Display for Entry {
     }
 }
 
-impl FromStr for Entry {
+impl FromStr for RaceEntry {
     type Err = String;
 
     /// Parses a line without its comment.
-    fn from_str(line: &str) -> Result<Entry, String> {
+    fn from_str(line: &str) -> Result<RaceEntry, String> {
         let words = Vec::from_iter(line.split_whitespace());
         let (words, pairs) = match words.iter().position(|word| *word == "|") {
             Some(at) => (&words[..at], parse_pairs(&words[at + 1..].join(" "))?),
@@ -174,18 +280,12 @@ impl FromStr for Entry {
             return Err("expected a kind, subjects and routes".to_owned());
         };
         let kind = kind.parse()?;
-        let subjects = match *subjects {
-            "-" => BTreeSet::new(),
-            list => list.split(',').map(str::to_owned).collect(),
-        };
-        if subjects.contains("") {
-            return Err("the subjects are separated by commas without spaces".to_owned());
-        }
+        let subjects = parse_list(subjects)?;
         let routes = BTreeSet::from_iter(routes.join(" ").split(',').map(escape));
         if routes.contains("") {
             return Err("expected a route, the name of a process, or `*`".to_owned());
         }
-        Ok(Entry {
+        Ok(RaceEntry {
             kind,
             subjects,
             routes,
@@ -226,10 +326,18 @@ impl Policy {
         self.accepts_all || self.entries.iter().any(|entry| entry.accepts(found))
     }
 
+    /// Returns whether the baseline accepts the rule of a site at its source line.
+    pub fn accepts_line(&self, site: &Site) -> bool {
+        Entry::of_line(site, site.table.as_deref()).is_some_and(|entry| self.accepts(&entry))
+    }
+
     /// Returns whether a search among these routes must go on after a violation, which may be accepted.
     pub fn may_accept_violation(&self, routes: &[String]) -> bool {
         let routes = routes.iter().map(|route| escape(route)).collect();
-        let applies = |entry: &Entry| entry.kind.is_violation() && entry.has_routes(&routes);
+        let applies = |entry: &Entry| match entry {
+            Entry::Line(_) => true,
+            Entry::Race(entry) => entry.kind.is_violation() && entry.has_routes(&routes),
+        };
         self.accepts_all || self.entries.iter().any(applies)
     }
 
@@ -241,9 +349,10 @@ impl Policy {
         routes: &[String],
     ) -> Vec<Violation> {
         let is_accepted = |violation: &Violation| {
-            let finding = violation.finding.as_ref();
-            finding
-                .is_some_and(|finding| self.accepts(&Entry::new(finding, &violation.blame, routes)))
+            violation.finding.as_ref().is_some_and(|finding| {
+                self.accepts(&Entry::of_race(finding, &violation.blame, routes))
+                    || self.accepts_line(&Site::of(violation))
+            })
         };
         if !exploration.violations().any(is_accepted) {
             return Vec::new();
@@ -257,8 +366,6 @@ impl Policy {
 
 #[cfg(test)]
 mod tests {
-    use rowlock_model::finding::Subject;
-
     use super::*;
 
     fn accepts(listed: &str, found: &str) -> bool {
@@ -303,6 +410,7 @@ mod tests {
         let same = [
             ("POST /orders/{id}", "POST /orders/7"),
             ("POST /orders/{id}", "POST /orders/{pk}"),
+            ("POST /reset/***4f9a", "POST /reset/x7Kq9"),
             ("POST /{shop}/orders/7.json", "POST /a/orders/{id}.json"),
         ];
         let different = [
@@ -322,6 +430,18 @@ mod tests {
     }
 
     #[test]
+    fn the_entry_of_a_line_needs_its_rule_its_signature_and_one_of_its_tables() {
+        let listed = "split-write a,b f@1";
+        assert_eq!(listed.parse::<Entry>().unwrap().to_string(), listed);
+        assert!(accepts(listed, "split-write b,c f@1"));
+        assert!(accepts("deadlock - f@1", "deadlock - f@1"));
+        for other in ["deadlock a f@1", "split-write c f@1", "split-write a f@2"] {
+            assert!(!accepts(listed, other), "{other}");
+        }
+        assert!("split-write a POST /a".parse::<Entry>().is_err());
+    }
+
+    #[test]
     fn a_star_is_any_route() {
         assert!(accepts("lost t.n *", "lost t.n POST /a, POST /b"));
         assert!(accepts("lost t.n POST /a, *", "lost t.n POST /a, POST /b"));
@@ -334,7 +454,7 @@ mod tests {
             kind: FindingKind::Answer,
             subjects: [Subject::Status, Subject::Table("order lines".into())].into(),
         };
-        let entry = Entry::new(&finding, &[], &["PUT /b,c#d".into(), "POST /a".into()]);
+        let entry = Entry::of_race(&finding, &[], &["PUT /b,c#d".into(), "POST /a".into()]);
         let line = "answer order%20lines,response:status POST /a, PUT /b%2Cc%23d";
         assert_eq!(entry.to_string(), line);
         assert_eq!(line.parse(), Ok(entry));
@@ -362,7 +482,6 @@ mod tests {
         };
         use Status::{Fail, Pass, Review};
         assert_eq!(statuses(FailOn::Violated), [Fail, Pass, Pass]);
-        assert_eq!(statuses(FailOn::Review), [Fail, Review, Pass]);
         assert_eq!(statuses(FailOn::Error), [Fail, Review, Review]);
         assert_eq!(FailOn::Violated.status(None), Fail);
     }

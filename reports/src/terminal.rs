@@ -119,7 +119,7 @@ impl CaseResult {
 
     /// Returns the line of a baseline that accepts one of its violations, if any can.
     pub fn entry(&self, violation: &Violation) -> Option<Entry> {
-        Some(Entry::new(
+        Some(Entry::of_race(
             violation.finding.as_ref()?,
             &violation.blame,
             &self.routes,

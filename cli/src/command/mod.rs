@@ -1,5 +1,6 @@
 //! The subcommands, one per module, each with its arguments.
 
+pub(crate) mod accept;
 pub(crate) mod bench;
 pub(crate) mod check;
 pub(crate) mod completions;
@@ -41,6 +42,7 @@ pub(crate) struct Args {
 #[expect(clippy::large_enum_variant, reason = "there is only one")]
 pub(crate) enum Command {
     Scan(scan::Args),
+    Accept(accept::Args),
     Run(run::Args),
     Check(check::Args),
     Merge(merge::Args),
@@ -69,7 +71,8 @@ impl Command {
             | Command::Replay(_)
             | Command::Mirror(_)
             | Command::Spec(_) => true,
-            Command::Show(_)
+            Command::Accept(_)
+            | Command::Show(_)
             | Command::List(_)
             | Command::Locks(_)
             | Command::Serve(_)

@@ -1,20 +1,20 @@
 //! `rowlock scan`: races the requests that a project's tests send.
 
 use std::os::unix::process::parent_id;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use rowlock_pipeline::baseline::Baseline;
 use rowlock_pipeline::live::resolve_target;
 use rowlock_pipeline::replay::Target;
 use rowlock_pipeline::report::github::Annotation;
-use rowlock_pipeline::report::policy::{FailOn, Policy};
+use rowlock_pipeline::report::policy::Policy;
 use rowlock_pipeline::report::scan::{Findings, formats, text};
+use rowlock_pipeline::report::text::shell_word;
 use rowlock_pipeline::report::{HtmlReport, Palette, RenderOptions, Status, write_sanitized};
 use rowlock_pipeline::run::{CheckOptions, Failure};
 use rowlock_pipeline::scan::{self, ScanOptions, Traffic};
 use rowlock_pipeline::settings::Settings;
 use rowlock_pipeline::shard::Shard;
-use rowlock_pipeline::{DatabaseName, Dialect, sanitize, supervise};
+use rowlock_pipeline::{DatabaseName, Dialect, last_scan, sanitize, supervise};
 
 use super::run::addresses;
 use crate::args::{self, CheckFormat};
@@ -34,6 +34,7 @@ use crate::{config, interrupt};
 /// pyproject.toml, or from `[scan]` in rowlock.toml.
 #[derive(Debug, clap::Args)]
 #[command(
+    mut_arg("update_baseline", |arg| arg.hide(true)),
     override_usage = "rowlock scan [OPTIONS] --server <COMMAND> -- <TRAFFIC>...",
     after_help = "\
 Examples:
@@ -148,12 +149,14 @@ struct Report {
 
 /// Records the requests, races them and reports the findings.
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    if args.findings.update_baseline {
+        let message = "a scan does not update the baseline; run `rowlock accept` after it";
+        return Err(Failure::Usage(message.to_owned()));
+    }
     let report = &args.report;
     let settings = Settings::read(args.findings.directory())?;
     let fail_on = settings.scan_fail_on.or(settings.fail_on);
-    let (baseline, policy) = args
-        .findings
-        .read(&settings, fail_on.unwrap_or(FailOn::Review))?;
+    let (_, policy) = args.findings.read(&settings, fail_on)?;
     let options = options(&args, settings, policy)?;
     let policy = &options.check.policy;
     if let Some(file) = &report.output {
@@ -172,22 +175,20 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             None => scan::record(&traffic(&args), &options, &progress),
         }?;
         drop(progress);
-        let mut added = None;
-        if policy.accepts_all {
-            added = Some(Baseline::update(&baseline, scan.entries())?);
-        }
         let mut findings = Findings::new(&scan, policy);
         findings.is_interrupted = supervise::is_interrupted();
+        findings.program = scan::program();
+        if let Some(file) = &args.findings.baseline {
+            findings.accept_options =
+                format!(" --baseline {}", shell_word(&file.to_string_lossy()));
+        }
+        save(&findings, args.findings.directory(), output);
         html.set_scan(&findings);
         if args.capture.is_some() && parent_id() != parent {
             // The test runner was to print the report, but has been killed.
             output.error_line(text::render(&findings, &output.render_options).trim_end());
         }
-        let exit = print(&findings, report, output)?;
-        if let Some(count) = added {
-            output.baseline_update(&baseline, count, is_human)?;
-        }
-        Ok(exit)
+        print(&findings, report, output)
     })
 }
 
@@ -253,14 +254,29 @@ fn options(args: &Args, settings: Settings, policy: Policy) -> Result<ScanOption
     })
 }
 
-/// Prints the findings in the requested format, and returns the exit status for them.
-fn print(findings: &Findings<'_>, report: &Report, output: &Output) -> Result<Exit, Failure> {
-    let exit = match findings.status() {
+fn exit_status(findings: &Findings<'_>) -> Exit {
+    match findings.status() {
         Status::Fail => Exit::Failed,
         Status::Review => Exit::Review,
         Status::Inconclusive => Exit::Inconclusive,
         _ => Exit::Passed,
-    };
+    }
+}
+
+/// Saves the report for `rowlock show` and `rowlock accept`. A read-only checkout must not fail the scan,
+/// so an error is only a warning.
+fn save(findings: &Findings<'_>, project: &Path, output: &Output) {
+    let json = formats::json(findings, exit_status(findings).number());
+    if let Err(failure) = last_scan::save(project, &json) {
+        output.error_line(&format!(
+            "warning: the report was not saved for `rowlock show` and `rowlock accept`: {failure}"
+        ));
+    }
+}
+
+/// Prints the findings in the requested format, and returns the exit status for them.
+fn print(findings: &Findings<'_>, report: &Report, output: &Output) -> Result<Exit, Failure> {
+    let exit = exit_status(findings);
     let version = env!("CARGO_PKG_VERSION");
     let plain = RenderOptions {
         palette: Palette::plain(),

@@ -1,20 +1,23 @@
-//! `rowlock show`: prints scenarios and their schedules in human-readable form.
+//! `rowlock show`: prints the findings of an earlier scan, or scenarios and their schedules.
 
 use std::path::PathBuf;
 
 use rowlock_pipeline::input::{self, InputFile, default_versions};
+use rowlock_pipeline::report::scan::Level;
 use rowlock_pipeline::report::show;
 use rowlock_pipeline::run::Failure;
 
 use crate::args;
 use crate::exit::Exit;
 use crate::output::Output;
+use crate::selection::Selection;
 
-/// Print a scenario or draw a schedule, without running it
+/// Print a finding of the last scan, a scenario or a schedule, without running it
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Schedule or scenario files
-    #[arg(required = true, value_name = "FILE")]
+    /// Numbers of findings, or `note` for the races in libraries, optionally with the JSON report of a
+    /// scan. Or else schedule or scenario files
+    #[arg(required = true, value_name = "N|FILE")]
     paths: Vec<PathBuf>,
     #[command(flatten)]
     filter: args::CaseFilter,
@@ -23,8 +26,32 @@ pub(crate) struct Args {
     pinned: Vec<String>,
 }
 
-/// Prints every selected case.
+/// Prints the long form of each selected finding.
+fn show_findings(selection: &Selection, output: &Output) -> Result<Exit, Failure> {
+    let (report, _) = selection.read()?;
+    let mut findings = Vec::from_iter(selection.numbers.iter().map(|&n| report.numbered(n)));
+    if selection.has_note {
+        let note = report.of_level(Level::Note).next();
+        findings.push(note.ok_or_else(|| "the scan had no note".to_owned()));
+    }
+    let texts: Result<Vec<_>, String> = findings
+        .into_iter()
+        .map(|found| Ok(found?.text.as_str()))
+        .collect();
+    output.write(&texts.map_err(Failure::Usage)?.join("\n"))?;
+    Ok(Exit::Passed)
+}
+
+/// Prints the selected findings, or every selected case.
 pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let selection = Selection::new(&args.paths);
+    if selection.has_note || !selection.numbers.is_empty() {
+        if !args.pinned.is_empty() || args.filter != args::CaseFilter::default() {
+            let message = "the options that select cases do not apply to the findings of a scan";
+            return Err(Failure::Usage(message.to_owned()));
+        }
+        return show_findings(&selection, output);
+    }
     let filter = args.filter.parse()?;
     let options = &output.render_options;
     for file in input::load_schedules(&args.paths, default_versions()?)? {

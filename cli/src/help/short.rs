@@ -3,7 +3,9 @@
 use clap::{Arg, Command};
 
 /// The commands that `rowlock -h` lists.
-pub(super) const COMMANDS: [&str; 7] = ["scan", "run", "check", "replay", "show", "list", "locks"];
+pub(super) const COMMANDS: [&str; 8] = [
+    "scan", "accept", "run", "check", "replay", "show", "list", "locks",
+];
 
 /// The ID of an argument, and its summary.
 type Entry = (&'static str, &'static str);
@@ -23,10 +25,6 @@ const SCAN: &[Entry] = &[
     ("only", "Race only these routes, such as 'POST /orders/*'"),
     ("ignore_route", "Do not race these routes"),
     ("ignore", "Data that may differ from a serial run"),
-    (
-        "update_baseline",
-        "Accept all findings, so that only new ones fail",
-    ),
     ("on", "Database: postgres, mysql or mariadb"),
 ];
 

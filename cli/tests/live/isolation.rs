@@ -148,15 +148,12 @@ fn every_race_is_found() -> Result<(), Failed> {
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
     assert_eq!(output.status.code(), Some(1), "{text}");
-    // All routes run the same statements, so they share one finding.
-    let first = "(lost update), in POST /transaction ";
-    assert!(words.contains(first), "{text}");
-    let (_, rest) = words.split_once(" also in: ").expect(&text);
-    let (others, _) = rest.split_once(" test: ").expect(&text);
-    for route in ["POST /schema", "POST /database", "POST /server"] {
-        let is_listed = others.split("; ").any(|race| race == route);
-        assert!(is_listed, "{route}: {text}");
+    // The application has no source lines, so each route has a finding of its own.
+    for path in ["/transaction", "/schema", "/database", "/server"] {
+        let row = format!("POST {path} check-then-update account.");
+        assert!(words.contains(&row), "{path}: {text}");
     }
+    assert!(words.contains(" 4 errors."), "{text}");
     // A dump would have waited for the lock until the test timed out.
     assert!(words.contains("has altered or locked `account`"), "{text}");
     for listener in [own_server, own_database] {

@@ -265,12 +265,12 @@ fn scan_with_status(
 
 fn on_a_server() -> Result<(), Failed> {
     let expected = [
-        "Raced: 2 of 4 distinct requests",
+        "Raced 2 of 4 requests",
         "fails even without concurrency (POST /broken: status 500)",
         // The start of the servers has not changed the rows.
         "counter.n is 101 instead of 102",
         "violates unique constraint \"member_pkey\"",
-        "2 findings: 1 violated, 1 listed without failing",
+        "2 errors.",
         "confirmed on PostgreSQL",
         "this race is gone in every order that interrupts one request once",
         "POST /warm got status 200 in the test, but status 401 when it was sent again: cold",
@@ -288,11 +288,11 @@ fn on_a_server() -> Result<(), Failed> {
 /// run has fewer rows, and the winner's write is not lost, so the author must decide.
 fn refusals() -> Result<(), Failed> {
     let expected = [
-        "Raced: 4 of 4 distinct requests",
+        "Raced 4 of 4 requests",
         "in POST /audit",
         "in POST /pay",
         "in POST /bill",
-        "3 findings: 3 for review",
+        "3 errors.",
     ];
     let paths = ["/audit", "/pay", "/bill", "/busy"];
     scan_with_status(6, &[], "SELECT 1", &paths, &expected)
@@ -307,7 +307,7 @@ fn dependent_requests() -> Result<(), Failed> {
 }
 
 fn signed_times() -> Result<(), Failed> {
-    let expected = ["1 finding: 1 violated", "in POST /count", "!Cut short"];
+    let expected = ["1 error.", "in POST /count", "!Cut short"];
     scan(
         &["--jobs", "1"],
         "SELECT 1",

@@ -177,7 +177,7 @@ fn scan_all(paths: &[&str], options: &[&str], fixes: &str) -> Result<String, Fai
     let program = env::current_exe()?;
     let server = format!("exec '{}' --warm-application", program.display());
     let output = crate::rowlock_command()
-        .args(["scan", "--jobs", "1", "--on", "postgres"])
+        .args(["scan", "-v", "--jobs", "1", "--on", "postgres"])
         .args(options)
         .args(["--setup", "schema.sql", "--server", &server, "--"])
         .arg(&program)
@@ -191,6 +191,7 @@ fn scan_all(paths: &[&str], options: &[&str], fixes: &str) -> Result<String, Fai
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(words.contains("is 110 instead of 120"), "{text}");
+    fs::remove_dir_all(directory.path().join(".rowlock"))?;
     assert_eq!(fs::read_dir(&directory)?.count(), 1);
     Ok(words)
 }
@@ -224,10 +225,8 @@ fn noise_is_no_symptom() -> Result<(), Failed> {
 /// With a budget, the first request makes way for the second when it turns out to need new processes.
 fn a_slow_race_waits() -> Result<(), Failed> {
     let words = scan_all(&["/cached", "/plain"], &["--max-time", "10min"], "never")?;
-    // Both have the same check and act, so only the race that shows them first is announced.
     let (report, announced) = words.split_once("Found: ").unwrap();
-    assert!(announced.contains("in POST /plain"), "{words}");
-    assert!(!announced.contains("/cached"), "{words}");
+    assert!(announced.starts_with("POST /plain "), "{words}");
     assert!(report.contains("every run of `POST /cached`"), "{words}");
     Ok(())
 }

@@ -103,7 +103,7 @@ pub trait ScanObserver: Sync {
     /// Is called when the progress changes, and about once a second after the tests have ended.
     fn update(&self, _progress: ScanProgress) {}
 
-    /// Is called once for each new finding between requests, when the search of its race has returned and
+    /// Is called once for each new error between requests, when the search of its race has returned and
     /// before fixes are tried. The report of the scan will contain it too.
     fn found(&self, _race: &RaceReport, _occurrence: &Occurrence) {}
 
@@ -112,6 +112,12 @@ pub trait ScanObserver: Sync {
 }
 
 impl ScanObserver for () {}
+
+/// Returns the command with which the user starts Rowlock. The launcher of the npm package names another one,
+/// because `rowlock` may not be on the PATH.
+pub fn program() -> String {
+    std::env::var("ROWLOCK_COMMAND").unwrap_or_else(|_| "rowlock".to_owned())
+}
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

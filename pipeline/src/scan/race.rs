@@ -437,7 +437,7 @@ impl RaceAttempt<'_> {
         Ok(Ok(found.verdict_without_violations()))
     }
 
-    /// Adds an occurrence for each [`reported`] violation, with details unless the baseline accepts it.
+    /// Adds an occurrence for each [`reported`] violation, with details unless it is accepted.
     fn add_occurrences(
         &mut self,
         selected: &SelectedCase<'_>,
@@ -448,8 +448,8 @@ impl RaceAttempt<'_> {
         let checker = self.context.checker();
         let policy = &self.context.options.check.policy;
         for violation in reported(found) {
-            let mut occurrence = Occurrence::new(violation);
-            if !policy.accepts(&occurrence.entry(&self.spec.race)) {
+            let mut occurrence = Occurrence::new(violation, self.spec.state.database);
+            if !occurrence.is_accepted(&self.spec.race, policy) {
                 let mut alone = Exploration::new(violation.clone().into(), found.scope.clone());
                 alone.counts = found.counts.clone();
                 let outcome = CaseOutcome::Done(alone, notes.to_vec());
@@ -489,7 +489,7 @@ impl RaceAttempt<'_> {
         let checker = self.context.checker();
         let position = self.assignment.position;
         for (occurrence, violation) in self.report.occurrences.iter_mut().zip(reported(found)) {
-            let is_wanted = occurrence.report.is_some()
+            let is_wanted = occurrence.is_new_error()
                 && !violation.is_for_review()
                 && lock(self.context.results).wants_fixes(position, self.spec, occurrence);
             if is_wanted && let Some(details) = &mut occurrence.report {

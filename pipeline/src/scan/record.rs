@@ -167,8 +167,7 @@ fn run(traffic: &Traffic, options: &ScanOptions, states: &States) -> Result<Reco
 
 /// Returns the command line of the scan, divided where further options can be added.
 fn command_line(traffic: &Traffic, options: &ScanOptions) -> (String, String) {
-    // The launcher of the npm package sets this, because its command may not be on the PATH.
-    let rowlock = std::env::var("ROWLOCK_COMMAND").unwrap_or_else(|_| "rowlock".to_owned());
+    let rowlock = super::program();
     let mut line = format!("{rowlock} scan --server {}", shell_word(&traffic.server));
     let mut add = |option: &str, value: &dyn std::fmt::Display| {
         line += &format!(" --{option} {}", shell_word(&value.to_string()));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{
-    Cost, Coverage, FindingKind, Identity, Occurrence, Race, RaceReport, Reason, ScanReport,
+    Cost, Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Reason, ScanReport,
 };
 
 use super::nesting::{Nesting, skip_inner_calls};
@@ -54,10 +54,10 @@ pub(super) struct Results {
     gaps: BTreeMap<Gap, BTreeSet<String>>,
     /// The best rank at which fixes were tried for each finding. The races against a rival count apart,
     /// since their occurrence may be shown although it is not the worst.
-    fixed: BTreeMap<(Identity, bool), Rank>,
+    fixed: BTreeMap<(FindingKey, bool), Rank>,
     /// The key of each race that probes have led to, with the position of the first such probe.
     reserved: BTreeMap<u64, Position>,
-    announced: BTreeSet<Identity>,
+    announced: BTreeSet<FindingKey>,
     pub(super) cost: Cost,
     runs_by_basis: BTreeMap<&'static str, u64>,
     /// The number of tests that were not recorded.
@@ -72,8 +72,8 @@ impl Results {
     /// Returns whether to tell the user of an occurrence at once, and if so, marks its finding as announced.
     /// The race of a direct call may still be [removed](super::nesting), so it waits for the report.
     pub(super) fn announce(&mut self, race: &Race, occurrence: &Occurrence) -> bool {
-        let is_reported = occurrence.report.is_some() && !race.basis.has_call();
-        is_reported && self.announced.insert(occurrence.identity(race))
+        let is_reported = occurrence.is_new_error() && !race.basis.has_call();
+        is_reported && self.announced.insert(occurrence.key(race))
     }
 
     /// Returns whether an occurrence may be the one that is shown for its finding. Whichever thread is
@@ -86,7 +86,7 @@ impl Results {
     ) -> bool {
         let basis = &spec.race.basis;
         let rank = (found.finding.kind, !basis.is_plain(), spec.is_pair(), at);
-        let key = (found.identity(&spec.race), basis.has_rival());
+        let key = (found.key(&spec.race), basis.has_rival());
         let best = self.fixed.entry(key).or_insert(rank);
         *best = rank.min(*best);
         *best == rank

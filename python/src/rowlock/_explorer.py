@@ -315,8 +315,7 @@ class Explorer:
         """Selects the findings that fail `assert_holds`.
 
         Args:
-            level: ``"violated"`` for violations only, ``"review"`` for all findings but those of
-                the kind ``error``, or ``"error"`` for all. The last is the default.
+            level: ``"violated"`` for violations only, or ``"error"`` for all (the default).
         """
         self._options["--fail-on"] = level
         return self

@@ -23,8 +23,7 @@ _OPTIONS = (
     _Option("ignore-route", "PATTERN", "do not race the routes that match"),
     _Option("only", "PATTERN", "race only the routes that match"),
     _Option("baseline", "FILE", "the accepted findings, which do not fail"),
-    _Option("update-baseline", None, "accept all findings by writing them to the baseline"),
-    _Option("fail-on", "LEVEL", "the findings that fail: violated, review or error", True),
+    _Option("fail-on", "LEVEL", "the findings that fail: violated or error", True),
     _Option("max-time", "DURATION", "the time budget of the scan"),
     _Option("jobs", "N", "how many races run at once"),
     _Option("shard", "I/N", "run only this part of the races"),
@@ -36,7 +35,7 @@ _OPTIONS = (
     _Option("allow-service", "ADDRESS", "let the requests connect to this service", True),
     _Option("ignore-service", "ADDRESS", "let the requests use this service unchecked", True),
     _Option("no-sandbox", None, "run SQL as the superuser of the temporary server", True),
-    _Option("verbose", None, "also list accepted findings and skipped requests"),
+    _Option("verbose", None, "print every finding in full, and list the skipped requests"),
 )
 
 

@@ -24,6 +24,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--rowlock-scan", action="store_true", help="race the requests that the tests send"
     )
+    group.addoption(
+        "--rowlock-update-baseline",
+        action="store_true",
+        help="add the findings of the fixture `rowlock` to the baseline",
+    )
     _options.declare(group.addoption)
 
 
@@ -32,6 +37,9 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     config = session.config
     if not config.getoption("rowlock_scan") or config.getoption("collectonly"):
         return
+    if config.getoption("rowlock_update_baseline"):
+        message = "a scan does not update the baseline; run `rowlock accept` after it"
+        raise pytest.UsageError(message)
     from rowlock._scan import plugin
 
     plugin.register(config)

@@ -1,4 +1,4 @@
-//! The short form of a counterexample. That of a program has its check and its act ([`blame`]). Any
+//! The short form of a counterexample. That of a program has its check and its act ([`Excerpt`]). Any
 //! other has its explanation, and the steps on which it depends:
 //!
 //! ```text
@@ -15,7 +15,6 @@ pub(crate) mod blame;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anstyle::Style;
 use rowlock_model::Outcome;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::cause::Fact;
@@ -24,8 +23,8 @@ use rowlock_model::inspection::{RowVersion, Trace};
 use rowlock_model::schedule::{Choice, Event, ProtocolStep, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
 
-use crate::blame::{BlameView, distinct_place, is_script_step};
-use crate::check::detail::paragraph;
+use crate::blame::{BlameView, distinct_place, is_script_step, short_answers};
+use crate::excerpt::Excerpt;
 use crate::explain::{Explanation, is_of_workers, is_same_version, process};
 use crate::frame::{EventKind, Frame, Tone};
 use crate::layout::{padding, pluralize, truncate, truncate_start, width, wrap};
@@ -33,6 +32,7 @@ use crate::shorten::{
     has_subquery, is_legible, keywords, one_line, shorten_statement, shorten_to_condition,
     with_assignments, without_qualifiers,
 };
+use crate::site::Site;
 use crate::style::{Palette, paint};
 use crate::terminal::{self, RenderOptions, highlighted_events};
 use crate::timeline::{action_text, full_width_text, tone_style};
@@ -92,7 +92,7 @@ pub(crate) fn counterexample(
     }
     let limit = limit.clamp(MIN_LINES, MAX_LINES);
     if !blames.is_empty() {
-        return blamed_counterexample(violation, &blames, limit, rest, options);
+        return blamed_counterexample(violation, limit, rest, options);
     }
     let events = &violation.schedule.events;
     let notable = notable_steps(violation);
@@ -159,30 +159,33 @@ pub(crate) fn counterexample(
     out
 }
 
-/// Renders the headline of a counterexample, its answers, and its `blames`. The output of its programs
+/// Renders the source lines of the checks and acts of a counterexample. The output of its programs
 /// gets the remainder of `limit` lines.
 fn blamed_counterexample(
     violation: &Violation,
-    blames: &[BlameView],
     limit: usize,
     rest: &str,
     options: &RenderOptions,
 ) -> String {
     let headline = Explanation::from_violation(violation).headline;
-    let headline = headline.map(|text| (text.to_string(), options.palette.strong));
-    let answers = crate::blame::answers(&[], &violation.answers, &violation.serial_answers);
-    let answers = answers.map(|text| (format!("  {text}"), Style::new()));
-    let paragraphs = headline.into_iter().chain(answers);
-    let mut out: String = paragraphs
-        .map(|(text, style)| paragraph(&text, style, options) + "\n")
-        .collect();
-    if !out.is_empty() {
-        out.push('\n');
+    let mut notes = Vec::from_iter(headline.map(|text| text.to_string()));
+    if violation.answers.len() > 1 {
+        notes.push(short_answers(
+            "At once",
+            &violation.answers,
+            &violation.serial_answers,
+        ));
     }
-    out += &blame::render(violation, blames, options);
     let steps = pluralize(violation.schedule.events.len() as u64, "step");
-    let footer = format!("  {rest} shows all {steps}");
-    out += &(paint(options.palette.dim, &footer) + "\n");
+    notes.push(format!("{rest} shows all {steps}"));
+    let excerpt = Excerpt {
+        level: "error",
+        site: &Site::of(violation),
+        message: crate::finding::message(violation),
+        violation: Some(violation),
+        notes,
+    };
+    let out = excerpt.render(options);
     let room = limit.saturating_sub(out.lines().count());
     let output = shorten_output(output_lines(violation, options), room, violation, options);
     out + &String::from_iter(output.into_iter().map(|line| line + "\n"))

@@ -314,14 +314,8 @@ pub(crate) fn acceptance(report: &CaseReport, options: &RenderOptions) -> String
     if result.expected != "holds" || !matches!(exploration.verdict, Verdict::Review(_)) {
         return String::new();
     }
-    let advice =
-        "If this is harmless, accept it with --update-baseline, which adds to the baseline:";
-    let mut out = paragraph(advice, Style::new(), options) + "\n";
-    for entry in exploration.violations().filter_map(|v| result.entry(v)) {
-        // An entry is never wrapped, so that it can be copied.
-        out += &format!("  {}\n", paint(options.palette.strong, &entry.to_string()));
-    }
-    out
+    let advice = "If this is harmless, accept it with --update-baseline.";
+    paragraph(advice, Style::new(), options) + "\n"
 }
 
 /// Renders the fixes of a drawn counterexample or how to accept it, and the command that replays it.

@@ -44,7 +44,7 @@ impl Annotation {
 
     /// Returns this annotation of a violation, followed by a notice at each other line of its checks
     /// and acts.
-    pub(crate) fn with_other_lines(self, violation: Option<&Violation>) -> Vec<Annotation> {
+    fn with_other_lines(self, violation: Option<&Violation>) -> Vec<Annotation> {
         let title = self.title.clone();
         let mut all = vec![self];
         for blame in violation.map_or_else(Vec::new, BlameView::all) {

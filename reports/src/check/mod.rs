@@ -188,7 +188,7 @@ impl CaseReport {
         self.exploration()?.verdict.violation()
     }
 
-    /// Returns the file and the one-based line at which to report the case: those of the check of its
+    /// Returns the file and the one-based line at which to report the case: those of its
     /// counterexample if they are known, or else its own file and [`line`](Self::line).
     pub fn location(&self) -> (&str, Option<usize>) {
         match self.violation().and_then(blame::location) {

@@ -60,10 +60,13 @@ pub(crate) fn result(
         .file
         .as_deref()
         .and_then(|f| location(f, annotation.line, resolve));
+    // The text of a finding of a scan begins with its title.
+    let text = annotation.message.strip_prefix(&annotation.title);
+    let text = text.map_or(&*annotation.message, |rest| rest.trim_start_matches('\n'));
     let mut result = json!({
         "ruleId": violation.map_or(level.to_owned(), rule),
         "level": level,
-        "message": message(&format!("{}\n\n{}", annotation.title, annotation.message)),
+        "message": message(&format!("{}\n\n{text}", annotation.title)),
         "locations": Vec::from_iter(place),
     });
     let blames = violation.map_or(Vec::new(), BlameView::all);

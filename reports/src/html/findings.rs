@@ -1,27 +1,31 @@
-//! The list of the findings of a scan, by result.
+//! The list of the findings of a scan, by level.
 
 use maud::{Markup, html};
 use rowlock_model::call_stack::StackFrame;
 
-use super::{Case, ScanFinding, ScanSummary, overview, text};
+use super::{Case, ScanFinding, ScanSummary, text};
 use crate::fixes::Fixes;
-use crate::status::Status;
+use crate::site::Level;
 
-/// Returns the heading of the findings that give the scan this status.
-fn heading(status: Status) -> &'static str {
-    match status {
-        Status::Fail => "Violated",
-        Status::Review => "For review",
-        _ => "Listed without failing",
+fn heading(level: Level) -> &'static str {
+    match level {
+        Level::Error => "Errors",
+        Level::Note => "Notes",
     }
 }
 
-/// `cases` are in the order of their results, each with the number of its first run.
+/// Returns the class of the badge for a level.
+pub(super) fn tone(level: Level) -> &'static str {
+    match level {
+        Level::Error => "bad",
+        Level::Note => "info",
+    }
+}
+
+/// `cases` are in the order of their levels, each with the number of its first run.
 pub(super) fn render(scan: &ScanSummary, cases: &[(&Case, usize)], filter: &Markup) -> Markup {
-    let numbered = (1..).zip(cases);
-    let findings = Vec::from_iter(numbered.filter_map(|(number, &(case, run))| {
+    let findings = Vec::from_iter(cases.iter().filter_map(|&(case, run)| {
         Some(Entry {
-            number,
             case,
             finding: case.finding.as_ref()?,
             run,
@@ -32,9 +36,9 @@ pub(super) fn render(scan: &ScanSummary, cases: &[(&Case, usize)], filter: &Mark
             h1 tabindex="-1" { "Findings of the scan" }
             p.lead { (scan.verdict) }
             (filter)
-            @for same in findings.chunk_by(|a, b| a.finding.status == b.finding.status) {
+            @for same in findings.chunk_by(|a, b| a.finding.level == b.finding.level) {
                 article.card.file.findings {
-                    header { h2 { (heading(same[0].finding.status)) " (" (same.len()) ")" } }
+                    header { h2 { (heading(same[0].finding.level)) " (" (same.len()) ")" } }
                     @for entry in same { (entry.render()) }
                 }
             }
@@ -44,8 +48,6 @@ pub(super) fn render(scan: &ScanSummary, cases: &[(&Case, usize)], filter: &Mark
 }
 
 struct Entry<'a> {
-    /// The number that the finding has in the terminal.
-    number: usize,
     case: &'a Case,
     finding: &'a ScanFinding,
     run: usize,
@@ -54,7 +56,13 @@ struct Entry<'a> {
 impl Entry<'_> {
     fn render(&self) -> Markup {
         let Entry { case, finding, .. } = self;
-        let blames = case.runs.iter().flat_map(|run| &run.blame);
+        // The note stands for many races, so the lines and the advice of one would mislead.
+        let has_details = finding.level != Level::Note;
+        let blames = case
+            .runs
+            .iter()
+            .filter(|_| has_details)
+            .flat_map(|run| &run.blame);
         let statements = blames.flat_map(|blame| blame.statements());
         let mut places = Vec::new();
         for place in statements.filter_map(|blamed| Some((blamed.role, blamed.place.as_ref()?))) {
@@ -62,17 +70,26 @@ impl Entry<'_> {
                 places.push(place);
             }
         }
-        let advice = case.fixes.as_ref().and_then(Fixes::advice);
-        let summary = finding.difference.as_ref().unwrap_or(&finding.answers);
+        let advice = case
+            .fixes
+            .as_ref()
+            .filter(|_| has_details)
+            .and_then(Fixes::advice);
         html! {
             div.case data-status=(case.status.word()) {
-                span class={ "badge " (overview::badge(case.status).0) } { (self.number) }
+                span class={ "badge " (tone(finding.level)) } {
+                    @if let Some(number) = finding.number { (number) } @else { "i" }
+                }
                 div {
                     h3 {
-                        @if case.runs.is_empty() { (finding.title) }
-                        @else { a href={ "#run=" (self.run) } { (finding.title) } }
+                        @if case.runs.is_empty() { (text::prose(&finding.message)) }
+                        @else { a href={ "#run=" (self.run) } { (text::prose(&finding.message)) } }
                     }
-                    p { (text::prose(summary)) }
+                    p {
+                        @if let Some(line) = &finding.line { b { (line) } " · " }
+                        @if let Some(rule) = finding.rule { code { (rule) } " · " }
+                        span.routes { (finding.routes.join(", ")) }
+                    }
                     dl {
                         @for (role, place) in places {
                             dt { (role) }

@@ -8,6 +8,7 @@ use rowlock_model::verdict::{Counts, Violation};
 
 use crate::blame::{self, BlameView};
 use crate::frame::{Frame, OutcomeText};
+use crate::site::{Level, Rule};
 use crate::status::Status;
 
 /// Everything that one command or test has checked.
@@ -29,12 +30,20 @@ pub struct ScanSummary {
 }
 
 /// The words for a finding of a scan.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanFinding {
-    /// The status that it gives the scan. It is `Pass` if it is only listed.
-    pub status: Status,
-    /// Its kind and its routes, such as `Done twice, in POST /orders`.
-    pub title: String,
+    /// Its level.
+    pub level: Level,
+    /// Its number in the index of the terminal. The note has none.
+    pub number: Option<usize>,
+    /// Its rule. The note has none.
+    pub rule: Option<Rule>,
+    /// Its reported line as `path:line`, if that is known.
+    pub line: Option<String>,
+    /// One difference from the serial runs, such as `shop_order has 1 row too many`.
+    pub message: String,
+    /// The routes of all its races.
+    pub routes: Vec<String>,
     /// The responses to the requests, in a sentence or two.
     pub answers: String,
     /// How the outcome differs from that of a serial run, unless the answers say everything.

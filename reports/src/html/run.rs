@@ -3,9 +3,10 @@
 use maud::{Markup, html};
 
 use super::text::{self, View};
-use super::{Case, Finding, Run, RunKind, blame, focus, graph, overview, player};
+use super::{Case, Finding, Run, RunKind, blame, findings, focus, graph, overview, player};
 use crate::explain::{Explanation, Phrase};
 use crate::layout::truncate;
+use crate::site::Rule;
 
 fn explain(run: &Run) -> Explanation {
     let first = run.steps.iter().map_while(|step| step.actions.first());
@@ -41,18 +42,21 @@ pub(super) fn title(run: &Run) -> &str {
 pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
     let view = View::new(run, number);
     let explanation = explain(run);
-    // The title of a finding of a scan names its route, which says more than a pattern does.
+    // The title of a finding of a scan names its difference, which says more than a pattern does.
     let is_of_scan = case.finding.is_some();
     let headline = explanation.headline.as_ref().filter(|_| !is_of_scan);
-    let label = match run.kind {
-        RunKind::Counterexample if is_of_scan && !run.is_for_review() => "Violated",
-        _ => kind(run),
-    };
     let tone = match run.kind {
         RunKind::Counterexample if run.is_for_review() => "warn",
         RunKind::Counterexample => "bad",
         RunKind::PlanWarning => "warn",
         RunKind::Pinned => "info",
+    };
+    let (label, tone) = match &case.finding {
+        Some(finding) => {
+            let label = finding.rule.map_or(finding.level.name(), Rule::name);
+            (label, findings::tone(finding.level))
+        }
+        None => (kind(run), tone),
     };
     html! {
         section.run data-run=(number) data-start=(focus::opening_step(run)) {

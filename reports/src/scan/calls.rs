@@ -22,7 +22,7 @@ fn ending(answer: &str) -> [&'static str; 2] {
 }
 
 /// Says how the two racers end, of which at least one is a call.
-fn endings(race: &Race, answers: &[String]) -> Option<String> {
+pub(super) fn endings(race: &Race, answers: &[String]) -> Option<String> {
     let is_call = race.basis.is_call;
     let [first, second] = answers else {
         return None;

@@ -1,17 +1,17 @@
 //! Groups the occurrences of a scan into findings, and ranks them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::finding::Subject;
 use rowlock_model::verdict::Violation;
 
-use super::{Coverage, FindingKind, Identity, Occurrence, Race, RaceReport, Reason, ScanReport};
-use crate::explain::Explanation;
+use super::{Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Reason, ScanReport};
+use crate::finding;
+use crate::fixes::Fixes;
 use crate::policy::{Entry, FailOn, Policy};
+use crate::site::{Level, Owner, Rule};
 use crate::status::Status;
-use crate::{blame, finding};
 
 impl Race {
     /// Returns its routes as one phrase.
@@ -25,7 +25,7 @@ impl Race {
     }
 }
 
-/// The occurrences with one [`Identity`].
+/// The occurrences with one [`FindingKey`].
 #[derive(Clone, Debug)]
 pub struct Finding<'a> {
     /// The race of `occurrence`.
@@ -34,15 +34,20 @@ pub struct Finding<'a> {
     pub occurrence: &'a Occurrence,
     /// The remaining ones, each with its race.
     pub others: Vec<(&'a RaceReport, &'a Occurrence)>,
-    /// The status that it gives the scan unless it is accepted. It is `Pass` if it is only listed.
+    /// The status that it gives the scan unless it is accepted. It is `Pass` if it does not fail.
     pub status: Status,
+    /// Its number in the index, from 1. The note and accepted findings have none.
+    pub number: Option<usize>,
 }
 
 impl<'a> Finding<'a> {
     /// Chooses the occurrence of the worst kind that a reader learns most from, and among equals the first.
     /// A violation with a rival leads if it has wrong rows that the others lack: two different values that
     /// both get through matter more than a repetition.
-    fn new(mut all: Vec<(&'a RaceReport, &'a Occurrence)>, fail_on: FailOn) -> Option<Finding<'a>> {
+    pub(super) fn new(
+        mut all: Vec<(&'a RaceReport, &'a Occurrence)>,
+        fail_on: FailOn,
+    ) -> Option<Finding<'a>> {
         let without_rival = all.iter().filter(|(race, _)| !race.race.basis.has_rival());
         let subjects = without_rival.flat_map(|(_, occurrence)| &occurrence.finding.subjects);
         let known = BTreeSet::from_iter(subjects.filter_map(Subject::table));
@@ -73,7 +78,11 @@ impl<'a> Finding<'a> {
             race,
             occurrence,
             others: all.collect(),
-            status: fail_on.status(Some(&occurrence.finding)),
+            status: match occurrence.level() {
+                Level::Error => fail_on.status(Some(&occurrence.finding)),
+                Level::Note => Status::Pass,
+            },
+            number: None,
         })
     }
 
@@ -81,67 +90,123 @@ impl<'a> Finding<'a> {
         self.occurrence.report.as_ref()?.violation()
     }
 
-    /// Returns the place of its check, or else of its act.
-    pub(super) fn place(&self) -> Option<&'a StackFrame> {
-        let blame = self.occurrence.blame.first()?;
-        let nearest = || {
-            let location = blame::location(self.violation()?)?;
-            // The view of an installed package is no file of the project.
-            Path::new(&location.path).is_relative().then_some(location)
-        };
-        let spelled_out = blame.check.place.as_ref().or(blame.act.place.as_ref());
-        spelled_out.or_else(nearest)
+    pub(super) fn fixes(&self) -> Option<&'a Fixes> {
+        self.occurrence.report.as_ref()?.fixes.as_ref()
     }
 
-    /// Returns its position in a report: by its kind, and within one by what it affects.
-    fn rank(&self) -> (FindingKind, Harm) {
-        let others = self.others.iter().map(|(_, other)| Harm::of(other));
-        let harm = others.fold(Harm::of(self.occurrence), Harm::min);
-        (self.occurrence.finding.kind, harm)
+    /// Returns the answers of the closest serial run. They are empty if they are unknown.
+    pub(super) fn serial_answers(&self) -> &'a [String] {
+        self.violation()
+            .map_or(&[], |violation| &violation.serial_answers)
     }
 
-    /// Returns the file and the line at which a CI service shows it: its place, or else the file with
+    /// Returns its level.
+    pub fn level(&self) -> Level {
+        self.occurrence.level()
+    }
+
+    /// Returns its rule. The note has none, because it collects races of all rules.
+    pub fn rule(&self) -> Option<Rule> {
+        (self.level() != Level::Note).then_some(self.occurrence.site.rule)
+    }
+
+    /// Returns the line of the project at which it is reported.
+    pub fn line(&self) -> Option<&'a StackFrame> {
+        self.occurrence.site.line()
+    }
+
+    /// Returns all its occurrences with their races, starting with the one that is shown.
+    pub fn occurrences(&self) -> impl Iterator<Item = (&'a RaceReport, &'a Occurrence)> {
+        std::iter::once((self.race, self.occurrence)).chain(self.others.iter().copied())
+    }
+
+    /// Returns the routes of all its races.
+    pub(super) fn routes(&self) -> BTreeSet<&'a String> {
+        self.occurrences()
+            .flat_map(|(race, _)| &race.race.routes)
+            .collect()
+    }
+
+    /// Returns the tables of its reported statements.
+    pub(super) fn tables(&self) -> BTreeSet<&'a str> {
+        self.occurrences()
+            .filter_map(|(_, found)| found.site.table.as_deref())
+            .collect()
+    }
+
+    /// Returns the names of the packages that contain its races.
+    pub(super) fn libraries(&self) -> BTreeSet<&'a str> {
+        let names = self
+            .occurrences()
+            .filter_map(|(_, found)| match &found.site.owner {
+                Owner::Library(name) => name.as_deref(),
+                Owner::Project(_) | Owner::Unknown => None,
+            });
+        names.collect()
+    }
+
+    /// Returns the table in which its races differ from the serial runs, if they differ in nothing else.
+    pub(super) fn sole_table(&self) -> Option<&'a str> {
+        let subjects = self
+            .occurrences()
+            .flat_map(|(_, found)| &found.finding.subjects);
+        let mut tables = subjects.map(Subject::table);
+        let first = tables.next()??;
+        tables.all(|table| table == Some(first)).then_some(first)
+    }
+
+    /// Divides it into one part for each pair of a check and an act, as the details of the note list them.
+    pub(super) fn distinct_races(&self) -> Vec<Finding<'a>> {
+        let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (race, occurrence) in self.occurrences() {
+            let group = groups.entry(occurrence.identity(&race.race)).or_default();
+            group.push((race, occurrence));
+        }
+        let parts = groups
+            .into_values()
+            .filter_map(|group| Finding::new(group, FailOn::Error));
+        let mut parts = Vec::from_iter(parts);
+        parts.sort_by_key(Finding::rank);
+        parts
+    }
+
+    /// Returns its position in a report. Among the errors that fail, those come first in which the checked
+    /// table ends up wrong, because they are the most likely to do harm.
+    fn rank(&self) -> (Level, bool, bool, FindingKind) {
+        let is_checked_table_wrong = self
+            .occurrences()
+            .any(|(_, found)| found.is_checked_table_wrong);
+        (
+            self.level(),
+            self.status.is_success(),
+            !is_checked_table_wrong,
+            self.occurrence.finding.kind,
+        )
+    }
+
+    /// Returns the file and the line at which a CI service shows it: its reported line, or else the file with
     /// which pytest starts the name of a test.
     pub(super) fn location(&self) -> Option<(&'a str, Option<usize>)> {
-        match self.place() {
-            Some(place) => Some((&place.path, Some(place.line as usize))),
+        match self.line() {
+            Some(frame) => Some((&frame.path, Some(frame.line as usize))),
             None => Some((self.race.race.test.split_once("::")?.0, None)),
         }
     }
 
-    /// Returns its headline and the pattern of a violation, such as `Done twice (check then act)`.
-    pub(super) fn kind(&self) -> String {
+    /// Returns its kind and its routes, such as `Done twice, in POST /orders`.
+    pub(super) fn headline(&self) -> String {
+        let race = &self.race.race;
         let mut outcome = self.occurrence.finding.clone();
         // A call has no page.
-        if self.race.race.basis.has_call() {
+        if race.basis.has_call() {
             outcome.subjects.remove(&Subject::Status);
         }
-        let words = headline(&outcome, &self.race.race.routes);
-        let violation = self.violation().filter(|v| !v.is_for_review());
-        match violation.and_then(|v| Explanation::from_violation(v).pattern) {
-            Some(pattern) => format!("{words} ({})", pattern.name()),
-            None => words.to_owned(),
-        }
+        format!("{}, in {}", headline(&outcome, &race.routes), race.name())
     }
 
-    /// Returns the lines of a baseline that together accept all its occurrences.
-    pub(super) fn entries(&self) -> Vec<Entry> {
-        let mut entries = vec![self.occurrence.entry(&self.race.race)];
-        for (race, occurrence) in &self.others {
-            let line = occurrence.entry(&race.race);
-            if !entries.iter().any(|entry| entry.accepts(&line)) {
-                entries.push(line);
-            }
-        }
-        entries
-    }
-
-    /// Returns its kind, its routes and its place.
-    pub(super) fn headline(&self) -> String {
-        let place = self
-            .place()
-            .map_or(String::new(), |place| format!(", at {place}"));
-        format!("{}, in {}{place}", self.kind(), self.race.race.name())
+    /// Returns the entry of a baseline that accepts it, if it has a source line.
+    pub(super) fn line_entry(&self) -> Option<Entry> {
+        Entry::of_line(&self.occurrence.site, self.tables())
     }
 
     /// Returns the names of the races with another route that show it, in alphabetical order.
@@ -175,42 +240,6 @@ impl<'a> Finding<'a> {
     }
 }
 
-/// The data that a race affects, from the most likely to matter to the least.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Harm {
-    /// The data that the check was there to protect: an effect, its own table, or the rows of a request that
-    /// should have been refused.
-    Guarded,
-    /// Only other rows, such as those of a log.
-    OtherRows,
-    /// No rows.
-    Answers,
-}
-
-impl Harm {
-    fn of(occurrence: &Occurrence) -> Harm {
-        let subjects = &occurrence.finding.subjects;
-        let mut tables = subjects.iter().filter_map(Subject::table).peekable();
-        let has_rows = tables.peek().is_some();
-        let is_checked = |table: &str| {
-            let mut checked = occurrence.blame.iter().flat_map(|blame| &blame.check.table);
-            checked.any(|name| name == table)
-        };
-        if subjects
-            .iter()
-            .any(|subject| matches!(subject, Subject::Effect(_)))
-            || tables.any(|table| is_checked(table))
-            || (has_rows && subjects.contains(&Subject::Status))
-        {
-            Harm::Guarded
-        } else if has_rows {
-            Harm::OtherRows
-        } else {
-            Harm::Answers
-        }
-    }
-}
-
 /// Returns an occurrence with a check that accounts for one without, as [`Violation::supersedes`] does
 /// within one race. A race that is cut short may not have come to look for the check.
 fn explanation<'a>(
@@ -227,46 +256,62 @@ fn explanation<'a>(
     occurrences.find(|other| !other.blame.is_empty() && other.finding.covers(&unexplained.finding))
 }
 
-/// A scan as it is reported. Each list is ordered by kind, then by what is affected, and then by place or
-/// route.
+/// A scan as it is reported. In each list, findings of equal rank are ordered by their line or route.
 #[derive(Clone, Debug)]
 pub struct Findings<'a> {
     /// The scan.
     pub scan: &'a ScanReport,
-    /// The findings that the baseline does not accept. Those that do not fail the scan come last.
+    /// The findings that are not accepted: the errors in the order of their numbers, and then the note.
     pub new: Vec<Finding<'a>>,
-    /// The findings whose occurrences are all in the baseline.
+    /// The findings that a comment or the baseline accepts.
     pub accepted: Vec<Finding<'a>>,
     /// The number of entries of the baseline that match no occurrence.
     pub unmatched: usize,
     /// Whether the user has stopped the scan.
     pub is_interrupted: bool,
+    /// The command with which the user starts Rowlock, such as `npx rowlock`.
+    pub program: String,
+    /// The options that `rowlock accept` needs to find the baseline of this scan, each after a space.
+    pub accept_options: String,
 }
 
 impl<'a> Findings<'a> {
-    /// Groups the occurrences.
+    /// Groups the occurrences of a scan into one finding for each rule and line.
     pub fn new(scan: &'a ScanReport, policy: &Policy) -> Findings<'a> {
-        let mut groups: BTreeMap<Identity, [Vec<_>; 2]> = BTreeMap::new();
+        let mut groups: BTreeMap<FindingKey, Vec<_>> = BTreeMap::new();
+        let mut found = Vec::new();
         for race in &scan.races {
             for occurrence in &race.occurrences {
                 let explained = explanation(scan, race, occurrence).unwrap_or(occurrence);
-                let group = groups.entry(explained.identity(&race.race)).or_default();
-                let is_accepted = policy.accepts(&occurrence.entry(&race.race));
-                group[usize::from(is_accepted)].push((race, occurrence));
+                let group = groups.entry(explained.key(&race.race)).or_default();
+                group.push((race, occurrence));
+                found.push(occurrence.race_entry(&race.race));
+                found.extend(Entry::of_line(
+                    &occurrence.site,
+                    occurrence.site.table.as_deref(),
+                ));
             }
         }
         let mut new = Vec::new();
         let mut accepted = Vec::new();
-        for [unknown, known] in groups.into_values() {
-            if unknown.is_empty() {
-                accepted.extend(Finding::new(known, policy.fail_on));
+        for group in groups.into_values() {
+            let mut open = group.clone();
+            open.retain(|(race, occurrence)| !occurrence.is_accepted(&race.race, policy));
+            if open.is_empty()
+                || group
+                    .iter()
+                    .any(|(_, found)| found.is_line_accepted(policy))
+            {
+                accepted.extend(Finding::new(group, policy.fail_on));
             } else {
-                new.extend(Finding::new(unknown, policy.fail_on));
+                new.extend(Finding::new(open, policy.fail_on));
             }
         }
         new.sort_by_key(Finding::rank);
         accepted.sort_by_key(Finding::rank);
-        let found = Vec::from_iter(scan.entries());
+        for (number, finding) in (1..).zip(&mut new) {
+            finding.number = (finding.level() != Level::Note).then_some(number);
+        }
         let is_unmatched = |entry: &&Entry| !found.iter().any(|line| entry.accepts(line));
         Findings {
             scan,
@@ -274,7 +319,16 @@ impl<'a> Findings<'a> {
             accepted,
             unmatched: policy.entries.iter().filter(is_unmatched).count(),
             is_interrupted: false,
+            program: "rowlock".to_owned(),
+            accept_options: String::new(),
         }
+    }
+
+    /// Returns the new findings of a level.
+    pub fn of_level(&self, level: Level) -> impl Iterator<Item = &Finding<'a>> {
+        self.new
+            .iter()
+            .filter(move |finding| finding.level() == level)
     }
 
     /// Returns the status of the worst new finding that fails the scan. Without one, returns

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::findings::{cut, skip};
-use super::{Basis, Finding, Findings, Opponent, RaceReport, text};
+use super::{Basis, Finding, Findings, Level, Opponent, RaceReport, describe, text};
 use crate::blame::BlameView;
 use crate::check::detail::embedded;
 use crate::check::github::Annotation;
@@ -17,22 +17,33 @@ use crate::finding::{FindingKeys, verdict};
 use crate::fixes::Fixes;
 use crate::html;
 use crate::json::{ExplanationKeys, FrameObject, SCHEMA, line};
-use crate::policy::FailOn;
 use crate::real::ConfirmationReport;
+use crate::site::Rule;
 use crate::status::Status;
+
+/// Returns the rule of a finding for tools, which need one for the note too.
+fn rule_name(finding: &Finding<'_>) -> &'static str {
+    finding.rule().map_or("library", Rule::name)
+}
+
+/// Renders a finding for a reader in CI, who has no saved report from which to get the command that repeats it.
+fn embedded_text(finding: &Finding<'_>) -> String {
+    let text = describe::short_form(finding, &embedded());
+    format!("{text}repeat it: {}", finding.race.race.command)
+}
 
 fn annotation(finding: &Finding<'_>) -> Annotation {
     let location = finding.location();
     Annotation {
-        level: if finding.status.is_success() {
-            "warning"
-        } else {
-            "error"
+        level: match finding.level() {
+            Level::Error if finding.status.is_success() => "warning",
+            Level::Error => "error",
+            Level::Note => "notice",
         },
         file: location.map(|(file, _)| file.to_owned()),
         line: location.and_then(|(_, line)| line),
-        title: text::title(finding),
-        message: text::plain(finding),
+        title: describe::title(finding),
+        message: embedded_text(finding),
     }
 }
 
@@ -55,11 +66,9 @@ fn gaps(findings: &Findings<'_>) -> Option<Annotation> {
     })
 }
 
-/// Returns an error or a warning for each new finding with notices at its other lines, and one more
-/// annotation if something was not raced.
+/// Returns one annotation for each new finding, and one more if something was not raced.
 pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
-    let all_lines = |finding| annotation(finding).with_other_lines(finding.violation());
-    let new = findings.new.iter().flat_map(all_lines);
+    let new = findings.new.iter().map(annotation);
     new.chain(gaps(findings)).collect()
 }
 
@@ -67,7 +76,7 @@ pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
 pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> String {
     let results = findings.new.iter().map(|finding| {
         let mut result = sarif::result(&annotation(finding), finding.violation(), resolve);
-        result["ruleId"] = format!("scan/{}", finding.occurrence.finding.kind.name()).into();
+        result["ruleId"] = format!("scan/{}", rule_name(finding)).into();
         result
     });
     let is_complete = findings.is_whole() && findings.status() != Status::Inconclusive;
@@ -78,12 +87,16 @@ pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> S
 pub fn junit(findings: &Findings<'_>) -> String {
     let mut cases = Vec::new();
     for finding in &findings.new {
-        let text = text::plain(finding);
-        let mut case = TestCase::new(finding.headline(), TestCaseStatus::success());
+        let text = embedded_text(finding);
+        let name = match finding.rule() {
+            Some(rule) => format!("{rule} at {}", describe::position(finding)),
+            None => "races in libraries".to_owned(),
+        };
+        let mut case = TestCase::new(name, TestCaseStatus::success());
         if finding.status.is_success() {
             case.set_system_out(text);
         } else {
-            case.status = non_success(finding.status, &text::detail(finding), &text);
+            case.status = non_success(finding.status, &describe::message(finding), &text);
         }
         case.set_classname(&finding.race.race.test);
         add_blame(&mut case, finding.violation());
@@ -94,10 +107,8 @@ pub fn junit(findings: &Findings<'_>) -> String {
         }
         cases.push(case);
     }
-    let failed = Vec::from_iter(findings.new.iter().flat_map(|finding| {
-        let others = finding.others.iter().map(|(race, _)| *race);
-        others.chain([finding.race])
-    }));
+    let occurrences = findings.new.iter().flat_map(Finding::occurrences);
+    let failed = Vec::from_iter(occurrences.map(|(race, _)| race));
     let has_failed = |race: &RaceReport| failed.iter().any(|other| std::ptr::eq(*other, race));
     for race in findings.scan.races.iter().filter(|race| !has_failed(race)) {
         let mut case = TestCase::new(race.race.name(), TestCaseStatus::success());
@@ -149,10 +160,20 @@ struct FindingObject<'a> {
     schema: u32,
     r#type: &'static str,
     status: &'static str,
+    level: Level,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    number: Option<usize>,
+    rule: &'static str,
+    message: String,
     verdict: &'static str,
     #[serde(flatten)]
     keys: FindingKeys,
+    /// The further entries of a baseline that a finding without a source line needs.
+    other_keys: BTreeSet<String>,
     fails: bool,
+    tables: BTreeSet<&'a str>,
+    /// The number of distinct pairs of a check and an act.
+    races: usize,
     routes: &'a [String],
     #[serde(flatten)]
     basis: BasisKeys<'a>,
@@ -171,14 +192,12 @@ struct FindingObject<'a> {
     other_routes: Vec<String>,
     other_bases: BTreeSet<&'static str>,
     command: &'a str,
+    /// The long form, which `rowlock show` prints.
+    text: String,
 }
 
 fn confirmation<'a>(finding: &Finding<'a>) -> Option<&'a ConfirmationReport> {
     finding.occurrence.report.as_ref()?.confirmation.as_ref()
-}
-
-fn fixes<'a>(finding: &Finding<'a>) -> Option<&'a Fixes> {
-    finding.occurrence.report.as_ref()?.fixes.as_ref()
 }
 
 fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
@@ -186,26 +205,41 @@ fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
     let occurrence = finding.occurrence;
     let others = finding.others.iter();
     let bases = others.map(|(other, _)| other.race.basis.name());
+    let line_entry = finding.line_entry();
+    let entry = line_entry
+        .clone()
+        .unwrap_or_else(|| occurrence.race_entry(race));
+    let unlocated = finding.others.iter().filter(|_| line_entry.is_none());
+    let other_entries = unlocated.map(|(other, found)| found.race_entry(&other.race));
+    let other_entries = other_entries.filter(|other| !entry.accepts(other));
     line(&FindingObject {
         schema: SCHEMA,
         r#type: "finding",
         status: if is_accepted { "accepted" } else { "new" },
+        level: finding.level(),
+        number: finding.number,
+        rule: rule_name(finding),
+        message: describe::message(finding),
         verdict: verdict(occurrence.finding.kind),
-        keys: FindingKeys::new(&occurrence.finding, &occurrence.blame, &race.routes),
+        keys: FindingKeys::new(&occurrence.finding, &entry),
+        other_keys: other_entries.map(|other| other.to_string()).collect(),
         fails: !is_accepted && !finding.status.is_success(),
+        tables: finding.tables(),
+        races: finding.distinct_races().len(),
         routes: &race.routes,
         basis: BasisKeys::new(&race.basis),
         test: &race.test,
-        location: finding.place().map(FrameObject::new),
-        detail: text::detail(finding),
+        location: finding.line().map(FrameObject::new),
+        detail: describe::detail(finding),
         answers: &occurrence.answers,
         explanation: finding.violation().map(ExplanationKeys::new),
         server: finding.race.server.as_deref(),
         confirmation: confirmation(finding).map(ConfirmationReport::verdict),
-        fixes: fixes(finding),
+        fixes: finding.fixes(),
         other_routes: finding.other_races(),
         other_bases: bases.filter(|name| *name != race.basis.name()).collect(),
         command: &race.command,
+        text: describe::long_form(finding, &embedded()),
     })
 }
 
@@ -271,6 +305,7 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
         "probe_runs": {"limit": scan.cost.probe_runs, "rival": scan.cost.rival_probe_runs},
         "server_starts": scan.cost.server_starts,
         "new": findings.new.len(),
+        "errors": findings.of_level(Level::Error).count(),
         "accepted": findings.accepted.len(),
         "failing": findings.new.iter().filter(|finding| !finding.status.is_success()).count(),
         "unmatched": findings.unmatched,
@@ -284,11 +319,14 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
 
 /// Returns the HTML report, which has a case for each new finding.
 pub fn page(findings: &Findings<'_>) -> html::Report {
+    let mut counts = vec![text::raced(findings)];
+    counts.extend(text::counts(findings, true));
+    counts.extend(text::log_hints(findings));
     html::Report {
         cases: findings.new.iter().map(case).collect(),
         scan: Some(html::ScanSummary {
             verdict: text::verdict(findings),
-            counts: text::counts(findings, true),
+            counts,
         }),
     }
 }
@@ -297,7 +335,7 @@ fn case(finding: &Finding<'_>) -> html::Case {
     let race = &finding.race.race;
     let occurrence = finding.occurrence;
     let run = finding.violation().map(|violation| html::Run {
-        title: text::title(finding),
+        title: describe::message(finding),
         blame: BlameView::all(violation),
         real: confirmation(finding).map(|confirmation| html::RealRun {
             server: confirmation.server.clone(),
@@ -307,20 +345,34 @@ fn case(finding: &Finding<'_>) -> html::Case {
         command: Some(race.command.clone()),
         ..html::Run::from_violation(violation)
     });
-    let mut notes = text::others(finding, true);
-    notes.extend(text::tolerance(finding).map(str::to_owned));
+    let mut notes = match finding.level() {
+        Level::Error => describe::others(finding, true),
+        Level::Note => describe::library_races(finding).collect(),
+    };
+    notes.extend(describe::caveats(finding));
+    let comment = occurrence.site.ignore_comment();
+    notes.extend(
+        finding
+            .line()
+            .zip(comment)
+            .map(|(line, text)| format!("If this is harmless, add at {line}: {text}")),
+    );
     html::Case {
         file: format!("Test: {}", race.test),
         database: finding.race.server.clone().unwrap_or_default(),
-        status: FailOn::Error.status(Some(&occurrence.finding)),
+        status: finding.status,
         finding: Some(html::ScanFinding {
-            status: finding.status,
-            title: text::title(finding),
-            answers: text::answers(finding),
-            difference: text::difference(finding),
+            level: finding.level(),
+            number: finding.number,
+            rule: finding.rule(),
+            line: finding.line().map(ToString::to_string),
+            message: describe::message(finding),
+            routes: finding.routes().into_iter().cloned().collect(),
+            answers: format!("{}. {}", finding.headline(), describe::answers(finding)),
+            difference: describe::difference(finding),
         }),
         notes,
-        fixes: fixes(finding).cloned(),
+        fixes: finding.fixes().cloned(),
         runs: run.into_iter().collect(),
         ..html::Case::default()
     }

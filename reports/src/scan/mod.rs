@@ -2,26 +2,36 @@
 
 mod basis;
 mod calls;
+mod describe;
 mod findings;
 pub mod formats;
 mod reason;
+pub mod saved;
 pub mod text;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 
+use rowlock_model::Dialect;
 use rowlock_model::blame::{self, Blame};
 use rowlock_model::cause::ChangeKind;
 use rowlock_model::finding;
 pub use rowlock_model::finding::FindingKind;
+use rowlock_model::sql_text::Statement;
 use rowlock_model::verdict::Violation;
 
+use crate::blame::process;
 use crate::check::CaseReport;
-use crate::policy::Entry;
+use crate::policy::{Entry, Policy};
+use crate::site::{Owner, Rule, Site};
 
+pub use crate::site::Level;
 pub use basis::{Basis, Opponent, Replacement};
 pub use findings::{Finding, Findings};
 pub use reason::Reason;
+
+/// The labels of the two requests of a race, in the order of its routes.
+const REQUESTS: [&str; 2] = ["request-1", "request-2"];
 
 /// The results of a scan.
 #[derive(Clone, Debug, Default)]
@@ -64,16 +74,6 @@ pub struct ScanReport {
     pub problem: Option<String>,
     /// The text that follows the two dashes of each option for the user, which is `rowlock-` in a test runner.
     pub option_prefix: &'static str,
-}
-
-impl ScanReport {
-    /// Returns the line of a baseline for each occurrence.
-    pub fn entries(&self) -> impl Iterator<Item = Entry> {
-        self.races.iter().flat_map(|race| {
-            let occurrences = race.occurrences.iter();
-            occurrences.map(|occurrence| occurrence.entry(&race.race))
-        })
-    }
 }
 
 /// The work that a race or a scan has taken.
@@ -164,9 +164,9 @@ impl RaceReport {
         }
     }
 
-    /// Returns whether it has an occurrence that the baseline does not accept.
+    /// Returns whether it has an error that is not accepted.
     pub fn has_new_finding(&self) -> bool {
-        self.occurrences.iter().any(|found| found.report.is_some())
+        self.occurrences.iter().any(Occurrence::is_new_error)
     }
 
     /// Adds those occurrences of an earlier report on the same race that tell more than its own.
@@ -201,18 +201,37 @@ pub struct Occurrence {
     pub finding: finding::Finding,
     /// Its checks and acts, if they are known.
     pub blame: Vec<Blame>,
-    /// The difference from the serial orders, in one sentence.
+    /// Its rule, and the line at which it is reported.
+    pub site: Site,
+    /// The index of the request that makes the first check, if that is known.
+    pub checker: Option<usize>,
+    /// Whether the project's check has read a table that ends up wrong. Without a check, any query of the race counts.
+    pub is_checked_table_wrong: bool,
+    /// One difference from the serial orders, as a clause.
+    pub message: String,
+    /// All differences from the serial orders, in one sentence.
     pub detail: String,
     /// The answer that each of the two requests got in the concurrent run, in the order of the routes:
     /// its status and the target of a redirect, such as `302 /orders/*`. Never a body or a cookie.
     pub answers: Vec<String>,
-    /// The counterexample with its confirmation and its fixes.
+    /// The counterexample with its confirmation and its fixes. An accepted occurrence has none.
     pub report: Option<CaseReport>,
 }
 
 /// The key that the occurrences of one finding share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Identity {
+pub enum FindingKey {
+    /// The file, the number and the rule of a line of the project.
+    Line(String, u32, Rule),
+    /// The routes and the rule of races whose lines are unknown.
+    Routes(BTreeSet<String>, Rule),
+    /// All races that lie entirely in libraries.
+    Library,
+}
+
+/// The key that the occurrences of the same statements share. One finding can have several.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Identity {
     /// The checks, their tables and the acts, and whether a check has missed a new row. Code that creates
     /// or updates has two races on the same lines, and a lock on the row closes only one of them.
     Blamed(blame::Identity, bool),
@@ -222,10 +241,35 @@ pub enum Identity {
 
 impl Occurrence {
     /// Describes a violation. The result has no report yet.
-    pub fn new(violation: &Violation) -> Occurrence {
+    pub fn new(violation: &Violation, dialect: Dialect) -> Occurrence {
         let finding = violation.finding.clone();
+        let finding = finding.unwrap_or_else(|| finding::Finding::of(FindingKind::Failed));
+        // The subjects of a failure include the table that has refused a statement, whose rows can be right.
+        let wrong_tables: BTreeSet<String> = match finding.kind {
+            FindingKind::Error => BTreeSet::new(),
+            FindingKind::Failed => violation
+                .symptoms
+                .iter()
+                .filter_map(|s| s.table.clone())
+                .collect(),
+            _ => finding.tables().iter().map(ToString::to_string).collect(),
+        };
+        let check = violation
+            .blame
+            .first()
+            .and_then(|pair| violation.schedule.events.get(pair.check.event));
         Occurrence {
-            finding: finding.unwrap_or_else(|| finding::Finding::of(FindingKind::Failed)),
+            finding,
+            site: Site::of(violation),
+            checker: check.and_then(|event| {
+                REQUESTS
+                    .iter()
+                    .position(|label| *label == process(&event.actor))
+            }),
+            is_checked_table_wrong: wrong_tables
+                .iter()
+                .any(|table| is_checked(violation, table, dialect)),
+            message: crate::finding::message(violation),
             blame: violation.blame.clone(),
             detail: violation.detail.clone(),
             answers: violation.answers.clone(),
@@ -233,8 +277,34 @@ impl Occurrence {
         }
     }
 
-    /// Returns the identity of the finding to which it belongs.
-    pub fn identity(&self, race: &Race) -> Identity {
+    /// Returns the level of the finding to which it belongs.
+    pub fn level(&self) -> Level {
+        match self.site.owner {
+            Owner::Project(_) | Owner::Unknown => Level::Error,
+            Owner::Library(_) => Level::Note,
+        }
+    }
+
+    /// Returns whether it is an error that neither a comment nor the baseline accepts.
+    pub fn is_new_error(&self) -> bool {
+        self.level() == Level::Error && self.report.is_some()
+    }
+
+    /// Returns the key of the finding to which it belongs.
+    pub fn key(&self, race: &Race) -> FindingKey {
+        let rule = self.site.rule;
+        match &self.site.owner {
+            Owner::Project(frame) => FindingKey::Line(frame.path.clone(), frame.line, rule),
+            Owner::Library(_) => FindingKey::Library,
+            // The route that makes the check has the bug, whichever other request exposes it.
+            Owner::Unknown => match self.checker.and_then(|at| race.routes.get(at)) {
+                Some(route) => FindingKey::Routes([route.clone()].into(), rule),
+                None => FindingKey::Routes(race.routes.iter().cloned().collect(), rule),
+            },
+        }
+    }
+
+    fn identity(&self, race: &Race) -> Identity {
         let mut missed = self.blame.iter().flat_map(|blame| &blame.interference);
         let is_phantom = missed.any(|change| change.kind == ChangeKind::Insert);
         match blame::Identity::of(&self.blame) {
@@ -243,8 +313,34 @@ impl Occurrence {
         }
     }
 
-    /// Returns the line of a baseline that accepts it.
-    pub fn entry(&self, race: &Race) -> Entry {
-        Entry::new(&self.finding, &self.blame, &race.routes)
+    /// Returns whether a comment or the baseline accepts it.
+    pub fn is_accepted(&self, race: &Race, policy: &Policy) -> bool {
+        self.is_line_accepted(policy) || policy.accepts(&self.race_entry(race))
     }
+
+    fn is_line_accepted(&self, policy: &Policy) -> bool {
+        self.site.is_ignored() || policy.accepts_line(&self.site)
+    }
+
+    /// Returns the entry of a baseline that accepts this race alone, with this outcome.
+    fn race_entry(&self, race: &Race) -> Entry {
+        Entry::of_race(&self.finding, &self.blame, &race.routes)
+    }
+}
+
+/// Returns whether a check outside the libraries has read a table. If no check is known, returns whether any
+/// statement has.
+fn is_checked(violation: &Violation, table: &str, dialect: Dialect) -> bool {
+    if violation.has_cause() {
+        let checks = violation.blame.iter().map(|pair| &pair.check);
+        return checks
+            .filter(|check| !matches!(Owner::of(check, &violation.stacks), Owner::Library(_)))
+            .any(|check| check.table.as_deref() == Some(table));
+    }
+    let events = violation.schedule.events.iter();
+    events
+        .filter_map(|event| event.statement.as_ref())
+        .flat_map(|sent| Statement::batch(&sent.sql, dialect))
+        .flat_map(|statement| statement.searched_tables())
+        .any(|name| name.matches(table))
 }

@@ -4,227 +4,110 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anstyle::Style;
-use rowlock_model::finding::{FindingKind, Subject};
 
+use super::describe::{self, some_of};
 use super::findings::{cut, skip};
-use super::{Finding, Findings, Occurrence, RaceReport, Reason, ScanReport, calls};
-use crate::blame::{self, BlameView};
-use crate::brief;
-use crate::check::detail::{embedded, paragraph};
-use crate::layout::{pluralize, with_separators};
+use super::{Finding, Findings, Level, Occurrence, RaceReport, Reason, ScanReport};
+use crate::check::detail::paragraph;
+use crate::layout::{padding, pluralize, width, with_separators};
 use crate::policy::FailOn;
 use crate::status::Status;
 use crate::style::paint;
 use crate::terminal::RenderOptions;
 
-/// The most routes that a list names, unless the mode is verbose.
-const ROUTES_SHOWN: usize = 3;
-/// The most reasons that are listed for skipped races, and for those cut short, likewise.
+/// The number of errors that are printed with their source lines. The index lists all.
+const ERRORS_SHOWN: usize = 3;
+/// The number of errors that must differ only in one table for the report to suggest that it is a log.
+const ERRORS_IN_A_LOG: usize = 3;
+/// The most reasons that are listed for skipped races, and for those cut short, unless the mode is verbose.
 const REASONS_SHOWN: usize = 8;
 
 const CHECK_TRAFFIC: &str =
     "Check the credentials that the requests carry, and the rows that they need";
 
-/// Renders the new findings and the summary. In verbose mode, the accepted ones are listed too.
+/// Renders the first errors and the [`summary`]. In verbose mode, it renders every new finding in its long
+/// form instead, and lists the accepted ones.
 pub fn render(findings: &Findings<'_>, options: &RenderOptions) -> String {
-    let mut out = String::new();
-    for (number, finding) in (1..).zip(&findings.new) {
-        let status = FailOn::Error.status(Some(&finding.occurrence.finding));
-        let title = title(finding);
-        let headline = match status {
-            Status::Review => format!("{number}. [{}] {title}", status.word()),
-            _ => format!("{number}. {title}"),
-        };
-        out += &(paragraph(&headline, status.style(&options.palette), options) + "\n");
-        out += &(body(finding, options) + "\n");
-    }
-    if options.verbose && !findings.accepted.is_empty() {
-        out += &(paint(options.palette.strong, "In the baseline:") + "\n");
-        for finding in &findings.accepted {
-            let line = format!("  {}: {}", finding.headline(), detail(finding));
-            out += &(paragraph(&line, Style::new(), options) + "\n");
-        }
-        out.push('\n');
-    }
-    out + &summary(findings, options)
-}
-
-/// Renders the notice of an occurrence that is printed at once, while the scan goes on.
-pub fn notice(race: &RaceReport, occurrence: &Occurrence, options: &RenderOptions) -> String {
-    let finding = Finding {
-        race,
-        occurrence,
-        others: Vec::new(),
-        status: FailOn::Error.status(Some(&occurrence.finding)),
-    };
-    let headline = match finding.status {
-        Status::Review => format!("Found, for review: {}", finding.headline()),
-        _ => format!("Found: {}", finding.headline()),
-    };
-    let lines = [
-        paragraph(&headline, finding.status.style(&options.palette), options),
-        paragraph(&format!("  {}", detail(&finding)), Style::new(), options),
-        format!("  test: {}", race.race.test),
-    ];
-    lines.join("\n")
-}
-
-/// Renders the counts and the verdict. Each line ends with a newline.
-pub fn summary(findings: &Findings<'_>, options: &RenderOptions) -> String {
-    let counts = counts(findings, options.verbose).into_iter();
-    let counts = counts.map(|line| paragraph(&line, Style::new(), options) + "\n");
-    let style = findings.status().style(&options.palette);
-    counts.collect::<String>() + "\n" + &paragraph(&verdict(findings), style, options) + "\n"
-}
-
-/// Renders a finding without its headline and without color, for embedding in another format.
-pub(super) fn plain(finding: &Finding<'_>) -> String {
-    body(finding, &embedded()).trim_end().to_owned()
-}
-
-/// Returns the kind and the routes of a finding.
-pub(super) fn title(finding: &Finding<'_>) -> String {
-    format!("{}, in {}", finding.kind(), finding.race.race.name())
-}
-
-fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
-    let race = &finding.race.race;
-    let occurrence = finding.occurrence;
-    let palette = &options.palette;
-    let line = |text: &str, style: Style| paragraph(&format!("  {text}"), style, options) + "\n";
-    let mut out = line(&answers(finding), Style::new());
-    out.extend(difference(finding).map(|text| line(&text, palette.strong)));
-    if let Some(violation) = finding.violation() {
-        let mut steps = brief::blame::render(violation, &BlameView::all(violation), options);
-        if options.verbose {
-            steps += &brief::all_steps(violation, options);
-        }
-        if !steps.is_empty() {
-            out += &format!("\n{steps}");
-        }
-    }
-    if occurrence.blame.is_empty() && cut(finding.race).is_some() {
-        let text = "Its lines are unknown. The race was cut short, so repeating it may find them.";
-        out += &line(text, Style::new());
-    }
-    if let Some(fixes) = occurrence.report.as_ref().and_then(|r| r.fixes.as_ref()) {
-        let width = options.width.saturating_sub(2);
-        let text = fixes.text(&RenderOptions { width, ..*options });
-        out.extend(text.lines().map(|line| format!("  {line}\n")));
-    }
-    if let Some((text, status)) = finding.confirmation() {
-        out += &line(&text, status.style(palette));
-    }
-    for text in others(finding, options.verbose) {
-        out += &line(&text, Style::new());
-    }
-    if let Some(text) = tolerance(finding) {
-        out += &line(text, Style::new());
-    } else if finding.status == Status::Review {
-        let entries = finding.entries();
-        let shown = if options.verbose {
-            entries.len()
-        } else {
-            ROUTES_SHOWN
-        };
-        out += &line(
-            "If this is harmless, accept it in the baseline:",
-            Style::new(),
+    let mut blocks = Vec::new();
+    if options.verbose {
+        blocks.extend(
+            findings
+                .new
+                .iter()
+                .map(|finding| describe::long_form(finding, options)),
         );
-        for entry in entries.iter().take(shown) {
-            out += &format!("    {entry}\n");
+        if !findings.accepted.is_empty() {
+            let heading = paint(options.palette.strong, "Accepted:");
+            blocks.push(heading + "\n" + &index(&findings.accepted, options));
         }
-        if entries.len() > shown {
-            out += &format!("    and {} more; -v lists them\n", entries.len() - shown);
-        }
-    }
-    // Names and commands are never wrapped, so that they can be copied.
-    out += &format!("  test: {}\n", race.test);
-    out + &format!("  repeat it: {}\n", paint(palette.strong, &race.command))
-}
-
-/// Says that a finding does not fail the scan, if so.
-pub(super) fn tolerance(finding: &Finding<'_>) -> Option<&'static str> {
-    let text = "This does not fail the scan; with --fail-on error, every finding does.";
-    finding.status.is_success().then_some(text)
-}
-
-/// Says how the race came about, what the requests got under the labels that they have in a
-/// counterexample, and what they get in the closest serial run.
-pub(super) fn answers(finding: &Finding<'_>) -> String {
-    let race = &finding.race.race;
-    let answers = &finding.occurrence.answers;
-    let serial = finding.violation().map_or(&[][..], |v| &v.serial_answers);
-    let is_success = |answer: &String| answer.starts_with(['2', '3']);
-    let have_succeeded = answers.len() == 2 && answers.iter().all(is_success);
-    let mut sentences = race.basis.explanations(have_succeeded);
-    if race.basis.has_call() {
-        sentences.push(calls::answers(race, answers, serial));
-    } else if race.basis.has_rival() {
-        // It is not sent twice, although there is only one route.
-        let routes = [&race.routes[..], &race.routes[..]].concat();
-        sentences.extend(blame::answers(&routes, answers, serial));
     } else {
-        sentences.extend(blame::answers(&race.routes, answers, serial));
+        let errors = findings.of_level(Level::Error).take(ERRORS_SHOWN);
+        blocks.extend(errors.map(|error| describe::short_form(error, options)));
     }
-    sentences.join(" ")
+    blocks.push(summary(findings, options));
+    blocks.join("\n")
 }
 
-/// Returns whether only a status differs, which for a call is Rowlock's own code for its result.
-fn is_result_of_call(finding: &Finding<'_>) -> bool {
-    let subjects = &finding.occurrence.finding.subjects;
-    finding.race.race.basis.has_call() && subjects.iter().eq([&Subject::Status])
+/// Renders the line of the index that announces an error while the scan goes on. It has no number yet.
+pub fn notice(race: &RaceReport, occurrence: &Occurrence) -> String {
+    let finding = Finding::new(vec![(race, occurrence)], FailOn::Error);
+    let columns = finding.iter().flat_map(describe::columns);
+    format!("Found: {}", Vec::from_iter(columns).join("  "))
 }
 
-/// Describes a finding in one sentence, for a place that does not show its [`answers`].
-pub(super) fn detail(finding: &Finding<'_>) -> String {
-    if is_result_of_call(finding) {
-        answers(finding)
-    } else {
-        finding.occurrence.detail.clone()
-    }
-}
-
-/// Says how the outcome differs from that of a serial run, unless the [`answers`] say everything.
-pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
-    let occurrence = finding.occurrence;
-    let has_status = occurrence.finding.subjects.contains(&Subject::Status);
-    let mut text = occurrence.detail.clone() + ".";
-    match occurrence.finding.kind {
-        _ if is_result_of_call(finding) => return None,
-        FindingKind::Error if has_status && occurrence.answers.len() == 2 => return None,
-        // The answers have named the request that failed, and its route follows the label.
-        FindingKind::Error | FindingKind::Failed => {
-            let mut labels = ["request-1: ", "request-2: "].into_iter();
-            let rest = labels.find_map(|label| text.strip_prefix(label));
-            return Some(rest.unwrap_or(&text).to_owned());
-        }
-        // These begin with the label of a request.
-        FindingKind::Stuck | FindingKind::Leak => {}
-        _ => text
-            .get_mut(..1)
+/// Renders what the scan has left out, the index of the new findings, and the verdict. The index is near
+/// the end, because a terminal shows that part. Each line ends with a newline.
+pub fn summary(findings: &Findings<'_>, options: &RenderOptions) -> String {
+    let line = |text: String| paragraph(&text, Style::new(), options) + "\n";
+    let style = findings.status().style(&options.palette);
+    let mut blocks = vec![
+        counts(findings, options.verbose)
             .into_iter()
-            .for_each(str::make_ascii_uppercase),
-    }
-    Some(text)
+            .map(line)
+            .collect(),
+        index(&findings.new, options) + &String::from_iter(log_hints(findings).map(line)),
+        line(raced(findings)) + &paragraph(&verdict(findings), style, options) + "\n",
+    ];
+    blocks.retain(|block| !block.is_empty());
+    blocks.join("\n")
 }
 
-/// Describes what the other occurrences of a finding add.
-pub(super) fn others(finding: &Finding<'_>, is_verbose: bool) -> Vec<String> {
-    let races = finding.other_races();
-    let subjects = finding.other_subjects();
-    let races = (!races.is_empty()).then(|| format!("also in: {}", some_of(&races, is_verbose)));
-    let subjects = (!subjects.is_empty()).then(|| format!("also affects: {}", subjects.join(", ")));
-    races.into_iter().chain(subjects).collect()
+/// Renders one line for each finding, in aligned columns. The lines are not wrapped, so that `grep` and
+/// editors find a whole finding.
+fn index(findings: &[Finding<'_>], options: &RenderOptions) -> String {
+    let (notes, errors): (Vec<_>, Vec<_>) = findings
+        .iter()
+        .partition(|finding| finding.level() == Level::Note);
+    let rows = Vec::from_iter(errors.iter().map(|error| describe::columns(error)));
+    let [position_width, rule_width] =
+        [0, 1].map(|at| rows.iter().map(|row| width(&row[at])).max().unwrap_or(0));
+    let digits = errors.len().to_string().len();
+    let mut out = String::new();
+    for (error, [position, rule, message]) in errors.iter().zip(&rows) {
+        let number = error
+            .number
+            .map_or(String::new(), |number| number.to_string());
+        let gap = padding(position, position_width);
+        let position = paint(options.palette.strong, position);
+        out += &format!("{number:>digits$} {position}{gap}  {rule:rule_width$}  {message}\n");
+    }
+    out.extend(notes.into_iter().map(|note| describe::title(note) + "\n"));
+    out
 }
 
-fn some_of(names: &[String], is_verbose: bool) -> String {
-    match names.split_at_checked(ROUTES_SHOWN) {
-        Some((shown, rest @ [_, _, ..])) if !is_verbose => {
-            format!("{}; and {} more", shown.join("; "), rest.len())
-        }
-        _ => names.join("; "),
+/// Suggests ignoring each table that is the only difference in several errors.
+pub(super) fn log_hints(findings: &Findings<'_>) -> impl Iterator<Item = String> {
+    let mut errors: BTreeMap<&str, usize> = BTreeMap::new();
+    for table in findings
+        .of_level(Level::Error)
+        .filter_map(Finding::sole_table)
+    {
+        *errors.entry(table).or_default() += 1;
     }
+    errors.retain(|_, count| *count >= ERRORS_IN_A_LOG);
+    errors
+        .into_keys()
+        .map(|table| format!("If `{table}` is a log, add it to `ignore`."))
 }
 
 fn number(count: usize) -> String {
@@ -232,7 +115,7 @@ fn number(count: usize) -> String {
 }
 
 /// Returns the line that says how much of the application has been raced.
-fn raced(findings: &Findings<'_>) -> String {
+pub(super) fn raced(findings: &Findings<'_>) -> String {
     let (raced, all) = findings.raced_requests();
     let pairs = findings.raced().filter(|race| race.race.routes.len() > 1);
     let requests = match all {
@@ -255,7 +138,7 @@ fn raced(findings: &Findings<'_>) -> String {
     let mut parts = Vec::new();
     if all > 0 || calls == 0 {
         let [raced, all] = [raced, all].map(number);
-        parts.push(format!("{raced} of {all} distinct {requests}"));
+        parts.push(format!("{raced} of {all} {requests}"));
     }
     if calls > 0 {
         let calls = pluralize(calls as u64, "direct call");
@@ -277,7 +160,7 @@ fn raced(findings: &Findings<'_>) -> String {
         parts.push(format!("{} {words}", number(count)));
     }
     format!(
-        "Raced: {}, and {}{unrecorded}",
+        "Raced {}, and {}{unrecorded}.",
         parts.join(", "),
         pluralize(pairs.count() as u64, "pair"),
     )
@@ -308,10 +191,14 @@ fn cost(scan: &ScanReport) -> String {
     line
 }
 
-/// Returns the lines that count what was raced and what was not. Details are indented.
+/// Returns the lines that count what was recorded, and what was not raced. Details are indented.
 pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     let scan = findings.scan;
-    let mut lines = vec![raced(findings), recorded(scan), cost(scan)];
+    let mut lines = Vec::new();
+    // These help to judge a scan that has found nothing, and would only distract from errors.
+    if is_verbose || findings.of_level(Level::Error).next().is_none() {
+        lines.extend([recorded(scan), cost(scan)]);
+    }
     if let Some(problem) = &scan.problem {
         let text = format!("Requests may be missing: {problem}");
         lines.extend(text.lines().map(str::to_owned));
@@ -343,16 +230,11 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     lines.extend(list(("Skipped", " with a direct call"), &calls, skip));
     lines.extend(list(("Cut short", ""), &all, cut));
     lines.extend(scan.notes.iter().cloned());
-    if !findings.accepted.is_empty() || findings.unmatched > 0 {
-        let unmatched = match findings.unmatched {
-            0 => String::new(),
-            count => format!(
-                "; {} matched nothing in this scan",
-                pluralize(count as u64, "line")
-            ),
-        };
-        let accepted = pluralize(findings.accepted.len() as u64, "finding");
-        lines.push(format!("Baseline: {accepted} accepted{unmatched}"));
+    if findings.unmatched > 0 {
+        let unmatched = pluralize(findings.unmatched as u64, "line");
+        lines.push(format!(
+            "Baseline: {unmatched} matched nothing in this scan"
+        ));
     }
     lines
 }
@@ -418,17 +300,22 @@ fn reasons(
 pub(super) fn verdict(findings: &Findings<'_>) -> String {
     let has_baseline = !findings.accepted.is_empty() || findings.unmatched > 0;
     let new = if has_baseline { "new " } else { "" };
-    let listed = count_new(findings, new);
-    let new = if listed.is_empty() { new } else { "other " };
+    let listed = count_findings(findings);
+    let new = if findings.new.is_empty() {
+        new
+    } else {
+        "other "
+    };
     let caveat = match (findings.is_interrupted, &findings.scan.problem) {
         (true, _) => "The scan was interrupted. ",
         (false, Some(_)) => "The recording is incomplete. ",
         (false, None) => "",
     };
     let result = match findings.status() {
-        Status::Fail | Status::Review => "To accept what you will not fix, use --update-baseline \
-             (with pytest, --rowlock-update-baseline)."
-            .to_owned(),
+        Status::Fail | Status::Review => format!(
+            "Details: {0} show N. Accept: {0} accept{1} [N...]",
+            findings.program, findings.accept_options
+        ),
         _ if findings.raced().next().is_none() => format!("Nothing was raced: {}.", hint(findings)),
         Status::Inconclusive if findings.has_only_failures() => format!(
             "There is no {new}finding, but no request that writes has succeeded. {CHECK_TRAFFIC}."
@@ -452,20 +339,24 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
     format!("{caveat}{listed}{result}")
 }
 
-/// Counts the new findings by status, in a sentence that a space follows. It is empty if there are none.
-fn count_new(findings: &Findings<'_>, adjective: &str) -> String {
-    if findings.new.is_empty() {
+/// Counts the findings in a sentence that a space follows, such as `4 errors, 1 accepted. `. The result is
+/// empty if there are none.
+fn count_findings(findings: &Findings<'_>) -> String {
+    if findings.new.is_empty() && findings.accepted.is_empty() {
         return String::new();
     }
-    let words = |finding: &Finding<'_>| match finding.status {
-        Status::Fail => "violated",
-        Status::Review => "for review",
-        _ => "listed without failing",
-    };
-    let groups = findings.new.chunk_by(|a, b| a.status == b.status);
-    let groups = groups.map(|same| format!("{} {}", same.len(), words(&same[0])));
-    let all = pluralize(findings.new.len() as u64, &format!("{adjective}finding"));
-    format!("{all}: {}. ", Vec::from_iter(groups).join(", "))
+    let errors = || findings.of_level(Level::Error);
+    let mut text = pluralize(errors().count() as u64, "error");
+    if let tolerated @ 1.. = errors().filter(|error| error.status.is_success()).count() {
+        text += &format!(" ({} not failing, because of --fail-on)", number(tolerated));
+    }
+    if !findings.accepted.is_empty() {
+        text += &format!(", {} accepted", number(findings.accepted.len()));
+    }
+    if errors().next().is_none() && !findings.new.is_empty() {
+        text += &format!(", 1 note (details: {} show note)", findings.program);
+    }
+    text + ". "
 }
 
 /// Returns the words that say what a scan without findings has covered.

@@ -126,7 +126,10 @@ pub(super) fn report(
             let accepted = result.accepted.iter();
             accepted.filter_map(|violation| result.entry(violation))
         });
-        added = Some(Baseline::update(&config.baseline, entries)?);
+        added = Some(Baseline::update(
+            &config.baseline,
+            entries.map(|entry| (entry, None)),
+        )?);
     }
     reporter.finish(&report, exit)?;
     if let Some(count) = added {

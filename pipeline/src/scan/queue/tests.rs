@@ -4,6 +4,7 @@ use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_real::search::{RacedRequest, RecordedRequest};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::scan::Occurrence;
+use rowlock_reports::site::Site;
 
 use super::super::ScanOptions;
 use super::super::capture::Handler;
@@ -71,6 +72,10 @@ pub(crate) fn occurrence(kind: FindingKind) -> Occurrence {
     Occurrence {
         finding: Finding::of(kind),
         blame: Vec::new(),
+        site: Site::new(kind, &[], &Default::default()),
+        checker: None,
+        is_checked_table_wrong: false,
+        message: String::new(),
         detail: String::new(),
         answers: Vec::new(),
         report: Some(CaseReport::new(case)),

@@ -27,7 +27,7 @@ _FOR_REVIEW = 6
 _VERDICTS = {
     _FOUND_RACES: "has found new races",
     _INCONCLUSIVE: "is inconclusive",
-    _FOR_REVIEW: "has new findings for review",
+    _FOR_REVIEW: "has found new races",
 }
 
 # Bound here, since tests replace the attributes of modules.

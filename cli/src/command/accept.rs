@@ -1,0 +1,63 @@
+//! `rowlock accept`: adds the errors of an earlier scan to the baseline.
+
+use std::path::PathBuf;
+
+use rowlock_pipeline::baseline::Baseline;
+use rowlock_pipeline::report::scan::Level;
+use rowlock_pipeline::run::Failure;
+use rowlock_pipeline::settings::Settings;
+
+use crate::exit::Exit;
+use crate::output::Output;
+use crate::selection::Selection;
+
+/// Add the errors of the last scan to the baseline, so that they no longer fail
+///
+/// Reads the report that the scan has saved in .rowlock/, and runs nothing. To record that a race is
+/// harmless, put the comment `rowlock: ignore[RULE] REASON` on its line instead.
+#[derive(Debug, clap::Args)]
+#[command(
+    override_usage = "rowlock accept [OPTIONS] [REPORT] [N]...",
+    after_help = "\
+Examples:
+  rowlock accept
+  rowlock accept 2 5
+  rowlock accept report-from-ci.json"
+)]
+pub(crate) struct Args {
+    /// Numbers of the errors to accept [default: all], and a report that `--format json` has written
+    /// [default: that of the last scan]
+    #[arg(value_name = "REPORT|N")]
+    selection: Vec<PathBuf>,
+    /// File of the accepted findings [default: that of the settings, or rowlock-baseline.txt]
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
+}
+
+/// Adds the selected errors. The baseline is not changed if an argument is wrong.
+pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    let selection = Selection::new(&args.selection);
+    if selection.has_note {
+        let message = "the note never fails a scan, so it need not be accepted";
+        return Err(Failure::Usage(message.to_owned()));
+    }
+    let (report, project) = selection.read()?;
+    let findings: Result<Vec<_>, String> = match &selection.numbers[..] {
+        [] => Ok(report.of_level(Level::Error).collect()),
+        numbers => numbers.iter().map(|&n| report.numbered(n)).collect(),
+    };
+    let mut entries = Vec::new();
+    for finding in findings.map_err(Failure::Usage)? {
+        let own = finding.entries().map_err(Failure::Usage)?;
+        entries.extend(own.into_iter().map(|entry| (entry, finding.file())));
+    }
+    if entries.is_empty() {
+        output.line("The scan had no errors to accept")?;
+        return Ok(Exit::Passed);
+    }
+    let named = args.baseline.or(Settings::read(&project)?.baseline);
+    let path = named.unwrap_or_else(|| project.join(Baseline::FILE));
+    let added = Baseline::update(&path, entries)?;
+    output.baseline_update(&path, added, true)?;
+    Ok(Exit::Passed)
+}

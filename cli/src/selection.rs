@@ -1,0 +1,48 @@
+//! The arguments with which `rowlock show` and `rowlock accept` select findings of an earlier scan.
+
+use std::path::PathBuf;
+
+use rowlock_pipeline::last_scan;
+use rowlock_pipeline::report::scan::saved::SavedReport;
+use rowlock_pipeline::run::Failure;
+
+/// Arguments such as `1 3`, `note` or `ci.json 2`.
+#[derive(Debug, Default)]
+pub(crate) struct Selection {
+    /// The numbers of findings in the index.
+    pub(crate) numbers: Vec<usize>,
+    /// Whether the note on the races in libraries is selected.
+    pub(crate) has_note: bool,
+    files: Vec<PathBuf>,
+}
+
+impl Selection {
+    /// Sorts the arguments. A file whose name is a number can be given as `./1`.
+    pub(crate) fn new(arguments: &[PathBuf]) -> Selection {
+        let mut selection = Selection::default();
+        for argument in arguments {
+            let word = argument.to_string_lossy();
+            match word.parse() {
+                Ok(number) => selection.numbers.push(number),
+                Err(_) if word == "note" => selection.has_note = true,
+                Err(_) => selection.files.push(argument.clone()),
+            }
+        }
+        selection
+    }
+
+    /// Reads the named report, or else that of the last scan. Also returns the directory of the project,
+    /// which is empty for the working directory.
+    pub(crate) fn read(&self) -> Result<(SavedReport, PathBuf), Failure> {
+        match &self.files[..] {
+            [] => {
+                let project = last_scan::find_project()?;
+                Ok((last_scan::read(&last_scan::path(&project))?, project))
+            }
+            [file] => Ok((last_scan::read(file)?, PathBuf::new())),
+            _ => Err(Failure::Usage(
+                "expected the numbers of findings, and at most one JSON report".to_owned(),
+            )),
+        }
+    }
+}

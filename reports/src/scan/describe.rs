@@ -1,0 +1,309 @@
+//! One finding of a scan as text: its line of the index, its source excerpt, and its long form.
+
+use anstyle::Style;
+use rowlock_model::finding::{FindingKind, Subject};
+
+use super::findings::cut;
+use super::{Finding, Level, REQUESTS, calls};
+use crate::blame::{self, BlameView};
+use crate::brief;
+use crate::check::detail::paragraph;
+use crate::excerpt::Excerpt;
+use crate::layout::pluralize;
+use crate::status::Status;
+use crate::style::paint;
+use crate::terminal::RenderOptions;
+
+/// The most routes that a list names, unless the mode is verbose.
+const ROUTES_SHOWN: usize = 3;
+
+/// Returns the first line of a finding, such as `error[check-then-insert]: shop_order has 1 row too many`.
+pub(super) fn title(finding: &Finding<'_>) -> String {
+    let level = finding.level().name();
+    match finding.rule() {
+        Some(rule) => format!("{level}[{rule}]: {}", message(finding)),
+        None => format!("{level}: {}", message(finding)),
+    }
+}
+
+/// Names one difference from the serial runs. For the note, it counts the races instead.
+pub(super) fn message(finding: &Finding<'_>) -> String {
+    match finding.level() {
+        Level::Error => race_message(finding),
+        Level::Note => note_message(finding),
+    }
+}
+
+fn race_message(finding: &Finding<'_>) -> String {
+    let occurrence = finding.occurrence;
+    let race = &finding.race.race;
+    if race.basis.has_call() {
+        let endings = calls::endings(race, &occurrence.answers);
+        let endings = endings.filter(|_| is_result_of_call(finding));
+        return endings.unwrap_or_else(|| occurrence.message.clone());
+    }
+    let failure = occurrence
+        .answers
+        .iter()
+        .find(|answer| answer.starts_with('5'));
+    match (occurrence.finding.kind, failure) {
+        (FindingKind::Error | FindingKind::Failed, Some(status)) => {
+            format!("{status}: {}", occurrence.message)
+        }
+        _ => occurrence.message.clone(),
+    }
+}
+
+fn note_message(note: &Finding<'_>) -> String {
+    let count = note.distinct_races().len();
+    let verb = if count == 1 { "lies" } else { "lie" };
+    let code = match Vec::from_iter(note.libraries()).join(", ") {
+        names if names.is_empty() => "library code".to_owned(),
+        names => format!("the code of {names}"),
+    };
+    let tables = match Vec::from_iter(note.tables())[..] {
+        [] => String::new(),
+        [only] => format!(", on {only}"),
+        [first, ref rest @ ..] => {
+            format!(
+                ", on {first} and {}",
+                pluralize(rest.len() as u64, "more table")
+            )
+        }
+    };
+    format!(
+        "{} {verb} entirely in {code}{tables}",
+        pluralize(count as u64, "race")
+    )
+}
+
+/// Returns the reported line as `path:line`, or the routes if the line is unknown.
+pub(super) fn position(finding: &Finding<'_>) -> String {
+    let line = finding.line();
+    line.map_or_else(|| finding.race.race.name(), ToString::to_string)
+}
+
+/// Returns the columns of a finding in the index: its position, its rule and its message.
+pub(super) fn columns(finding: &Finding<'_>) -> [String; 3] {
+    let mut message = race_message(finding);
+    if let routes @ 2.. = finding.routes().len() {
+        message += &format!(" ({routes} routes)");
+    }
+    [
+        position(finding),
+        finding.occurrence.site.rule.to_string(),
+        message,
+    ]
+}
+
+/// Renders an error with its source lines, or the note with a line for each of its races. Each line ends
+/// with a newline.
+pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> String {
+    if finding.level() == Level::Note {
+        let races = library_races(finding).map(|line| format!("  {line}\n"));
+        return title(finding) + "\n" + &String::from_iter(races);
+    }
+    let site = &finding.occurrence.site;
+    let mut notes = vec![short_answers(finding)];
+    notes.extend(basis(finding));
+    notes.extend(others(finding, options.verbose));
+    notes.extend(short_fix(finding));
+    let doubt = finding
+        .confirmation()
+        .filter(|(_, status)| *status != Status::Pass);
+    notes.extend(doubt.map(|(text, _)| text));
+    notes.extend(caveats(finding));
+    notes.extend(
+        site.ignore_comment()
+            .map(|comment| format!("if harmless: {comment}")),
+    );
+    let excerpt = Excerpt {
+        level: finding.level().name(),
+        site,
+        message: message(finding),
+        violation: finding.violation(),
+        notes,
+    };
+    excerpt.render(options)
+}
+
+/// Describes each race of the note in one line.
+pub(super) fn library_races(note: &Finding<'_>) -> impl Iterator<Item = String> {
+    note.distinct_races()
+        .into_iter()
+        .map(|race| columns(&race).join("  "))
+}
+
+/// Says what the requests get at once and in turns, as in `POST /buy, twice at once: 201 and 201. In turns:
+/// 201 and 409.`
+fn short_answers(finding: &Finding<'_>) -> String {
+    let race = &finding.race.race;
+    let answers = &finding.occurrence.answers;
+    let serial = finding.serial_answers();
+    if race.basis.has_call() {
+        return format!("{}: {}", race.name(), calls::answers(race, answers, serial));
+    }
+    let is_copy = race.routes.len() == 1 && !race.basis.has_rival();
+    let times = if is_copy { " twice" } else { "" };
+    blame::short_answers(&format!("{},{times} at once", race.name()), answers, serial)
+}
+
+/// Returns the checked fix with its details, or else the advice in one sentence.
+fn short_fix(finding: &Finding<'_>) -> Option<String> {
+    let advice = finding.fixes()?.advice()?;
+    let label = advice.label();
+    if !advice.is_checked {
+        return Some(format!("{label}, not checked: {}", advice.sentence));
+    }
+    let server = String::from_iter(finding.race.server.iter().map(|name| format!(" on {name}")));
+    let details = String::from_iter(advice.details.iter().map(|line| format!("\n{line}")));
+    Some(format!(
+        "{label}, checked{server}: {}{details}",
+        advice.sentence
+    ))
+}
+
+/// Renders a finding with its SQL, its test and the command that repeats it, as `rowlock show` prints it.
+/// Each line ends with a newline.
+pub(super) fn long_form(finding: &Finding<'_>, options: &RenderOptions) -> String {
+    let races = match finding.level() {
+        Level::Error => vec![finding.clone()],
+        Level::Note => finding.distinct_races(),
+    };
+    let bodies = Vec::from_iter(races.iter().map(|race| body(race, options)));
+    paragraph(&title(finding), options.palette.strong, options) + "\n" + &bodies.join("\n")
+}
+
+/// Returns the sentences that say why a finding has no source line, and that it does not fail the scan.
+pub(super) fn caveats(finding: &Finding<'_>) -> impl Iterator<Item = String> {
+    let is_unfinished = finding.occurrence.blame.is_empty() && cut(finding.race).is_some();
+    let is_tolerated = finding.level() == Level::Error && finding.status.is_success();
+    let sentences = [
+        is_unfinished.then_some(
+            "Its lines are unknown. The race was cut short, so repeating it may find them.",
+        ),
+        is_tolerated.then_some("This does not fail the scan, because of --fail-on violated."),
+    ];
+    sentences.into_iter().flatten().map(str::to_owned)
+}
+
+/// Returns a sentence for each thing that the scan has done to bring the race about, and that no test does.
+fn basis(finding: &Finding<'_>) -> Vec<String> {
+    let answers = &finding.occurrence.answers;
+    let is_success = |answer: &String| answer.starts_with(['2', '3']);
+    let have_succeeded = answers.len() == 2 && answers.iter().all(is_success);
+    finding.race.race.basis.explanations(have_succeeded)
+}
+
+fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
+    let race = &finding.race.race;
+    let palette = &options.palette;
+    let line = |text: &str, style: Style| paragraph(&format!("  {text}"), style, options) + "\n";
+    let mut out = line(&finding.headline(), palette.strong);
+    out += &line(&answers(finding), Style::new());
+    out.extend(difference(finding).map(|text| line(&text, palette.strong)));
+    if let Some(violation) = finding.violation() {
+        let mut steps = brief::blame::render(violation, &BlameView::all(violation), options);
+        if options.verbose {
+            steps += &brief::all_steps(violation, options);
+        }
+        if !steps.is_empty() {
+            out += &format!("\n{steps}");
+        }
+    }
+    if let Some(fixes) = finding.fixes() {
+        let width = options.width.saturating_sub(2);
+        let text = fixes.text(&RenderOptions { width, ..*options });
+        out.extend(text.lines().map(|line| format!("  {line}\n")));
+    }
+    if let Some((text, status)) = finding.confirmation() {
+        out += &line(&text, status.style(palette));
+    }
+    for text in others(finding, true).into_iter().chain(caveats(finding)) {
+        out += &line(&text, Style::new());
+    }
+    let comment = finding.occurrence.site.ignore_comment();
+    if let Some((frame, comment)) = finding.line().zip(comment) {
+        out += &format!("  if harmless, at {frame}: {comment}\n");
+    }
+    // Names and commands are never wrapped, so that they can be copied.
+    out += &format!("  test: {}\n", race.test);
+    out + &format!("  repeat it: {}\n", paint(palette.strong, &race.command))
+}
+
+/// Says how the race came about, what the requests got under the labels that they have in a
+/// counterexample, and what they get in the closest serial run.
+pub(super) fn answers(finding: &Finding<'_>) -> String {
+    let race = &finding.race.race;
+    let answers = &finding.occurrence.answers;
+    let serial = finding.serial_answers();
+    let mut sentences = basis(finding);
+    if race.basis.has_call() {
+        sentences.push(calls::answers(race, answers, serial));
+    } else if race.basis.has_rival() {
+        // It is not sent twice, although there is only one route.
+        let routes = [&race.routes[..], &race.routes[..]].concat();
+        sentences.extend(blame::answers(&routes, answers, serial));
+    } else {
+        sentences.extend(blame::answers(&race.routes, answers, serial));
+    }
+    sentences.join(" ")
+}
+
+/// Returns whether only a status differs, which for a call is Rowlock's own code for its result.
+fn is_result_of_call(finding: &Finding<'_>) -> bool {
+    let subjects = &finding.occurrence.finding.subjects;
+    finding.race.race.basis.has_call() && subjects.iter().eq([&Subject::Status])
+}
+
+/// Describes a finding in one sentence, for a place that does not show its [`answers`].
+pub(super) fn detail(finding: &Finding<'_>) -> String {
+    if is_result_of_call(finding) {
+        answers(finding)
+    } else {
+        finding.occurrence.detail.clone()
+    }
+}
+
+/// Says how the outcome differs from that of a serial run, unless the [`answers`] say everything.
+pub(super) fn difference(finding: &Finding<'_>) -> Option<String> {
+    let occurrence = finding.occurrence;
+    let has_status = occurrence.finding.subjects.contains(&Subject::Status);
+    let mut text = occurrence.detail.clone() + ".";
+    match occurrence.finding.kind {
+        _ if is_result_of_call(finding) => return None,
+        FindingKind::Error if has_status && occurrence.answers.len() == 2 => return None,
+        // The answers have named the request that failed, and its route follows the label.
+        FindingKind::Error | FindingKind::Failed => {
+            let mut labels = REQUESTS.into_iter();
+            let rest = labels.find_map(|label| text.strip_prefix(label)?.strip_prefix(": "));
+            return Some(rest.unwrap_or(&text).to_owned());
+        }
+        // These begin with the label of a request.
+        FindingKind::Stuck | FindingKind::Leak => {}
+        _ => text
+            .get_mut(..1)
+            .into_iter()
+            .for_each(str::make_ascii_uppercase),
+    }
+    Some(text)
+}
+
+/// Describes what the other occurrences of a finding add.
+pub(super) fn others(finding: &Finding<'_>, is_verbose: bool) -> Vec<String> {
+    let races = finding.other_races();
+    let subjects = finding.other_subjects();
+    let races = (!races.is_empty()).then(|| format!("also in: {}", some_of(&races, is_verbose)));
+    let subjects = (!subjects.is_empty()).then(|| format!("also affects: {}", subjects.join(", ")));
+    races.into_iter().chain(subjects).collect()
+}
+
+/// Joins the first few names and counts the rest. In verbose mode, it joins all.
+pub(super) fn some_of(names: &[String], is_verbose: bool) -> String {
+    match names.split_at_checked(ROUTES_SHOWN) {
+        Some((shown, rest @ [_, _, ..])) if !is_verbose => {
+            format!("{}; and {} more", shown.join("; "), rest.len())
+        }
+        _ => names.join("; "),
+    }
+}

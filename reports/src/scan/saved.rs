@@ -1,0 +1,117 @@
+//! Reads the JSON report of an earlier scan, for `rowlock show` and `rowlock accept`.
+
+use serde::Deserialize;
+
+use super::Level;
+use crate::json::SCHEMA;
+use crate::policy::Entry;
+
+/// The findings of a JSON report that were not accepted at the time of the scan.
+#[derive(Clone, Debug)]
+pub struct SavedReport {
+    findings: Vec<SavedFinding>,
+}
+
+/// A finding in a JSON report.
+#[derive(Clone, Debug, Deserialize)]
+pub struct SavedFinding {
+    level: Level,
+    number: Option<usize>,
+    /// Its long form, with the SQL, the test and the command that repeats the race.
+    pub text: String,
+    key: String,
+    other_keys: Vec<String>,
+    location: Option<Location>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Location {
+    file: String,
+}
+
+/// The keys that tell what a line of a report is.
+#[derive(Deserialize)]
+struct Header {
+    schema: u32,
+    r#type: String,
+    status: Option<String>,
+    /// Only the summary of a scan has this count.
+    requests: Option<u64>,
+}
+
+impl SavedReport {
+    /// Parses the output of [`formats::json`](super::formats::json).
+    ///
+    /// # Errors
+    /// Fails with a clause that describes the problem, if the text is not the complete report of a scan.
+    pub fn parse(text: &str) -> Result<SavedReport, String> {
+        let mut findings = Vec::new();
+        let mut summaries = 0;
+        for (number, line) in (1..)
+            .zip(text.lines())
+            .filter(|(_, line)| !line.trim().is_empty())
+        {
+            let invalid = |_| format!("line {number} is not part of a scan's JSON report");
+            let header: Header = serde_json::from_str(line).map_err(invalid)?;
+            if header.schema != SCHEMA {
+                return Err("another version of Rowlock has written this report".to_owned());
+            }
+            match (header.r#type.as_str(), header.status.as_deref()) {
+                ("finding", Some("new")) => {
+                    findings.push(serde_json::from_str(line).map_err(invalid)?)
+                }
+                ("summary", _) if header.requests.is_some() => summaries += 1,
+                _ => {}
+            }
+        }
+        if summaries != 1 {
+            return Err("this is not the complete JSON report of one scan".to_owned());
+        }
+        Ok(SavedReport { findings })
+    }
+
+    /// Returns the findings of a level.
+    pub fn of_level(&self, level: Level) -> impl Iterator<Item = &SavedFinding> {
+        self.findings
+            .iter()
+            .filter(move |finding| finding.level == level)
+    }
+
+    /// Returns the finding that has this number in the index.
+    ///
+    /// # Errors
+    /// Fails with a clause that names the valid numbers, if there is no such finding.
+    pub fn numbered(&self, number: usize) -> Result<&SavedFinding, String> {
+        let found = self
+            .findings
+            .iter()
+            .find(|finding| finding.number == Some(number));
+        found.ok_or_else(|| {
+            match self
+                .findings
+                .iter()
+                .filter_map(|finding| finding.number)
+                .max()
+            {
+                Some(last) => format!("there is no finding {number}; the last one is {last}"),
+                None => format!("there is no finding {number}, because the scan had no errors"),
+            }
+        })
+    }
+}
+
+impl SavedFinding {
+    /// Returns the entries of a baseline that together accept it.
+    ///
+    /// # Errors
+    /// Fails if the report has an invalid entry.
+    pub fn entries(&self) -> Result<Vec<Entry>, String> {
+        let keys = std::iter::once(&self.key).chain(&self.other_keys);
+        keys.map(|key| key.parse()).collect()
+    }
+
+    /// Returns the file of its reported line.
+    pub fn file(&self) -> Option<&str> {
+        Some(&self.location.as_ref()?.file)
+    }
+}

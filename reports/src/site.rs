@@ -1,0 +1,349 @@
+//! Decides under which rule, and at which source line, a race is reported.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+
+use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
+use rowlock_model::call_stack::{CallStack, Mention, StackFrame};
+use rowlock_model::finding::FindingKind;
+use rowlock_model::sql_text::Verb;
+use rowlock_model::verdict::Violation;
+use serde::{Deserialize, Serialize};
+
+use crate::blame::through;
+
+/// The text with which a comment accepts a finding. The names of rules and a `]` follow it.
+const IGNORE_MARKER: &str = "rowlock: ignore[";
+
+/// The characters with which a line of a comment starts in common languages.
+const COMMENT_STARTS: [&str; 9] = ["#", "//", "/*", "* ", "*/", "--", ";", "%", "(*"];
+
+/// How much attention a finding of a scan needs, from the most to the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    /// The check or the act is a line of the project, or its lines are unknown.
+    Error,
+    /// The races lie entirely in libraries. This never fails a scan.
+    Note,
+}
+
+impl Level {
+    /// Returns the word with which a report introduces a finding of this level.
+    pub fn name(self) -> &'static str {
+        match self {
+            Level::Error => "error",
+            Level::Note => "note",
+        }
+    }
+}
+
+/// The name of a race. It describes the code and not the outcome, because that varies with the tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rule {
+    /// The act inserts a row.
+    CheckThenInsert,
+    /// The act updates a row, or is a statement such as `COMMIT` or `CALL`.
+    CheckThenUpdate,
+    /// The act deletes a row.
+    CheckThenDelete,
+    /// The act is a query.
+    CheckThenRead,
+    /// Another request runs between two writes that must not be separated.
+    SplitWrite,
+    /// Two requests wait for each other's locks.
+    Deadlock,
+    /// No statement is known to be at fault, so the race is named after its outcome.
+    Outcome(FindingKind),
+}
+
+impl Rule {
+    /// The rules that a race with a source line can have.
+    pub const WITH_LINE: [Rule; 6] = [
+        Rule::CheckThenInsert,
+        Rule::CheckThenUpdate,
+        Rule::CheckThenDelete,
+        Rule::CheckThenRead,
+        Rule::SplitWrite,
+        Rule::Deadlock,
+    ];
+
+    fn of(blame: &Blame) -> Rule {
+        match (blame.kind, blame.act.verb) {
+            (BlameKind::Deadlock, _) => Rule::Deadlock,
+            (_, Verb::Select) => Rule::CheckThenRead,
+            (BlameKind::Interrupted, _) => Rule::SplitWrite,
+            (_, Verb::Insert | Verb::Replace | Verb::Copy) => Rule::CheckThenInsert,
+            (_, Verb::Delete | Verb::Truncate) => Rule::CheckThenDelete,
+            (_, Verb::Update | Verb::Merge | Verb::Call | Verb::Other) => Rule::CheckThenUpdate,
+        }
+    }
+
+    /// Returns its name in reports, comments and baselines, such as `check-then-insert`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Rule::CheckThenInsert => "check-then-insert",
+            Rule::CheckThenUpdate => "check-then-update",
+            Rule::CheckThenDelete => "check-then-delete",
+            Rule::CheckThenRead => "check-then-read",
+            Rule::SplitWrite => "split-write",
+            Rule::Deadlock => "deadlock",
+            Rule::Outcome(kind) => kind.name(),
+        }
+    }
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// Whose code sends a statement, or contains a race.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// The project, at this line.
+    Project(StackFrame),
+    /// A framework or another installed package, with its name if that is known, such as `django`.
+    Library(Option<String>),
+    /// The call stacks are missing, or do not tell.
+    Unknown,
+}
+
+impl Owner {
+    /// Returns the owner of a check or an act. A race in a library does not fail a scan, so that answer
+    /// needs a stack which shows the library.
+    pub(crate) fn of(statement: &BlamedStatement, stacks: &BTreeMap<usize, CallStack>) -> Owner {
+        // A stack without a frame of the project has the frame of a package instead.
+        let is_own = |place: &&StackFrame| place.library.is_none() || through(place).is_some();
+        if let Some(place) = statement.place.as_ref().filter(is_own) {
+            return Owner::Project(place.clone());
+        }
+        let stack = stacks.get(&statement.event).map_or(&[][..], Vec::as_slice);
+        let line = stack.iter().find_map(|frame| frame.library.as_deref());
+        let shows_framework =
+            |frame: &StackFrame| frame.orm.is_some() || frame.mention == Mention::Definition;
+        if line.is_some() || stack.iter().any(shows_framework) {
+            Owner::Library(line.map(package))
+        } else {
+            Owner::Unknown
+        }
+    }
+}
+
+/// Returns the package of a line such as `django/views/edit.py:7` or `@scope/name/index.js:7`.
+fn package(line: &str) -> String {
+    let components = if line.starts_with('@') { 2 } else { 1 };
+    Vec::from_iter(line.split(['/', ':']).take(components)).join("/")
+}
+
+/// The rule of a race, and the place at which it is reported.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Site {
+    /// The rule.
+    pub rule: Rule,
+    /// The reported line, or the reason why there is none.
+    pub owner: Owner,
+    /// The table of the reported statement, if it is known.
+    pub table: Option<String>,
+}
+
+impl Site {
+    /// Returns the site of a violation.
+    pub fn of(violation: &Violation) -> Site {
+        let kind = violation.finding.as_ref().map(|finding| finding.kind);
+        let kind = kind.unwrap_or(FindingKind::Failed);
+        Site::new(kind, &violation.blame, &violation.stacks)
+    }
+
+    /// Returns the site of a race with these checks and acts. `stacks` are the call stacks of its events.
+    pub fn new(kind: FindingKind, blame: &[Blame], stacks: &BTreeMap<usize, CallStack>) -> Site {
+        let pairs = blame.iter().filter_map(|pair| {
+            let rule = Rule::of(pair);
+            // The check of an insert states the condition that the race has got past. Any other check
+            // is often a getter that many routes share.
+            let preferred = match rule {
+                Rule::CheckThenInsert => [&pair.check, &pair.act],
+                _ => [&pair.act, &pair.check],
+            };
+            let sites = preferred.map(|statement| Site {
+                rule,
+                owner: Owner::of(statement, stacks),
+                table: statement.table.clone(),
+            });
+            sites.into_iter().min_by_key(Site::precedence)
+        });
+        let chosen = pairs.min_by_key(|site| {
+            // Either side of a deadlock can be its victim, and that must not move the finding.
+            let line = site.line().filter(|_| site.rule == Rule::Deadlock);
+            (site.precedence(), line.map(|at| (at.path.clone(), at.line)))
+        });
+        chosen.unwrap_or(Site {
+            rule: Rule::Outcome(kind),
+            owner: Owner::Unknown,
+            table: None,
+        })
+    }
+
+    /// Ranks the statements of a race, so that it belongs to a library only if all of them do.
+    fn precedence(&self) -> u8 {
+        match self.owner {
+            Owner::Project(_) => 0,
+            Owner::Unknown => 1,
+            Owner::Library(_) => 2,
+        }
+    }
+
+    /// Returns the line of the project at which the race is reported.
+    pub fn line(&self) -> Option<&StackFrame> {
+        match &self.owner {
+            Owner::Project(line) => Some(line),
+            Owner::Library(_) | Owner::Unknown => None,
+        }
+    }
+
+    /// Returns whether `rowlock: ignore[RULE]` is on the reported line, or in the comment directly above it.
+    pub fn is_ignored(&self) -> bool {
+        let Some(frame) = self.line() else {
+            return false;
+        };
+        let is_comment = |text: &str| {
+            let mut starts = COMMENT_STARTS.iter();
+            starts.any(|start| text.trim_start().starts_with(start))
+        };
+        let upward = frame.excerpt.iter().rev();
+        upward
+            .skip_while(|(number, _)| *number > frame.line)
+            .take_while(|(number, text)| *number == frame.line || is_comment(text))
+            .flat_map(|(_, text)| text.split(IGNORE_MARKER).skip(1))
+            .filter_map(|rest| rest.split_once(']'))
+            .flat_map(|(names, _)| names.split(','))
+            .any(|name| name.trim() == self.rule.name())
+    }
+
+    /// Returns the comment that would accept the race, in the syntax of its file. Returns `None` if the
+    /// reported line is unknown or cannot be read.
+    pub fn ignore_comment(&self) -> Option<String> {
+        let frame = self.line().filter(|frame| !frame.excerpt.is_empty())?;
+        let start = match Path::new(&frame.path).extension().and_then(|e| e.to_str()) {
+            Some("py" | "rb" | "rake" | "ex" | "exs" | "pl" | "sh") | None => "#",
+            Some(_) => "//",
+        };
+        Some(format!("{start} {IGNORE_MARKER}{}] REASON", self.rule))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frame(path: &str, line: u32, library: Option<&str>) -> StackFrame {
+        StackFrame {
+            path: path.to_owned(),
+            line,
+            function: None,
+            excerpt: Vec::new(),
+            orm: None,
+            library: library.map(str::to_owned),
+            mention: Mention::Statement,
+        }
+    }
+
+    fn own(line: u32) -> Option<StackFrame> {
+        Some(frame("views.py", line, None))
+    }
+
+    /// Returns the site of pairs of a check and an act, each of which has a stack of at most one frame.
+    fn site(kind: BlameKind, verb: Verb, frames: &[Option<StackFrame>]) -> Site {
+        let statement = |event: usize| BlamedStatement {
+            place: frames[event]
+                .clone()
+                .filter(|f| f.mention == Mention::Statement),
+            verb,
+            ..BlamedStatement::new(event, None)
+        };
+        let blame = (0..frames.len()).step_by(2).map(|event| Blame {
+            kind,
+            check: statement(event),
+            act: statement(event + 1),
+            interference: None,
+        });
+        let stacks = frames.iter().cloned().map(Vec::from_iter).enumerate();
+        Site::new(FindingKind::Lost, &Vec::from_iter(blame), &stacks.collect())
+    }
+
+    #[test]
+    fn the_act_names_the_rule_and_only_an_insert_is_reported_at_its_check() {
+        for (kind, verb, rule, line) in [
+            (BlameKind::StaleRead, Verb::Insert, "check-then-insert", 1),
+            (BlameKind::StaleRead, Verb::Update, "check-then-update", 2),
+            (BlameKind::Forestalled, Verb::Delete, "check-then-delete", 2),
+            (BlameKind::Reread, Verb::Select, "check-then-read", 2),
+            (BlameKind::Interrupted, Verb::Select, "check-then-read", 2),
+            (BlameKind::Interrupted, Verb::Update, "split-write", 2),
+            (BlameKind::Deadlock, Verb::Update, "deadlock", 2),
+        ] {
+            let site = site(kind, verb, &[own(1), own(2)]);
+            assert_eq!((site.rule.name(), site.line()), (rule, own(line).as_ref()));
+        }
+        assert_eq!(
+            site(BlameKind::StaleRead, Verb::Update, &[]).rule.name(),
+            "lost"
+        );
+    }
+
+    #[test]
+    fn a_race_belongs_to_a_library_only_if_both_statements_are_known_to() {
+        let owner = |check, act| site(BlameKind::StaleRead, Verb::Update, &[check, act]).owner;
+        let package = || Some(frame("node_modules/@a/b/c.js", 7, Some("@a/b/c.js:7")));
+        let view = StackFrame {
+            mention: Mention::Definition,
+            ..frame("views.py", 1, Some("django/views/edit.py:7"))
+        };
+        let caller = frame("views.py", 1, Some("otp/models.py:7"));
+        let library = |name: &str| Owner::Library(Some(name.to_owned()));
+        assert_eq!(owner(package(), package()), library("@a/b"));
+        assert_eq!(owner(package(), Some(view)), library("django"));
+        assert_eq!(owner(None, package()), Owner::Unknown);
+        assert_eq!(
+            owner(Some(caller.clone()), package()),
+            Owner::Project(caller)
+        );
+    }
+
+    #[test]
+    fn the_line_of_a_deadlock_does_not_depend_on_its_victim() {
+        let of = |lines: [u32; 4]| site(BlameKind::Deadlock, Verb::Update, &lines.map(own));
+        assert_eq!(of([1, 2, 8, 9]), of([8, 9, 1, 2]));
+    }
+
+    #[test]
+    fn a_comment_accepts_only_its_own_rule_at_its_own_line() {
+        for (source, expected) in [
+            ("save()  # IGNORE", true),
+            ("  // IGNORE a long\n  // reason\nsave()", true),
+            ("/*\n * IGNORE\n */\nsave()", true),
+            (
+                "save() -- rowlock: ignore[deadlock, check-then-update]",
+                true,
+            ),
+            ("save()  # rowlock: ignore[check-then-insert]", false),
+            ("other()  # IGNORE\nsave()", false),
+            ("# IGNORE\nother()\nsave()", false),
+            ("# IGNORE\n\nsave()", false),
+            ("save()\n# IGNORE", false),
+        ] {
+            let source = source.replace("IGNORE", "rowlock: ignore[check-then-update]");
+            let excerpt = Vec::from_iter((1..).zip(source.lines().map(str::to_owned)));
+            let line = excerpt
+                .iter()
+                .find(|(_, text)| text.starts_with("save"))
+                .unwrap()
+                .0;
+            let act = own(line).map(|frame| StackFrame { excerpt, ..frame });
+            let site = site(BlameKind::StaleRead, Verb::Update, &[None, act]);
+            assert_eq!(site.is_ignored(), expected, "{source}");
+        }
+    }
+}
