@@ -119,7 +119,7 @@ impl CaseResult {
 
     /// Returns the line of a baseline that accepts one of its violations, if any can.
     pub fn entry(&self, violation: &Violation) -> Option<Entry> {
-        Some(Entry::new(
+        Some(Entry::of_race(
             violation.finding.as_ref()?,
             &violation.blame,
             &self.routes,
@@ -441,6 +441,7 @@ mod tests {
             trace: None,
             finding: None,
             blame: Vec::new(),
+            symptoms: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),
             answers: Vec::new(),
