@@ -92,14 +92,18 @@ impl Coverage {
         })
     }
 
-    /// Returns the notes, one sentence each, to print next to a verdict without a violation.
-    /// `requested` lists the guarantees requested in addition to those in the file.
-    pub(crate) fn notes(&self, case: &Case, requested: &[Guarantee]) -> Vec<Note> {
-        let mut notes = case.unexercised_event_notes(|at| self.event_occurred[at]);
-        notes.extend(no_property_note(case).filter(|_| requested.is_empty()));
-        notes.extend(case.autocommit_note());
-        notes.into_iter().map(Note::coverage).collect()
+    /// See [`Case::unexercised_property`].
+    pub(crate) fn unexercised_property(&self, case: &Case) -> Option<VacuousReason> {
+        case.unexercised_property(|at| self.event_occurred[at])
     }
+}
+
+/// Returns the notes, one sentence each, to print next to a verdict without a violation.
+/// `requested` lists the guarantees requested in addition to those in the file.
+pub(crate) fn notes(case: &Case, requested: &[Guarantee]) -> Vec<Note> {
+    let no_property = no_property_note(case).filter(|_| requested.is_empty());
+    let notes = no_property.into_iter().chain(case.autocommit_note());
+    notes.map(Note::coverage).collect()
 }
 
 /// Returns a hint for a `vacuous` verdict that step coverage does not explain.

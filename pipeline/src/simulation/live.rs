@@ -433,12 +433,6 @@ fn shared_minimum(case: &Case) -> Option<Note> {
     )))
 }
 
-/// Returns whether a property allows or demands some events, so that it says nothing if none comes.
-fn counts_events(property: &Property) -> bool {
-    matches!(&property.test, Test::Event(test)
-        if property.when != When::Sometimes && test.at_most.max(test.at_least) > Some(0))
-}
-
 /// Returns the verdict of episodes without a violation, and advice if they have shown too little.
 fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, Option<Note>) {
     let unexercised = |text: &str| Verdict::Vacuous(VacuousReason::NotExercised(text.to_owned()));
@@ -461,7 +455,7 @@ fn judge(case: &Case, options: &ExploreOptions, live: &LiveCounts) -> (Verdict, 
     }
     let how_to_report = "a program reports an event by writing a line to the file descriptor in \
                          ROWLOCK_EVENT_FD, and a Rust closure by calling `rowlock::report`";
-    let mut counting = case.properties.iter().filter(|p| counts_events(p));
+    let mut counting = case.properties.iter().filter(|p| p.counts_events());
     if let Some(unmatched) = counting.find(|p| !live.counted.contains(&*p.name)) {
         let reason = format!("no worker reported an event for `{}`", unmatched.name);
         return (unexercised(&reason), Some(Note::hint(how_to_report)));

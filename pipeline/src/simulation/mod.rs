@@ -234,6 +234,13 @@ fn check_on(
         Err(error) => return diagnose_error(scenario, case, &error),
     };
     complete_scope(&mut exploration, case);
+    if exploration.verdict_without_violations() == Verdict::Holds
+        && let Some(reason) = record.borrow().unexercised_property(case)
+    {
+        let violations = exploration.take_violations();
+        exploration.verdict = Verdict::Vacuous(reason);
+        exploration.add_violations(violations);
+    }
     let notes = &mut exploration.notes;
     match &exploration.verdict {
         Verdict::Unsupported(description) => {
@@ -242,7 +249,7 @@ fn check_on(
             return rejected.with(CaseOutcome::Unsupported(diagnostic));
         }
         Verdict::Holds | Verdict::Vacuous(_) => {
-            notes.extend(record.borrow().notes(case, &options.guarantees));
+            notes.extend(coverage::notes(case, &options.guarantees));
             if let Verdict::Vacuous(reason) = &exploration.verdict
                 && notes.is_empty()
             {

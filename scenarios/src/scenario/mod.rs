@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
@@ -221,33 +222,23 @@ impl Case {
         !self.setup_steps.is_empty() || self.processes.iter().any(is_external)
     }
 
-    /// Returns a note for each property that permits an event that never occurred. `has_occurred` gets the
-    /// index of a property.
-    pub fn unexercised_event_notes(&self, has_occurred: impl Fn(usize) -> bool) -> Vec<String> {
+    /// Returns why a search without a violation is vacuous, if a property counts an event that occurred in no
+    /// run, as when its pattern is misspelled. `has_occurred` gets the index of a property.
+    pub fn unexercised_property(
+        &self,
+        has_occurred: impl Fn(usize) -> bool,
+    ) -> Option<VacuousReason> {
         let is_actor = |process: &Process| matches!(process.body, Body::Actor { .. });
         if self.processes.iter().any(is_actor) {
-            return Vec::new();
+            return None;
         }
-        let idle =
-            self.properties
-                .iter()
-                .enumerate()
-                .filter(|(at, property)| match &property.test {
-                    // A forbidden event is expected never to occur.
-                    Test::Event(event) => {
-                        !has_occurred(*at)
-                            && property.when != When::Sometimes
-                            && event.at_most != Some(0)
-                    }
-                    Test::Sql(_) => false,
-                });
-        idle.map(|(_, property)| {
-            format!(
-                "`{}` was never exercised: its event never occurred",
-                property.name
-            )
-        })
-        .collect()
+        let mut properties = self.properties.iter().enumerate();
+        let (_, property) =
+            properties.find(|(at, property)| property.counts_events() && !has_occurred(*at))?;
+        Some(VacuousReason::NotExercised(format!(
+            "`{}` was never exercised: its event never occurred",
+            property.name
+        )))
     }
 
     /// Returns whether it has programs that run their own SQLite, which no simulator can replace.
@@ -490,6 +481,14 @@ pub struct Property {
     pub test: Test,
     /// The location of the property in the file.
     pub span: Range<usize>,
+}
+
+impl Property {
+    /// Returns whether it allows or demands some events, so that it says nothing if none occurs.
+    pub fn counts_events(&self) -> bool {
+        matches!(&self.test, Test::Event(test)
+            if self.when != When::Sometimes && test.at_most.max(test.at_least) > Some(0))
+    }
 }
 
 /// The point at which a property is evaluated.

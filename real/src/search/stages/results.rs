@@ -125,8 +125,6 @@ impl<'a> StageResults<'a> {
             exploration.counts.orders = Some(self.search.unfolding.order_count());
             let remarks = self.serial.oracle.iter().flat_map(Oracle::blind_spots);
             let remarks = remarks.chain(case.autocommit_note());
-            let exercised = &self.search.activity.exercised;
-            let remarks = remarks.chain(case.unexercised_event_notes(|at| exercised.contains(&at)));
             exploration.notes.extend(remarks.map(Note::coverage));
             let mut errors = self.search.activity.errors.values();
             if found.is_empty() && errors.any(|class| *class == ErrorClass::Deadlock) {

@@ -277,7 +277,10 @@ impl<'a> Search<'a> {
             let runs = SearchStage::AfterRuns(self.counts.executions);
             return Verdict::Incomplete(IncompleteReason::Program(gap).at(runs));
         }
-        vacuity(self.facts()).map_or(Verdict::Holds, Verdict::Vacuous)
+        let has_occurred = |property| self.activity.exercised.contains(&property);
+        vacuity(self.facts())
+            .or_else(|| self.options.case.unexercised_property(has_occurred))
+            .map_or(Verdict::Holds, Verdict::Vacuous)
     }
 
     /// Returns the verdict of a search that a limit has stopped, with the bound that it has completed.
