@@ -10,6 +10,7 @@
 //!
 //! [`find_violations`] calls the first four. The caller then derives a change from each cause, and tries it.
 
+mod copies;
 mod counterexample;
 mod findings;
 mod fix;

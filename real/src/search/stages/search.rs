@@ -199,6 +199,7 @@ impl<'a> Search<'a> {
         self.counts.statements += sent.count() as u64;
         self.counts.transitions += run.path.steps.len() as u64;
         self.counts.waits += run.waits;
+        self.unfolding.copies.add_run(&run);
         self.activity.merge(run.activity);
         self.doubt = run.doubt;
         if !run.is_cut {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use rowlock_model::verdict::Bounds;
 use rowlock_scenarios::Case;
 
+use super::copies::Copies;
 use crate::halt::{Halt, Interrupt, check_interrupt};
 use crate::search::run::{EnabledMoves, Footprint, Move, Order, Path, Step, possible_work};
 
@@ -86,8 +87,8 @@ impl State {
 /// The runs of a search, and what follows from them.
 #[derive(Debug, Default)]
 pub(super) struct Unfolding {
-    /// For each process, the first one that is identical to it.
-    twins: Vec<usize>,
+    process_count: usize,
+    pub(super) copies: Copies,
     /// The number of faults of each kind that a run may have.
     bounds: Bounds,
     /// See [`RecordedTest::cache`](crate::search::RecordedTest::cache).
@@ -106,16 +107,9 @@ pub(super) struct Unfolding {
 
 impl Unfolding {
     pub(super) fn new(case: &Case, cache: Option<&'static str>) -> Unfolding {
-        let class = |at: usize| {
-            let process = &case.processes[at];
-            (&process.group, case.may_crash(process))
-        };
-        // On SQLite, the arguments of statements are not visible. Nothing shows whether the copies of a program
-        // write different values, such as their process IDs or the times at which they have started.
-        let has_twins = !case.has_programs_on_sqlite();
-        let twin = |at: usize| (0..at).find(|other| has_twins && class(*other) == class(at));
         Unfolding {
-            twins: Vec::from_iter((0..case.processes.len()).map(|at| twin(at).unwrap_or(at))),
+            process_count: case.processes.len(),
+            copies: Copies::new(case),
             bounds: case.bounds.clone(),
             cache,
             ..Unfolding::default()
@@ -176,7 +170,7 @@ impl Unfolding {
     /// Adds the events of a path, and returns whether they were as predicted. Returns `None` if it
     /// has extended the footprint of an earlier step instead, which invalidates the model.
     fn learn(&mut self, path: usize) -> Option<bool> {
-        let mut state = State::new(self.twins.len());
+        let mut state = State::new(self.process_count);
         let mut is_predicted = true;
         for at in 0..self.paths[path].steps.len() {
             let step = &self.paths[path].steps[at];
@@ -224,7 +218,6 @@ impl Unfolding {
 
     fn intern(&mut self, shape: Shape) -> usize {
         let model = &mut self.model;
-        let twins = &self.twins;
         if let Some(known) = model.shape_indexes.get(&shape) {
             return *known;
         }
@@ -233,7 +226,7 @@ impl Unfolding {
         model.shapes.push(shape.clone());
         model.is_visible.push(shape.processes.len() > 1);
         // The orders that exchange identical programs are not run, so one stands for the others.
-        let has_twin = twins.iter().filter(|t| **t == twins[shape.mover]).count() > 1;
+        let has_twin = self.copies.has_copy(shape.mover);
         let mut conflicts = Vec::new();
         for (at, other) in model.shapes.iter().enumerate() {
             let overlaps = shape.footprint.conflicts(&other.footprint);
@@ -322,7 +315,7 @@ impl Unfolding {
 
     /// Returns the moves of a state. The faults come last.
     fn moves(&self, state: &State) -> Vec<(usize, Move)> {
-        let processes = 0..self.twins.len();
+        let processes = 0..self.process_count;
         let mut moves = possible_work(
             processes
                 .clone()
@@ -364,7 +357,7 @@ impl Unfolding {
                 && state.histories[process].iter().all(is_private)
         };
         (0..process).any(|other| {
-            self.twins[other] == self.twins[process]
+            self.copies.are_interchangeable(other, process)
                 && state.histories[other].len() == state.histories[process].len()
                 && is_fresh(other)
                 && is_fresh(process)
@@ -380,7 +373,7 @@ impl Unfolding {
         interrupt: Interrupt<'_>,
     ) -> Result<Option<Order>, Halt> {
         while !self.paths.is_empty() {
-            let mut state = State::new(self.twins.len());
+            let mut state = State::new(self.process_count);
             if self.visit(&mut state, bound.map(|b| (None, b)), max_states, interrupt)? {
                 return Ok(Some(state.order));
             }
@@ -507,7 +500,7 @@ mod tests {
             }
         };
         let mut unfolding = Unfolding {
-            twins: vec![0],
+            process_count: 1,
             ..Unfolding::default()
         };
         assert!(unfolding.add(path([0, 0])));

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 
 use rowlock_model::{ErrorClass, Guarantee};
+use rowlock_scenarios::{Scenario, Source};
 
 use super::*;
 use crate::search::run::{Breach, Footprint, Object, RunRecord};
@@ -262,16 +263,8 @@ fn runs_that_exercise_nothing_are_vacuous() {
 
 #[test]
 fn a_sometimes_property_must_be_satisfied_in_one_run() {
-    use rowlock_scenarios::{Scenario, Source};
-    let text = r#"
-        title = "A condition"
-        databases = ["postgres"]
-        process = [{ name = "a", count = 2, step = [{ sql = "SELECT 1" }] }]
-        sometimes = [{ name = "sold out", sql = "SELECT 1" }]
-    "#;
-    let mut scenario = Scenario::parse(Source::new("condition.toml", text)).unwrap();
-    let mut runner = twice(ATOMIC_UPDATE);
-    runner.case_mut().properties = scenario.cases.remove(0).properties;
+    let condition = "sometimes = [{ name = 'sold out', sql = 'SELECT 1' }]";
+    let mut runner = with_properties(twice(ATOMIC_UPDATE), condition);
     assert_eq!(
         runner.check().verdict,
         Verdict::Vacuous(VacuousReason::NeverHappened("sold out".into()))
@@ -466,4 +459,53 @@ fn predicted_orders_count_against_the_limit_unless_their_steps_can_conflict_with
     let mut identical = twice(&[Increment("x"); 4]);
     identical.edit = |run, _| separate_rows(run, "1");
     assert_eq!(why_incomplete(&search(identical)), "limit of 9 states");
+}
+
+/// Gives a runner's case the properties of a line of a scenario file.
+fn with_properties(mut runner: ModelRunner, line: &str) -> ModelRunner {
+    let text = format!(
+        "title = 't'\ndatabases = ['postgres']\nprocess = [{{ name = 'a', command = ['a'] }}]\n{line}"
+    );
+    let mut scenario = Scenario::parse(Source::new("properties.toml", text)).unwrap();
+    runner.case_mut().properties = scenario.cases.remove(0).properties;
+    runner
+}
+
+#[test]
+fn a_property_whose_event_never_occurs_makes_the_search_vacuous() {
+    let once = "never = [{ name = 'once', report = 'sent', at_most = 1 }]";
+    let mut runner = with_properties(twice(ATOMIC_UPDATE), once);
+    assert!(matches!(
+        runner.check().verdict,
+        Verdict::Vacuous(VacuousReason::NotExercised(_))
+    ));
+    runner.edit = |run, _| run.activity.exercised.extend([0]);
+    assert_eq!(runner.check().verdict, Verdict::Holds);
+    let forbidden = "never = [{ name = 'silent', report = 'sent' }]";
+    assert_eq!(
+        with_properties(twice(ATOMIC_UPDATE), forbidden)
+            .check()
+            .verdict,
+        Verdict::Holds
+    );
+}
+
+#[test]
+fn each_copy_goes_first_if_a_property_can_see_the_values_in_which_the_copies_differ() {
+    let send_own_name: Edit = |run, _| {
+        for event in &mut run.events {
+            if let Some(statement) = &mut event.statement {
+                statement.args = vec![rowlock_model::Value::text(&*event.actor)];
+            }
+        }
+    };
+    let orders = |properties: &str, edit: Edit| {
+        let mut runner = with_properties(ModelRunner::new(&[&[Increment("x")][..]; 3]), properties);
+        runner.edit = edit;
+        runner.check().counts.orders
+    };
+    let property = "never = [{ name = 'order', sql = 'SELECT 1' }]";
+    assert_eq!(orders(property, send_own_name), Some(6));
+    assert_eq!(orders(property, |_, _| {}), Some(1));
+    assert_eq!(orders("", send_own_name), Some(1));
 }
