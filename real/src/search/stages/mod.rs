@@ -26,6 +26,7 @@ mod unfolding;
 mod variation;
 
 use std::ops::ControlFlow;
+use std::panic::{self, AssertUnwindSafe};
 
 use rowlock_model::verdict::{Verdict, Violation};
 
@@ -41,10 +42,20 @@ use super::run::{Processes, Runner, optional};
 use crate::halt::Halt;
 
 /// Searches a case. Returns its verdict apart from the findings, which are left in `results`.
+///
+/// A panic is passed on only if nothing has been found. Otherwise it ends the search, and a note reports it.
 pub(super) fn find_violations(
     runner: &mut dyn Runner,
     results: &mut StageResults<'_>,
 ) -> Result<Verdict, Halt> {
+    let stages = AssertUnwindSafe(|| run_stages(runner, results));
+    panic::catch_unwind(stages).unwrap_or_else(|payload| {
+        let verdict = results.verdict_after_panic(payload.as_ref());
+        Ok(verdict.unwrap_or_else(|| panic::resume_unwind(payload)))
+    })
+}
+
+fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result<Verdict, Halt> {
     let options = results.options;
     results.run_serial_then(runner, |runner, results| {
         // Most races of a scan never differ from their serial runs, and so can do without this run.
@@ -123,6 +134,7 @@ fn explain_last(
     results: &mut StageResults<'_>,
     last: Counterexample,
 ) -> Result<Violation, Halt> {
+    results.unexplained = Some(last.violation.clone());
     // The violation would have no cause if the time limit stopped this run.
     let is_interrupted = results.options.limits.is_interrupted;
     let interrupt = || {

@@ -1,5 +1,7 @@
 //! Holds the results of the stages for one case, discards them after a retry, and derives the verdict.
 
+use std::any::Any;
+
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
@@ -23,6 +25,10 @@ pub(crate) struct StageResults<'a> {
     pub(crate) serial: SerialRuns,
     pub(crate) search: Search<'a>,
     pub(crate) findings: Findings,
+    /// The violation at which the search stops, as it was before its explanation.
+    pub(super) unexplained: Option<Violation>,
+    /// The note on a panic that has ended the search.
+    panic_note: Option<Note>,
 }
 
 impl<'a> StageResults<'a> {
@@ -32,6 +38,8 @@ impl<'a> StageResults<'a> {
             serial: SerialRuns::default(),
             search: Search::new(options),
             findings: Findings::default(),
+            unexplained: None,
+            panic_note: None,
         }
     }
 
@@ -63,6 +71,7 @@ impl<'a> StageResults<'a> {
     }
 
     fn discard(&mut self, discarded: Discarded) {
+        self.unexplained = None;
         match discarded {
             Discarded::ConcurrentRuns => self.search.restart(),
             // A stage that has not repeated its own run may have left a finding selected but not reproduced.
@@ -72,6 +81,22 @@ impl<'a> StageResults<'a> {
             }
             Discarded::Everything => *self = StageResults::new(self.options),
         }
+    }
+
+    /// Records the panic that has ended the stages, and returns their verdict apart from the findings.
+    /// Returns `None` if there is no violation to save.
+    pub(super) fn verdict_after_panic(&mut self, payload: &(dyn Any + Send)) -> Option<Verdict> {
+        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or(payload.downcast_ref::<&str>().copied());
+        let reason = format!("internal error: {}", message.unwrap_or("unknown cause"));
+        self.panic_note = Some(Note::hint(format!(
+            "the search ended early because of an {reason}; this is a bug in Rowlock, so please report it"
+        )));
+        if let Some(violation) = self.unexplained.take() {
+            return Some(violation.into());
+        }
+        let has_finding = self.findings.violations().next().is_some();
+        has_finding.then(|| Verdict::stopped(reason))
     }
 
     /// Returns the verdict, apart from the findings, of stages that have ended with this result.
@@ -132,6 +157,7 @@ impl<'a> StageResults<'a> {
             }
         }
         exploration.add_violations(found);
+        exploration.notes.extend(self.panic_note.clone());
         if let (Some(_), Some(text)) = (exploration.verdict.violation(), case.deployment()) {
             let note = Note::hint(format!("found with {text}"));
             exploration.notes.push(note);

@@ -230,3 +230,30 @@ fn a_violation_is_replaced_only_with_a_located_one_that_explains_it() {
         (window(2, Differs, &["y"]), Some(2))
     ]));
 }
+
+#[test]
+fn a_panic_does_not_lose_a_violation() {
+    let explaining =
+        twice(LOST_UPDATE).check_with(|options| options.explain = |_, _| panic!("a bug"));
+    let mut runner = twice(TWO_LOST_UPDATES);
+    runner.edit = |_, log| assert!(!log[..log.len() - 1].contains(&Traced(Logging)), "a bug");
+    for found in [explaining, runner.check_all()] {
+        assert!(matches!(found.verdict, Verdict::Violated(_)), "{found}");
+        assert!(matches!(
+            found.verdict_without_violations(),
+            Verdict::Incomplete(_)
+        ));
+        assert!(
+            found.to_string().contains("internal error: a bug"),
+            "{found}"
+        );
+    }
+}
+
+#[test]
+#[should_panic = "a bug"]
+fn a_panic_before_any_finding_is_passed_on() {
+    let mut runner = twice(LOST_UPDATE);
+    runner.edit = |_, _| panic!("a bug");
+    runner.check();
+}
