@@ -329,7 +329,7 @@ fn with_runner<T>(
         policy.seeds = initial_seeds(case, options.seed);
         policy.stop_rules = StopRules {
             level: StopLevel::Transactions,
-            probes: true,
+            has_test_refusals: true,
             sleeps: case.bounds.sleeps,
             may_start_late: case.bounds.delays > Some(0),
             // This is the resolution of SQLite's clock.

@@ -121,7 +121,7 @@ impl<'a> ServerRunner<'a> {
             is_serial: true,
             stop_rules: StopRules {
                 level: StopLevel::Transactions,
-                probes: false,
+                has_test_refusals: false,
                 ..self.policy.stop_rules
             },
             ..self.policy.clone()

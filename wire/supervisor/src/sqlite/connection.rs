@@ -13,9 +13,9 @@ use super::{Refusal, StopLevel};
 /// sequence starts again with each statement. See `sqliteDefaultBusyCallback` in SQLite's `main.c`.
 const BUSY_DELAYS: [u64; 12] = [1, 2, 5, 10, 15, 20, 25, 25, 25, 50, 50, 100];
 
-/// How often a probe refuses a lock. Three sleeps tell the busy handler from an application that handles the
+/// How often a test refusal is repeated. Three sleeps tell the busy handler from an application that handles the
 /// error itself, and tries again after 1, 2 and 4 milliseconds.
-const PROBE_ATTEMPTS: u32 = 3;
+const TEST_REFUSAL_ATTEMPTS: u32 = 3;
 
 /// The first 48 bytes of a `-shm` file, which change with every commit.
 pub(crate) type IndexHeader = [u8; 48];
@@ -47,7 +47,7 @@ pub(super) struct Attempts {
     pub(super) refusal: Option<Refusal>,
     pub(super) count: u32,
     /// Whether the lock is free, and has been refused only to find out whether the connection waits.
-    pub(super) is_probe: bool,
+    pub(super) is_test_refusal: bool,
     /// Whether the busy handler has slept since the last attempt.
     pub(super) has_slept: bool,
     /// How much longer the holders have slept with the lock than the busy handler has waited for it.
@@ -149,10 +149,12 @@ impl Connection {
         }
     }
 
-    /// Returns whether a probe is to refuse a request that could be granted.
-    pub(super) fn needs_probe(&self, request: LockRequest, level: StopLevel) -> bool {
+    /// Returns whether a request that could be granted is to get a test refusal.
+    pub(super) fn needs_test_refusal(&self, request: LockRequest, level: StopLevel) -> bool {
         let is_unfinished = |attempts: Attempts| {
-            attempts.is_probe && attempts.request == request && attempts.count < PROBE_ATTEMPTS
+            attempts.is_test_refusal
+                && attempts.request == request
+                && attempts.count < TEST_REFUSAL_ATTEMPTS
         };
         Connection::level_without_waiting(request, self.role_of(request)) > Some(level)
             && self.attempts.is_none_or(is_unfinished)
@@ -199,7 +201,7 @@ impl Connection {
             self.next_delay = 0;
         }
         // The last sleep is the remainder of the timeout.
-        let may_be_last = attempts.count > 1 && !attempts.is_probe;
+        let may_be_last = attempts.count > 1 && !attempts.is_test_refusal;
         let expected = delay(self.next_delay);
         attempts.has_slept = duration == expected || (may_be_last && duration < expected);
         self.next_delay += usize::from(attempts.has_slept);

@@ -8,7 +8,7 @@
 //! # Where a thread stops
 //!
 //! SQLite is serializable, so a whole transaction can be one step as long as every connection waits for its
-//! locks. Stops inside transactions matter only if a connection can get "database is locked". A *probe* finds
+//! locks. Stops inside transactions matter only if a connection can get "database is locked". A *test refusal* finds
 //! that out: it refuses a free lock, and looks for the sleeps of SQLite's busy handler. If they do not follow,
 //! the run is void, and the search [needs](Accesses::needed_level) a higher [`StopLevel`].
 //!
@@ -92,8 +92,8 @@ pub enum StopLevel {
 pub struct StopRules {
     /// Where connections stop.
     pub level: StopLevel,
-    /// Whether probes check that this level suffices.
-    pub probes: bool,
+    /// Whether test refusals check that this level suffices.
+    pub has_test_refusals: bool,
     /// How many times in a row a program may sleep, or be refused a lock, before it counts as polling. A write
     /// to the database starts the count again.
     pub sleeps: u32,
@@ -157,7 +157,7 @@ pub struct Accesses {
     pub has_locked_other_file: bool,
     /// The error of the last statement that did not get its lock.
     pub refusal: Option<Refusal>,
-    /// Set if a probe has made a statement fail. The run must then be repeated at this level.
+    /// Set if a test refusal has made a statement fail. The run must then be repeated at this level.
     pub needed_level: Option<StopLevel>,
 }
 

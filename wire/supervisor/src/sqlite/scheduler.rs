@@ -497,7 +497,7 @@ impl LockScheduler {
         let Some(attempts) = connection.attempts.take_if(|attempts| !attempts.has_slept) else {
             return;
         };
-        if attempts.is_probe {
+        if attempts.is_test_refusal {
             let needed = Connection::level_without_waiting(attempts.request, attempts.role);
             self.accesses.needed_level = self.accesses.needed_level.max(needed);
         } else if attempts.refusal.is_some() {
@@ -517,7 +517,11 @@ impl LockScheduler {
         header: Option<IndexHeader>,
         may_stop: bool,
     ) -> Decision {
-        let StopRules { level, probes, .. } = self.rules;
+        let StopRules {
+            level,
+            has_test_refusals,
+            ..
+        } = self.rules;
         let role = self.connections[at].role_of(request);
         if request.mode != Mode::Unlocked && role != Role::Release {
             self.end_unless_waiting(at);
@@ -539,7 +543,7 @@ impl LockScheduler {
         self.accesses.has_used_locks = true;
         self.accesses.conflicts_with_readers |= role == Role::Checkpoint
             || (is_noticed && request.is(Mode::Exclusive, PENDING | SHARED));
-        if is_blocked || (probes && connection.needs_probe(request, level)) {
+        if is_blocked || (has_test_refusals && connection.needs_test_refusal(request, level)) {
             let is_essential = matches!(role, Role::Write | Role::Commit)
                 || request.is(Mode::Shared, PENDING | SHARED);
             self.add_attempt(
@@ -567,7 +571,7 @@ impl LockScheduler {
         at: usize,
         request: LockRequest,
         refusal: Option<Refusal>,
-        is_probe: bool,
+        is_test_refusal: bool,
     ) {
         let age = self.age(at, request);
         let connection = &mut self.connections[at];
@@ -581,7 +585,7 @@ impl LockScheduler {
             role: connection.role_of(request),
             refusal,
             count: earlier.map_or(1, |earlier| earlier.count + 1),
-            is_probe,
+            is_test_refusal,
             has_slept: false,
             lag: earlier.map_or(age, |earlier| earlier.lag),
             is_expiring: earlier.is_some_and(|earlier| earlier.is_expiring),
@@ -622,7 +626,7 @@ impl LockScheduler {
             return Decision::Execute;
         };
         // With `locking_mode = EXCLUSIVE`, a connection keeps its read lock while it waits, and so can deadlock.
-        if attempts.is_probe && self.connections[at].blocks_commits() {
+        if attempts.is_test_refusal && self.connections[at].blocks_commits() {
             self.accesses.needed_level =
                 self.accesses.needed_level.max(Some(StopLevel::WriteLocks));
         }

@@ -126,7 +126,7 @@ fn a_transaction_is_one_step_that_reads_or_writes() {
 }
 
 #[test]
-fn a_probe_accepts_only_the_sleeps_of_the_busy_handler() {
+fn a_test_refusal_accepts_only_the_sleeps_of_the_busy_handler() {
     let all_locks = Some(StopLevel::AllLocks);
     for (sleeps, needed) in [
         (&[1, 2, 5][..], None),
@@ -135,7 +135,7 @@ fn a_probe_accepts_only_the_sleeps_of_the_busy_handler() {
     ] {
         let mut programs = Programs::with_rules(StopRules {
             level: StopLevel::Transactions,
-            probes: true,
+            has_test_refusals: true,
             ..StopRules::default()
         });
         assert_eq!(
