@@ -482,18 +482,26 @@ impl<'a> Execution<'a> {
         self.connections.len() - 1
     }
 
-    /// Runs a query on the committed rows.
+    /// Runs the query of a property on the committed rows.
     pub(crate) fn observe(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         match &mut self.file {
-            Some(file) => file.query(sql, args),
+            Some(file) => file.query_at_virtual_time(sql, args),
             None => self.observer.query(sql, args),
         }
     }
 
     /// Runs a query of the proxy itself.
     pub(crate) fn query(&mut self, sql: &str) -> Result<QueryResult, Halt> {
-        self.observe(sql, &[])
+        self.try_query(sql)
             .map_err(Halt::server("cannot query the server"))
+    }
+
+    /// Like [`query`](Self::query), but returns the error of the database.
+    pub(super) fn try_query(&mut self, sql: &str) -> Result<QueryResult, DbError> {
+        match &mut self.file {
+            Some(file) => file.query(sql),
+            None => self.observer.query(sql, &[]),
+        }
     }
 
     /// Runs the server and the processes until each process is waiting for the scheduler, is

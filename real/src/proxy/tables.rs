@@ -36,7 +36,7 @@ impl Execution<'_> {
             return Ok(items.to_vec());
         }
         let sql = self.database.dbms.info().tables;
-        let result = self.observe(sql, &[])?;
+        let result = self.try_query(sql)?;
         let rows = result.rows.iter();
         let items = Vec::from_iter(rows.map(|row| (row[0].to_string(), row[1].to_string())));
         if let Some(saved) = &mut self.saved {
@@ -78,7 +78,7 @@ impl Execution<'_> {
                 tables.push(initial[at].clone());
                 continue;
             }
-            let result = self.observe(&format!("SELECT * FROM {item}"), &[]);
+            let result = self.try_query(&format!("SELECT * FROM {item}"));
             let result = result.map_err(unreadable)?;
             tables.push(Table {
                 name: name.into(),
@@ -109,7 +109,7 @@ impl Execution<'_> {
             return Some(Vec::new());
         }
         let sql = (self.database.dbms.info().data_version)(&items);
-        let rows = self.observe(&sql, &[]).ok()?.rows.to_vec();
+        let rows = self.try_query(&sql).ok()?.rows.to_vec();
         // MySQL reports a table that it cannot read with a warning and no checksum.
         rows.iter().all(|row| !row[1].is_null()).then_some(rows)
     }

@@ -162,8 +162,17 @@ impl<'a> FileRun<'a> {
         Ok(reached)
     }
 
+    /// Runs a query that does not read the clock on the committed rows.
+    pub(super) fn query(&mut self, sql: &str) -> Result<QueryResult, DbError> {
+        self.copy.query(sql, &[])
+    }
+
     /// Runs a query on the committed rows, at the time of the programs.
-    pub(super) fn query(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+    pub(super) fn query_at_virtual_time(
+        &mut self,
+        sql: &str,
+        args: &[Value],
+    ) -> Result<QueryResult, DbError> {
         let now = self.now_micros();
         let views = self.copy.query(clock::TEMPORARY_VIEWS, &[])?;
         let views = String::from_iter(views.rows.iter().filter_map(|row| row[0].as_str()));
