@@ -15,7 +15,7 @@ use crate::error::from_io;
 use crate::proxy::connection::Connection;
 use crate::proxy::database::Database;
 use crate::proxy::execution::Execution;
-use crate::proxy::sqlite::{DatabaseCopy, FileRun, unless_missing};
+use crate::proxy::sqlite::{DatabaseCopy, FileRun, remove_database, unless_missing};
 use crate::proxy::{Halt, Place, ProxyError};
 use crate::sandbox::Sandbox;
 use crate::server::template::copy_private_tree;
@@ -24,6 +24,9 @@ use crate::sqlite::Journal;
 
 /// The reason that an operation on a server's session fails. A program gets it if it connects to a server.
 const NO_SERVER: &str = "this check runs on a SQLite file, so there is no server to connect to";
+
+/// The name of the file in `DATABASE_PATH`.
+const FILE_NAME: &str = "database.db";
 
 /// Only a search runs on SQLite, so the queries for confirmations, dumps and scans are empty.
 static INFO: DbmsInfo = DbmsInfo {
@@ -136,7 +139,7 @@ impl Sqlite {
     /// Returns the path at which the programs find the database.
     pub(crate) fn path(&self) -> PathBuf {
         let adopted = self.adopted.borrow().path.clone();
-        adopted.unwrap_or_else(|| self.program_directory().join("database.db"))
+        adopted.unwrap_or_else(|| self.program_directory().join(FILE_NAME))
     }
 
     /// Returns the directory of `DATABASE_PATH`, in which programs may create other files too.
@@ -157,7 +160,11 @@ impl Sqlite {
     /// Makes later runs start from the database at `path`, and from the present directory of the programs.
     pub(crate) fn save_setup(&self, path: &Path) -> Result<(), Halt> {
         self.load_template(path)?;
-        replace_directory(&self.setup_directory(), Some(&self.program_directory()))
+        replace_directory(&self.setup_directory(), Some(&self.program_directory()))?;
+        // Each run gets the database from the template, so it need not copy this file too.
+        remove_database(&self.setup_directory().join(FILE_NAME))
+            .map_err(from_io)
+            .map_err(unusable)
     }
 
     /// Returns the view of the setup commands. Each run gets a successor of it.

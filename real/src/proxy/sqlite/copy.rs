@@ -38,7 +38,7 @@ pub(crate) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> 
 }
 
 /// Removes all files of a database, if it exists.
-pub(super) fn remove_database(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_database(path: &Path) -> io::Result<()> {
     for suffix in CONTENTS.into_iter().chain(["-shm"]) {
         unless_missing(fs::remove_file(with_suffix(path, suffix)))?;
     }

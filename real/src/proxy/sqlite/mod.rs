@@ -28,7 +28,7 @@ use rowlock_program::sqlite::{
 use rowlock_program::{Files, Instance, Program, SqliteStatement};
 
 pub(crate) use self::changes::TableChange;
-pub(crate) use self::copy::{DatabaseCopy, unless_missing};
+pub(crate) use self::copy::{DatabaseCopy, remove_database, unless_missing};
 use self::schema::Schema;
 use super::dbms::sqlite::{Sqlite, unusable};
 use super::driver::Input;
@@ -127,9 +127,7 @@ impl<'a> FileRun<'a> {
             let path = self.reach(&program, files)?;
             // A program that names a file itself may create its tables only if that does not exist.
             if self.dbms.has_adopted_path() && self.copy.is_empty() {
-                copy::remove_database(&path)
-                    .map_err(from_io)
-                    .map_err(unusable)?;
+                remove_database(&path).map_err(from_io).map_err(unusable)?;
             } else {
                 self.copy.save(&path).map_err(unusable)?;
             }
