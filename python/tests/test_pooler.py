@@ -131,9 +131,11 @@ def test_an_update_that_is_lost_with_its_lock_is_found_without_a_property(rowloc
         guard = psycopg.connect(url, autocommit=True)
         connection = psycopg.connect(url, autocommit=True)
         guard.execute("SELECT pg_advisory_lock(1)")
-        (n,) = connection.execute("SELECT n FROM counter").fetchone()
-        connection.execute("UPDATE counter SET n = %s", [n + 1])
-        guard.execute("SELECT pg_advisory_unlock(1)")
+        try:
+            (n,) = connection.execute("SELECT n FROM counter").fetchone()
+            connection.execute("UPDATE counter SET n = %s", [n + 1])
+        finally:
+            guard.execute("SELECT pg_advisory_unlock(1)")
 
     explorer = rowlock.setup(SCHEMA).process(program, count=2).kills(1).options("--fixes=always")
     result = explorer.check()
