@@ -199,6 +199,7 @@ impl<'a> Search<'a> {
         self.counts.statements += sent.count() as u64;
         self.counts.transitions += run.path.steps.len() as u64;
         self.counts.waits += run.waits;
+        self.unfolding.copies.add_run(&run);
         self.activity.merge(run.activity);
         self.doubt = run.doubt;
         if !run.is_cut {
@@ -277,7 +278,10 @@ impl<'a> Search<'a> {
             let runs = SearchStage::AfterRuns(self.counts.executions);
             return Verdict::Incomplete(IncompleteReason::Program(gap).at(runs));
         }
-        vacuity(self.facts()).map_or(Verdict::Holds, Verdict::Vacuous)
+        let has_occurred = |property| self.activity.exercised.contains(&property);
+        vacuity(self.facts())
+            .or_else(|| self.options.case.unexercised_property(has_occurred))
+            .map_or(Verdict::Holds, Verdict::Vacuous)
     }
 
     /// Returns the verdict of a search that a limit has stopped, with the bound that it has completed.
