@@ -245,6 +245,9 @@ impl ScanDisplay {
 /// Returns the words that follow the count of the races, such as `, about 3 min left`.
 fn time_left(progress: ScanProgress) -> String {
     match progress.remaining.map(|time| time.as_secs()) {
+        None if progress.tests_left > 0 => {
+            format!(", {} left", pluralize(progress.tests_left as u64, "test"))
+        }
         None => String::new(),
         Some(seconds @ ..90) => format!(", about {} s left", seconds.max(1).next_multiple_of(5)),
         Some(seconds) => format!(", about {} min left", seconds.div_ceil(60)),
@@ -294,6 +297,10 @@ impl ScanObserver for ScanDisplay {
 
     fn found(&self, race: &RaceReport, occurrence: &Occurrence) {
         self.print(&text::notice(race, occurrence));
+    }
+
+    fn repeating(&self, purpose: &str) {
+        self.print(purpose);
     }
 
     fn recorded(&self) {

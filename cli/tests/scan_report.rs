@@ -14,8 +14,8 @@ use rowlock_pipeline::baseline::Baseline;
 use rowlock_pipeline::last_scan;
 use rowlock_pipeline::report::policy::{Entry, FailOn, Policy};
 use rowlock_pipeline::report::scan::{
-    Basis, Cost, Coverage, FindingKind, Findings, Level, Occurrence, Opponent, Race, RaceReport,
-    Reason, Replacement, ScanReport, formats, text,
+    Basis, ChangeReport, Cost, Coverage, FindingKind, Findings, Level, Occurrence, Opponent, Race,
+    RaceReport, Reason, Replacement, ScanReport, formats, text,
 };
 use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions, Status};
 use rowlock_pipeline::run::{CheckOptions, RealServer, TryFixes, check};
@@ -571,9 +571,24 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
         failed_writing: 9,
         ..clean()
     };
-    let unrecorded = ScanReport {
-        unrecorded: 5,
+    let mut unreached = ScanReport {
+        unreached_tests: Some((5, Reason::OutOfTime)),
         ..clean()
+    };
+    let late = |route| RaceReport::skipped(skipped(route).race, Reason::OutOfTime);
+    unreached.races.extend(["POST /b", "POST /c"].map(late));
+    let change = Some(ChangeReport {
+        changes_application: true,
+        ..ChangeReport::default()
+    });
+    let large_change = ScanReport {
+        change: change.clone(),
+        ..unreached.clone()
+    };
+    assert_eq!(Findings::new(&large_change, &none).status(), Status::Pass);
+    let skipped_change = ScanReport {
+        change,
+        ..scan_of(vec![skipped("POST /a")])
     };
     let failed = ScanReport {
         problem: Some("the traffic command failed\n  1 test failed".to_owned()),
@@ -594,7 +609,12 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
     for (scan, is_interrupted, expected) in [
         (mostly_skipped, false, "most requests were skipped"),
         (refused, false, "no request that writes has succeeded"),
-        (unrecorded, false, "most tests were not recorded"),
+        (
+            unreached,
+            false,
+            "Not reached: 5 tests and 2 distinct requests",
+        ),
+        (skipped_change, false, "every request was skipped"),
         (cut_short, false, "no race ran to its end"),
         (ScanReport::default(), false, "no request was recorded"),
         (all_ignored, false, "left out every request"),
@@ -733,7 +753,7 @@ fn the_formats_for_tools_point_at_the_source_line() {
         {"all_runs":0,"basis":"plain","routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","cause":"other","reason":"it hangs","remedy":"none is known; to leave the route out, use --ignore-route","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
         {"all_runs":0,"basis":"plain","cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
-        {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"exit_code":1,"failed":0,"failed_routes":[],"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unrecorded":0,"writing":9}
+        {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"exit_code":1,"failed":0,"failed_routes":[],"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"since":null,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unreached_tests":0,"writing":9}
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));

@@ -325,7 +325,6 @@ def test_the_hooks_of_unittest(monkeypatch):
     for owner in (unittest.TestCase, unittest.TestSuite):
         monkeypatch.setattr(owner, "run", owner.run)
     monkeypatch.setenv("DJANGO_TEST_PROCESSES", "1")
-    monkeypatch.setattr(unittest.TestSuite, "countTestCases", fail)
     session.test, log = None, []
     scan._record_tests(Broken(), [])
     suite = unittest.TestSuite([unittest.FunctionTestCase(lambda: log.append(1))])
@@ -390,11 +389,11 @@ def test_a_failure_between_tests_is_not_blamed_on_the_next(recording):
 
 
 @pytest.mark.parametrize("has_used_client", [False, True])
-def test_the_report_is_incomplete_if_a_framework_has_gone_unseen(has_used_client):
+def test_the_report_is_incomplete_if_a_framework_has_gone_unseen(has_used_client, tmp_path):
     command = mock.Mock(**{"_process.wait.return_value": 0, "_lines.return_value": []})
-    command._client.send.return_value = []
+    command._client.send.return_value, command.directory = [], tmp_path
     remarks = Remarks([], True, True, True, "", has_used_client, "It cannot record Tornado.")
-    status, _ = Command.finish(command, [remarks], "pytest")
+    status, _ = Command.finish(command, [remarks], "pytest", {})
     [end] = command._client.send.call_args.args
     assert (status, end["problem"] is None) == ((0, True) if has_used_client else (3, False))
 

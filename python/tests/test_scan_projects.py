@@ -82,7 +82,7 @@ def test_rows_do_not_age(manage, real_server, on):
 @pytest.mark.long
 def test_nothing_is_recorded_once_the_budget_is_spent(manage, real_server):
     _, _, summary = manage("club.tests.Budget", "--rowlock-max-time=1ms")
-    assert summary["requests"] == 1
+    assert (summary["requests"], summary["unreached_tests"]) == (20, 19)
 
 
 @pytest.mark.long

@@ -102,6 +102,10 @@ struct Search {
         env = "ROWLOCK_REAL_SERVER"
     )]
     real_server: args::RealServer,
+    /// Scan a pull request: race only the requests that the changes since this Git reference affect, such
+    /// as origin/main, and report only the races that are new
+    #[arg(long, value_name = "REF")]
+    since: Option<String>,
     /// Race only the routes that match, such as 'POST /orders/*'; the method is optional (repeatable)
     #[arg(long, value_name = "PATTERN")]
     only: Vec<String>,
@@ -122,7 +126,8 @@ struct Search {
         env = "ROWLOCK_FIXES"
     )]
     fixes: args::TryFixes,
-    /// Time budget of all races, such as 30s or 5min. The orders that expose most races come first
+    /// Time budget of all races, such as 30s or 5min. The most useful races come first
+    /// [default: none, or with --since the time of the tests, and at least 30s]
     #[arg(long, value_name = "DURATION")]
     max_time: Option<String>,
     /// Number of races that run in parallel [default: the number of cores]
@@ -249,6 +254,7 @@ fn options(args: &Args, settings: Settings, policy: Policy) -> Result<ScanOption
         ignored_routes: [settings.ignored_routes, search.ignore_route.clone()].concat(),
         only: search.only.clone(),
         services,
+        since: search.since.clone(),
         shard: search.shard,
         is_thorough: search.thorough,
     })

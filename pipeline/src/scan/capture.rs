@@ -9,12 +9,20 @@ use rowlock_model::redact::Secrets;
 use rowlock_real::search::RacedRequest;
 use rowlock_reports::scan::Reason;
 
+use super::notes::NoteId;
+use super::queue::Wait;
+use super::shape::{Usage, Vocabulary};
 use super::state::State;
 
 /// The requests that one test has sent, one after another.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Test {
     pub(crate) origin: Origin,
+    /// Its position in the order of the suite.
+    pub(crate) position: usize,
+    /// A test that has not passed has requests only on the base of a change, where new tests often fail.
+    pub(crate) has_passed: bool,
+    pub(crate) wait: Wait,
     pub(crate) requests: Vec<Captured>,
 }
 
@@ -35,7 +43,7 @@ pub(crate) struct Origin {
 /// A direct [call](Self::is_call) of the application's code is a request too. Its route and its path are
 /// the name of the function, and its status stands for the way in which it has ended; see
 /// `python/src/rowlock/_scan/answers.py`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Captured {
     pub(crate) method: String,
     /// The path, without the query.
@@ -57,16 +65,32 @@ pub(crate) struct Captured {
     /// Identifies the mocked time and the overridden settings. Requests that differ in it are never
     /// concurrent.
     pub(crate) environment: String,
-    /// How to send it again, or why that is impossible.
+    /// How to send it again, or why that is impossible. The reason is [`Reason::NotSentAgain`] if it has only
+    /// been noted.
     pub(crate) replay: Result<Replay, Reason>,
+    /// The functions that it has run, among those that have changed since the base.
+    pub(crate) functions: BTreeSet<String>,
+    pub(super) role: Role,
+}
+
+/// The part that a request plays in a [selection](super::selection).
+#[derive(Clone, Debug, Default)]
+pub(super) struct Role {
+    /// The note that it has left in the first pass.
+    pub(super) note: Option<NoteId>,
+    /// Its position in the order of the races, or `None` if it is only a partner of selected requests.
+    pub(super) rank: Option<usize>,
+    /// Tells apart requests with the same statements that must each be raced, such as two that run different
+    /// changed functions.
+    pub(super) variant: String,
+}
+
+/// Returns a hash that is valid within this process.
+pub(super) fn hash(value: &impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 impl Captured {
-    /// Returns the value of the field [`headers`](Self::headers).
-    pub(super) fn hash_headers(headers: &impl Hash) -> u64 {
-        BuildHasherDefault::<DefaultHasher>::default().hash_one(headers)
-    }
-
     /// Returns the method and the route, such as `POST /orders/{id}/refund`.
     pub(crate) fn endpoint(&self) -> String {
         format!("{} {}", self.method, self.route)
@@ -78,6 +102,27 @@ impl Captured {
         rowlock_oracle::is_call(&self.method)
     }
 
+    /// Returns whether its method is one that only asks for a page. Any other request is an *action*.
+    pub(super) fn is_page(&self) -> bool {
+        matches!(&*self.method, "GET" | "HEAD" | "OPTIONS")
+    }
+
+    /// Returns whether it has written, or may have been kept from that. `usage` is that of its statements.
+    pub(super) fn writes(&self, usage: &Usage) -> bool {
+        !usage.writes.is_empty() || self.was_denied
+    }
+
+    /// Returns the names in its database, if its rows have been read.
+    pub(super) fn vocabulary(&self) -> Option<&Vocabulary> {
+        Some(&self.replay.as_ref().ok()?.state.vocabulary)
+    }
+
+    /// Returns why it cannot be raced even if its test runs again.
+    pub(super) fn obstacle(&self) -> Option<&Reason> {
+        let reason = self.replay.as_ref().err();
+        reason.filter(|reason| **reason != Reason::NotSentAgain)
+    }
+
     /// Puts a placeholder in place of each segment of the route that contains a secret.
     pub(super) fn hide_secrets(&mut self, secrets: &Secrets) {
         self.route = crate::route::without_secrets(&self.route, secrets);
@@ -85,7 +130,7 @@ impl Captured {
 }
 
 /// The state and the server for sending a request again.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Replay {
     /// The database before the request.
     pub(crate) state: Arc<State>,
@@ -93,10 +138,10 @@ pub(crate) struct Replay {
 }
 
 /// An HTTP server that handles a request.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Handler {
     /// The function [`PausedFork::FUNCTION`], which handles its own request whatever it receives.
-    Fork(PausedFork),
+    Fork(Arc<PausedFork>),
     /// The application's command, with its arguments, and the request to send to it.
     Command(Arc<[String]>, RacedRequest),
 }

@@ -8,29 +8,35 @@
 mod adaptation;
 mod capture;
 mod changes;
+mod diff;
 mod dump;
 mod extensions;
 mod fallback;
 mod limit;
-mod nesting;
+mod notes;
+mod passes;
 mod plan;
 mod probe;
 mod protocol;
+mod pull_request;
 mod queue;
 mod race;
 mod record;
 mod results;
 mod rival;
 mod row_security;
+mod selection;
 mod session;
 mod shape;
 mod spec;
 mod state;
+mod suite;
 mod tables;
 mod time_shift;
 mod warm;
 mod workers;
 
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -40,9 +46,10 @@ use rowlock_reports::scan::{Occurrence, RaceReport, Reason};
 pub use protocol::capture;
 pub use record::{Traffic, record};
 
+use self::diff::Change;
 use crate::Dialect;
 use crate::fixes::CACHE_TABLE;
-use crate::run::{CheckOptions, Services};
+use crate::run::{CheckOptions, Failure, Services};
 use crate::shard::Shard;
 
 /// The options of a scan.
@@ -68,9 +75,24 @@ pub struct ScanOptions {
     pub shard: Option<Shard>,
     /// Whether every request that writes is raced, and requests that only read are paired.
     pub is_thorough: bool,
+    /// A reference of Git, such as `origin/main`. If it is set, only the requests that the changes since its
+    /// merge base affect are raced, and only the races that this base does not have are reported.
+    pub since: Option<String>,
 }
 
 impl ScanOptions {
+    /// Returns the time budget of the races, if there is one.
+    fn budget(&self) -> Option<Duration> {
+        let budget = Duration::from_millis(self.check.explore.limits.time_ms);
+        (!budget.is_zero()).then_some(budget)
+    }
+
+    /// Reads the changes since the base, if the options name one.
+    fn change(&self) -> Result<Option<Change>, Failure> {
+        let read = |reference| Change::since(reference, Path::new("."));
+        self.since.as_deref().map(read).transpose()
+    }
+
     /// Returns what is not compared, which includes the table that stands in for caches and the time of
     /// a user's last login. With its question mark, an entry need not name anything.
     fn all_ignored(&self) -> Vec<String> {
@@ -95,6 +117,8 @@ pub struct ScanProgress {
     pub begun: usize,
     /// The number of races that have been planned. It grows while the tests run.
     pub planned: usize,
+    /// The number of tests that have yet to run in the current pass, and will add races.
+    pub tests_left: usize,
     /// An estimate of the time until the scan ends, once there is a basis for one.
     pub remaining: Option<Duration>,
 }
@@ -125,7 +149,10 @@ pub trait ScanObserver: Sync {
     /// before fixes are tried. The report of the scan will contain it too.
     fn found(&self, _race: &RaceReport, _occurrence: &Occurrence) {}
 
-    /// Is called when the tests have ended, after which nothing else writes to the terminal.
+    /// Is called when the tests are about to run again, with a sentence that says which and why.
+    fn repeating(&self, _purpose: &str) {}
+
+    /// Is called when the tests have ended for the first time, after which nothing else writes to the terminal.
     fn recorded(&self) {}
 }
 

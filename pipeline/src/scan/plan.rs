@@ -14,18 +14,30 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::ScanOptions;
 use super::capture::{Captured, Origin, Test};
+use super::notes::NoteId;
 use super::rival;
 use super::shape::{Shape, Usage, Vocabulary, outline};
 use super::spec::{ProbeSpec, RaceSpec};
 use crate::shard::Shard;
 use pairs::Pairs;
 
+/// Which races of a test are planned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Depth {
+    /// Only those of a request against a copy of itself.
+    Copies,
+    /// Also the pairs and the probes.
+    All,
+}
+
 /// Remembers what has been raced.
 #[derive(Debug)]
 pub(super) struct Planner<'a> {
     options: &'a ScanOptions,
-    /// The counts so far.
-    report: ScanReport,
+    /// If this is set, only the races between the routes of one of these are planned.
+    only: Option<&'a [Race]>,
+    /// The requests that have raced against themselves. Their tests may run once more, for the pairs.
+    copied: BTreeSet<NoteId>,
     /// The identity of each distinct request that can be sent again, and whether it is a call.
     distinct: BTreeSet<(String, bool)>,
     /// A hash of each request that has been probed, with its reads and its settings.
@@ -39,8 +51,6 @@ pub(super) struct Planner<'a> {
     vocabularies: BTreeMap<String, Arc<Vocabulary>>,
     /// Those of the last request to any endpoint.
     last_vocabulary: Arc<Vocabulary>,
-    /// Whether a request has succeeded, for the endpoint of each action.
-    successes: BTreeMap<String, bool>,
     /// The routes of the pages that have made each write.
     page_writes: BTreeMap<Shape, BTreeSet<String>>,
     pairs: Pairs,
@@ -54,8 +64,9 @@ struct Candidate {
 }
 
 impl Candidate {
-    fn writes(&self) -> bool {
-        !self.usage.writes.is_empty() || self.request.was_denied
+    /// Returns whether it is raced for its own sake, and not only as the partner of another request.
+    fn is_selected(&self) -> bool {
+        self.request.role.rank.is_some() && self.request.writes(&self.usage)
     }
 
     /// Returns how it must behave as `process` if it starts from the rows that it had in its test.
@@ -72,7 +83,7 @@ impl Candidate {
     }
 
     fn is_page(&self) -> bool {
-        matches!(&*self.request.method, "GET" | "HEAD" | "OPTIONS")
+        self.request.is_page()
     }
 }
 
@@ -97,21 +108,38 @@ fn is_named(patterns: &[String], request: &Captured) -> bool {
     })
 }
 
+/// Returns whether the options keep a request out of all races.
+pub(super) fn is_left_out(request: &Captured, options: &ScanOptions) -> bool {
+    is_named(&options.ignored_routes, request)
+        || !(options.only.is_empty() || is_named(&options.only, request))
+}
+
 /// Returns the text that a request shares with those that are like it. A copy of a request can affect it
 /// only through the tables that it writes, so its other reads do not count.
-fn identity(request: &Captured, usage: &Usage) -> String {
+pub(super) fn identity(request: &Captured, usage: &Usage) -> String {
     let Usage { writes, checks, .. } = usage;
-    format!("{} {writes:?} {checks:?}", request.endpoint())
+    format!("{} {writes:?} {checks:?}", request.endpoint()) + &request.role.variant
 }
 
 /// Returns whether the race with an identity belongs to this shard.
-fn owns(shard: Option<Shard>, identity: &str) -> bool {
+pub(super) fn owns(shard: Option<Shard>, identity: &str) -> bool {
     let hash = xxh3_64(identity.as_bytes());
     shard.is_none_or(|shard| shard.owns(hash))
 }
 
 fn race(test: &Origin, requests: &[&Arc<Captured>], opponent: Opponent, identity: &str) -> Race {
     let routes = Vec::from_iter(requests.iter().map(|request| request.endpoint()));
+    let is_call = [0, requests.len() - 1].map(|at| requests[at].is_call());
+    describe_race(test, routes, is_call, opponent, identity)
+}
+
+pub(super) fn describe_race(
+    test: &Origin,
+    routes: Vec<String>,
+    is_call: [bool; 2],
+    opponent: Opponent,
+    identity: &str,
+) -> Race {
     let option = test.route_option;
     let only = |route: &String| format!(" {option} {}", shell_word(route));
     let only = BTreeSet::from_iter(routes.iter().map(only));
@@ -123,7 +151,7 @@ fn race(test: &Origin, requests: &[&Arc<Captured>], opponent: Opponent, identity
         basis: Basis {
             opponent,
             limit: None,
-            is_call: [0, requests.len() - 1].map(|at| requests[at].is_call()),
+            is_call,
         },
     }
 }
@@ -132,20 +160,35 @@ impl<'a> Planner<'a> {
     pub(super) fn new(options: &'a ScanOptions) -> Planner<'a> {
         Planner {
             options,
-            report: ScanReport::default(),
+            only: None,
+            copied: BTreeSet::new(),
             distinct: BTreeSet::new(),
             probed: BTreeSet::new(),
             probes: Vec::new(),
             unrepeatable: BTreeMap::new(),
             vocabularies: BTreeMap::new(),
             last_vocabulary: Arc::new(Vocabulary::of_tables(&[], &[])),
-            successes: BTreeMap::new(),
             page_writes: BTreeMap::new(),
             pairs: Pairs::new(options),
         }
     }
 
-    /// Returns the counts, and the reports of the requests that could never be sent again. `unraced` has the
+    /// Restricts the races to those that repeat some others, if any are given.
+    pub(super) fn repeating(self, only: Option<&'a [Race]>) -> Planner<'a> {
+        Planner { only, ..self }
+    }
+
+    /// Returns whether a race, or with `is_probe` the races that its probe leads to, may be planned.
+    fn admits(&self, race: &Race, is_probe: bool) -> bool {
+        let is_repeated = |other: &Race| {
+            let needs_probe = other.basis.limit.is_some() || other.basis.has_rival();
+            race.routes.iter().all(|route| other.routes.contains(route))
+                && (needs_probe || !is_probe)
+        };
+        self.only.is_none_or(|only| only.iter().any(is_repeated))
+    }
+
+    /// Returns the numbers of distinct requests, and the reports of the requests that could never be sent again. `unraced` has the
     /// tentative races that were skipped, each with its reason.
     pub(super) fn report(&self, unraced: &[(Race, String)]) -> ScanReport {
         let mut distinct = self.distinct.clone();
@@ -161,27 +204,20 @@ impl<'a> Planner<'a> {
                 races.push(RaceReport::skipped(race, reason.clone()));
             }
         }
-        let failed = self
-            .successes
-            .iter()
-            .filter(|(_, has_succeeded)| !**has_succeeded);
         let distinct_calls = distinct.iter().filter(|(_, is_call)| *is_call).count();
         ScanReport {
             distinct: distinct.len() - distinct_calls,
             distinct_calls,
-            failed_routes: failed.map(|(route, _)| route.clone()).collect(),
             is_shard: self.options.shard.is_some(),
             races,
             notes: self.pairs.notes(unraced),
-            ..self.report.clone()
+            ..ScanReport::default()
         }
     }
 
     /// Returns the races of a test that are not like an earlier one.
-    pub(super) fn plan(&mut self, test: Test) -> Vec<RaceSpec> {
-        let options = self.options;
+    pub(super) fn plan_to(&mut self, depth: Depth, test: Test) -> Vec<RaceSpec> {
         let origin = test.origin;
-        self.report.tests += 1;
         let mut specs = Vec::new();
         let mut values = Vec::new();
         for request in test.requests.into_iter().map(Arc::new) {
@@ -189,27 +225,16 @@ impl<'a> Planner<'a> {
             let request = &candidate.request;
             let carried = rival::carried(&request.input, &request.route).into_iter();
             values.extend(carried.filter(|value| !request.choices.contains(value)));
-            let has_failed = !(100..400).contains(&request.status);
-            if request.is_call() {
-                self.report.calls += 1;
-            } else {
-                self.report.requests += 1;
-                self.report.failed += usize::from(has_failed);
-                self.report.writing += usize::from(candidate.writes());
-                self.report.failed_writing += usize::from(has_failed && candidate.writes());
-            }
-            if is_named(&options.ignored_routes, request)
-                || !(options.only.is_empty() || is_named(&options.only, request))
-            {
+            if is_left_out(request, self.options) {
                 continue;
             }
-            if !candidate.is_page() && !request.is_call() {
-                *self.successes.entry(request.endpoint()).or_default() |= !has_failed;
+            specs.extend(self.against_itself(&origin, &candidate, &values, depth));
+            if depth == Depth::All {
+                specs.extend(self.pairs.add(&origin, candidate));
             }
-            specs.extend(self.against_itself(&origin, &candidate, &values));
-            specs.extend(self.pairs.add(&origin, candidate));
         }
         self.pairs.end_test();
+        specs.retain(|spec| self.admits(&spec.race, false));
         specs
     }
 
@@ -246,8 +271,9 @@ impl<'a> Planner<'a> {
         test: &Origin,
         candidate: &Candidate,
         values: &[String],
+        depth: Depth,
     ) -> Option<RaceSpec> {
-        let Candidate { request, usage } = Some(candidate).filter(|c| c.writes())?;
+        let Candidate { request, usage } = Some(candidate).filter(|c| c.is_selected())?;
         let Ok(replay) = &request.replay else {
             let key = (request.endpoint(), request.statements.clone());
             let first = || (test.clone(), Arc::clone(request));
@@ -255,9 +281,13 @@ impl<'a> Planner<'a> {
             return None;
         };
         let identity = identity(request, usage);
-        let is_wanted =
-            self.distinct.insert((identity.clone(), request.is_call())) || self.options.is_thorough;
-        self.report.alike += usize::from(!is_wanted);
+        let is_distinct = self.distinct.insert((identity.clone(), request.is_call()));
+        let was_raced = request
+            .role
+            .note
+            .is_some_and(|id| self.copied.contains(&id));
+        let is_wanted = is_distinct || (self.options.is_thorough && !was_raced);
+        self.copied.extend(request.role.note.filter(|_| is_wanted));
         let spec = owns(self.options.shard, &identity).then(|| RaceSpec {
             race: race(test, &[request], Opponent::Copy, &identity),
             requests: vec![Arc::clone(request)],
@@ -266,6 +296,9 @@ impl<'a> Planner<'a> {
             is_tentative: false,
             swap: Swap::default(),
         })?;
+        if depth == Depth::Copies || !self.admits(&spec.race, true) {
+            return is_wanted.then_some(spec);
+        }
         // Often only a later test configures a limit, which shows in nothing but a read or a setting.
         let statements = request.statements.iter().map(String::as_str);
         let outline = outline(statements, &replay.state.vocabulary);
@@ -274,7 +307,7 @@ impl<'a> Planner<'a> {
         if is_new && !usage.written.is_empty() {
             self.probes.push(ProbeSpec {
                 spec: spec.clone(),
-                is_raced: is_wanted,
+                is_raced: is_wanted || was_raced,
                 values: values.to_vec(),
             });
         }
@@ -289,7 +322,8 @@ impl<'a> Planner<'a> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::capture::{Handler, PausedFork, Replay};
+    use super::super::capture::{Handler, PausedFork, Replay, Role};
+    use super::super::queue::Wait;
     use super::super::state::State;
     use super::*;
     use crate::Dialect;
@@ -319,7 +353,7 @@ pub(super) mod tests {
             if sql != LOOK {
                 rows += "INSERT INTO note (owner) VALUES (1);\n";
             }
-            let handler = Handler::Fork(PausedFork { socket: "".into() });
+            let handler = Handler::Fork(PausedFork { socket: "".into() }.into());
             Captured {
                 was_denied: false,
                 choices: BTreeSet::new(),
@@ -331,12 +365,26 @@ pub(super) mod tests {
                 status: 200,
                 statements: vec![sql.to_owned()],
                 environment: String::new(),
+                functions: BTreeSet::new(),
+                role: Role {
+                    rank: Some(0),
+                    ..Role::default()
+                },
                 replay: Ok(Replay { state, handler }),
             }
         };
         Test {
             origin: Origin::default(),
+            position: 0,
+            has_passed: true,
+            wait: Wait::Never,
             requests: requests.iter().map(captured).collect(),
+        }
+    }
+
+    impl Planner<'_> {
+        pub(crate) fn plan(&mut self, test: Test) -> Vec<RaceSpec> {
+            self.plan_to(Depth::All, test)
         }
     }
 
@@ -378,8 +426,7 @@ pub(super) mod tests {
         ];
         assert_eq!(plan(&mut planner, test(&requests)), expected);
         assert_eq!(plan(&mut planner, test(&requests)), [""; 0]);
-        let report = planner.report(&[]);
-        assert_eq!((report.tests, report.writing, report.distinct), (2, 4, 2));
+        assert_eq!(planner.report(&[]).distinct, 2);
     }
 
     #[test]
@@ -407,8 +454,8 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_request_like_an_earlier_one_is_counted_unless_the_scan_is_thorough() {
-        for (is_thorough, expected) in [(false, (0, 1)), (true, (1, 0))] {
+    fn a_request_like_an_earlier_one_is_left_out_unless_the_scan_is_thorough() {
+        for (is_thorough, expected) in [(false, 0), (true, 1)] {
             let options = ScanOptions {
                 is_thorough,
                 ..ScanOptions::default()
@@ -416,7 +463,7 @@ pub(super) mod tests {
             let mut planner = Planner::new(&options);
             plan(&mut planner, test(&[("POST", "/buy", BUY)]));
             let again = plan(&mut planner, test(&[("POST", "/buy", BUY)]));
-            assert_eq!((again.len(), planner.report(&[]).alike), expected);
+            assert_eq!(again.len(), expected);
         }
     }
 
@@ -548,23 +595,6 @@ pub(super) mod tests {
         assert_eq!(counts(planner.report(&[])), (3, 3));
         planner.plan(test(&[("POST", "/graphql", BUY)]));
         assert_eq!(counts(planner.report(&[])), (2, 3));
-    }
-
-    #[test]
-    fn an_action_that_never_succeeds_is_named_although_it_writes_nothing() {
-        let options = ScanOptions::default();
-        let mut planner = Planner::new(&options);
-        let mut test = test(&[
-            ("POST", "/login", BUY),
-            ("POST", "/login", LOOK),
-            ("POST", "/orders", LOOK),
-            ("GET", "/missing", LOOK),
-        ]);
-        for request in &mut test.requests[1..] {
-            request.status = 403;
-        }
-        planner.plan(test);
-        assert_eq!(planner.report(&[]).failed_routes, ["POST /orders"]);
     }
 
     #[test]

@@ -5,54 +5,81 @@
 //! [`Message`] then gets one [`Reply`]. Before that, Rowlock may send [`Question`]s, each of which gets
 //! a reply too.
 
+mod runner;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::Shutdown;
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::os::unix::process::parent_id;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::thread;
-use std::time::Duration;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use rowlock_model::redact::{self, Secrets};
 use rowlock_program::{Supervisor, is_confined, is_supervision_available};
-use rowlock_reports::scan::{Reason, ScanReport};
+use rowlock_reports::scan::Reason;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
-use super::nesting::Nesting;
+use self::runner::Invocation;
+pub use self::runner::capture;
+use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Role, Test, hash};
+use super::diff::{Change, FileKind};
 use super::queue::Wait;
 use super::state::{Additions, Models, Source, State};
-use super::workers::{Scan, require_confinement, run};
-use super::{ScanObserver, ScanOptions, dump, lock};
-use crate::run::Failure;
-use crate::{Dialect, sanitize, supervise};
+use super::suite::{Edits, Pass, Receiver};
+use super::workers::Protection;
+use super::{dump, lock};
+use crate::{Dialect, sanitize};
 
-/// The interval at which Rowlock looks for a connection, and for the death of the test runner.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// What the connections of one pass share.
+struct Host<'a> {
+    pass: &'a Pass<'a>,
+    /// The change whose functions the pass is to follow.
+    change: Option<&'a Change>,
+    protection: &'a Protection,
+    receive: &'a Receiver<'a>,
+    /// The remarks for the summary.
+    notes: Mutex<BTreeSet<String>>,
+    /// Since when Rowlock has been waiting for the next test, unless a test is waiting for Rowlock.
+    silent_since: Mutex<Option<Instant>>,
+}
 
 #[derive(Serialize)]
-struct Greeting {
+struct Greeting<'a> {
     /// The value of `--on`.
     database: Option<&'static str>,
     /// The seccomp filter that a [`PausedFork`] installs, if its children can be supervised.
     filter: Option<Vec<u8>>,
     /// Whether its children get a private view of the files.
     confined: bool,
+    /// See [`Pass::tests`].
+    tests: &'a Option<Vec<&'a str>>,
+    /// See [`Pass::recorded`].
+    recorded: &'a Option<BTreeSet<&'a str>>,
+    /// Whether the tests run on the base of a change, so that the requests of a failing test count too.
+    is_base: bool,
+    /// Each changed file of the application, with a file that has its content in the base unless it is new.
+    changed: Option<Vec<(String, Option<String>)>>,
 }
 
-impl Greeting {
-    fn new(database: Option<Dialect>) -> io::Result<Greeting> {
+impl<'a> Greeting<'a> {
+    fn new(Host { pass, change, .. }: &Host<'a>) -> io::Result<Greeting<'a>> {
+        let changed_files = |change: &Change| {
+            let text = |path: &PathBuf| change.root.join(path).display().to_string();
+            let files = change.files_of(FileKind::Application);
+            Vec::from_iter(files.map(|file| (text(&file.path), file.original.as_ref().map(text))))
+        };
         let confined = is_confined().map_err(io::Error::other)?;
         let filter =
             is_supervision_available().then(|| Supervisor::filter(&Default::default(), confined));
         Ok(Greeting {
-            database: database.map(Dialect::name),
+            database: pass.version.states.target.map(Dialect::name),
             filter: filter.transpose()?,
             confined,
+            tests: &pass.tests,
+            recorded: &pass.recorded,
+            is_base: pass.version.base.is_some(),
+            changed: change.map(changed_files),
         })
     }
 }
@@ -60,7 +87,8 @@ impl Greeting {
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 enum Message {
-    /// Precedes a request. The reply is a number that names the state until the next `Test`.
+    /// Precedes a request. The reply is a number that names the state until the next `Test`. A pass that
+    /// only notes reads just the schema, and the number means nothing.
     State {
         /// The kind of the tests' database.
         database: String,
@@ -70,8 +98,8 @@ enum Message {
         #[serde(flatten)]
         additions: Additions,
     },
-    /// Follows a test that has passed. The reply comes when the tests may go on, and tells whether the
-    /// time budget is spent, so that no more of them are to be recorded.
+    /// Follows each test that is noted or recorded. The reply comes when the test may end, and tells whether
+    /// further tests are to run.
     Test {
         name: String,
         /// The command line that scans this test.
@@ -83,24 +111,29 @@ enum Message {
         selector: Option<String>,
         /// Whether its races must be over before the tests go on.
         waits: bool,
-        /// The share of all tests that has now run, from 0 to 1, if it is known.
-        share: Option<f64>,
+        position: usize,
+        has_passed: bool,
         requests: Vec<Request>,
         /// Remarks for the summary.
         #[serde(default)]
         notes: Vec<String>,
     },
-    /// Gives the number of tests that a process has run after it stopped recording.
-    Unrecorded { tests: usize },
-    /// Follows the last test of a process.
-    Nesting(Nesting),
     /// Asks for a version of each line that is safe to print.
     Sanitize { lines: Vec<String> },
     /// Follows the last test of all processes.
-    End {
-        /// Why requests may be missing, such as an error in the plugin.
-        problem: Option<String>,
-    },
+    End(End),
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct End {
+    /// Why requests may be missing, such as an error in the plugin.
+    problem: Option<String>,
+    /// A file of the working directory that the tests have imported although they ran on the base.
+    foreign_import: Option<String>,
+    /// How to run the tests again. Only the first pass sends it, and likewise the edits.
+    invocation: Invocation,
+    edits: Edits,
 }
 
 #[derive(Deserialize)]
@@ -121,6 +154,8 @@ struct Request {
     remedy: Option<String>,
     #[serde(default)]
     contents: Contents,
+    /// See [`Captured::functions`].
+    functions: BTreeSet<String>,
 }
 
 /// The parts of a request and of its surroundings in which secrets are looked for.
@@ -204,9 +239,10 @@ impl Client {
         }
     }
 
-    /// Serves the connection until it is closed. Returns whether the tests have ended.
-    fn serve(&mut self, scan: &Scan<'_>) -> io::Result<bool> {
-        self.send(&Greeting::new(scan.states.target)?)?;
+    /// Serves the connection until it is closed. Returns its last message if that ends the pass.
+    fn serve(&mut self, host: &Host<'_>) -> io::Result<Option<End>> {
+        self.send(&Greeting::new(host)?)?;
+        let reader = host.pass.version.states;
         let mut states = Vec::new();
         while let Some(message) = self.receive()? {
             match message {
@@ -216,15 +252,19 @@ impl Client {
                     additions,
                 } => {
                     let dialect = database.parse().map_err(io::Error::other)?;
-                    let state = scan
-                        .protect(&addresses)
+                    let number = states.len();
+                    let protected = host.protection.add_databases(&addresses);
+                    let read = protected
                         .map_err(|failure| failure.to_string())
-                        .and_then(|()| scan.states.read(dialect, self, additions));
-                    let reply = match state {
-                        Ok(state) => {
-                            states.push(state);
-                            Reply::Ok(states.len() - 1)
-                        }
+                        .and_then(|()| {
+                            if host.pass.recorded.is_none() {
+                                return reader.read_vocabulary(dialect, self, additions);
+                            }
+                            states.push(reader.read(dialect, self, additions)?);
+                            Ok(())
+                        });
+                    let reply = match read {
+                        Ok(()) => Reply::Ok(number),
                         Err(reason) => Reply::Error(reason),
                     };
                     self.send(&reply)?;
@@ -235,15 +275,13 @@ impl Client {
                     arguments,
                     selector,
                     waits,
-                    share,
+                    position,
+                    has_passed,
                     requests,
                     notes,
                 } => {
                     redact::remember(|secrets| secrets.add_arguments(&arguments));
-                    lock(&scan.results).notes.extend(notes);
-                    if let Some(share) = share {
-                        scan.set_share_of_tests(share);
-                    }
+                    lock(&host.notes).extend(notes);
                     let states = std::mem::take(&mut states);
                     let test = Test {
                         origin: Origin {
@@ -252,31 +290,24 @@ impl Client {
                             selector,
                             route_option: "--rowlock-only",
                         },
+                        position,
+                        has_passed,
+                        wait: if waits { Wait::ForEnd } else { Wait::ForStart },
                         requests: requests.into_iter().map(|r| r.capture(&states)).collect(),
                     };
-                    let wait = if waits { Wait::ForEnd } else { Wait::ForStart };
-                    scan.add(test, wait);
-                    self.send(&Reply::Ok(scan.is_spent()))?;
-                }
-                Message::Unrecorded { tests } => {
-                    lock(&scan.results).unrecorded += tests;
-                    self.send(&Reply::Ok(()))?;
-                }
-                Message::Nesting(nesting) => {
-                    lock(&scan.results).nestings.push(nesting);
-                    self.send(&Reply::Ok(()))?;
+                    *lock(&host.silent_since) = None;
+                    let goes_on = (host.receive)(test);
+                    *lock(&host.silent_since) = Some(Instant::now());
+                    self.send(&Reply::Ok(goes_on))?;
                 }
                 Message::Sanitize { lines } => {
                     let lines = lines.iter().map(|line| sanitize::text(line, false));
                     self.send(&Reply::Ok(Vec::from_iter(lines)))?;
                 }
-                Message::End { problem } => {
-                    lock(&scan.results).problem = problem;
-                    return self.send(&Reply::Ok(())).map(|()| true);
-                }
+                Message::End(end) => return self.send(&Reply::Ok(())).map(|()| Some(end)),
             }
         }
-        Ok(false)
+        Ok(None)
     }
 }
 
@@ -304,13 +335,13 @@ impl Source for Client {
 impl Request {
     fn capture(self, states: &[Arc<State>]) -> Captured {
         redact::remember(|secrets| self.contents.add_to(secrets));
-        let fork = self.socket.map(|socket| PausedFork { socket });
+        let fork = self.socket.map(|socket| Arc::new(PausedFork { socket }));
         let state = self.state.and_then(|at| states.get(at)).cloned();
         let mut input = vec![self.path.clone(), self.contents.query];
         input.extend(self.contents.bodies);
         Captured {
             input: input.join("\n"),
-            headers: Captured::hash_headers(&self.contents.headers),
+            headers: hash(&self.contents.headers),
             method: self.method,
             path: self.path,
             route: self.route,
@@ -319,99 +350,16 @@ impl Request {
             was_denied: false,
             choices: self.contents.choices,
             environment: self.environment,
+            functions: self.functions,
+            role: Role::default(),
             replay: match (self.skip, state.zip(fork.map(Handler::Fork))) {
                 (None, Some((state, handler))) => Ok(Replay { state, handler }),
-                (reason, _) => Err(Reason::Obstacle {
-                    cause: reason.unwrap_or_else(|| "it was not recorded".to_owned()),
+                (None, None) => Err(Reason::NotSentAgain),
+                (Some(cause), _) => Err(Reason::Obstacle {
+                    cause,
                     remedy: self.remedy,
                 }),
             },
         }
     }
-}
-
-/// Races the requests that the plugin of a test runner reports on a Unix socket, which this creates.
-/// The test runner must be the parent of this process. Its death interrupts the scan.
-///
-/// # Errors
-/// Fails if a service is a database server, if the socket cannot be created, if the plugin violates the
-/// protocol, or if no race can run.
-pub fn capture(
-    socket: &Path,
-    options: &ScanOptions,
-    progress: &dyn ScanObserver,
-) -> Result<ScanReport, Failure> {
-    // The test runner waits for the socket, so it stops before its first test.
-    require_confinement()?;
-    let failed = |error| Failure::Environment(format!("{}: {error}", socket.display()));
-    let parent = parent_id();
-    let is_done = AtomicBool::new(false);
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_done.load(Relaxed) {
-                if parent_id() != parent {
-                    return supervise::interrupt();
-                }
-                thread::sleep(POLL_INTERVAL);
-            }
-        });
-        // The tests wait for the socket, so they do not start if the scan refuses its services.
-        let recorder = |scan: &Scan<'_>| {
-            let listener = UnixListener::bind(socket).map_err(failed)?;
-            listener.set_nonblocking(true).map_err(failed)?;
-            accept(&listener, scan).map_err(failed)
-        };
-        let report = supervise::catch(|| run(options, progress, recorder));
-        is_done.store(true, Relaxed);
-        Ok(ScanReport {
-            option_prefix: "rowlock-",
-            ..report??
-        })
-    })
-}
-
-/// Serves each connection on a thread, until the tests have ended.
-fn accept(listener: &UnixListener, scan: &Scan<'_>) -> io::Result<()> {
-    thread::scope(|scope| {
-        let mut clients = Vec::new();
-        let mut streams = Vec::new();
-        let mut has_ended = || -> io::Result<bool> {
-            match listener.accept() {
-                Ok((stream, _)) => {
-                    stream.set_nonblocking(false)?;
-                    streams.push(stream.try_clone()?);
-                    let mut client = Client(BufReader::new(stream));
-                    clients.push(scope.spawn(move || client.serve(scan)));
-                }
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-                Err(_) => thread::sleep(POLL_INTERVAL),
-            }
-            let mut has_ended = supervise::is_interrupted();
-            for client in clients.extract_if(.., |client| client.is_finished()) {
-                has_ended |= match client.join() {
-                    // A process that has crashed leaves the others running.
-                    Ok(Err(error)) if is_disconnection(&error) => false,
-                    Ok(result) => result?,
-                    Err(_) => return Err(io::Error::other("a thread of Rowlock has panicked")),
-                };
-            }
-            Ok(has_ended)
-        };
-        let result = loop {
-            match has_ended() {
-                Ok(false) => {}
-                other => break other.map(drop),
-            }
-        };
-        for stream in streams {
-            // It fails if the client has left.
-            let _ = stream.shutdown(Shutdown::Both);
-        }
-        result
-    })
-}
-
-fn is_disconnection(error: &io::Error) -> bool {
-    use io::ErrorKind::{BrokenPipe, ConnectionReset};
-    matches!(error.kind(), BrokenPipe | ConnectionReset)
 }

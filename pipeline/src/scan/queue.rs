@@ -13,11 +13,8 @@ use super::ScanProgress;
 use super::spec::{ProbeSpec, RaceSpec};
 use crate::run::Failure;
 
-/// The maximum number of [deferred](Priority::is_deferred) races, if they hold a paused process.
-const MAX_DEFERRED: usize = 200;
-
-/// The same maximum for the extra races and the late probes together.
-const MAX_EXTRAS: usize = 100;
+/// The maximum number of races that wait for their full search after a brief one, if they hold a paused process.
+const MAX_RESUMED: usize = 200;
 
 /// The part of a budget during which the probes of tests that cannot wait may run: the first quarter.
 const EARLY_PROBES_DIVISOR: u32 = 4;
@@ -33,6 +30,19 @@ pub(crate) enum Wait {
     Never,
 }
 
+/// The order in which the work of a pass runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Order {
+    /// All work runs in the order of planning, so no request has to wait for long.
+    #[default]
+    AsPlanned,
+    /// Each request races against a copy of itself. Pairs and probes wait until the pass has no tests left.
+    CopiesFirst,
+    /// Like `CopiesFirst`, but under a budget those races begin with a [brief](Assignment::is_brief) search,
+    /// and their full searches wait too. That repeats some runs, and pays if the budget is too short for all.
+    BriefCopiesFirst,
+}
+
 /// Identifies a race or a probe, in the order of planning. The probe at `(7, 0)` leads to the races at
 /// `(7, 1)`, `(7, 2)` and so on.
 pub(super) type Position = (usize, usize);
@@ -44,11 +54,11 @@ pub(super) enum Work {
 }
 
 /// The order of work, from first to last. Work of equal priority runs in the order of its positions.
-/// The number in a variant is the value of [`Queue::finished`] after the brief search of the race.
+/// The number in each later variant is the value of [`Queue::finished`] after the brief search of the race.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
-    /// Work that runs while the tests are running. Without a budget, all work does.
-    Urgent,
+    /// Work that runs while the tests are running, by the [rank](super::capture::Role::rank) of its request.
+    Urgent(usize),
     /// A slow race that has used up its time slice before the end of its brief search.
     Yielded(u32),
     /// A race whose brief search has a finding. Its fixes are worth more than further orders of other races.
@@ -65,10 +75,12 @@ enum Priority {
 }
 
 impl Priority {
-    /// Returns whether it is that of a full search that waits for all brief ones, and precedes the extra races.
-    fn is_deferred(self) -> bool {
-        use Priority::{Fixes, Pair, Resumed, ResumedPair};
-        matches!(self, Fixes(_) | Resumed(_) | ResumedPair(_) | Pair)
+    /// Returns whether it is that of a full search that follows a brief one.
+    fn is_resumed(self) -> bool {
+        matches!(
+            self,
+            Priority::Fixes(_) | Priority::Resumed(_) | Priority::ResumedPair(_)
+        )
     }
 }
 
@@ -97,8 +109,8 @@ impl Assignment {
 pub(super) struct Queue {
     waiting: BTreeMap<(Priority, Position), Work>,
     running: BTreeSet<Position>,
-    /// The work that will never run, until the caller takes it for the report.
-    pub(super) cancelled: Vec<(Position, Work, Reason)>,
+    /// The work that a failure has kept from running, until the caller takes it for the report.
+    pub(super) cancelled: Vec<(Position, Work)>,
     /// The number of races and probes that have been added.
     planned: usize,
     /// The number of assignments that have ended.
@@ -110,9 +122,11 @@ pub(super) struct Queue {
     /// The time during which any work has been running, up to `busy_since`.
     spent: Duration,
     busy_since: Option<Instant>,
-    /// The time that the remaining tests will take, with their races, if that is known.
-    pub(super) tests_time: Option<Duration>,
-    /// Whether the tests have ended.
+    /// The order of the current pass.
+    pub(super) order: Order,
+    /// The number of tests that the current pass has yet to add.
+    pub(super) tests_left: usize,
+    /// Whether the last pass has ended.
     pub(super) is_closed: bool,
     /// The first error that has ended the scan.
     pub(super) failure: Option<Failure>,
@@ -129,30 +143,26 @@ impl Queue {
     /// Adds the work of a test, and returns the positions of that work and of the races that it may lead to.
     pub(super) fn add(&mut self, all: impl Iterator<Item = Work>, wait: Wait) -> Range<Position> {
         let first = (self.planned, 0);
+        self.tests_left = self.tests_left.saturating_sub(1);
         for work in all {
             let position = (self.planned, 0);
             self.planned += 1;
             let (Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })) = &work;
             let priority = match work {
-                _ if self.budget.is_none() || wait == Wait::ForEnd => Priority::Urgent,
+                _ if self.order == Order::AsPlanned || wait == Wait::ForEnd => Priority::Urgent(0),
                 Work::Probe(_) => Priority::LateProbe,
                 Work::Race(_) if !spec.race.basis.is_plain() => Priority::Extra,
                 Work::Race(_) if spec.is_pair() => Priority::Pair,
-                Work::Race(_) => Priority::Urgent,
+                Work::Race(_) => Priority::Urgent(spec.requests[0].role.rank.unwrap_or_default()),
             };
-            if self.has_room(priority, spec) || (priority == Priority::Extra && self.evict_probe())
-            {
-                self.insert(priority, position, work);
-            } else {
-                self.cancelled.push((position, work, Reason::CrowdedOut));
-            }
+            self.insert(priority, position, work);
         }
         first..(self.planned, 0)
     }
 
     fn insert(&mut self, priority: Priority, position: Position, work: Work) {
         if self.failure.is_some() {
-            self.cancelled.push((position, work, Reason::Interrupted));
+            self.cancelled.push((position, work));
         } else {
             self.waiting.insert((priority, position), work);
         }
@@ -163,28 +173,10 @@ impl Queue {
     }
 
     fn urgent(&self) -> impl Iterator<Item = (Position, &Work)> {
-        let urgent = self.waiting.range(..(Priority::Urgent, (self.planned, 0)));
+        let urgent = self
+            .waiting
+            .range(..(Priority::Urgent(usize::MAX), (self.planned, 0)));
         urgent.map(|((_, position), work)| (*position, work))
-    }
-
-    fn has_room(&self, priority: Priority, spec: &RaceSpec) -> bool {
-        match priority {
-            _ if !spec.holds_process() => true,
-            Priority::Urgent | Priority::Yielded(_) => true,
-            _ if priority.is_deferred() => self.count(Priority::is_deferred) < MAX_DEFERRED,
-            _ => self.count(|other| other >= Priority::Extra) < MAX_EXTRAS,
-        }
-    }
-
-    /// Cancels the last late probe. Returns whether there was one.
-    fn evict_probe(&mut self) -> bool {
-        let last = self.waiting.last_entry();
-        let Some(probe) = last.filter(|entry| entry.key().0 == Priority::LateProbe) else {
-            return false;
-        };
-        let ((_, position), work) = probe.remove_entry();
-        self.cancelled.push((position, work, Reason::CrowdedOut));
-        true
     }
 
     /// Returns whether the test that has `added` some work must still wait.
@@ -200,8 +192,11 @@ impl Queue {
 
     /// Returns whether an idle worker must wait before it calls [`start`](Self::start).
     pub(super) fn blocks_worker(&self) -> bool {
-        let may_get_more = self.waiting.is_empty() && !self.running.is_empty();
-        self.urgent().next().is_none() && (!self.is_closed || may_get_more)
+        if self.waiting.is_empty() {
+            !self.is_closed || !self.running.is_empty()
+        } else {
+            self.tests_left > 0 && self.urgent().next().is_none()
+        }
     }
 
     fn spent(&self, now: Instant) -> Duration {
@@ -218,19 +213,25 @@ impl Queue {
         self.running.insert(position);
         self.busy_since.get_or_insert(now);
         let budget = self.budget.map(|all| match (&work, priority) {
-            (Work::Probe(_), Priority::Urgent) => all / EARLY_PROBES_DIVISOR,
+            (Work::Probe(_), Priority::Urgent(_)) if self.order != Order::AsPlanned => {
+                all / EARLY_PROBES_DIVISOR
+            }
             _ => all,
         });
         let left = budget.map(|budget| budget.saturating_sub(self.spent(now)));
         let is_awaited = self.urgent().any(|(_, work)| matches!(work, Work::Race(_)));
+        let is_first_search = matches!(priority, Priority::Urgent(_) | Priority::Yielded(_));
+        let is_brief = self.order == Order::BriefCopiesFirst && left.is_some() && is_first_search;
         let assignment = Assignment {
             position,
             priority,
             start: now,
-            is_brief: left.is_some() && matches!(priority, Priority::Urgent | Priority::Yielded(_)),
+            is_brief,
             deadline: left.map(|left| now + left),
             // Most races take far less than an equal share, and the first one has to start the servers.
-            slice_end: left.filter(|_| is_awaited).map(|left| now + left / 2),
+            slice_end: left
+                .filter(|_| is_brief && is_awaited)
+                .map(|left| now + left / 2),
         };
         Some((work, assignment))
     }
@@ -272,7 +273,10 @@ impl Queue {
             _ if spec.is_pair() => Priority::ResumedPair(Reverse(self.finished)),
             _ => Priority::Resumed(self.finished),
         };
-        if ended.is_brief && self.has_room(priority, &spec) {
+        let has_room = !spec.holds_process()
+            || !priority.is_resumed()
+            || self.count(Priority::is_resumed) < MAX_RESUMED;
+        if ended.is_brief && has_room {
             self.insert(priority, ended.position, Work::Race(spec));
         }
     }
@@ -281,7 +285,7 @@ impl Queue {
     pub(super) fn fail(&mut self, failure: Failure) {
         self.failure.get_or_insert(failure);
         for ((_, position), work) in std::mem::take(&mut self.waiting) {
-            self.cancelled.push((position, work, Reason::Interrupted));
+            self.cancelled.push((position, work));
         }
     }
 
@@ -289,13 +293,13 @@ impl Queue {
         let left = self.waiting.len() + self.running.len();
         let mean = self.finished_time.checked_div(self.finished);
         let estimate = mean.map(|mean| mean * left.div_ceil(workers) as u32);
-        let races = estimate.into_iter().chain(self.budget_left(now)).min();
-        let tests = self.is_closed.then_some(Duration::ZERO).or(self.tests_time);
+        let estimate = estimate.filter(|_| self.tests_left == 0);
         ScanProgress {
             done: self.planned - left,
-            begun: self.count(|other| other.is_deferred() && other != Priority::Pair),
+            begun: self.count(Priority::is_resumed),
             planned: self.planned,
-            remaining: races.zip(tests).map(|(races, tests)| races + tests),
+            tests_left: self.tests_left,
+            remaining: estimate.into_iter().chain(self.budget_left(now)).min(),
         }
     }
 }

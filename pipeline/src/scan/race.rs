@@ -432,7 +432,10 @@ impl RaceAttempt<'_> {
         }
         self.add_occurrences(selected, &found, &notes, elapsed);
         for occurrence in &self.report.occurrences {
-            if lock(context.results).announce(&spec.race, occurrence) {
+            // In a scan of a change, only the base will show whether the finding is new.
+            if context.options.since.is_none()
+                && lock(context.results).announce(&spec.race, occurrence)
+            {
                 context.observer.found(self.report, occurrence);
             }
         }

@@ -4,6 +4,8 @@ mod login;
 mod session;
 mod tracker;
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +17,17 @@ use rowlock_reports::scan::ScanReport;
 use self::session::{Recording, Session};
 use self::tracker::Tracker;
 use super::capture::{Origin, Test};
+use super::diff::{BaseCopy, Change, FileKind};
+use super::passes::Scanner;
 use super::queue::Wait;
 use super::state::States;
-use super::{RecordingStage, ScanObserver, ScanOptions, lock, workers};
+use super::suite::{Edits, Pass, Receiver, Remarks, Suite};
+use super::workers::Protection;
+use super::{RecordingStage, ScanObserver, ScanOptions};
 use crate::live::Target;
 use crate::run::real::{interruption, target_for, temporary_target};
 use crate::run::{Case, Failure, ProgramScenario, RealServer, Services};
-use crate::{Dialect, input};
+use crate::{Dialect, input, supervise};
 
 /// An application, and the command that sends requests to it.
 #[derive(Clone, Debug, Default)]
@@ -49,43 +55,154 @@ pub struct Traffic {
 pub fn record(
     traffic: &Traffic,
     options: &ScanOptions,
-    progress: &dyn ScanObserver,
+    observer: &dyn ScanObserver,
 ) -> Result<ScanReport, Failure> {
-    workers::require_confinement()?;
+    let protection = &Protection::begin(options)?;
+    protection.add_databases(std::env::var("DATABASE_URL").ok().as_slice())?;
+    let change = options.change()?;
     let (before, after) = command_line(traffic, options);
-    let mut report = workers::run(options, progress, |scan| {
-        let database_url = std::env::var("DATABASE_URL").ok();
-        scan.protect(database_url.as_slice())?;
-        // The races come later, because other instances of the application could disturb the traffic.
-        let recording = run(traffic, options, &scan.states, progress)?;
-        if recording.tests.is_empty() {
-            return Err(Failure::Usage(recording.problem.unwrap_or_default()));
-        }
-        lock(&scan.results).problem = recording.problem;
-        let mut last = 0;
-        for requests in recording.tests {
-            let first = last + 1;
-            last += requests.len();
-            let origin = Origin {
-                name: if first == last {
-                    format!("request {first}")
-                } else {
-                    format!("requests {first} to {last}")
-                },
-                command: before.clone(),
-                selector: None,
-                route_option: "--only",
-            };
-            scan.add(Test { origin, requests }, Wait::Never);
-        }
-        Ok(())
-    })?;
-    // The recording has started the server once.
-    report.cost.server_starts += 1;
+    let mut recorder = Recorder {
+        traffic,
+        options,
+        observer,
+        command: before,
+        change: change.as_ref(),
+        recordings: BTreeMap::new(),
+    };
+    let mut scanner = Scanner {
+        suite: &mut recorder,
+        options,
+        observer,
+        protection,
+    };
+    let mut report = supervise::catch(|| scanner.scan(change.as_ref()))??;
+    // Each recording has started the server once.
+    report.cost.server_starts += recorder.recordings.len() as u64;
     for raced in &mut report.races {
         raced.race.command += &after;
     }
     Ok(report)
+}
+
+impl Traffic {
+    /// Returns the same commands for the base of a change.
+    fn relocated(&self, base: &BaseCopy<'_>) -> Traffic {
+        let setup = self.setup.iter().map(|path| base.path(path));
+        let exports = base.search_paths();
+        let script = |text: &String| exports.clone() + &base.relocate(text);
+        let mut command = shell(&format!("{exports}exec \"$0\" \"$@\""));
+        command.extend(self.command.iter().map(|word| base.relocate(word)));
+        Traffic {
+            server: script(&self.server),
+            command,
+            // The change may have added one of the files.
+            setup: setup.filter(|path| path.exists()).collect(),
+            setup_command: self.setup_command.as_ref().map(script),
+            port: self.port,
+        }
+    }
+}
+
+/// The traffic command as a test suite.
+struct Recorder<'a> {
+    traffic: &'a Traffic,
+    options: &'a ScanOptions,
+    observer: &'a dyn ScanObserver,
+    /// The command line of the scan, up to the traffic command.
+    command: String,
+    change: Option<&'a Change>,
+    /// The recording of each version. The key is `None` for the working directory, and otherwise tells
+    /// whether the base has its own tests.
+    recordings: BTreeMap<Option<bool>, Recording>,
+}
+
+impl Suite for Recorder<'_> {
+    fn has_named_tests(&self) -> bool {
+        false
+    }
+
+    fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure> {
+        let base = pass.version.base;
+        let record =
+            |traffic: &Traffic| run(traffic, self.options, pass.version.states, self.observer);
+        // The races come later, because other instances of the application could disturb the traffic.
+        let recording = match (
+            self.recordings.entry(base.map(|base| base.has_own_tests)),
+            base,
+        ) {
+            (Entry::Occupied(known), _) => known.into_mut(),
+            (Entry::Vacant(entry), None) => entry.insert(record(self.traffic)?),
+            (Entry::Vacant(entry), Some(base)) => {
+                self.observer
+                    .repeating("Running the traffic command on the base");
+                // The change may be what makes the application start.
+                entry.insert(
+                    record(&self.traffic.relocated(base)).unwrap_or_else(|failure| Recording {
+                        problem: Some(failure.to_string()),
+                        ..Recording::default()
+                    }),
+                )
+            }
+        };
+        let problem = recording.problem.clone();
+        if recording.tests.is_empty() && base.is_none() {
+            return Err(Failure::Usage(problem.unwrap_or_default()));
+        }
+        let mut tests = tests_of(recording, &self.command);
+        if let Some(names) = &pass.tests {
+            let position = |test: &Test| names.iter().position(|name| *name == test.origin.name);
+            tests.retain(|test| position(test).is_some());
+            tests.sort_by_cached_key(position);
+        }
+        for test in tests {
+            if !receive(test) {
+                break;
+            }
+        }
+        Ok(Remarks {
+            problem,
+            ..Remarks::default()
+        })
+    }
+
+    fn edits(&self) -> Edits {
+        let mut changed = self
+            .change
+            .iter()
+            .flat_map(|change| change.files_of(FileKind::Application));
+        Edits {
+            has_others: changed.next().is_some(),
+            ..Edits::default()
+        }
+    }
+}
+
+/// Names the parts of a recording after the numbers of their requests.
+fn tests_of(recording: &Recording, command: &str) -> Vec<Test> {
+    let mut tests = Vec::new();
+    let mut last = 0;
+    for (position, requests) in recording.tests.iter().enumerate() {
+        let first = last + 1;
+        last += requests.len();
+        let origin = Origin {
+            name: if first == last {
+                format!("request {first}")
+            } else {
+                format!("requests {first} to {last}")
+            },
+            command: command.to_owned(),
+            selector: None,
+            route_option: "--only",
+        };
+        tests.push(Test {
+            origin,
+            position,
+            has_passed: true,
+            wait: Wait::Never,
+            requests: requests.clone(),
+        });
+    }
+    tests
 }
 
 fn failure(error: ProxyError) -> Failure {

@@ -7,15 +7,14 @@ use rowlock_reports::scan::{
     Cost, Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Reason, ScanReport,
 };
 
-use super::nesting::{Nesting, skip_inner_calls};
 use super::queue::{Position, Work};
 use super::spec::RaceSpec;
+use super::workers::Sources;
 
 /// Why a request may have races that were not looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Gap {
     OutOfTime,
-    CrowdedOut,
     Unrepeatable,
     Bulk,
     /// The states that were made for it do not load, or real requests have refuted them.
@@ -27,7 +26,6 @@ impl Gap {
     fn note(self, routes: &BTreeSet<String>) -> String {
         let cause = match self {
             Gap::OutOfTime => "the time limit of the scan left no time for that",
-            Gap::CrowdedOut => "under a time limit, only so many can wait for the other races",
             Gap::Unrepeatable => "a repeated request failed or did not end",
             Gap::Bulk => "a request changes too many rows",
             Gap::Unconfirmed => "the rows after many such requests could not be computed",
@@ -60,20 +58,14 @@ pub(super) struct Results {
     announced: BTreeSet<FindingKey>,
     pub(super) cost: Cost,
     runs_by_basis: BTreeMap<&'static str, u64>,
-    /// The number of tests that were not recorded.
-    pub(super) unrecorded: usize,
-    /// See [`ScanReport::problem`].
-    pub(super) problem: Option<String>,
-    pub(super) nestings: Vec<Nesting>,
+    pub(super) sources: Sources,
     pub(super) notes: BTreeSet<String>,
 }
 
 impl Results {
     /// Returns whether to tell the user of an occurrence at once, and if so, marks its finding as announced.
-    /// The race of a direct call may still be [removed](super::nesting), so it waits for the report.
     pub(super) fn announce(&mut self, race: &Race, occurrence: &Occurrence) -> bool {
-        let is_reported = occurrence.is_new_error() && !race.basis.has_call();
-        is_reported && self.announced.insert(occurrence.key(race))
+        occurrence.is_new_error() && self.announced.insert(occurrence.key(race))
     }
 
     /// Returns whether an occurrence may be the one that is shown for its finding. Whichever thread is
@@ -111,6 +103,10 @@ impl Results {
         self.cost += report.cost;
         let basis = spec.race.basis.name();
         *self.runs_by_basis.entry(basis).or_default() += report.cost.all_runs;
+        if !report.occurrences.is_empty() {
+            let requests = spec.requests.iter().filter_map(|request| request.role.note);
+            self.sources.push((report.race.clone(), requests.collect()));
+        }
         self.store(at, spec, report);
     }
 
@@ -146,11 +142,9 @@ impl Results {
     }
 
     /// Accounts for work that the queue has cancelled.
-    pub(super) fn cancel(&mut self, at: Position, work: Work, reason: Reason) {
-        match (work, reason) {
-            (Work::Race(spec), reason) => self.store(at, &spec, spec.skipped(reason)),
-            (Work::Probe(probe), Reason::CrowdedOut) => self.add_gap(Gap::CrowdedOut, &probe.spec),
-            (Work::Probe(_), _) => {}
+    pub(super) fn cancel(&mut self, at: Position, work: Work) {
+        if let Work::Race(spec) = work {
+            self.store(at, &spec, spec.skipped(Reason::Interrupted));
         }
     }
 
@@ -168,13 +162,10 @@ impl Results {
     /// Adds the results to the report of the planner.
     pub(super) fn complete(self, report: &mut ScanReport) {
         report.races.splice(..0, self.reports.into_values());
-        skip_inner_calls(&self.nestings, report);
         let gaps = self.gaps.iter().map(|(gap, routes)| gap.note(routes));
         report.notes.extend(gaps.chain(self.notes));
         report.cost = self.cost;
         report.runs_by_basis = self.runs_by_basis;
-        report.unrecorded = self.unrecorded;
-        report.problem = self.problem;
     }
 }
 
@@ -249,25 +240,25 @@ mod tests {
 
     #[test]
     fn cancelled_work_is_still_counted() {
-        for (reason, notes) in [(Reason::CrowdedOut, 1), (Reason::Interrupted, 0)] {
-            let mut results = Results::default();
-            results.cancel((0, 0), work("a"), reason.clone());
-            results.cancel((1, 0), work("probe"), reason.clone());
-            let mut report = ScanReport::default();
-            results.complete(&mut report);
-            assert_eq!((report.races.len(), report.notes.len()), (1, notes));
-            assert_eq!(report.races[0].coverage, Coverage::Skipped(reason));
-        }
+        let mut results = Results::default();
+        results.cancel((0, 0), work("a"));
+        results.cancel((1, 0), work("probe"));
+        let mut report = ScanReport::default();
+        results.complete(&mut report);
+        assert_eq!((report.races.len(), report.notes.len()), (1, 0));
+        assert_eq!(
+            report.races[0].coverage,
+            Coverage::Skipped(Reason::Interrupted)
+        );
     }
 
     #[test]
     fn a_finding_is_announced_once_and_only_if_the_report_will_show_it() {
         let mut results = Results::default();
-        let [race, mut call] = ["a"; 2].map(|name| spec(name).race);
-        call.basis.is_call[0] = true;
+        let race = spec("a").race;
         let [new, mut accepted] = [FindingKind::Lost; 2].map(occurrence);
         accepted.report = None;
-        assert!(!results.announce(&race, &accepted) && !results.announce(&call, &new));
+        assert!(!results.announce(&race, &accepted));
         assert!(results.announce(&race, &new));
         assert!(!results.announce(&race, &new));
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::sql_text::{self, Statement, Token, Verb, Write, skip_quoted_or_comment};
 use rowlock_real::proxy::{Catalog, CatalogTable};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Dialect;
 
@@ -19,6 +20,8 @@ pub(super) struct Vocabulary {
     tables: BTreeMap<String, BTreeSet<String>>,
     columns: BTreeSet<String>,
     routines: BTreeSet<String>,
+    /// A hash of the statements that define each table, with its constraints, indexes and triggers.
+    pub(super) definitions: BTreeMap<String, u64>,
 }
 
 impl Vocabulary {
@@ -37,7 +40,26 @@ impl Vocabulary {
                 .map(str::to_lowercase)
                 .collect(),
             routines: catalog.routines().map(str::to_lowercase).collect(),
+            definitions: BTreeMap::new(),
         }
+    }
+
+    /// Adds the [definitions](Self::definitions) from the script that creates the tables.
+    pub(super) fn defined_by(mut self, script: &str, dialect: Dialect) -> Vocabulary {
+        for sql in statements(script, dialect) {
+            let subjects = BTreeSet::from_iter(names(head(sql, dialect), dialect));
+            let mut tables = Vec::from_iter(self.tables.keys().filter(|t| subjects.contains(*t)));
+            // A routine may be the body of any table's trigger.
+            if tables.is_empty() && !subjects.is_disjoint(&self.routines) {
+                tables.extend(self.tables.keys());
+            }
+            for table in tables {
+                // A sum does not depend on the order in which an ORM creates the indexes.
+                let sum = self.definitions.entry(table.clone()).or_default();
+                *sum = sum.wrapping_add(xxh3_64(sql.trim().as_bytes()));
+            }
+        }
+        self
     }
 
     /// Returns whether races compare no column of a table, as with that of the sessions.
@@ -66,6 +88,7 @@ impl Vocabulary {
             tables: BTreeMap::from_iter(tables.iter().map(|&t| (t.to_owned(), columns.clone()))),
             columns,
             routines: BTreeSet::new(),
+            definitions: BTreeMap::new(),
         }
     }
 }
@@ -108,6 +131,85 @@ pub(super) fn outline<'a>(
     let is_known = |name: &String| known.tables.contains_key(name) || known.columns.contains(name);
     let shape = |sql| names(sql, known.dialect).filter(is_known).collect();
     statements.into_iter().map(shape).collect()
+}
+
+/// Returns each compared table that some statements read and later write, with the verb of that write.
+pub(super) fn checked_writes(
+    statements: &[String],
+    known: &Vocabulary,
+) -> BTreeSet<(String, &'static str)> {
+    let mut read = BTreeSet::new();
+    let mut checked = BTreeSet::new();
+    for statement in statements
+        .iter()
+        .flat_map(|sql| Statement::batch(sql, known.dialect))
+    {
+        let writes = statement.writes();
+        if writes.is_empty() {
+            read.extend(lowercase_names(statement.tokens()));
+        }
+        for write in writes {
+            let table = write.table.name.to_lowercase();
+            if read.contains(&table) && !known.ignores_table(&table) {
+                checked.insert((table, write.verb.keyword()));
+            }
+        }
+    }
+    checked
+}
+
+/// Returns what matters for a race in the statements of a request: their order, their transactions and locks,
+/// their conditions, and what they write. Values, the lengths of lists and the returned columns are left out.
+///
+/// The result consists of the pairs of neighboring statements, so that the length of a loop does not count.
+pub(super) fn skeleton(statements: &[String], known: &Vocabulary) -> BTreeSet<[String; 2]> {
+    let all = statements
+        .iter()
+        .flat_map(|sql| Statement::batch(sql, known.dialect));
+    let mut previous = String::new();
+    let mut pairs = BTreeSet::new();
+    for current in all.map(|statement| essence(&statement, known)) {
+        pairs.insert([std::mem::replace(&mut previous, current.clone()), current]);
+    }
+    pairs.retain(|[first, second]| first != second);
+    pairs
+}
+
+/// Returns the part of one statement that belongs to a [`skeleton`].
+fn essence(statement: &Statement<'_>, known: &Vocabulary) -> String {
+    let is_after = |at: usize, symbols: &str| {
+        let mut before = symbols.chars().rev().zip(1..);
+        before.all(|(symbol, back)| at >= back && statement.is_symbol(at - back, symbol))
+    };
+    let mut words = Vec::new();
+    let mut is_in_result = false;
+    for (at, token) in statement.tokens().iter().enumerate() {
+        is_in_result &= !token.is("from");
+        let name = token.name().unwrap_or_default().to_lowercase();
+        // These are `%s`, `%(name)s`, `:name` and a cast.
+        let is_value = ["%", "%(", ":"].iter().any(|symbols| is_after(at, symbols))
+            || (token.is("s") && is_after(at, ")"))
+            || ["true", "false", "default", "null"]
+                .iter()
+                .any(|word| token.is(word));
+        let is_known = known.tables.contains_key(&name) || known.columns.contains(&name);
+        // Generated names, such as those of aliases, have digits.
+        let is_keyword = token.word().is_some() && !name.contains(|c: char| c.is_ascii_digit());
+        let is_function = statement.is_symbol(at + 1, '(');
+        match token {
+            _ if is_value || (is_in_result && !is_function) => {}
+            Token::Symbol(operator @ ('+' | '-' | '<' | '>' | '=' | '!')) => {
+                words.push(operator.to_string())
+            }
+            _ if is_known || is_keyword => words.push(name),
+            _ => {}
+        }
+        is_in_result |= token.is("select") || token.is("returning");
+        if token.is("savepoint") {
+            break;
+        }
+    }
+    words.join(" ")
 }
 
 /// The reads and writes of a request in its test.
@@ -224,6 +326,64 @@ mod tests {
     fn a_parenthesis_in_a_name_does_not_end_the_head() {
         let sql = r#"INSERT INTO "prix (€)" (a) VALUES (1)"#;
         assert_eq!(head(sql, Dialect::Postgres), r#"INSERT INTO "prix (€)" "#);
+    }
+
+    #[test]
+    fn a_skeleton_has_the_locks_and_conditions_of_a_request_but_not_its_values() {
+        let known = Vocabulary::of_tables(&["t"], &["id", "n"]);
+        let is_same =
+            |[a, b]: [&str; 2]| skeleton(&[a.into()], &known) == skeleton(&[b.into()], &known);
+        for pair in [
+            [
+                "SELECT id FROM t WHERE n IN (%s)",
+                "SELECT id, n AS m FROM t WHERE n IN (%(n)s, 'x', $2::int)",
+            ],
+            [
+                "INSERT INTO t VALUES (1) RETURNING id",
+                "INSERT INTO t VALUES (NULL), (?) RETURNING n",
+            ],
+            [
+                "SAVEPOINT a; DELETE FROM t",
+                "SAVEPOINT b; DELETE FROM t; DELETE FROM t",
+            ],
+        ] {
+            assert!(is_same(pair), "{pair:?}");
+        }
+        for pair in [
+            ["SELECT n FROM t", "SELECT n FROM t FOR UPDATE"],
+            [
+                "SELECT pg_advisory_lock(1)",
+                "SELECT pg_try_advisory_lock(1)",
+            ],
+            ["UPDATE t SET n = n + $1", "UPDATE t SET n = $1"],
+            [
+                "UPDATE t SET n = 1 WHERE id = 1",
+                "UPDATE t SET n = 1 WHERE id = 1 AND n = 0",
+            ],
+            ["BEGIN", "BEGIN ISOLATION LEVEL SERIALIZABLE"],
+            [
+                "BEGIN; TABLE t; DELETE FROM t; COMMIT",
+                "TABLE t; BEGIN; DELETE FROM t; COMMIT",
+            ],
+        ] {
+            assert!(!is_same(pair), "{pair:?}");
+        }
+    }
+
+    #[test]
+    fn a_constraint_changes_the_definition_of_its_own_table_only() {
+        let definitions = |more: &str| {
+            let script = format!("CREATE TABLE a (id int); CREATE TABLE b (id int); {more}");
+            let known = Vocabulary::of_tables(&["a", "b"], &["id"]);
+            known.defined_by(&script, Dialect::Postgres).definitions
+        };
+        for sql in [
+            "CREATE UNIQUE INDEX i ON b (id)",
+            "ALTER TABLE b ADD FOREIGN KEY (id) REFERENCES a",
+        ] {
+            assert_eq!(definitions(sql)["a"], definitions("")["a"]);
+            assert_ne!(definitions(sql)["b"], definitions("")["b"]);
+        }
     }
 
     fn usage(sql: &str) -> Usage {

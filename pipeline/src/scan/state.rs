@@ -13,7 +13,7 @@ use super::row_security::RowSecurity;
 use super::shape::{Vocabulary, names};
 use super::tables::TableLog;
 use super::time_shift::TimeShift;
-use super::{extensions, lock};
+use super::{ScanOptions, extensions, lock};
 use crate::Dialect;
 
 /// The number of versions of a large table that are kept, so that a rollback returns to a known one.
@@ -163,6 +163,7 @@ pub(crate) struct States {
     pub(super) target: Option<Dialect>,
     ignore: Vec<String>,
     known: Mutex<Vec<Known>>,
+    latest: Mutex<Option<Arc<Vocabulary>>>,
     /// The latest versions of the large tables, most recently used first.
     large: Mutex<VecDeque<Arc<LargeTable>>>,
     log: Mutex<TableLog>,
@@ -171,12 +172,18 @@ pub(crate) struct States {
 }
 
 impl States {
-    pub(super) fn new(target: Option<Dialect>, ignore: Vec<String>) -> States {
+    pub(super) fn new(options: &ScanOptions) -> States {
         States {
-            target,
-            ignore,
+            target: options.database,
+            ignore: options.all_ignored(),
             ..States::default()
         }
+    }
+
+    /// Returns the names in the database whose schema has been read last.
+    pub(super) fn vocabulary(&self) -> Arc<Vocabulary> {
+        let latest = lock(&self.latest).clone();
+        latest.unwrap_or_else(|| Arc::new(Vocabulary::of_tables(&[], &[])))
     }
 
     /// Returns the rows that the tables have held in all the states that were read.
@@ -194,16 +201,7 @@ impl States {
         source: &mut dyn Source,
         additions: Additions,
     ) -> Result<Arc<State>, String> {
-        let unreadable = |error| format!("the rows of the test cannot be read: {error}");
-        let catalog = source.catalog(dialect).map_err(unreadable)?;
-        let database = match (catalog.dialect(), self.target) {
-            (Dialect::Sqlite, target) => target.unwrap_or(Dialect::Postgres),
-            (used, Some(on)) if (used == Dialect::Postgres) != (on == Dialect::Postgres) => {
-                return Err(format!("the tests use {used}, but --on names {on}"));
-            }
-            (used, target) => target.unwrap_or(used),
-        };
-        let schema = self.schema(&catalog, database, source, additions.setup)?;
+        let (catalog, database, schema) = self.read_tables(dialect, source, additions.setup)?;
         let catalog = catalog.with_conversions(schema.conversions.clone());
         let rows = catalog.rows(
             &|table| schema.tables.contains(table.name()),
@@ -233,6 +231,36 @@ impl States {
             shift: TimeShift::default(),
             vocabulary: Arc::clone(&schema.vocabulary),
         }))
+    }
+
+    /// Reads only the schema, for [`vocabulary`](Self::vocabulary). It fails as [`read`](Self::read) does.
+    pub(super) fn read_vocabulary(
+        &self,
+        dialect: Dialect,
+        source: &mut dyn Source,
+        additions: Additions,
+    ) -> Result<(), String> {
+        self.read_tables(dialect, source, additions.setup).map(drop)
+    }
+
+    /// Returns the catalog, the database of the races, and the schema for that database.
+    fn read_tables(
+        &self,
+        dialect: Dialect,
+        source: &mut dyn Source,
+        setup: Option<String>,
+    ) -> Result<(Catalog, Dialect, Arc<Schema>), String> {
+        let catalog = source.catalog(dialect).map_err(unreadable)?;
+        let database = match (catalog.dialect(), self.target) {
+            (Dialect::Sqlite, target) => target.unwrap_or(Dialect::Postgres),
+            (used, Some(on)) if (used == Dialect::Postgres) != (on == Dialect::Postgres) => {
+                return Err(format!("the tests use {used}, but --on names {on}"));
+            }
+            (used, target) => target.unwrap_or(used),
+        };
+        let schema = self.schema(&catalog, database, source, setup)?;
+        *lock(&self.latest) = Some(Arc::clone(&schema.vocabulary));
+        Ok((catalog, database, schema))
     }
 
     /// Returns a version of a large table, and calls `script` for its rows unless they are known.
@@ -336,12 +364,18 @@ impl States {
                 fingerprint: xxh3_64(whole.as_bytes()),
                 script: whole.into(),
                 conversions: models.conversions,
-                vocabulary: Arc::new(Vocabulary::new(catalog, &self.ignore)),
+                vocabulary: Arc::new(
+                    Vocabulary::new(catalog, &self.ignore).defined_by(&script, target),
+                ),
             })
         });
         known.push((catalog.clone(), setup, schema.clone()));
         schema
     }
+}
+
+fn unreadable(error: String) -> String {
+    format!("the rows of the test cannot be read: {error}")
 }
 
 /// Returns the tables of a catalog that a script names.

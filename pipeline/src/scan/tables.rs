@@ -10,6 +10,7 @@ use rowlock_reports::fixes::{Change, Fixes, Objection, Uniqueness};
 use rowlock_reports::scan::ScanReport;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::capture::hash;
 use super::shape::{head, statements};
 use crate::Dialect;
 use crate::fixes::{may_violate, searched_columns};
@@ -22,6 +23,8 @@ const BYTES_MAX: usize = 128 << 20;
 pub(super) struct TableLog {
     tables: BTreeMap<String, Contents>,
     bytes: usize,
+    /// A hash of the statements of each request that has been added.
+    requests: BTreeSet<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +65,9 @@ impl TableLog {
 
     /// Adds the statements of a request. Not every recorder sees the rows after the last one of a test.
     pub(super) fn add_request(&mut self, statements: &[String], dialect: Dialect) {
+        if !self.requests.insert(hash(&statements)) {
+            return;
+        }
         let all = statements
             .iter()
             .flat_map(|sql| Statement::batch(sql, dialect));
@@ -79,8 +85,7 @@ impl TableLog {
     }
 
     fn objection(&self, index: &Uniqueness) -> Option<Objection> {
-        let name = index.table.rsplit('.').next().unwrap_or_default();
-        let contents = self.tables.get(&fold(name))?;
+        let contents = self.tables.get(&table_of(index))?;
         let violates = |(dialect, rows): &(Dialect, String)| may_violate(index, rows, *dialect);
         let filtered = index.filters.iter().map(|filter| &filter.column);
         let columns = BTreeSet::from_iter(index.columns.iter().chain(filtered).cloned());
@@ -104,8 +109,7 @@ impl TableLog {
     }
 
     fn review(&self, fixes: &mut Fixes, has_all_tests: bool) {
-        if let Some(Change::UniqueIndex { uniqueness, .. }) = fixes.found.first().map(|f| &f.change)
-        {
+        if let Some(uniqueness) = proposed_index(fixes) {
             let doubt = (!has_all_tests).then_some(Objection::UnknownRows);
             fixes.objection = self.objection(uniqueness).or(doubt);
             if fixes.objection.is_some() {
@@ -114,6 +118,27 @@ impl TableLog {
         }
         fixes.found.truncate(1);
     }
+}
+
+fn proposed_index(fixes: &Fixes) -> Option<&Uniqueness> {
+    match &fixes.found.first()?.change {
+        Change::UniqueIndex { uniqueness, .. } => Some(uniqueness),
+        _ => None,
+    }
+}
+
+fn table_of(index: &Uniqueness) -> String {
+    fold(index.table.rsplit('.').next().unwrap_or_default())
+}
+
+/// Returns the tables for which a report proposes a unique index, in lowercase.
+pub(super) fn indexed(report: &ScanReport) -> BTreeSet<String> {
+    let occurrences = report.races.iter().flat_map(|race| &race.occurrences);
+    let fixes = occurrences.filter_map(|found| found.report.as_ref()?.fixes.as_ref());
+    let indexes = fixes.filter_map(proposed_index);
+    indexes
+        .map(|index| table_of(index).to_lowercase())
+        .collect()
 }
 
 #[cfg(test)]

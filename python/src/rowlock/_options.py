@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
+
+# A scan starts the tests again with these variables, and not with those that they have left.
+INITIAL_ENVIRONMENT = dict(os.environ)
 
 
 class _Option(NamedTuple):
@@ -18,6 +22,7 @@ class _Option(NamedTuple):
 
 
 _OPTIONS = (
+    _Option("since", "REF", "report only the races that are new since this Git reference"),
     _Option("on", "DATABASE", "the database on which the requests race", True),
     _Option("ignore", "TABLE[.COLUMN]", "do not compare this table or column", True),
     _Option("ignore-route", "PATTERN", "do not race the routes that match"),

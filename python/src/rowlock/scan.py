@@ -8,20 +8,20 @@ from __future__ import annotations
 
 import argparse
 import functools
+import itertools
 import os
-import runpy
 import shlex
 import signal
 import sys
 import traceback
 import unittest
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 # `_fork` has to be loaded before the application.
 from rowlock import RowlockError, _fork, _options  # noqa: F401
-from rowlock._scan import tracing
+from rowlock._scan import launch, passes, tracing
 from rowlock._scan.command import Command
 from rowlock._scan.guard import guard
 from rowlock._scan.recorder import session
@@ -56,27 +56,38 @@ def _record_tests(recording: Recording, words: Sequence[str]) -> None:
     run, pid = unittest.TestCase.run, os.getpid()
     origin = {"command": f"{_PROGRAM} {shlex.join(words)}", "arguments": words}
     run_suite = unittest.TestSuite.run
-    started = total = 0
+    positions = itertools.count()
+    instances: dict[str, list[int]] = {}
+
+    def name_of(test: Any) -> str:
+        """Numbers the tests that share an ID, as those of a `load_tests` with parameters do."""
+        same = instances.setdefault(test.id(), [])
+        if id(test) not in same:
+            same.append(id(test))
+        number = same.index(id(test)) + 1
+        return f"{test.id()} #{number}" if number > 1 else str(test.id())
 
     @functools.wraps(run_suite)
-    def count_and_run(suite: Any, *arguments: Any, **keywords: Any) -> Any:
-        nonlocal total
+    def select_and_run(suite: Any, result: Any, *arguments: Any, **keywords: Any) -> Any:
         with guard:
-            # The first suite contains the others.
-            total = total or suite.countTestCases()
-        return run_suite(suite, *arguments, **keywords)
+            # A test may run a suite of its own.
+            is_selecting = recording.tests is not None and session.test is None
+            tests = {name_of(test): test for test in _flatten(suite)}
+            if is_selecting:
+                suite._tests = [tests[name] for name in recording.tests or () if name in tests]
+                result.failfast = False
+            # A suite lets go of each test that has run, and this must not keep them.
+            tests.clear()
+        return run_suite(suite, result, *arguments, **keywords)
 
     @functools.wraps(run)
     def run_and_record(test: Any, result: Any = None) -> Any:
-        nonlocal started
         # A test may run another one, and a worker of `--parallel` shares this connection.
         if result is None or session.test or os.getpid() != pid:
             return run(test, result)
-        started += 1
-        share = started / total if started <= total else None
         before, has_passed = None, False
         with guard:
-            recording.begin_test(test.id(), getattr(test, test._testMethodName, None))
+            recording.begin_test(name_of(test), getattr(test, test._testMethodName, None))
             before = _count_failures(result)
         try:
             with tracing.watching():
@@ -86,12 +97,19 @@ def _record_tests(recording: Recording, words: Sequence[str]) -> None:
             return outcome
         finally:
             with guard:
-                recording.end_test(has_passed, lambda: {"share": share, **origin})
+                recording.end_test(has_passed, lambda: {"position": next(positions), **origin})
+                if recording.is_over:
+                    result.stop()
 
     unittest.TestCase.run = run_and_record  # type: ignore[assignment,method-assign]
-    unittest.TestSuite.run = count_and_run  # type: ignore[assignment,method-assign]
+    unittest.TestSuite.run = select_and_run  # type: ignore[assignment,method-assign]
     # This is the number of processes for Django's `--parallel auto`.
     os.environ["DJANGO_TEST_PROCESSES"] = "1"
+
+
+def _flatten(suite: Any) -> Iterator[Any]:
+    for each in suite:
+        yield from _flatten(each) if isinstance(each, unittest.BaseTestSuite) else [each]
 
 
 def _count_failures(result: object) -> int:
@@ -102,13 +120,7 @@ def _count_failures(result: object) -> int:
 def _run(words: list[str]) -> int:
     """Does what ``python`` does with these arguments, and returns the exit status."""
     try:
-        if words[0] == "-m":
-            sys.argv = words[1:]
-            runpy.run_module(words[1], run_name="__main__", alter_sys=True)
-        else:
-            sys.argv = list(words)
-            sys.path[0] = os.path.dirname(os.path.realpath(words[0]))
-            runpy.run_path(words[0], run_name="__main__")
+        launch.run(words)
     except SystemExit as request:
         if request.code is None or isinstance(request.code, int):
             return request.code or 0
@@ -126,12 +138,20 @@ def _main() -> int:
     if sys.stdout.isatty() and not os.environ.get("NO_COLOR"):
         arguments.append("--color=always")
     recording = Recording(values.rowlock_atomic_requests, functools.partial(print, file=sys.stderr))
+    if later := passes.LaterPass.take():
+        recording.join(later.client)
+        _record_tests(recording, words)
+        own_status = _run(words)
+        if (remarks := recording.finish()).has_tests or remarks.has_requests:
+            later.end(remarks.problems)
+        return own_status
+    invocation = passes.invocation(["-m", "rowlock.scan", *sys.argv[1:]], Path.cwd())
     command = Command(arguments, Path.cwd())
     try:
-        session.client = command.connect()
+        recording.join(command.connect())
         _record_tests(recording, [*words, *repeated])
         own_status = _run(words)
-        status, lines = command.finish([recording.finish()], "the command")
+        status, lines = command.finish([recording.finish()], "the command", invocation)
     except KeyboardInterrupt:
         own_status, status, lines = _INTERRUPTED, 0, command.abandon()
     finally:

@@ -334,17 +334,14 @@ impl<'a> Findings<'a> {
     /// Returns the status of the worst new finding that fails the scan. Without one, returns
     /// `Inconclusive` if most requests were not raced, some may be missing, or none has succeeded.
     pub fn status(&self) -> Status {
-        let has_finished = self.raced().any(|race| cut(race).is_none());
         let statuses = self.new.iter().map(|finding| finding.status);
         let worst = statuses.fold(Status::Pass, Status::max);
         if !worst.is_success() {
             worst
         } else if !self.is_whole()
             || self.is_limited_by_machine()
-            || self.is_mostly_skipped()
-            || self.is_mostly_unrecorded()
             || self.has_only_failures()
-            || !(has_finished || self.is_empty_shard())
+            || !self.has_raced_enough()
         {
             Status::Inconclusive
         } else {
@@ -383,9 +380,26 @@ impl<'a> Findings<'a> {
         2 * raced < all
     }
 
-    /// Returns whether the time budget was spent before half of the tests had been recorded.
-    pub(super) fn is_mostly_unrecorded(&self) -> bool {
-        self.scan.unrecorded > self.scan.tests
+    /// Returns whether the absence of findings says enough for the scan to pass.
+    fn has_raced_enough(&self) -> bool {
+        let scan = self.scan;
+        let Some(change) = &scan.change else {
+            let has_finished = self.raced().any(|race| cut(race).is_none());
+            return !self.is_mostly_skipped() && (has_finished || self.is_empty_shard());
+        };
+        // A change may affect no request, or more than the budget allows. Neither is a fault of its author.
+        // Nor is a direct call of a kind that the scan does not race, such as that of a private function.
+        let is_excused = |race: &RaceReport| match skip(race) {
+            Some(Reason::Obstacle { .. }) => race.race.basis.has_call() && scan.writing > 0,
+            reason => reason.is_some_and(Reason::is_external),
+        };
+        let copies = scan
+            .races
+            .iter()
+            .filter(|race| race.race.basis.is_repetition() && !is_excused(race));
+        let (skipped, raced): (Vec<_>, Vec<_>) = copies.partition(|race| skip(race).is_some());
+        let has_seen_writes = scan.writing + scan.calls > 0 || !change.changes_application;
+        has_seen_writes && change.undecided.is_empty() && skipped.len() <= raced.len()
     }
 
     /// Returns whether every request that writes has failed in its test, so that only the code that

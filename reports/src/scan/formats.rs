@@ -286,7 +286,12 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
         "schema": SCHEMA,
         "type": "summary",
         "tests": scan.tests,
-        "unrecorded": scan.unrecorded,
+        "unreached_tests": scan.unreached_tests.as_ref().map_or(0, |(count, _)| *count),
+        "since": scan.change.as_ref().map(|change| json!({
+            "base": change.commit,
+            "old": change.old_findings(),
+            "undecided": change.undecided_findings(),
+        })),
         "requests": scan.requests,
         "failed": scan.failed,
         "failed_routes": scan.failed_routes,

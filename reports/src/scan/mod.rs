@@ -2,6 +2,7 @@
 
 mod basis;
 mod calls;
+mod change;
 mod describe;
 mod findings;
 pub mod formats;
@@ -27,6 +28,7 @@ use crate::site::{Owner, Rule, Site};
 
 pub use crate::site::Level;
 pub use basis::{Basis, Opponent, Replacement};
+pub use change::ChangeReport;
 pub use findings::{Finding, Findings};
 pub use reason::Reason;
 
@@ -38,8 +40,10 @@ const REQUESTS: [&str; 2] = ["request-1", "request-2"];
 pub struct ScanReport {
     /// The number of tests that have sent a request.
     pub tests: usize,
-    /// The number of tests that were not recorded, because the time budget had been spent.
-    pub unrecorded: usize,
+    /// The number of selected tests whose races have not all been planned, and the reason, if there are any.
+    pub unreached_tests: Option<(usize, Reason)>,
+    /// The comparison with the base, if this is a scan of a change.
+    pub change: Option<ChangeReport>,
     /// The number of recorded direct calls. They count as requests only in `alike`.
     pub calls: usize,
     /// The number of writing calls that differ in their function or in the shapes of their statements.

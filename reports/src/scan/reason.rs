@@ -6,8 +6,8 @@
 pub enum Reason {
     /// The time budget of the scan was used up.
     OutOfTime,
-    /// It is a pair that could not wait until every request had been raced against itself.
-    CrowdedOut,
+    /// The request was noted, but its test has failed or left it out when it ran again to be recorded.
+    NotSentAgain,
     /// The user stopped the scan.
     Interrupted,
     /// The recording could not capture a request in a form that can be sent again.
@@ -41,7 +41,9 @@ impl Reason {
     pub fn as_str(&self) -> &str {
         match self {
             Reason::OutOfTime => "the time limit of the scan was reached",
-            Reason::CrowdedOut => "too many pairs were waiting for the rest of the time budget",
+            Reason::NotSentAgain => {
+                "a test failed or sent other requests when it ran a second time"
+            }
             Reason::Interrupted => "the scan was interrupted",
             Reason::Obstacle { cause: text, .. }
             | Reason::Machine { cause: text, .. }
@@ -56,11 +58,11 @@ impl Reason {
     /// Returns the name of its variant in the JSON format.
     pub fn name(&self) -> &'static str {
         match self {
-            Reason::OutOfTime | Reason::CrowdedOut => "time-budget",
+            Reason::OutOfTime => "time-budget",
             Reason::Interrupted => "interrupted",
             Reason::Obstacle { .. } => "not-recorded",
             Reason::Machine { .. } => "machine",
-            Reason::Departed(_) => "not-repeatable",
+            Reason::NotSentAgain | Reason::Departed(_) => "not-repeatable",
             Reason::Simulator(_) => "simulator",
             Reason::Unfinished(_) => "unfinished",
             Reason::Failed(_) | Reason::Other(_) => "other",
@@ -69,10 +71,7 @@ impl Reason {
 
     /// Returns whether the scan was stopped, so that the reason says nothing about the requests.
     pub fn is_external(&self) -> bool {
-        matches!(
-            self,
-            Reason::OutOfTime | Reason::CrowdedOut | Reason::Interrupted
-        )
+        matches!(self, Reason::OutOfTime | Reason::Interrupted)
     }
 
     /// Returns what the user can do to have the requests raced, as a clause in the imperative. `prefix` is
@@ -82,7 +81,7 @@ impl Reason {
         let sharding = format!("divide the scan with --{prefix}shard");
         match self {
             Reason::OutOfTime => format!("raise {budget}, or {sharding}"),
-            Reason::CrowdedOut => format!("scan without {budget}, or {sharding}"),
+            Reason::NotSentAgain => "make the tests pass twice in a row, for example by removing the rows and files that they leave".to_owned(),
             Reason::Interrupted => format!("let the scan finish, or set a shorter {budget}"),
             Reason::Obstacle {
                 remedy: Some(remedy),

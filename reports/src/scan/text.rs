@@ -130,10 +130,6 @@ pub(super) fn raced(findings: &Findings<'_>) -> String {
         0 => String::new(),
         count => format!(" ({} cut short)", number(count)),
     };
-    let unrecorded = match findings.scan.unrecorded {
-        0 => String::new(),
-        count => format!("; {} not recorded", pluralize(count as u64, "test")),
-    };
     let (raced_calls, calls) = findings.raced_calls();
     let mut parts = Vec::new();
     if all > 0 || calls == 0 {
@@ -160,7 +156,7 @@ pub(super) fn raced(findings: &Findings<'_>) -> String {
         parts.push(format!("{} {words}", number(count)));
     }
     format!(
-        "Raced {}, and {}{unrecorded}.",
+        "Raced {}, and {}.",
         parts.join(", "),
         pluralize(pairs.count() as u64, "pair"),
     )
@@ -213,15 +209,7 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
         lines.push(format!("Never succeeded: {routes}"));
         lines.push("    remedy: add a test in which such a request succeeds".to_owned());
     }
-    if scan.unrecorded > 0 {
-        lines.push(format!(
-            "Not recorded: {}, because {}",
-            pluralize(scan.unrecorded as u64, "test"),
-            Reason::OutOfTime.as_str()
-        ));
-        let remedy = Reason::OutOfTime.remedy(scan.option_prefix);
-        lines.push(format!("    remedy: {remedy}"));
-    }
+    lines.extend(unreached(scan));
     let all = Vec::from_iter(&scan.races);
     let (calls, requests): (Vec<_>, Vec<_>) =
         all.iter().partition(|race| race.race.basis.has_call());
@@ -230,13 +218,36 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     lines.extend(list(("Skipped", " with a direct call"), &calls, skip));
     lines.extend(list(("Cut short", ""), &all, cut));
     lines.extend(scan.notes.iter().cloned());
-    if findings.unmatched > 0 {
+    if let Some(change) = &scan.change {
+        lines.extend(change.lines(is_verbose));
+    } else if findings.unmatched > 0 {
         let unmatched = pluralize(findings.unmatched as u64, "line");
         lines.push(format!(
             "Baseline: {unmatched} matched nothing in this scan"
         ));
     }
     lines
+}
+
+/// Returns the lines that count the tests and the requests that the scan has not come to.
+fn unreached(scan: &ScanReport) -> Vec<String> {
+    let Some((tests, reason)) = &scan.unreached_tests else {
+        return Vec::new();
+    };
+    let copies = scan
+        .races
+        .iter()
+        .filter(|race| race.race.basis.is_repetition());
+    let requests = copies.filter(|race| skip(race) == Some(reason)).count();
+    vec![
+        format!(
+            "Not reached: {} and {}, because {}",
+            pluralize(*tests as u64, "test"),
+            pluralize(requests as u64, "distinct request"),
+            reason.as_str()
+        ),
+        format!("    remedy: {}", reason.remedy(scan.option_prefix)),
+    ]
 }
 
 /// Counts the races that have a reason, and lists the reasons, the most frequent first. `qualifier` follows
@@ -299,7 +310,11 @@ fn reasons(
 /// Returns the result of the scan in a sentence or two.
 pub(super) fn verdict(findings: &Findings<'_>) -> String {
     let has_baseline = !findings.accepted.is_empty() || findings.unmatched > 0;
-    let new = if has_baseline { "new " } else { "" };
+    let new = if has_baseline || findings.scan.change.is_some() {
+        "new "
+    } else {
+        ""
+    };
     let listed = count_findings(findings);
     let new = if findings.new.is_empty() {
         new
@@ -322,6 +337,15 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
                 "There is no {new}finding so far, but this machine could not race every request."
             )
         }
+        Status::Inconclusive
+            if findings
+                .scan
+                .change
+                .iter()
+                .any(|change| !change.undecided.is_empty()) =>
+        {
+            "The scan cannot tell whether its findings are new.".to_owned()
+        }
         Status::Inconclusive if findings.has_only_failures() => format!(
             "There is no {new}finding, but no request that writes has succeeded. {CHECK_TRAFFIC}."
         ),
@@ -331,9 +355,6 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
                 _ => "requests",
             };
             format!("There is no {new}finding so far, but most {skipped} were skipped.")
-        }
-        Status::Inconclusive if findings.is_mostly_unrecorded() => {
-            format!("There is no {new}finding so far, but most tests were not recorded.")
         }
         Status::Inconclusive if findings.is_whole() => {
             format!("There is no {new}finding so far, but no race ran to its end.")
@@ -375,10 +396,6 @@ fn bound(findings: &Findings<'_>) -> String {
         (raced, all) if raced == all => String::new(),
         (raced, all) => format!("in {} of {} requests, ", number(raced), number(all)),
     };
-    let unrecorded = match findings.scan.unrecorded {
-        0 => String::new(),
-        count => format!(" Not recorded: {}.", pluralize(count as u64, "test")),
-    };
     let failed = match &findings.scan.failed_routes[..] {
         [] => String::new(),
         routes => format!(
@@ -406,7 +423,7 @@ fn bound(findings: &Findings<'_>) -> String {
     };
     format!(
         "{requests}{servers}with two requests at a time, one of which is interrupted once.\
-         {failed}{gaps}{unrecorded}{alike}"
+         {failed}{gaps}{alike}"
     )
 }
 
@@ -420,6 +437,10 @@ fn hint(findings: &Findings<'_>) -> String {
         "every request was skipped, for the reasons above"
     } else if findings.is_empty_shard() {
         "all races belong to other shards"
+    } else if let Some(change) = &scan.change
+        && (scan.writing + scan.calls > 0 || !change.changes_application)
+    {
+        change.why_nothing_is_selected()
     } else if scan.requests == 0 && scan.calls == 0 {
         "no request was recorded. The tests must pass, and send HTTP requests to the application"
     } else if scan.writing == 0 && scan.failed > 0 {

@@ -85,7 +85,7 @@ pub use stack_logger::SqliteStatement;
 pub use supervised::Supervised;
 pub use transport::Transport;
 pub use warm::WarmForkServer;
-pub use watchdog::kill_all;
+pub use watchdog::{kill_all, temporary_directory};
 
 /// Describes how to start a program. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -103,7 +103,10 @@ fn directory_prefix() -> String {
 }
 
 /// Creates a private directory that is removed even if this process is killed.
-pub(crate) fn temporary_directory() -> io::Result<TempDir> {
+///
+/// # Errors
+/// Fails if the directory cannot be created, or the process that removes it cannot start.
+pub fn temporary_directory() -> io::Result<TempDir> {
     Registry::lock().publish(false)?;
     let mut builder = tempfile::Builder::new();
     let prefix = directory_prefix();

@@ -111,6 +111,7 @@ impl Candidate {
             !each.is_page() && (!each.usage.written.is_empty() || is_refused)
         };
         (self.usage.affects(&other.usage) || other.usage.affects(&self.usage))
+            && (self.is_selected() || other.is_selected())
             && self.request.environment == other.request.environment
             && (is_thorough
                 || self.request.endpoint() == other.request.endpoint()

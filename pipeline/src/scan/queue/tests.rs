@@ -100,12 +100,12 @@ fn name(work: &Work) -> String {
 
 fn queue(budget: Option<Duration>, wait: Wait, names: &str) -> Queue {
     let mut queue = Queue::new(budget);
+    queue.order = Order::BriefCopiesFirst;
     queue.add(names.split_whitespace().map(work), wait);
     queue
 }
 
-fn cancelled(queue: &Queue, reason: Reason) -> Vec<String> {
-    assert!(queue.cancelled.iter().all(|entry| entry.2 == reason));
+fn cancelled(queue: &Queue) -> Vec<String> {
     Vec::from_iter(queue.cancelled.iter().map(|entry| name(&entry.1)))
 }
 
@@ -143,9 +143,37 @@ fn order(mut queue: Queue) -> String {
 }
 
 #[test]
-fn without_a_budget_work_runs_once_in_the_order_of_planning() {
-    let queue = queue(None, Wait::Never, "limit pair slow probe racy");
-    assert_eq!(order(queue), "limit pair slow probe limit-done done racy");
+fn without_brief_searches_each_race_runs_once() {
+    let wide = "slow racy pair limit probe limit-done done";
+    for (budget, kind, expected) in [
+        (None, Order::BriefCopiesFirst, wide),
+        (BUDGET, Order::CopiesFirst, wide),
+        (
+            BUDGET,
+            Order::AsPlanned,
+            "limit pair slow probe limit-done done racy",
+        ),
+    ] {
+        let mut queue = Queue::new(budget);
+        queue.order = kind;
+        queue.add(
+            "limit pair slow probe racy".split(' ').map(work),
+            Wait::Never,
+        );
+        assert_eq!(order(queue), expected);
+    }
+}
+
+#[test]
+fn the_requests_of_one_test_race_in_the_order_of_their_ranks() {
+    let ranked = [("a", usize::MAX), ("b", 1), ("c", 0)].map(|(name, rank)| {
+        let mut spec = spec(name);
+        std::sync::Arc::make_mut(&mut spec.requests[0]).role.rank = Some(rank);
+        Work::Race(spec)
+    });
+    let mut queue = queue(None, Wait::Never, "pair");
+    queue.add(ranked.into_iter(), Wait::Never);
+    assert_eq!(order(queue), "c b a pair");
 }
 
 #[test]
@@ -182,25 +210,15 @@ fn all_work_of_a_test_that_cannot_wait_is_urgent() {
 }
 
 #[test]
-fn only_so_many_deferred_races_may_hold_a_process() {
-    let names = "pair ".repeat(MAX_DEFERRED) + "pair-last pair-command limit a";
+fn only_so_many_races_that_hold_a_process_get_a_second_search() {
+    let names = "a ".repeat(MAX_RESUMED + 1) + "command";
     let mut queue = queue(BUDGET, Wait::Never, &names);
     let now = Instant::now();
-    let (first, assignment) = queue.start(now).unwrap();
-    assert_eq!(name(&first), "a");
-    queue.end_race(assignment, spec("a"), &unfinished(), now);
-    assert_eq!(name(&queue.start(now).unwrap().0), "pair");
-    assert_eq!(cancelled(&queue, Reason::CrowdedOut), ["pair-last"]);
-}
-
-#[test]
-fn an_extra_race_displaces_the_last_probe_but_no_race() {
-    let names = "limit ".repeat(MAX_EXTRAS - 2) + "pair probe1 probe2 probe3 limit1 limit2 limit3";
-    let queue = queue(BUDGET, Wait::Never, &names);
-    assert_eq!(
-        cancelled(&queue, Reason::CrowdedOut),
-        ["probe3", "probe2", "probe1", "limit3"]
-    );
+    for name in names.split(' ') {
+        let assignment = queue.start(now).unwrap().1;
+        queue.end_race(assignment, spec(name), &unfinished(), now);
+    }
+    assert_eq!(queue.progress(1, now).begun, MAX_RESUMED + 1);
 }
 
 #[test]
@@ -263,17 +281,12 @@ fn the_remaining_time_is_that_of_the_races_left_within_the_budget() {
         let progress = queue.progress(workers, now);
         assert_eq!(
             (progress.done, progress.planned, progress.remaining),
-            (1, 6, None)
+            (1, 6, Some(minutes * MINUTE))
         );
-        queue.tests_time = Some(MINUTE);
+        queue.tests_left = 1;
         assert_eq!(
             queue.progress(workers, now).remaining,
-            Some((minutes + 1) * MINUTE)
-        );
-        queue.is_closed = true;
-        assert_eq!(
-            queue.progress(workers, now).remaining,
-            Some(minutes * MINUTE)
+            queue.budget_left(now)
         );
     }
 }
@@ -299,11 +312,13 @@ fn a_test_waits_for_its_work_and_for_the_races_that_follow_from_it() {
 fn a_worker_waits_for_the_end_of_the_tests_and_for_work_that_may_lead_to_more() {
     let now = Instant::now();
     let mut queue = queue(BUDGET, Wait::Never, "a probe");
+    queue.tests_left = 1;
     assert!(!queue.blocks_worker());
     let race = queue.start(now).unwrap().1;
     assert!(queue.blocks_worker());
-    queue.is_closed = true;
+    queue.tests_left = 0;
     assert!(!queue.blocks_worker());
+    queue.is_closed = true;
     let probe = queue.start(now).unwrap().1;
     queue.end_race(race, spec("a"), &report(Coverage::Complete), now);
     assert!(queue.blocks_worker());
@@ -318,7 +333,7 @@ fn the_first_failure_cancels_the_waiting_work_and_all_later_work() {
     queue.fail(Failure::Usage(String::new()));
     queue.add([work("b")].into_iter(), Wait::ForEnd);
     assert!(matches!(queue.failure, Some(Failure::BrokenPipe)));
-    assert_eq!(cancelled(&queue, Reason::Interrupted), ["a", "pair", "b"]);
+    assert_eq!(cancelled(&queue), ["a", "pair", "b"]);
     assert_eq!(order(queue), "");
 }
 

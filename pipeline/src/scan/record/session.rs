@@ -12,6 +12,7 @@ use rowlock_program::{
 use rowlock_real::proxy::{Live, ProgramId};
 
 use super::super::capture::Captured;
+use super::super::suite::with_output;
 use super::super::{ScanObserver, reason_for};
 use super::failure;
 use super::tracker::{Ending, Instance, Key, Tracker};
@@ -35,9 +36,6 @@ const AFTERMATH: Patience = Patience::seconds(0, 2);
 /// How long a request may wait for the database before the server's timers run again. A background job may
 /// be asleep in a transaction that blocks it.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
-
-/// The number of lines of a program's output that a message shows.
-const LINES_SHOWN: usize = 100;
 
 const NOT_LISTENING: &str = "the server did not listen on 127.0.0.1. It gets a port for that in the \
     variable `PORT`, and in place of `{port}` in --server";
@@ -442,10 +440,6 @@ impl<'a, 'b> Session<'a, 'b> {
     }
 
     fn with_output(&mut self, message: &str, program: ProgramId) -> String {
-        let output = self.live.output(program);
-        let lines = output.trim_end().lines();
-        let skipped = lines.clone().count().saturating_sub(LINES_SHOWN);
-        let tail = lines.skip(skipped).flat_map(|line| ["\n  ", line]);
-        message.to_owned() + &String::from_iter(tail)
+        with_output(message, &self.live.output(program))
     }
 }

@@ -14,7 +14,7 @@ use rowlock_real::search::{RacedRequest, RecordedRequest};
 use rowlock_reports::scan::Reason;
 
 use super::super::RecordingStage;
-use super::super::capture::{Captured, Handler, Replay};
+use super::super::capture::{Captured, Handler, Replay, Role, hash};
 use super::super::shape::Usage;
 use super::super::state::{Additions, Source, State, States};
 use super::login::History;
@@ -460,12 +460,14 @@ impl<'a> Tracker<'a> {
             path: without_tokens(path),
             route: self.routes.of(&request.method, &request.path),
             input: format!("{}\n{}", request.path, request.body),
-            headers: Captured::hash_headers(&request.headers),
+            headers: hash(&request.headers),
             status,
             statements,
             was_denied,
             choices: Default::default(),
             environment: String::new(),
+            functions: BTreeSet::new(),
+            role: Role::default(),
             replay,
         }
     }

@@ -51,16 +51,11 @@ _BREADTH_MAX = 1000
 # them may write.
 _CALLS_PER_TEST = 16
 _WRITING_CALLS_PER_TEST = 4
-# A fork costs more than most calls. After so many calls without a statement, or without a write, a
-# function gets none until it has written, unless it is a task, a command or a view.
-_SILENT_CALLS_MAX = 3
-_READING_CALLS_MAX = 16
 
 _CALL_OUTER = "add a test of the request, task or command that calls it"
 _MODEL_ARGUMENT = "it gets a model object, which its caller has read", _CALL_OUTER
 _SESSION_ARGUMENT = "it gets a session, whose transaction belongs to its caller", _CALL_OUTER
 _PRIVATE = "its name begins with an underscore, so it may rely on its caller's lock", _CALL_OUTER
-_UNEXPECTED_WRITE = "its calls in the earlier tests wrote nothing", "scan its test alone"
 _HELPER = "a helper of the test calls it, which counts as setup", "call it in the test itself"
 _LIBRARY = "the test reaches it through a library, such as a form or a signal", _CALL_OUTER
 _INNER = (
@@ -74,21 +69,6 @@ _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 frame: FrameType | None = None
 _running: Call | None = None
 _in_this_test: collections.Counter[object] = collections.Counter()
-_histories: dict[str, _History] = {}
-# The place of each function that has been called, or None if it is a task, a command or a class.
-_functions: dict[str, str | None] = {}
-
-
-class _History(NamedTuple):
-    """What the calls of one function have done so far."""
-
-    calls: int = 0
-    has_read: bool = False
-    has_written: bool = False
-
-    def is_promising(self) -> bool:
-        patience = _READING_CALLS_MAX if self.has_read else _SILENT_CALLS_MAX
-        return self.has_written or self.calls < patience
 
 
 class Call(Request):
@@ -124,7 +104,7 @@ class Call(Request):
         self._follows_write = any(each.fork for each in earlier)
 
     def needs_state(self, sql: str) -> bool:
-        return super().needs_state(sql) and (self._follows_write or may_write(sql))
+        return (self._follows_write or may_write(sql)) and super().needs_state(sql)
 
     def _find_database(self) -> None:
         """The first write decides."""
@@ -194,13 +174,6 @@ def end(value: object, *, has_raised: bool) -> None:
 
 def _conclude(call: Call, value: object, *, has_raised: bool) -> None:
     has_written = any(map(may_write, call.statements))
-    history = _histories.get(call.route, _History())
-    _histories[call.route] = _History(
-        # Tests of invalid arguments often come first.
-        history.calls + (not has_raised),
-        history.has_read or bool(call.statements),
-        history.has_written or has_written,
-    )
     if not has_written and call.state is None:
         abandon()
         return
@@ -213,8 +186,8 @@ def _conclude(call: Call, value: object, *, has_raised: bool) -> None:
         strings = {name: each for name, each in call.arguments.items() if type(each) is str}
         call.contents.parameters.update(strings)
         call.contents.bodies.append(dumps(answers.outline(call.arguments)))
-        if call.is_wanted:
-            call.database.end_call(call, value)
+        for database in databases if call.is_wanted else ():
+            database.end_call(call, value)
     if call.method == METHOD and call.obstacle_unless_view:
         call.skip(*call.obstacle_unless_view)
 
@@ -226,20 +199,6 @@ def abandon() -> None:
         _leave()
         if session.test and call in session.test.requests:
             session.test.requests.remove(call)
-
-
-def nesting() -> dict[str, object] | None:
-    """Returns the message with which the command finds the inner functions that were raced.
-
-    The test that shows a function to be one may come later, or run in another process.
-    """
-    if not _functions and not session.inner_functions:
-        return None
-    return {
-        "places": {f"{METHOD} {name}": place for name, place in _functions.items()},
-        "inner": sorted(session.inner_functions),
-        "reason": _INNER,
-    }
 
 
 def _leave() -> None:
@@ -263,19 +222,18 @@ def _recognize(start: FrameType) -> tuple[Call, tuple[str, str] | None] | None:
     call = Call(start, target, caller)
     if call.earlier_calls >= _WRITING_CALLS_PER_TEST or _is_orm_method(target, call.arguments):
         return None
+    # A fork costs more than most calls.
+    if session.writing_calls is not None and call.route not in session.writing_calls:
+        return None
     if caller.has_library:
         return call, _LIBRARY
     obstacle = _obstacle_in(call.arguments.values())
     if call.is_job or not isinstance(target, FunctionType):
-        _functions[call.route] = None
         return call, obstacle
-    _functions.setdefault(call.route, sources.place(target.__code__))
     if call.request is not None:
         call.obstacle_unless_view = _obstacle_for_function(target, caller)
         return call, obstacle
-    obstacle = obstacle or _obstacle_for_function(target, caller)
-    is_promising = _histories.get(call.route, _History()).is_promising()
-    return call, obstacle or (None if is_promising else _UNEXPECTED_WRITE)
+    return call, obstacle or _obstacle_for_function(target, caller)
 
 
 def _obstacle_for_function(function: FunctionType, caller: _Caller) -> tuple[str, str] | None:

@@ -28,7 +28,7 @@ class Client:
 
     Attributes:
         directory: Holds the sockets of the command and of the forks.
-        owner: The process that has started the command.
+        owner: The process whose end makes the forks exit.
         filter: The seccomp filter for a paused fork, if the command can supervise its children.
         is_confined: Whether the command gives those children a private view of the files.
         failure: Why the command cannot be reached, once that has happened.
@@ -41,12 +41,16 @@ class Client:
         self.is_confined = False
         self._socket: _socket.socket | None = None
         self._input = bytearray()
-        self._target: str | None = None
+        self._greeting: dict[str, Any] = {}
+
+    def greeting(self) -> dict[str, Any]:
+        """Returns the first message of the command, which describes this pass."""
+        with self._connection(_STATE_TIMEOUT_SECONDS):
+            return self._greeting
 
     def target(self) -> str | None:
         """Returns the database that ``--on`` names."""
-        with self._connection(_STATE_TIMEOUT_SECONDS):
-            return self._target
+        return self.greeting()["database"]  # type: ignore[no-any-return]
 
     def send(
         self, message: Mapping[str, object], answer: Callable[[Any], object] | None = None
@@ -82,8 +86,7 @@ class Client:
                 self._socket = _Socket(_socket.AF_UNIX)
                 self._socket.settimeout(_STATE_TIMEOUT_SECONDS)
                 self._socket.connect(f"{self.directory}/{SOCKET}")
-                greeting = self._receive(self._socket)
-                self._target = greeting["database"]
+                greeting = self._greeting = self._receive(self._socket)
                 self.filter = greeting["filter"]
                 self.is_confined = greeting["confined"]
             self._socket.settimeout(timeout)

@@ -15,7 +15,8 @@ from pathlib import Path
 
 from rowlock import RowlockError, find_binary
 from rowlock._scan import client, paused
-from rowlock._scan.recording import Remarks
+from rowlock._scan.recorder import session
+from rowlock._scan.recording import Remarks, save_calls
 
 _POLL_SECONDS = 0.01
 _START_SECONDS = 60
@@ -79,10 +80,11 @@ class Command:
             raise RowlockError("rowlock did not start")
         return self._client
 
-    def finish(self, remarks: Sequence[Remarks], runner: str) -> tuple[int, list[str]]:
+    def finish(self, remarks: Sequence[Remarks], runner: str, invocation: object) -> tuple[int, list[str]]:
         """Waits for the races, and returns the exit status and the lines of the report.
 
         `remarks` come from the processes that have run tests, and `runner` names their program.
+        `invocation` tells the command how to run them again; see `passes.invocation`.
         """
         problems = sorted({problem for each in remarks for problem in each.problems})
         # The races of direct calls must not hide that every request has gone unseen.
@@ -96,7 +98,9 @@ class Command:
             problem = None
             if problems or blind_spots:
                 problem = f"not all tests could be recorded; the output of {runner} says why"
-            self._client.send({"type": "end", "problem": problem})
+            save_calls(remarks, self.directory)
+            end = {"problem": problem, "invocation": invocation, "edits": session.edits.message()}
+            self._client.send({"type": "end", **end})
         except client.ScanError as error:
             problems = [str(error)]
             self._interrupt()
@@ -151,4 +155,3 @@ class Command:
                     fcntl.flock(alive, fcntl.LOCK_EX | fcntl.LOCK_NB)
                     break
                 _sleep(_POLL_SECONDS)
-            paused.reap()

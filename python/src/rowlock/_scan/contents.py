@@ -14,6 +14,9 @@ from rowlock._scan.guard import text_of
 # Secrets are not looked for beyond this.
 _BODY_BYTES_MAX = 1 << 20
 
+# The variables that the command has seen. It remembers the secrets in them, so each is sent once.
+_sent_variables: set[tuple[str, str]] = set()
+
 
 @dataclass
 class Contents:
@@ -57,12 +60,14 @@ class Contents:
         self.add_settings(os.environ.items())
 
     def message(self) -> dict[str, object]:
+        variables = [each for each in self.variables if each not in _sent_variables]
+        _sent_variables.update(variables)
         return {
             "query": _text(self.query),
             "bodies": [_text(body[:_BODY_BYTES_MAX]) for body in self.bodies],
             "headers": [(_text(name), _text(value)) for name, value in self.headers],
             "parameters": {name: _text(value) for name, value in self.parameters.items()},
-            "variables": [(_text(name), _text(value)) for name, value in self.variables],
+            "variables": [(_text(name), _text(value)) for name, value in variables],
             "choices": [_text(value) for value in self.choices],
         }
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import inspect
 import re
 import sys
 import traceback
@@ -24,6 +25,7 @@ from django.core.signals import got_request_exception
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.backends.utils import CursorWrapper
 from django.db.models import Model
+from django.db.models.sql.compiler import SQLCompiler
 from django.db.utils import load_backend
 from django.http import Http404
 from django.http.response import HttpResponseBase
@@ -70,6 +72,7 @@ _NOT_ATOMIC = (
 _get_response = BaseHandler.get_response
 _get_response_async = BaseHandler.get_response_async
 _execute = CursorWrapper._execute_with_wrappers
+_EXECUTE_SQL = inspect.unwrap(SQLCompiler.execute_sql).__code__
 
 
 def install() -> None:
@@ -279,15 +282,25 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
 
 
 def _record_statement(cursor: Any, sql: Any) -> None:
-    if request := record(sql if isinstance(sql, str) else text_of(sql, repr)):
+    text = sql if isinstance(sql, str) else text_of(sql, repr)
+    if request := record(text + " FOR UPDATE" if _has_omitted_lock(cursor) else text):
         with request.guard():
             if not _is_default_database(cursor.db):
                 raise Skip(
                     f"it uses a second database, `{cursor.db.alias}`",
                     'add `"TEST": {"MIRROR": "default"}` to its settings, if it is a replica',
                 )
-            if isinstance(request, Call) and request.needs_state(request.statements[-1]):
+            if (session.is_noting or isinstance(request, Call)) and request.needs_state(text):
                 request.read_state(_orm)
+
+
+def _has_omitted_lock(cursor: Any) -> bool:
+    """Returns whether the query has a ``select_for_update``, which Django leaves out on SQLite."""
+    frame = sys._getframe(2).f_back if cursor.db.vendor == "sqlite" else None
+    while frame and frame.f_code.co_name == "execute":
+        frame = frame.f_back
+    query = frame and frame.f_code is _EXECUTE_SQL and frame.f_locals["self"].query
+    return bool(query and query.select_for_update)
 
 
 def _is_default_database(connection: Any) -> bool:
@@ -338,6 +351,8 @@ class _Orm(Database):
             call.hints["is_atomic"] = bool(has_atomic_requests or is_in_transaction)
 
     def end_call(self, call: Call, value: Any) -> None:
+        if not settings.configured or (call.state is not None and call.database is not self):
+            return
         _add_settings(call)
         if request := call.request:
             _add_contents(call, request)

@@ -234,6 +234,7 @@ class PausedFork:
         # Coverage tools and debuggers would only slow the runs down.
         sys.settrace(None)
         sys.setprofile(None)
+        threading.setprofile(None)
         os.setpgid(0, 0)
         signal.set_wakeup_fd(-1)
         for descriptor, status in list(_inherited.descriptors()):

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import collections
 import os
+import re
 import shlex
+import sys
 from collections.abc import Generator, Sequence
 from pathlib import Path
 from typing import Any
@@ -11,7 +14,7 @@ from typing import Any
 import pytest
 
 from rowlock import RowlockError, _options
-from rowlock._scan import client, support, tracing
+from rowlock._scan import client, passes, support, tracing
 from rowlock._scan.command import Command
 from rowlock._scan.guard import guard
 from rowlock._scan.recorder import session
@@ -22,6 +25,29 @@ _SELECTORS = frozenset(
     """deselect failedfirst group ignore ignore_glob keyword last_failed_no_failures lf newfirst
     pyargs splits stepwise stepwise_reset stepwise_skip""".split()
 )
+
+# If the option of a plugin with this destination is set, a later pass gets these arguments. It
+# runs in one process, does not stop at a failure, and leaves the reports of the first pass alone.
+# ``{}`` stands for a temporary directory.
+_OVERRIDES = {
+    "allure_report_dir": "--alluredir=",
+    "basetemp": "--basetemp={}/tmp",
+    "cov_source": "--no-cov",
+    "htmlpath": "--html=",
+    "json_report": "--json-report-file=none",
+    "maxfail": "--maxfail=0",
+    "report_log": "--report-log=",
+    "testmon": "--no-testmon",
+    "tx": "--numprocesses=0 --dist=no",
+    "xmlpath": "--junitxml=",
+}
+# A later pass gets these arguments unless that part of pytest is disabled. The report may quote its
+# output, which therefore has no values of variables and no logs.
+_BUILT_IN_OVERRIDES = {
+    "cacheprovider": "--override-ini=cache_dir={}/cache",
+    "logging": "--log-file={}/log",
+    "terminal": "--tb=native --show-capture=no",
+}
 
 
 def register(config: pytest.Config) -> None:
@@ -36,8 +62,60 @@ def register(config: pytest.Config) -> None:
     recording = Recording(config.getoption("rowlock_atomic_requests"), warn)
     repeated = [*lasting_arguments(config), "--rowlock-scan", *repeated]
     config.pluginmanager.register(_RecordingHooks(config, repeated, recording))
-    if not hasattr(config, "workerinput"):
+    if later := passes.LaterPass.take():
+        recording.join(later.client)
+        config.pluginmanager.register(_LaterPassHooks(later, recording))
+    elif shared := getattr(config, "workerinput", {}).get("rowlock"):
+        recording.join(client.Client(Path(shared[0]), shared[1]))
+    else:
         config.pluginmanager.register(_CommandHooks(config, arguments, recording))
+
+
+def _later_arguments(config: pytest.Config, temporary: Path) -> list[str]:
+    """Returns the arguments of ``python`` that start pytest again, for a later pass."""
+    own = [str(word) for word in config.invocation_params.args]
+    module = getattr(sys.modules["__main__"].__spec__, "name", "").removesuffix(".__main__")
+    # A script such as ``runtests.py`` may prepare the project, and pass its arguments on to pytest.
+    is_from_program = own == sys.argv[1:] or "--rowlock-scan" in sys.argv
+    if is_from_program and module:
+        words = ["-m", module, *sys.argv[1:]]
+    elif is_from_program and os.path.isfile(sys.argv[0]):
+        words = [os.path.abspath(sys.argv[0]), *sys.argv[1:]]
+    else:
+        words = ["-m", "pytest", *own]
+    # A new test may import a name that the base lacks.
+    added = ["--continue-on-collection-errors"]
+    for name, arguments in _BUILT_IN_OVERRIDES.items():
+        added += arguments.split() if config.pluginmanager.hasplugin(name) else []
+    for destination, arguments in _OVERRIDES.items():
+        added += arguments.split() if config.getoption(destination, None) else []
+    end = words.index("--") if "--" in words else len(words)
+    return [*words[:end], *(word.format(temporary) for word in added), *words[end:]]
+
+
+def match_tests(wanted: Sequence[str], collected: Sequence[str]) -> dict[int, str]:
+    """Returns the positions of the `wanted` tests among those `collected`, each with its name.
+
+    An ID can differ from run to run, because a parameter is generated or pytest-xdist has added a
+    group. Another test of the same function then takes its place.
+    """
+
+    def function(name: str) -> str:
+        file, _, rest = name.partition("::")
+        return file + re.split(r"[\[@]", rest)[0]
+
+    positions = {name: at for at, name in enumerate(collected)}
+    spare = collections.defaultdict(list)
+    for name in sorted(positions.keys() - set(wanted), key=positions.__getitem__):
+        spare[function(name)].append(positions[name])
+    found = {}
+    for name in wanted:
+        at = positions.get(name, positions.get(name.rpartition("@")[0]))
+        if at is None and spare[function(name)]:
+            at = spare[function(name)].pop(0)
+        if at is not None:
+            found[at] = name
+    return found
 
 
 def lasting_arguments(config: pytest.Config) -> list[str]:
@@ -72,16 +150,27 @@ class _RecordingHooks:
     ) -> None:
         self._config, self._repeated, self._recording = config, repeated, recording
         self._is_passing = False
-        self._started = 0
-        if shared := getattr(config, "workerinput", {}).get("rowlock"):
-            session.client = client.Client(Path(shared[0]), shared[1])
+        # The position of each test, and the name that it had in the first pass, by its ID.
+        self._positions: dict[str, int] = {}
+        self._names: dict[str, str] = {}
+
+    @pytest.hookimpl(hookwrapper=True, tryfirst=True)
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> Generator[None, Any, None]:
+        collected = list(items)
+        yield
+        # Plugins may select or shuffle the tests differently in each run.
+        if (wanted := self._recording.tests) is not None:
+            names = match_tests(wanted, [item.nodeid for item in collected])
+            items[:] = [collected[at] for at in names]
+            self._names = {collected[at].nodeid: name for at, name in names.items()}
+        self._positions = {item.nodeid: at for at, item in enumerate(items)}
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, Any, None]:
         self._is_passing = True
-        self._started += 1
         with guard:
-            self._recording.begin_test(item.nodeid, getattr(item, "function", None))
+            name = self._names.get(item.nodeid, item.nodeid)
+            self._recording.begin_test(name, getattr(item, "function", None))
         yield
 
     @pytest.hookimpl(hookwrapper=True)
@@ -104,6 +193,8 @@ class _RecordingHooks:
     def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None, Any, None]:
         with guard:
             self._recording.end_test(self._is_passing, lambda: self._describe(item))
+            if self._recording.is_over:
+                item.session.shouldstop = "the scan needs no further tests"
         yield
 
     def _describe(self, item: pytest.Item) -> dict[str, object]:
@@ -114,23 +205,46 @@ class _RecordingHooks:
         path = getattr(item, "path", None) or item.fspath
         file = os.path.relpath(path, self._config.invocation_params.dir)
         selector = "::".join([file, *item.nodeid.split("::")[1:]])
-        is_worker = hasattr(self._config, "workerinput")
         return {
             "command": shlex.join(["pytest", selector, *self._repeated]),
             "arguments": self._repeated,
             "selector": selector,
-            # A worker does not know which of the tests it will get.
-            "share": None if is_worker else self._started / len(item.session.items),
+            "position": self._positions.get(item.nodeid, 0),
         }
 
     def pytest_sessionfinish(self) -> None:
         if hasattr(self._config, "workeroutput"):
             self._config.workeroutput["rowlock"] = tuple(self._recording.finish())
 
-    def pytest_unconfigure(self) -> None:
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_unconfigure(self) -> Generator[None, Any, None]:
+        yield
         if session.client:
             session.client.close()
         session.client = session.test = None
+
+
+class _LaterPassHooks:
+    def __init__(self, later: passes.LaterPass, recording: Recording) -> None:
+        self._later, self._recording = later, recording
+        self._has_run_tests = False
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_collection(self, session: pytest.Session) -> None:
+        """The command line may name a file or a test that the base does not have."""
+        config = session.config
+        if not config.getoption("pyargs"):
+            paths = (config.invocation_params.dir / each.partition("::")[0] for each in config.args)
+            existing = (next(filter(Path.exists, [each, *each.parents])) for each in paths)
+            config.args = list(dict.fromkeys(map(str, existing)))
+
+    def pytest_runtest_call(self) -> None:
+        self._has_run_tests = True
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_unconfigure(self) -> None:
+        if self._has_run_tests:
+            self._later.end(self._recording.finish().problems)
 
 
 class _CommandHooks:
@@ -139,14 +253,17 @@ class _CommandHooks:
     ) -> None:
         self._config, self._recording = config, recording
         self._remarks: list[Remarks] = []
-        self._report: list[str] = []
+        self._session: pytest.Session | None = None
         self._has_run_tests = False
         try:
             self._command = Command(arguments, config.rootpath)
             config.add_cleanup(self._command.stop)
-            session.client = self._command.connect()
+            recording.join(self._command.connect())
         except RowlockError as error:
             raise pytest.UsageError(f"--rowlock-scan: {error}") from None
+        # The tests may change the directory and `sys.argv`.
+        words = _later_arguments(config, self._command.directory)
+        self._invocation = passes.invocation(words, config.invocation_params.dir)
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:
@@ -160,40 +277,42 @@ class _CommandHooks:
     def pytest_runtest_logreport(self) -> None:
         self._has_run_tests = True
 
-    @pytest.hookimpl(trylast=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        # pytest-xdist interrupts the session for ``-x``.
-        has_ended = session.exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED)
-        is_stopped = session.shouldfail or getattr(self._dsession(), "shouldstop", False)
+        self._session = session
+        self._remarks.append(self._recording.finish())
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_unconfigure(self) -> None:
+        """Runs the races last of all, when the tests have released their databases and ports."""
+        if self._session is None:
+            return
+        terminal: Any = self._config.pluginmanager.get_plugin("terminalreporter")
+        if terminal:
+            terminal.section("rowlock scan")
+            terminal.flush()
         try:
-            if has_ended or is_stopped:
-                remarks = [*self._remarks, self._recording.finish()]
-                status, self._report = self._command.finish(remarks, "pytest")
-                session.exitstatus = session.exitstatus or status
-            elif self._has_run_tests:
-                self._report = self._command.abandon()
-            else:
-                self._report = ["There is no result, because pytest found no tests or stopped."]
-            if session.testsfailed or not session.testscollected:
-                directories = (self._config.invocation_params.dir, self._config.rootpath)
-                self._report += support.django_advice(directories)
+            report = self._finish(self._session)
         except KeyboardInterrupt:
-            session.exitstatus = pytest.ExitCode.INTERRUPTED
-            self._report = self._command.abandon()
+            self._session.exitstatus = pytest.ExitCode.INTERRUPTED
+            report = self._command.abandon()
         finally:
             self._command.stop()
+        for line in report:
+            (terminal.line if terminal else print)(line)
 
-    def _dsession(self) -> object:
-        return self._config.pluginmanager.get_plugin("dsession")
-
-    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
-        if self._report:
-            terminalreporter.section("rowlock scan")
-        for line in self._report:
-            terminalreporter.line(line)
-        self._report = []
-
-    def pytest_unconfigure(self) -> None:
-        # With ``--no-summary``, the report is still pending.
-        for line in self._report:
-            print(line)
+    def _finish(self, session: pytest.Session) -> list[str]:
+        """Returns the lines of the report, and gives the session the status of the scan."""
+        # pytest-xdist interrupts the session for ``-x``.
+        has_ended = session.exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED)
+        distributor = self._config.pluginmanager.get_plugin("dsession")
+        if has_ended or session.shouldfail or getattr(distributor, "shouldstop", False):
+            status, report = self._command.finish(self._remarks, "pytest", self._invocation)
+            session.exitstatus = session.exitstatus or status
+        elif self._has_run_tests:
+            report = self._command.abandon()
+        else:
+            report = ["There is no result, because pytest found no tests or stopped."]
+        if session.testsfailed or not session.testscollected:
+            directories = (self._config.invocation_params.dir, self._config.rootpath)
+            report += support.django_advice(directories)
+        return report

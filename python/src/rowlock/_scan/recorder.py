@@ -45,6 +45,7 @@ from rowlock import _inherited
 from rowlock._scan import paused, sources
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.contents import Contents
+from rowlock._scan.edits import Edits
 from rowlock._scan.guard import failures, guard, is_interruption
 from rowlock._scan.paused import PausedFork, Response
 
@@ -118,7 +119,7 @@ class Database:
         raise NotImplementedError
 
     def end_call(self, call: Call, value: object) -> None:
-        """Follows a direct call whose rows this adapter has read, and that has returned `value`."""
+        """Follows a direct call that may be raced, and that has returned `value`."""
 
     def replay_call(self, call: Call) -> Response:
         """Repeats such a call in a run, and ends its transactions as a worker would."""
@@ -185,10 +186,19 @@ class Session:
         self.has_atomic_requests = False
         # Sentences for the end of the report.
         self.notes: set[str] = set()
-        # The `Request.inner_functions` of all tests that have passed.
+        # Whether this pass only notes the requests, without their rows and without forks.
+        self.is_noting = False
+        # The beginnings of the writes whose tables the command knows; see `Request.needs_state`.
+        self.known_writes: set[str] = set()
+        self.edits = Edits()
+        # The `Request.inner_functions` of all tests that have passed in the first pass.
         self.inner_functions: set[str] = set()
-        # The profile function that looks for direct calls, if there is one.
+        # The routes of the direct calls that have written in the first pass, once that has ended.
+        self.writing_calls: set[str] | None = None
+        # Before Python 3.12, the profile function that looks for direct calls, and the cheaper one
+        # that takes its place during a request.
         self.profile: object = None
+        self.request_profile: Any = None
 
     def leave(self) -> None:
         """Stops recording in a fork, whether it is the scan's or the test's own."""
@@ -228,6 +238,7 @@ class Request:
         contents: Its parts whose secrets are masked in the report.
         mock_calls: The key and the mock of each call that may be an effect.
         inner_functions: The places of the application's functions within which it has written.
+        functions: The functions that it has run, among those that have changed since the base.
     """
 
     def __init__(self, method: str = "", path: str = "", *, on_any_thread: bool = False) -> None:
@@ -240,6 +251,7 @@ class Request:
         self.contents = Contents()
         self.mock_calls: list[tuple[str, Any]] = []
         self.inner_functions: set[str] = set()
+        self.functions: set[str] = set()
         self.state: int | None = None
         self.fork: PausedFork | None = None
         self.reason: str | None = None
@@ -271,7 +283,7 @@ class Request:
         self._test, self._frame = test, frame
         if not is_direct and session.profile and sys.getprofile() is session.profile:
             self._profile = session.profile
-            sys.setprofile(None)
+            sys.setprofile(session.request_profile)
         self._token = _current.set(self)
         test.requests.append(self)
         session.running.append(self)
@@ -313,8 +325,18 @@ class Request:
         """Is called if another request begins while this one is running."""
 
     def needs_state(self, sql: str) -> bool:
-        """Returns whether the rows have to be read before this statement."""
-        return self.is_wanted and self.state is None
+        """Returns whether `read_state` has to be called before this statement.
+
+        A pass that only notes needs just the names in the database. It reads them at its first
+        statement, and again for each write with a new beginning, such as ``INSERT INTO account``.
+        """
+        if not session.is_noting:
+            return self.is_wanted and self.state is None
+        beginning = " ".join(sql.split(maxsplit=3)[:3]) if may_write(sql) else ""
+        if not self.is_wanted or beginning in session.known_writes:
+            return False
+        session.known_writes.add(beginning)
+        return self.state is None
 
     @property
     def is_wanted(self) -> bool:
@@ -358,6 +380,8 @@ class Request:
                 "its test has a fake file system", "also send it in a test with the real one"
             )
         self._find_database()
+        if session.is_noting:
+            return
 
         def prepare(hints: dict[str, Any]) -> Callable[[], None]:
             self.hints = hints
@@ -375,7 +399,10 @@ class Request:
 
     def _find_database(self) -> None:
         if database := next((each for each in databases if each.vendor()), None):
-            self.read_state(database)
+            if session.is_noting:
+                self.environment = ascii(database.overrides())
+            else:
+                self.read_state(database)
         elif not any(each.defers(self) for each in databases):
             raise Skip(
                 "the scan did not find the database of its test",
@@ -398,8 +425,9 @@ class Request:
         minute = _mocked_minute(client.directory)
         with paused.unmocked():
             if self.state is None:
-                self.environment = _digest([minute, database.overrides()])
                 self.hints["database"] = databases.index(database)
+                if not session.is_noting:
+                    self.environment = _digest([minute, database.overrides()])
             target = client.target() or ("postgres" if vendor == "sqlite" else vendor)
             message = {"type": "state", "database": vendor, **database.additions(target, self)}
             self.state = client.send({**message, "addresses": _addresses(database)}, answer)
@@ -411,7 +439,7 @@ class Request:
         It does so again only after a new write, so a loop of commits does not repeat it.
         """
         writes = {sql for sql in self.statements if sql.lstrip()[:6].upper() in _ROW_WRITERS}
-        if self.state is None or writes <= self._writes_read:
+        if session.is_noting or self.state is None or writes <= self._writes_read:
             return
         self._writes_read = writes
         before, was_recording, self.is_recording = self.state, self.is_recording, False
@@ -460,7 +488,8 @@ class Request:
             "contents": self.contents.message(),
             "state": self.state,
             "socket": self.fork and os.fspath(self.fork.socket),
-            "skip": self.reason or (None if self.fork else "it does not use the database"),
+            "functions": sorted(self.functions),
+            "skip": self.reason,
             "remedy": self.remedy,
         }
 

@@ -5,13 +5,16 @@ from __future__ import annotations
 import contextlib
 import importlib
 import inspect
+import json
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
 
-from rowlock._scan import calls, mocks, paused, support
-from rowlock._scan.client import ScanError
+from rowlock._scan import calls, mocks, paused, support, tracing
+from rowlock._scan.client import Client, ScanError
+from rowlock._scan.edits import Edits
 from rowlock._scan.guard import Failure, describe, failures, guard, take_failures
 from rowlock._scan.recorder import HOOK_FAILED, Test, session
 
@@ -24,6 +27,9 @@ _ADAPTERS = {
     "jinja": "jinja2",
 }
 
+_CALLS = "calls.json"
+_PROFILER = "a profiler is running, so it cannot tell which requests run the changed functions"
+
 
 class Remarks(NamedTuple):
     """What a process has to say once its tests have ended.
@@ -33,6 +39,8 @@ class Remarks(NamedTuple):
         obstacle: Why it has recorded no statement, if it has not, and what to do about that.
         has_used_client: Whether it has recorded a request that is not a direct call.
         blind_spot: Why it would have missed such requests, if it would.
+        writing_calls: The routes of the direct calls that have written.
+        inner_functions: See `Request.inner_functions`.
     """
 
     problems: list[str]
@@ -42,10 +50,24 @@ class Remarks(NamedTuple):
     obstacle: str
     has_used_client: bool
     blind_spot: str
+    writing_calls: Sequence[str] = ()
+    inner_functions: Sequence[str] = ()
+
+
+def save_calls(remarks: Sequence[Remarks], directory: Path) -> None:
+    """Leaves for the later passes what all processes of the first know about direct calls."""
+    writing = [route for each in remarks for route in each.writing_calls]
+    inner = [place for each in remarks for place in each.inner_functions]
+    (directory / _CALLS).write_text(json.dumps([writing, inner]), encoding="utf-8")
 
 
 class Recording:
-    """Each process that runs tests has one."""
+    """Each process that runs tests has one.
+
+    Attributes:
+        tests: The names of the tests that this pass is to run, in order, unless it runs all.
+        is_over: Whether the command needs no further tests of a later pass.
+    """
 
     def __init__(self, has_atomic_requests: bool, warn: Callable[[str], None]) -> None:
         """`warn` prints a line at once."""
@@ -57,22 +79,42 @@ class Recording:
         # The first message of each failure of a hook, and the tests in which it has happened.
         self._failures: dict[Failure, tuple[str, list[str]]] = {}
         self._unsupported: list[str] = []
-        # Once the time budget is spent, the tests run as they would without a scan.
-        self._is_spent = False
-        self._unrecorded = 0
+        self.tests: list[str] | None = None
+        self.is_over = False
+        # The tests whose requests the command needs, unless it needs all.
+        self._wanted: set[str] | None = None
+        self._is_base = False
+        self._writing_calls: set[str] = set()
         session.has_atomic_requests = has_atomic_requests
         paused.remember_originals()
         paused.track_generators()
         os.register_at_fork(after_in_child=session.leave)
 
+    def join(self, client: Client) -> None:
+        """Connects to the command, and learns from it what this pass is for."""
+        session.client, self._wanted = client, set()
+        # The client keeps its failure, which `finish` reports.
+        with guard, contextlib.suppress(ScanError):
+            greeting = client.greeting()
+            self.tests, self._is_base = greeting["tests"], greeting["is_base"]
+            session.is_noting = greeting["recorded"] is None
+            session.edits = Edits(greeting["changed"] or ())
+            if not session.is_noting:
+                self._wanted = set(greeting["recorded"])
+                saved = json.loads((client.directory / _CALLS).read_bytes())
+                session.writing_calls, session.inner_functions = map(set, saved)
+            elif greeting["changed"] is None or session.edits:
+                self._wanted = None
+
     def begin_test(self, name: str, function: Any) -> None:
         """Precedes the setup of a test."""
         self._note_failures(None)
         self._test_name = name
-        if self._is_spent:
-            self._unrecorded += 1
+        if self._wanted is not None and name not in self._wanted:
             return
         self.install_adapters()
+        if session.edits.lines and not tracing.follow_edits():
+            self._unsupported.append(_PROFILER)
         code = None
         # A doctest, for example, has no function.
         with contextlib.suppress(AttributeError, ValueError):
@@ -83,11 +125,11 @@ class Recording:
         """Hands its requests over. `origin` returns how to scan it again."""
         test, session.test = session.test, None
         self._has_tests |= has_passed
-        with guard, paused.unmocked():
-            if test and test.requests:
+        if test:
+            with guard, paused.unmocked():
                 self._hand_over(test, has_passed, origin)
-            # A call that has not written leaves only its fork.
-            paused.reap()
+                # A call that has not written leaves only its fork.
+                paused.reap()
         # A message may quote a secret. The command can mask only those of the tests that have
         # passed, because it does not get the others.
         self._note_failures(self._test_name, may_quote=has_passed)
@@ -102,7 +144,9 @@ class Recording:
     def _hand_over(
         self, test: Test, has_passed: bool, origin: Callable[[], Mapping[str, object]]
     ) -> None:
-        self._has_requests = True
+        self._has_requests |= bool(test.requests)
+        # A test of the change may well fail on the base, but its requests are still real there.
+        is_used = has_passed or self._is_base
         for request in test.requests:
             self._has_statements |= bool(request.statements)
             self._has_used_client |= not isinstance(request, calls.Call)
@@ -113,28 +157,38 @@ class Recording:
             if failures:
                 # Its statements or its effects may be incomplete.
                 request.skip(*HOOK_FAILED)
-            if request.reason or not has_passed:
+            if request.reason or not is_used:
                 request.discard()
-        if not has_passed or session.client is None:
+        if session.client is None:
             return
-        effects = mocks.effects(test)
-        for request in test.requests:
+        requests = test.requests if is_used else []
+        effects = mocks.effects(test) if requests else {}
+        for request in requests:
             if request.fork:
                 request.fork.advise({**request.hints, "effects": effects})
-            session.inner_functions |= request.inner_functions
+            if session.is_noting:
+                session.inner_functions |= request.inner_functions
+                if isinstance(request, calls.Call):
+                    self._writing_calls.add(request.route)
         message = {
             "type": "test",
             "name": self._test_name,
             **origin(),
+            "has_passed": has_passed,
             "notes": sorted(session.notes),
             "waits": test.has_changed_files,
-            "requests": [request.message() for request in test.requests],
+            "requests": [request.message() for request in requests],
         }
-        self._is_spent = session.client.send(message)
+        # If the command is gone, nobody waits for the other tests of a later pass.
+        self.is_over = self.tests is not None
+        self.is_over &= not session.client.send(message)
 
     def install_adapters(self) -> None:
         """Installs the adapters for the libraries that have been imported so far."""
-        mocks.install()
+        if self._wanted == set():
+            return
+        if not session.is_noting:
+            mocks.install()
         for name, module in list(self._adapters.items()):
             if module not in sys.modules:
                 continue
@@ -150,13 +204,8 @@ class Recording:
 
     def finish(self) -> Remarks:
         """Follows the last test."""
-        if self._unrecorded and session.client:
-            # The client keeps the failure.
-            with contextlib.suppress(ScanError):
-                session.client.send({"type": "unrecorded", "tests": self._unrecorded})
-        with guard, contextlib.suppress(ScanError):
-            if (nesting := calls.nesting()) and session.client:
-                session.client.send({"type": "nesting", **nesting})
+        with guard:
+            self._unsupported += session.edits.problems()
         self._note_failures(None)
         errors = [_problem(failure, *details) for failure, details in self._failures.items()]
         failure = session.client and session.client.failure
@@ -166,8 +215,9 @@ class Recording:
         else:
             obstacle = support.obstacle(self._has_tests, self._has_requests)
         seen = self._has_tests, self._has_requests, self._has_statements
-        blind_spot = support.unrecorded_framework()
-        return Remarks(problems, *seen, obstacle, self._has_used_client, blind_spot)
+        blind_spot = support.unrecorded_framework() if self._wanted is None else ""
+        known_calls = sorted(self._writing_calls), sorted(session.inner_functions)
+        return Remarks(problems, *seen, obstacle, self._has_used_client, blind_spot, *known_calls)
 
 
 def _problem(failure: Failure, message: str, tests: list[str]) -> str:

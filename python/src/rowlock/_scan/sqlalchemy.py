@@ -20,6 +20,7 @@ from importlib import import_module
 from typing import Any, TypeVar
 
 from rowlock import _sqlalchemy
+from rowlock._scan import recorder
 from rowlock._scan.calls import Call
 from rowlock._scan.guard import guard
 from rowlock._scan.recorder import (
@@ -103,11 +104,19 @@ class _Adapter(Database):
 
         return call.answer((lambda: run_on_new_loop(run_async())) if call.is_async else run)
 
-    def before_statement(self, connection: Any, cursor: Any, sql: str, *_: object) -> None:
+    def before_statement(self, connection: Any, cursor: Any, sql: str, _: object, context: Any, __: object) -> None:
+        if getattr(context, "isddl", False):
+            # Each test may have tables of its own under the same names.
+            recorder.session.known_writes.clear()
         request = self._request
         if not (request and request.is_recording) or self._is_flushing_for_test:
             return
         with request.guard():
+            query = getattr(getattr(context, "compiled", None), "statement", None)
+            is_locking = getattr(query, "_for_update_arg", None) is not None
+            if is_locking and connection.dialect.name == "sqlite":
+                # The races will have the clause that this dialect leaves out.
+                sql += " FOR UPDATE"
             if record(sql) is not request or not request.is_wanted:
                 return
             self._is_first_use(connection.engine)

@@ -1,4 +1,4 @@
-"""Tells `calls` when a function starts and ends.
+"""Tells `calls` when a function starts and ends, and a request which changed functions it runs.
 
 The interpreter reports that, so no name, function or frame is replaced, and a test cannot notice.
 Neither `sys.monitoring` nor a profile function takes the place of a debugger or of coverage.py.
@@ -56,6 +56,34 @@ def watching() -> Iterator[None]:
         _is_watching = False
 
 
+def follow_edits() -> bool:
+    """Makes the requests of all threads note the changed functions. Returns false if it cannot."""
+    if _monitoring:
+        return _monitor()
+    if {sys.getprofile(), threading.getprofile()} - {None, _on_event_in_request}:
+        return False
+    session.request_profile = _on_event_in_request
+    sys.setprofile(_on_event_in_request)
+    threading.setprofile(_on_event_in_request)
+    return True
+
+
+def _note_if_changed(code: CodeType) -> bool:
+    """Adds a function to the running requests if it has changed, and returns whether it has."""
+    if name := session.edits.function(code):
+        for request in list(session.running):
+            if name not in request.functions and not _is_importing(sys._getframe()):
+                request.functions.add(name)
+    return name is not None
+
+
+def _is_importing(frame: FrameType | None) -> bool:
+    """A decorator runs in the request that happens to import the views, but affects all others."""
+    while frame and frame.f_code.co_name != "_call_with_frames_removed":
+        frame = frame.f_back
+    return frame is not None
+
+
 def _monitor() -> bool:
     """Since Python 3.12. The events stay on, because each change makes all code slow again."""
     global _tool
@@ -76,10 +104,12 @@ def _monitor() -> bool:
 
 def _on_start(code: CodeType, _: int) -> object:
     try:
-        if not calls.may_begin(code):
-            return _monitoring.DISABLE
-        if _is_watching and not session.running and calls.begin(sys._getframe(1)):
+        may_begin = calls.may_begin(code)
+        if may_begin and _is_watching and not session.running and calls.begin(sys._getframe(1)):
             _monitoring.set_local_events(_tool, code, _monitoring.events.PY_RETURN)
+        is_changed = code.co_firstlineno in session.edits.lines and _note_if_changed(code)
+        if not may_begin and not is_changed:
+            return _monitoring.DISABLE
     except Exception as error:
         if not contain(error):
             raise
@@ -106,13 +136,13 @@ def _on_unwind(*_: object) -> None:
 
 def _profile(stack: contextlib.ExitStack) -> bool:
     """Before Python 3.12. This slows down all code, so a request turns it off while it runs."""
-    if sys.getprofile() or threading.getprofile():
+    if {sys.getprofile(), threading.getprofile()} - {None, session.request_profile}:
         return False
     function = session.test and session.test.function
     if function and function.co_flags & inspect.CO_COROUTINE:
         # Django runs an asynchronous test on a new thread.
         threading.setprofile(_on_event)
-        stack.callback(threading.setprofile, None)
+        stack.callback(threading.setprofile, session.request_profile)
     session.profile = _on_event
     sys.setprofile(_on_event)
     stack.callback(_stop_profiling)
@@ -121,7 +151,7 @@ def _profile(stack: contextlib.ExitStack) -> bool:
 
 def _stop_profiling() -> None:
     if sys.getprofile() is _on_event:
-        sys.setprofile(None)
+        sys.setprofile(session.request_profile)
     else:
         # Python also removes a profile function through which an exception has passed.
         session.notes.add(_PROFILE_LOST)
@@ -135,11 +165,12 @@ def _on_event(frame: FrameType, event: str, value: object) -> None:
             if code.co_filename in _library_files and not code.co_flags & _VARARGS:
                 return
             if not _is_watching or not session.test:
-                sys.setprofile(None)
+                sys.setprofile(session.request_profile)
             elif sources.of_file(code.co_filename) is Source.LIBRARY and not code.co_freevars:
                 _library_files.add(code.co_filename)
             elif not session.running and calls.may_begin(code) and _is_starting(frame):
                 calls.begin(frame)
+            _on_event_in_request(frame, event, value)
         elif event == "return" and frame is calls.frame:
             operation = _operation(frame)
             # Python 3.10 steps back, in order to repeat the instruction that waits.
@@ -148,6 +179,15 @@ def _on_event(frame: FrameType, event: str, value: object) -> None:
     except Exception as error:
         if not contain(error):
             raise
+
+
+def _on_event_in_request(frame: FrameType, event: str, _: object) -> None:
+    if event == "call" and frame.f_code.co_firstlineno in session.edits.lines:
+        try:
+            _note_if_changed(frame.f_code)
+        except Exception as error:
+            if not contain(error):
+                raise
 
 
 def _is_starting(frame: FrameType) -> bool:

@@ -1,0 +1,198 @@
+//! What each request of the test suite does in the database, as the first pass has seen it.
+//!
+//! Noting a request reads no rows and copies no process, so it costs little more than the test itself.
+//! The notes decide which tests run again in order to be raced, and in which order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_reports::scan::{Reason, ScanReport};
+
+use super::ScanOptions;
+use super::capture::{Captured, Origin, Test, hash};
+use super::plan::{identity, is_left_out};
+use super::shape::{self, Usage, Vocabulary};
+
+/// The position of a test in [`Notes::tests`], and that of a request in its [`NotedTest::writers`].
+pub(super) type NoteId = (usize, usize);
+
+/// The facts that follow from the route and the statements of a request.
+#[derive(Debug)]
+pub(super) struct Conduct {
+    /// The text that it shares with the requests that are like it.
+    pub(super) identity: String,
+    /// Each table that it reads before it writes it, with the verb of that write.
+    pub(super) checked_writes: BTreeSet<(String, &'static str)>,
+    /// A hash of its route, its statements and the definitions of the tables that it writes. The same request
+    /// has another one on the base if the change affects it.
+    pub(super) signature: u64,
+    pub(super) usage: Usage,
+}
+
+/// A request that writes.
+#[derive(Debug)]
+pub(super) struct Note {
+    /// Its method and its route.
+    pub(super) endpoint: String,
+    pub(super) is_call: bool,
+    pub(super) conduct: Arc<Conduct>,
+    /// See [`Captured::environment`].
+    pub(super) environment: String,
+    /// The changed functions that it has run.
+    pub(super) functions: BTreeSet<String>,
+    /// Why it cannot be raced, if that is known already.
+    pub(super) obstacle: Option<Reason>,
+}
+
+#[derive(Debug)]
+pub(super) struct NotedTest {
+    pub(super) origin: Origin,
+    pub(super) has_passed: bool,
+    /// Its requests that write, apart from those that the options leave out.
+    pub(super) writers: Vec<Note>,
+    /// The tables that any of its requests reads or writes.
+    pub(super) tables: BTreeSet<String>,
+    position: usize,
+}
+
+/// The result of a pass that notes.
+#[derive(Debug, Default)]
+pub(super) struct Notes {
+    /// All tests that have run, in the order of the suite.
+    pub(super) tests: Vec<NotedTest>,
+    /// The changed functions that any request has run, whether or not it writes.
+    pub(super) functions: BTreeSet<String>,
+    /// The numbers of tests, requests and calls.
+    counts: ScanReport,
+    /// The endpoints of the requests that have succeeded.
+    successful_routes: BTreeSet<String>,
+    /// The endpoints of the actions that have failed. In a scan of a change, they must have run a changed function.
+    failed_routes: BTreeSet<String>,
+    /// Most requests repeat the statements of an earlier one, and are not examined again.
+    known: BTreeMap<u64, Arc<Conduct>>,
+}
+
+impl Notes {
+    /// Adds a test. `latest` has the names in the database that was read last.
+    pub(super) fn add(&mut self, test: &Test, latest: &Vocabulary, options: &ScanOptions) {
+        let mut noted = NotedTest {
+            origin: test.origin.clone(),
+            has_passed: test.has_passed,
+            writers: Vec::new(),
+            tables: BTreeSet::new(),
+            position: test.position,
+        };
+        self.counts.tests += usize::from(!test.requests.is_empty());
+        for request in &test.requests {
+            let conduct = self.conduct(request, request.vocabulary().unwrap_or(latest));
+            let writes = request.writes(&conduct.usage);
+            let has_failed = !(100..400).contains(&request.status);
+            if request.is_call() {
+                self.counts.calls += 1;
+            } else {
+                self.counts.requests += 1;
+                self.counts.failed += usize::from(has_failed);
+                self.counts.writing += usize::from(writes);
+                self.counts.failed_writing += usize::from(has_failed && writes);
+            }
+            self.functions.extend(request.functions.iter().cloned());
+            noted.tables.extend(conduct.usage.touched.iter().cloned());
+            if is_left_out(request, options) {
+                continue;
+            }
+            if !has_failed {
+                self.successful_routes.insert(request.endpoint());
+            } else if !request.is_page()
+                && !request.is_call()
+                && (options.since.is_none() || !request.functions.is_empty())
+            {
+                self.failed_routes.insert(request.endpoint());
+            }
+            if writes {
+                noted.writers.push(Note {
+                    endpoint: request.endpoint(),
+                    is_call: request.is_call(),
+                    conduct,
+                    environment: request.environment.clone(),
+                    functions: request.functions.clone(),
+                    obstacle: request.obstacle().cloned(),
+                });
+            }
+        }
+        // Parallel workers deliver their tests in any order.
+        let at = self
+            .tests
+            .partition_point(|other| other.position <= noted.position);
+        self.tests.insert(at, noted);
+    }
+
+    fn conduct(&mut self, request: &Captured, known: &Vocabulary) -> Arc<Conduct> {
+        let statements = &request.statements;
+        let key = hash(&(request.endpoint(), statements, &known.definitions));
+        let examine = || {
+            let usage = Usage::of(statements, known, |_| false);
+            let definitions = usage
+                .written
+                .iter()
+                .map(|table| known.definitions.get(table));
+            let skeleton = shape::skeleton(statements, known);
+            Arc::new(Conduct {
+                identity: identity(request, &usage),
+                checked_writes: shape::checked_writes(statements, known),
+                signature: hash(&(request.endpoint(), skeleton, Vec::from_iter(definitions))),
+                usage,
+            })
+        };
+        Arc::clone(self.known.entry(key).or_insert_with(examine))
+    }
+
+    /// Returns the requests that write, in the order of the suite.
+    pub(super) fn writers(&self) -> impl Iterator<Item = (NoteId, &Note)> {
+        self.tests.iter().enumerate().flat_map(|(test, noted)| {
+            let writers = noted.writers.iter().enumerate();
+            writers.map(move |(at, note)| ((test, at), note))
+        })
+    }
+
+    pub(super) fn get(&self, (test, at): NoteId) -> &Note {
+        &self.tests[test].writers[at]
+    }
+
+    /// Gives the routes and the functions of the base that a change has renamed their new names. Such a route
+    /// exists only in the base, and has the same reads and writes as one that exists only in the `head`.
+    pub(super) fn rename_routes_as_in(&mut self, head: &Notes) {
+        let endpoints = |notes: &Notes| {
+            BTreeSet::from_iter(notes.writers().map(|(_, note)| note.endpoint.clone()))
+        };
+        let (old, new) = (endpoints(self), endpoints(head));
+        let writers = self.tests.iter_mut().flat_map(|test| &mut test.writers);
+        for note in writers.filter(|note| !new.contains(&note.endpoint)) {
+            let renamed = head.writers().find(|(_, other)| {
+                !old.contains(&other.endpoint) && other.conduct.usage == note.conduct.usage
+            });
+            if let Some((_, renamed)) = renamed {
+                note.endpoint.clone_from(&renamed.endpoint);
+            }
+        }
+    }
+
+    /// Returns the names of some tests.
+    pub(super) fn names<'a, C: FromIterator<&'a str>>(
+        &'a self,
+        tests: impl IntoIterator<Item = usize>,
+    ) -> C {
+        let name = |test: usize| self.tests[test].origin.name.as_str();
+        tests.into_iter().map(name).collect()
+    }
+
+    /// Puts the numbers of tests, requests and calls into a report.
+    pub(super) fn count(&self, report: &mut ScanReport) {
+        report.tests = self.counts.tests;
+        report.calls = self.counts.calls;
+        report.requests = self.counts.requests;
+        report.failed = self.counts.failed;
+        report.writing = self.counts.writing;
+        report.failed_writing = self.counts.failed_writing;
+        report.failed_routes = Vec::from_iter(&self.failed_routes - &self.successful_routes);
+    }
+}

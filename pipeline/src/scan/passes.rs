@@ -1,0 +1,350 @@
+//! Runs the passes of a scan: first all tests to note their requests, and then the selected tests to race them.
+//!
+//! A scan goes wide before it goes deep. Every selected request races against itself before any pair or limit
+//! is tried, so a scan that is stopped early has done its most useful part.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Instant;
+
+use rowlock_model::redact;
+use rowlock_reports::scan::{Race, Reason, ScanReport};
+
+use super::capture::Test;
+use super::diff::Change;
+use super::notes::Notes;
+use super::plan::Depth;
+use super::queue::Order;
+use super::selection::Selection;
+use super::state::States;
+use super::suite::{Pass, Receiver, Remarks, Suite, Version};
+use super::workers::{self, Protection, Scan, Sources};
+use super::{ScanObserver, ScanOptions, lock, pull_request, tables};
+use crate::run::Failure;
+use crate::supervise;
+
+/// The number of writing requests whose paused processes may wait for their pairs while the others race.
+/// With more, the tests run once more for the pairs, which takes time instead of memory.
+const WAITING_REQUESTS_MAX: usize = 64;
+
+/// Runs the passes of one scan.
+pub(super) struct Scanner<'a> {
+    pub(super) suite: &'a mut dyn Suite,
+    pub(super) options: &'a ScanOptions,
+    pub(super) observer: &'a dyn ScanObserver,
+    pub(super) protection: &'a Protection,
+}
+
+/// The races that one call of [`Scanner::race`] is to run.
+pub(super) struct Agenda<'a> {
+    pub(super) selection: &'a Selection<'a>,
+    /// The tests to record, by their positions in the notes, the most useful first.
+    pub(super) tests: Vec<usize>,
+    /// The options of the races, which may differ from the user's in their budget and their fixes.
+    pub(super) options: &'a ScanOptions,
+    /// If this is set, only the races that are like one of these run.
+    pub(super) only: Option<&'a [Race]>,
+    /// Whether a test that behaves differently than in the notes gets a second chance after all the tests
+    /// that precede it in the suite, on which it may depend. Without that pass, all races are planned in the first.
+    pub(super) retries_in_order: bool,
+}
+
+/// The result of an [`Agenda`].
+#[derive(Default)]
+pub(super) struct Raced {
+    pub(super) report: ScanReport,
+    pub(super) sources: Sources,
+    pub(super) progress: Progress,
+}
+
+/// What has been recorded so far. Tests are named by their positions in the notes.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The ranks of the groups of which a request has been recorded.
+    reached: BTreeSet<usize>,
+    /// The tests that have passed.
+    pub(super) passed: BTreeSet<usize>,
+    /// The tests whose races have all been planned.
+    planned: BTreeSet<usize>,
+    /// Whether the time budget has kept a test from running.
+    is_out_of_time: bool,
+}
+
+impl Remarks {
+    /// Adds the remarks to a report, which keeps its first problem.
+    pub(super) fn add_to(self, report: &mut ScanReport) {
+        report.problem = report.problem.take().or(self.problem);
+        for note in self.notes {
+            if !report.notes.contains(&note) {
+                report.notes.push(note);
+            }
+        }
+    }
+}
+
+impl Scanner<'_> {
+    /// Scans the whole suite, or only what a change affects.
+    ///
+    /// # Errors
+    /// Fails if the suite does, if a service is a database server, or if no race can run.
+    pub(super) fn scan(&mut self, change: Option<&Change>) -> Result<ScanReport, Failure> {
+        let options = self.options;
+        let states = &States::new(options);
+        let head = Version { base: None, states };
+        let start = Instant::now();
+        let noted = self.note(head, None);
+        self.observer.recorded();
+        let (notes, mut remarks) = noted?;
+        let Raced {
+            mut report,
+            progress,
+            ..
+        } = match change {
+            Some(change) => pull_request::scan(self, change, head, &notes, start.elapsed())?,
+            None => {
+                let selection = &Selection::all(&notes);
+                let agenda = Agenda {
+                    selection,
+                    tests: selection.all_tests(),
+                    options,
+                    only: None,
+                    retries_in_order: true,
+                };
+                self.race(head, &agenda)?
+            }
+        };
+        notes.count(&mut report);
+        report.problem = remarks.problem.take().or(report.problem);
+        remarks.add_to(&mut report);
+        let has_all_rows = self.read_indexed_tables(head, &notes, &report, progress)?;
+        states.log().withdraw_indexes(&mut report, has_all_rows);
+        let unknown = states.unknown(&options.ignore).into_iter();
+        let unknown =
+            unknown.map(|name| format!("Not ignored: `{name}` matches no table or column"));
+        report
+            .notes
+            .extend(unknown.chain(states.note_on_hidden_rows()));
+        Ok(report)
+    }
+
+    fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure> {
+        if self.suite.has_named_tests()
+            && let Some(purpose) = pass.purpose()
+        {
+            self.observer.repeating(&purpose);
+        }
+        let remarks = self.suite.run(pass, &|mut test| {
+            for request in &mut test.requests {
+                request.hide_secrets(&redact::known());
+            }
+            receive(test)
+        });
+        // A refused service may be the cause of any other failure.
+        self.protection.check().and(remarks)
+    }
+
+    /// Notes the requests of some tests, or of all.
+    pub(super) fn note(
+        &mut self,
+        version: Version<'_>,
+        tests: Option<Vec<&str>>,
+    ) -> Result<(Notes, Remarks), Failure> {
+        let options = self.options;
+        let _directory = self.suite.enter(version)?;
+        let notes = Mutex::new(Notes::default());
+        let pass = Pass {
+            version,
+            tests,
+            recorded: None,
+        };
+        let remarks = self.run(&pass, &|test| {
+            let known = version.states.vocabulary();
+            for request in &test.requests {
+                version
+                    .states
+                    .log()
+                    .add_request(&request.statements, known.dialect);
+            }
+            lock(&notes).add(&test, &known, options);
+            true
+        })?;
+        Ok((std::mem::take(&mut *lock(&notes)), remarks))
+    }
+
+    /// Records some tests, and passes each to `receive` with its position in the notes and whether it is the last.
+    /// With `is_in_order`, all tests up to the last of them run, in the order of the suite.
+    fn record(
+        &mut self,
+        version: Version<'_>,
+        notes: &Notes,
+        tests: &[usize],
+        is_in_order: bool,
+        receive: &(dyn Fn(usize, Test, bool) -> bool + Sync),
+    ) -> Result<Remarks, Failure> {
+        let Some(&last) = tests.iter().max().filter(|_| !supervise::is_interrupted()) else {
+            return Ok(Remarks::default());
+        };
+        let names: Vec<&str> = notes.names(tests.iter().copied());
+        let positions = BTreeMap::from_iter(names.iter().copied().zip(tests.iter().copied()));
+        let order = if is_in_order {
+            notes.names(0..=last)
+        } else {
+            names
+        };
+        let last = order.last().copied();
+        let pass = Pass {
+            version,
+            tests: Some(order),
+            recorded: Some(positions.keys().copied().collect()),
+        };
+        self.run(&pass, &|mut test| {
+            let Some((&name, &at)) = positions.get_key_value(test.origin.name.as_str()) else {
+                return true;
+            };
+            // The command of a later pass has arguments that are not the user's.
+            test.origin = notes.tests[at].origin.clone();
+            receive(at, test, Some(name) == last)
+        })
+    }
+
+    /// Runs the tests of an agenda again, and races their requests.
+    pub(super) fn race(
+        &mut self,
+        version: Version<'_>,
+        agenda: &Agenda<'_>,
+    ) -> Result<Raced, Failure> {
+        let Agenda {
+            selection, options, ..
+        } = *agenda;
+        let _directory = self.suite.enter(version)?;
+        let notes = selection.notes;
+        let progress = Mutex::new(Progress::default());
+        let writers = agenda
+            .tests
+            .iter()
+            .map(|test| notes.tests[*test].writers.len());
+        let is_small = writers.sum::<usize>() <= WAITING_REQUESTS_MAX;
+        // A few requests fit the default budget of a pull request, so brief searches would only add runs.
+        let first_order = if is_small && self.options.budget().is_none() {
+            Order::CopiesFirst
+        } else {
+            Order::BriefCopiesFirst
+        };
+        let can_all_wait = is_small || !self.suite.has_named_tests() || !agenda.retries_in_order;
+        let mut remarks = Vec::new();
+        let (observer, protection) = (self.observer, self.protection);
+        let mut run_pass = |scan: &Scan<'_>, tests: &[usize], depth, order| {
+            scan.begin_pass(order, tests.len());
+            let is_in_order = order == Order::AsPlanned;
+            let receive = |at, mut test: Test, is_last: bool| {
+                let known = version.states.vocabulary();
+                let is_repeated = selection.assign_roles(at, &mut test, &known, options);
+                lock(&progress).add(at, &test, is_repeated && depth == Depth::All);
+                scan.add(test, depth);
+                let goes_on = !is_last && scan.has_time();
+                if !goes_on {
+                    // The races may need the fixtures of the suite, such as a directory for uploads.
+                    scan.drain();
+                }
+                goes_on
+            };
+            remarks.push(self.record(version, notes, tests, is_in_order, &receive)?);
+            scan.drain();
+            lock(&progress).is_out_of_time = !scan.has_time();
+            Ok::<_, Failure>(())
+        };
+        let (mut report, sources) =
+            workers::run(options, agenda.only, observer, protection, |scan| {
+                if can_all_wait {
+                    run_pass(scan, &agenda.tests, Depth::All, first_order)?;
+                } else {
+                    run_pass(scan, &selection.first_tests(), Depth::Copies, first_order)?;
+                }
+                let mut rest = agenda.tests.clone();
+                rest.retain(|test| !lock(&progress).planned.contains(test));
+                if agenda.retries_in_order && scan.has_time() {
+                    run_pass(scan, &rest, Depth::All, Order::AsPlanned)?;
+                }
+                Ok(())
+            })?;
+        for remarks in remarks {
+            remarks.add_to(&mut report);
+        }
+        let progress = std::mem::take(&mut *lock(&progress));
+        progress.add_gaps(agenda, &mut report);
+        Ok(Raced {
+            report,
+            sources,
+            progress,
+        })
+    }
+
+    /// Records the other tests that use a table for which a fix proposes a unique index, since their rows
+    /// may contradict it. Returns whether the rows of all such tests are known.
+    fn read_indexed_tables(
+        &mut self,
+        head: Version<'_>,
+        notes: &Notes,
+        report: &ScanReport,
+        progress: Progress,
+    ) -> Result<bool, Failure> {
+        let indexed = tables::indexed(report);
+        let unread = (0..notes.tests.len()).filter(|at| {
+            !progress.passed.contains(at) && !notes.tests[*at].tables.is_disjoint(&indexed)
+        });
+        let tests = Vec::from_iter(unread);
+        let unread = Mutex::new(BTreeSet::from_iter(tests.iter().copied()));
+        if !progress.is_out_of_time {
+            self.record(head, notes, &tests, false, &|at, test, _| {
+                if test.has_passed {
+                    lock(&unread).remove(&at);
+                }
+                true
+            })?;
+        }
+        Ok(lock(&unread).is_empty() && report.problem.is_none() && !supervise::is_interrupted())
+    }
+}
+
+impl Progress {
+    fn add(&mut self, at: usize, test: &Test, is_planned: bool) {
+        let ranks = test.requests.iter().filter_map(|request| request.role.rank);
+        self.reached.extend(ranks);
+        if test.has_passed {
+            self.passed.insert(at);
+        }
+        if is_planned {
+            self.planned.insert(at);
+        }
+    }
+
+    /// Adds to a report the tests and the requests of an agenda that have not been raced.
+    fn add_gaps(&self, agenda: &Agenda<'_>, report: &mut ScanReport) {
+        let reason = if supervise::is_interrupted() {
+            Reason::Interrupted
+        } else if self.is_out_of_time {
+            Reason::OutOfTime
+        } else {
+            Reason::NotSentAgain
+        };
+        for skipped in agenda
+            .selection
+            .unreached(&self.reached, &reason, agenda.options)
+        {
+            if skipped.race.basis.has_call() {
+                report.distinct_calls += 1;
+            } else {
+                report.distinct += 1;
+            }
+            report.races.push(skipped);
+        }
+        let unreached = agenda.tests.len() - self.planned.len();
+        report.unreached_tests = (unreached > 0).then_some((unreached, reason));
+        if !agenda.options.is_thorough {
+            report.alike = agenda.selection.alike();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,216 @@
+//! Which tests a scan runs again, with a suite that consists of data and needs no server.
+
+use super::super::diff::Entered;
+use super::super::diff::tests::Repository;
+use super::super::plan::tests::{BUY, test};
+use super::super::suite::Edits;
+use super::*;
+
+const CHECKED_BUY: &str = "SELECT * FROM seat; UPDATE seat SET owner = 1";
+const CHECKED_NOTE: &str = "SELECT * FROM note; INSERT INTO note VALUES (1)";
+
+/// A test with one request, whose route is the first letter of its name.
+#[derive(Clone, Default)]
+struct FakeTest {
+    name: String,
+    sql: &'static str,
+    sql_on_base: Option<&'static str>,
+    /// The changed function that it runs.
+    function: Option<&'static str>,
+    /// The test that must have run before it.
+    depends_on: Option<&'static str>,
+    /// Whether it fails in every pass but the first.
+    passes_once: bool,
+}
+
+fn fakes<const N: usize>(tests: [(&str, &'static str); N]) -> [FakeTest; N] {
+    tests.map(|(name, sql)| FakeTest {
+        name: name.to_owned(),
+        sql,
+        ..FakeTest::default()
+    })
+}
+
+#[derive(Default)]
+struct FakeSuite {
+    tests: Vec<FakeTest>,
+    edits: Edits,
+    /// The tests of each pass. One that is not recorded is in parentheses.
+    passes: Vec<String>,
+}
+
+impl Suite for FakeSuite {
+    fn has_named_tests(&self) -> bool {
+        true
+    }
+
+    /// The other tests of this process share its directory.
+    fn enter(&self, _: Version<'_>) -> Result<Option<Entered>, Failure> {
+        Ok(None)
+    }
+
+    fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure> {
+        let all = Vec::from_iter(self.tests.iter().map(|test| test.name.as_str()));
+        let names = pass.tests.as_ref().unwrap_or(&all);
+        let mut log = Vec::new();
+        for (position, name) in names.iter().enumerate() {
+            let fake = self.tests.iter().find(|test| test.name == *name).unwrap();
+            let is_recorded = pass
+                .recorded
+                .as_ref()
+                .map(|recorded| recorded.contains(name));
+            log.push(if is_recorded == Some(true) {
+                fake.name.clone()
+            } else {
+                format!("({name})")
+            });
+            let sql = pass.version.base.and(fake.sql_on_base).unwrap_or(fake.sql);
+            let mut test = test(&[("POST", &name[..1], sql)]);
+            test.origin.name = fake.name.clone();
+            test.position = position;
+            test.requests[0]
+                .functions
+                .extend(fake.function.map(str::to_owned));
+            if is_recorded.is_some() {
+                test.requests[0].replay = Err("there is no server".to_owned().into());
+            }
+            test.has_passed = fake
+                .depends_on
+                .is_none_or(|other| names[..position].contains(&other))
+                && (self.passes.is_empty() || !fake.passes_once);
+            test.requests.truncate(usize::from(test.has_passed));
+            if is_recorded != Some(false) && !receive(test) {
+                break;
+            }
+        }
+        self.passes.push(log.join(" "));
+        Ok(Remarks::default())
+    }
+
+    fn edits(&self) -> Edits {
+        self.edits.clone()
+    }
+}
+
+/// Returns the passes after the first, and the report. With `edits`, it scans a change.
+fn scan(tests: &[FakeTest], edits: Option<Edits>) -> (Vec<String>, ScanReport) {
+    let repository = edits.as_ref().map(|_| Repository::new(&[("a.py", "")]));
+    let change = repository.as_ref().map(Repository::change);
+    let options = &ScanOptions {
+        since: edits.as_ref().map(|_| "main".to_owned()),
+        ..ScanOptions::default()
+    };
+    let mut suite = FakeSuite {
+        tests: tests.to_vec(),
+        edits: edits.unwrap_or_default(),
+        passes: Vec::new(),
+    };
+    let protection = &Protection::of_services(options);
+    let mut scanner = Scanner {
+        suite: &mut suite,
+        options,
+        observer: &(),
+        protection,
+    };
+    let report = scanner.scan(change.as_ref()).unwrap();
+    (suite.passes.split_off(1), report)
+}
+
+#[test]
+fn requests_that_read_before_they_write_come_first_and_their_tables_take_turns() {
+    let tests = fakes([
+        ("a", BUY),
+        ("b", CHECKED_BUY),
+        ("b2", CHECKED_BUY),
+        ("c", CHECKED_BUY),
+        ("d", "SELECT * FROM seat"),
+        ("e", CHECKED_NOTE),
+    ]);
+    let (passes, report) = scan(&tests, None);
+    assert_eq!(passes, ["b e c a b2"]);
+    assert_eq!(
+        (report.tests, report.writing, report.distinct, report.alike),
+        (6, 5, 4, 1)
+    );
+}
+
+#[test]
+fn a_large_suite_runs_its_distinct_requests_before_all_tests() {
+    let alike = (0..WAITING_REQUESTS_MAX).flat_map(|number| fakes([(&format!("a{number}"), BUY)]));
+    let tests = Vec::from_iter(alike.chain(fakes([("b", CHECKED_BUY)])));
+    let (passes, report) = scan(&tests, None);
+    let all = Vec::from_iter(tests.iter().map(|test| &*test.name)).join(" ");
+    assert_eq!(passes, ["b a0", &all]);
+    assert_eq!(report.unreached_tests, None);
+}
+
+#[test]
+fn a_test_that_fails_out_of_order_runs_again_after_those_before_it() {
+    let mut tests = fakes([("a", BUY), ("b", CHECKED_BUY), ("c", BUY)]);
+    tests[1].depends_on = Some("a");
+    let (passes, report) = scan(&tests, None);
+    assert_eq!(passes, ["b a c", "(a) b"]);
+    assert_eq!(report.unreached_tests, None);
+
+    tests[1].passes_once = true;
+    let report = scan(&tests, None).1;
+    assert_eq!(report.unreached_tests, Some((1, Reason::NotSentAgain)));
+    assert_eq!(report.distinct, 3);
+    assert_eq!(report.races[2].race.routes, ["POST b"]);
+}
+
+fn edits(functions: &[&str], has_others: bool) -> Option<Edits> {
+    let functions = functions.iter().map(|name| (*name).to_owned()).collect();
+    Some(Edits {
+        functions,
+        has_others,
+    })
+}
+
+#[test]
+fn the_changed_functions_take_turns_with_one_test_for_each_distinct_request() {
+    let mut tests = fakes(["a", "a2", "a3", "b", "c", "d"].map(|name| (name, BUY)));
+    for (at, function) in [(1, "helper"), (2, "helper"), (3, "helper"), (4, "view")] {
+        tests[at].function = Some(function);
+    }
+    assert_eq!(
+        scan(&tests, edits(&["helper", "view"], false)).0,
+        ["a2 c b"]
+    );
+}
+
+#[test]
+fn the_base_is_noted_only_if_the_functions_of_the_requests_do_not_explain_the_change() {
+    let mut tests = fakes([("a", BUY), ("a2", BUY), ("b", CHECKED_BUY), ("c", BUY)]);
+    tests[2].sql_on_base = Some("SELECT * FROM seat FOR UPDATE; UPDATE seat SET owner = 1");
+    tests[3].function = Some("view");
+    assert_eq!(scan(&tests, edits(&["view"], false)).0, ["c"]);
+    for edits in [
+        edits(&["view"], true),
+        edits(&["view", "create_app"], false),
+    ] {
+        assert_eq!(scan(&tests, edits).0, ["(a) (b)", "c b"]);
+    }
+}
+
+#[test]
+fn an_action_that_never_succeeds_is_named_although_it_writes_nothing() {
+    let mut test = test(&[
+        ("POST", "/login", BUY),
+        ("POST", "/login", "SELECT 1"),
+        ("POST", "/orders", "SELECT 1"),
+        ("GET", "/missing", "SELECT 1"),
+    ]);
+    for request in &mut test.requests[1..] {
+        request.status = 403;
+    }
+    let mut notes = Notes::default();
+    notes.add(
+        &test,
+        &States::default().vocabulary(),
+        &ScanOptions::default(),
+    );
+    let mut report = ScanReport::default();
+    notes.count(&mut report);
+    assert_eq!(report.failed_routes, ["POST /orders"]);
+}

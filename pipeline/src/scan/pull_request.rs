@@ -1,0 +1,376 @@
+//! Scans a change: races the requests that it affects, and reports only the races that its base does not have.
+//!
+//! Whether a race is new cannot be read from the diff. Removing a lock in one function causes a race on the
+//! unchanged lines of another, and moving code changes the lines of an old race. So each race with a finding
+//! runs on the base too.
+
+mod compare;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rowlock_reports::scan::{ChangeReport, Occurrence, Race, RaceReport, ScanReport};
+
+use self::compare::{Age, Evidence};
+use super::ScanOptions;
+use super::diff::{BaseCopy, BuildOutput, Change, ChangedFile, FileKind};
+use super::notes::{Note, NoteId, Notes};
+use super::passes::{Agenda, Raced, Scanner};
+use super::selection::Selection;
+use super::state::States;
+use super::suite::Version;
+use crate::run::{Failure, TryFixes};
+use crate::supervise;
+
+/// The least default budget of the races. With a longer test suite, the default is the time of that suite.
+const BUDGET_MIN: Duration = Duration::from_secs(30);
+
+/// The base of the change. Many scans never need it, so it is copied on first use.
+struct Base<'a> {
+    change: &'a Change,
+    output: BuildOutput,
+    copy: Option<BaseCopy<'a>>,
+    states: States,
+}
+
+impl<'a> Base<'a> {
+    fn copy(&mut self) -> Result<&mut BaseCopy<'a>, Failure> {
+        let copy = match self.copy.take() {
+            Some(copy) => copy,
+            None => BaseCopy::new(self.change, self.output)?,
+        };
+        Ok(self.copy.insert(copy))
+    }
+
+    fn version(&mut self) -> Result<Version<'_>, Failure> {
+        self.copy()?;
+        Ok(Version {
+            base: self.copy.as_ref(),
+            states: &self.states,
+        })
+    }
+}
+
+/// The state of a scan of a change, after the first pass.
+struct PullRequest<'a, 's> {
+    scanner: &'a mut Scanner<'s>,
+    head: Version<'a>,
+    /// The notes of the working directory.
+    notes: &'a Notes,
+    base: Base<'a>,
+    /// The options of a race that is repeated. It belongs to this shard, whatever its identity is now.
+    repeated: ScanOptions,
+    summary: ChangeReport,
+}
+
+/// Races what a change affects. `suite_time` is the duration of the pass that has made the `notes`.
+pub(super) fn scan(
+    scanner: &mut Scanner<'_>,
+    change: &Change,
+    head: Version<'_>,
+    notes: &Notes,
+    suite_time: Duration,
+) -> Result<Raced, Failure> {
+    let options = scanner.options;
+    let has_named_tests = scanner.suite.has_named_tests();
+    let mut with_budget = options.clone();
+    // Fixes are worth their time only for a finding that has turned out to be new.
+    with_budget.check.fixes = TryFixes::Never;
+    let repeated = ScanOptions {
+        shard: None,
+        ..with_budget.clone()
+    };
+    let budget = options.budget().unwrap_or(suite_time.max(BUDGET_MIN));
+    with_budget.check.explore.limits.time_ms = budget.as_millis() as u64;
+    let mut pull_request = PullRequest {
+        scanner,
+        head,
+        notes,
+        base: Base {
+            change,
+            output: if has_named_tests {
+                BuildOutput::Copied
+            } else {
+                BuildOutput::LeftOut
+            },
+            copy: None,
+            states: States::new(options),
+        },
+        repeated,
+        summary: ChangeReport {
+            reference: change.reference.clone(),
+            commit: change.commit.clone(),
+            follows_functions: has_named_tests,
+            dependencies: names(change.files_of(FileKind::Dependency)),
+            tests: names(change.files_of(FileKind::Test)),
+            ..ChangeReport::default()
+        },
+    };
+    let selection = &pull_request.select()?;
+    let agenda = Agenda {
+        selection,
+        tests: if options.is_thorough {
+            selection.all_tests()
+        } else {
+            selection.varied_tests()
+        },
+        options: &with_budget,
+        only: None,
+        retries_in_order: true,
+    };
+    let mut raced = pull_request.scanner.race(head, &agenda)?;
+    pull_request.remove_old_findings(&mut raced)?;
+    pull_request.add_fixes(&mut raced)?;
+    raced.report.change = Some(pull_request.summary);
+    Ok(raced)
+}
+
+impl<'a> PullRequest<'a, '_> {
+    /// Selects the requests that have run a changed function, or whose statements or tables differ on the base.
+    fn select(&mut self) -> Result<Selection<'a>, Failure> {
+        let edits = self.scanner.suite.edits();
+        self.summary.changes_application = edits.has_others || !edits.functions.is_empty();
+        // A function that no request has run may have configured the application when it started.
+        let is_explained = !edits.has_others && edits.functions.is_subset(&self.notes.functions);
+        self.summary.has_compared_statements = !is_explained;
+        let differing = if is_explained {
+            BTreeSet::new()
+        } else {
+            self.differing_requests()?
+        };
+        Ok(Selection::new(self.notes, |id, note| {
+            let is_affected = !note.functions.is_empty() || differing.contains(&id);
+            is_affected.then(|| format!("{:?}", note.functions))
+        }))
+    }
+
+    /// Notes on the base one test for each distinct request that has run no changed function. Returns the
+    /// requests of those tests that do something else there.
+    fn differing_requests(&mut self) -> Result<BTreeSet<NoteId>, Failure> {
+        let notes = self.notes;
+        let others = Selection::new(notes, |_, note| note.functions.is_empty().then(String::new));
+        let has_named_tests = self.scanner.suite.has_named_tests();
+        let tests = if has_named_tests {
+            BTreeSet::from_iter(others.first_tests())
+        } else {
+            BTreeSet::from_iter(0..notes.tests.len())
+        };
+        if tests.is_empty() || supervise::is_interrupted() {
+            return Ok(BTreeSet::new());
+        }
+        let named = has_named_tests.then(|| notes.names(tests.iter().copied()));
+        let (on_base, remarks) = self.scanner.note(self.base.version()?, named)?;
+        if on_base.tests.is_empty() {
+            self.summary.base_problem = remarks.problem;
+        } else if self.base.states.vocabulary().definitions
+            == self.head.states.vocabulary().definitions
+        {
+            // The tests may use a database that was migrated before the scan.
+            let files = self.base.change.files_of(FileKind::Application);
+            self.summary.idle_migrations = names(files.filter(|file| file.is_migration()));
+        }
+        let known = BTreeSet::from_iter(on_base.writers().map(|(_, note)| note.conduct.signature));
+        let compared = notes
+            .writers()
+            .filter(|((test, _), _)| tests.contains(test));
+        let differing = compared.filter(|(_, note)| !known.contains(&note.conduct.signature));
+        Ok(differing.map(|(id, _)| id).collect())
+    }
+
+    /// Repeats on the base the races that have findings, and takes out of the report those that are not new.
+    fn remove_old_findings(&mut self, raced: &mut Raced) -> Result<(), Failure> {
+        let mut evidence = Evidence::default();
+        let mut open = evidence.open_races(&raced.report);
+        if !open.is_empty() && !supervise::is_interrupted() {
+            let have_tests_passed = if self.scanner.suite.has_named_tests() {
+                self.repeat_tests_on_base(raced, &open, &mut evidence)?
+            } else {
+                self.race_routes_on_base(&open, &mut evidence)?
+            };
+            open = evidence.open_races(&raced.report);
+            // A test that was written for the change may fail on the base before it reaches an old race.
+            if !have_tests_passed && !open.is_empty() && !supervise::is_interrupted() {
+                self.base.copy()?.undo_tests()?;
+                self.base.states = States::new(self.scanner.options);
+                self.race_routes_on_base(&open, &mut evidence)?;
+            }
+        }
+        if supervise::is_interrupted() {
+            evidence.doubt_all(&open, "the scan was interrupted");
+        }
+        raced.report.cost += evidence.cost;
+        let fail_on = self.repeated.check.policy.fail_on;
+        let fails = |found: &Occurrence| {
+            found.is_new_error() && !fail_on.status(Some(&found.finding)).is_success()
+        };
+        for report in &mut raced.report.races {
+            for occurrence in std::mem::take(&mut report.occurrences) {
+                let race = report.race.clone();
+                match evidence.age(&race, &occurrence) {
+                    Age::New => report.occurrences.push(occurrence),
+                    Age::Old => self.summary.old.push((race, occurrence)),
+                    // The gate lets it pass whether it is new or not.
+                    Age::Undecided(_) if !fails(&occurrence) => report.occurrences.push(occurrence),
+                    Age::Undecided(reason) => {
+                        self.summary.undecided.push((race, occurrence, reason))
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Repeats races on the base with the same requests of the same tests. Returns whether those have passed.
+    fn repeat_tests_on_base(
+        &mut self,
+        raced: &Raced,
+        races: &[Race],
+        evidence: &mut Evidence,
+    ) -> Result<bool, Failure> {
+        let selection = requests_of(races, raced, self.notes);
+        let agenda = Agenda {
+            retries_in_order: false,
+            ..repetition(&selection, races, &self.repeated)
+        };
+        let mut repeated = self.scanner.race(self.base.version()?, &agenda)?;
+        let has_passed = |test| repeated.progress.passed.contains(test);
+        let have_passed = agenda.tests.iter().all(has_passed) && repeated.report.problem.is_none();
+        // A request that the base refuses, or for which it has no route, cannot have a race there.
+        repeated
+            .report
+            .races
+            .retain(|report| !compare::was_not_sent(report));
+        evidence.add(repeated.report);
+        for (race, requests) in raced
+            .sources
+            .iter()
+            .filter(|(race, _)| races.contains(race))
+        {
+            // Such a request was perhaps selected only because its test cannot run on the base.
+            let is_unchanged = requests
+                .iter()
+                .all(|id| self.notes.get(*id).functions.is_empty());
+            if is_unchanged && !requests.iter().all(|(test, _)| has_passed(test)) {
+                evidence.doubt_unraced(std::slice::from_ref(race), "its test fails there");
+            }
+        }
+        Ok(have_passed)
+    }
+
+    /// Notes all tests on the base, and repeats races with its requests to their routes. Returns whether the
+    /// tests have run without a problem.
+    fn race_routes_on_base(
+        &mut self,
+        races: &[Race],
+        evidence: &mut Evidence,
+    ) -> Result<bool, Failure> {
+        let version = self.base.version()?;
+        let (mut notes, remarks) = self.scanner.note(version, None)?;
+        notes.rename_routes_as_in(self.notes);
+        let is_raced = |note: &Note| {
+            races
+                .iter()
+                .any(|race| race.routes.contains(&note.endpoint))
+        };
+        let selection = Selection::new(&notes, |_, note| is_raced(note).then(String::new));
+        let agenda = repetition(&selection, races, &self.repeated);
+        let repeated = self.scanner.race(version, &agenda)?.report;
+        let problem = remarks.problem.or(repeated.problem.clone());
+        evidence.add(repeated);
+        evidence.doubt_failed_tests(self.notes, &notes);
+        if problem.is_some() && version.base.is_some_and(|base| base.has_own_tests) {
+            evidence.doubt_unraced(races, "its tests did not run properly");
+        }
+        self.summary.base_problem = problem;
+        Ok(self.summary.base_problem.is_none())
+    }
+
+    /// Repeats the races with a new violation in the working directory, this time in order to try fixes.
+    fn add_fixes(&mut self, raced: &mut Raced) -> Result<(), Failure> {
+        let options = &ScanOptions {
+            shard: None,
+            ..self.scanner.options.clone()
+        };
+        let has_violation = |report: &&RaceReport| {
+            let mut shown = report
+                .occurrences
+                .iter()
+                .filter(|found| found.is_new_error());
+            shown.any(|found| found.finding.kind.is_violation())
+        };
+        let reports = raced.report.races.iter().filter(has_violation);
+        let races = Vec::from_iter(reports.map(|report| report.race.clone()));
+        if races.is_empty() || options.check.fixes == TryFixes::Never {
+            return Ok(());
+        }
+        let selection = requests_of(&races, raced, self.notes);
+        let fixed = self
+            .scanner
+            .race(self.head, &repetition(&selection, &races, options));
+        match fixed {
+            Ok(fixed) => take_fixes(&mut raced.report, fixed.report),
+            // The findings stand without their fixes.
+            Err(failure) => raced
+                .report
+                .notes
+                .push(format!("No fixes were tried: {failure}")),
+        }
+        Ok(())
+    }
+}
+
+fn names<'a>(files: impl Iterator<Item = &'a ChangedFile>) -> Vec<String> {
+    files.map(|file| file.path.display().to_string()).collect()
+}
+
+/// Selects the very requests that some races have sent.
+fn requests_of<'a>(races: &[Race], raced: &Raced, notes: &'a Notes) -> Selection<'a> {
+    let sources = raced
+        .sources
+        .iter()
+        .filter(|(race, _)| races.contains(race));
+    let requests = BTreeSet::from_iter(sources.flat_map(|(_, requests)| requests));
+    Selection::new(notes, |id, _| {
+        requests.contains(&id).then(|| format!("{id:?}"))
+    })
+}
+
+/// Returns an agenda that runs races like the given ones, and no others.
+fn repetition<'a>(
+    selection: &'a Selection<'a>,
+    races: &'a [Race],
+    options: &'a ScanOptions,
+) -> Agenda<'a> {
+    Agenda {
+        selection,
+        tests: selection.all_tests(),
+        options,
+        only: Some(races),
+        retries_in_order: true,
+    }
+}
+
+/// Replaces each occurrence in a report by its repetition, which has fixes.
+fn take_fixes(report: &mut ScanReport, repeated: ScanReport) {
+    report.cost += repeated.cost;
+    for RaceReport {
+        race, occurrences, ..
+    } in &mut report.races
+    {
+        let same = repeated.races.iter().filter(|other| {
+            other.race.routes == race.routes && other.race.basis.name() == race.basis.name()
+        });
+        for other in same.flat_map(|other| &other.occurrences) {
+            let fixes = other
+                .report
+                .as_ref()
+                .and_then(|details| details.fixes.as_ref());
+            let own = occurrences
+                .iter_mut()
+                .find(|own| own.finding == other.finding && own.key(race) == other.key(race));
+            if let Some(own) = own.filter(|_| fixes.is_some_and(|fixes| fixes.tried > 0)) {
+                *own = other.clone();
+            }
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Decides from the races of the base whether a finding is new.
+//!
+//! A finding is old if the base shows the same kind of harm, to the same columns or effects, on the same
+//! route. Source lines and the text of statements do not count, since a harmless edit changes both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowlock_model::finding::{Finding, Subject};
+use rowlock_reports::scan::{Cost, Coverage, Occurrence, Race, RaceReport, Reason, ScanReport};
+
+use super::super::notes::Notes;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Age {
+    New,
+    Old,
+    /// The base could not be raced to the end, for the reason in this clause.
+    Undecided(String),
+}
+
+/// What the races of the base have shown.
+#[derive(Default)]
+pub(super) struct Evidence {
+    /// Each finding, with the routes of its race.
+    findings: Vec<(BTreeSet<String>, Finding)>,
+    /// The routes of the races that have been completed.
+    completed: BTreeSet<BTreeSet<String>>,
+    /// Why a finding may have been missed, by the routes of the race.
+    doubts: BTreeMap<BTreeSet<String>, String>,
+    pub(super) cost: Cost,
+}
+
+fn routes(race: &Race) -> BTreeSet<String> {
+    race.routes.iter().cloned().collect()
+}
+
+/// Returns whether a race was skipped because its test has not sent a request that writes.
+pub(super) fn was_not_sent(report: &RaceReport) -> bool {
+    report.coverage == Coverage::Skipped(Reason::NotSentAgain)
+}
+
+impl Evidence {
+    /// Adds an attempt to repeat races on the base. A complete race removes the doubts of an earlier attempt.
+    pub(super) fn add(&mut self, attempt: ScanReport) {
+        self.cost += attempt.cost;
+        let mut earlier = std::mem::take(&mut self.doubts);
+        for report in attempt.races {
+            let routes = routes(&report.race);
+            let findings = report.occurrences.into_iter();
+            self.findings
+                .extend(findings.map(|found| (routes.clone(), found.finding)));
+            match report.coverage {
+                Coverage::Complete => {
+                    earlier.remove(&routes);
+                    self.completed.insert(routes);
+                }
+                Coverage::CutShort(reason) | Coverage::Skipped(reason) => {
+                    self.doubts.insert(routes, reason.as_str().to_owned());
+                }
+            }
+        }
+        self.doubts.extend(earlier);
+    }
+
+    /// Notes that the absence of a finding from the base says nothing about some races.
+    pub(super) fn doubt_all(&mut self, races: &[Race], reason: &str) {
+        let doubts = races.iter().map(|race| (routes(race), reason.to_owned()));
+        self.doubts.extend(doubts);
+    }
+
+    /// Does the same for those of the races that the base has not completed.
+    pub(super) fn doubt_unraced(&mut self, races: &[Race], reason: &str) {
+        for race in races {
+            self.doubt(routes(race), reason.to_owned());
+        }
+    }
+
+    /// Doubts the routes of each test that passes in the working directory, but fails on the base even in
+    /// the base's own version. It may need a package that is no longer installed, for example.
+    pub(super) fn doubt_failed_tests(&mut self, head: &Notes, base: &Notes) {
+        let failed = base.tests.iter().filter(|test| !test.has_passed);
+        let failed = BTreeSet::from_iter(failed.map(|test| &test.origin.name));
+        for ((test, _), note) in head.writers() {
+            let name = &head.tests[test].origin.name;
+            if failed.contains(name) {
+                self.doubt(
+                    [note.endpoint.clone()].into(),
+                    format!("{name} fails there"),
+                );
+            }
+        }
+    }
+
+    fn doubt(&mut self, routes: BTreeSet<String>, reason: String) {
+        if !self.completed.contains(&routes) {
+            self.doubts.entry(routes).or_insert(reason);
+        }
+    }
+
+    /// Returns the races with a finding that is neither accepted nor known to be old.
+    pub(super) fn open_races(&self, report: &ScanReport) -> Vec<Race> {
+        let is_open = |report: &&RaceReport| {
+            let mut shown = report
+                .occurrences
+                .iter()
+                .filter(|found| found.report.is_some());
+            shown.any(|found| self.age(&report.race, found) != Age::Old)
+        };
+        let open = report.races.iter().filter(is_open);
+        open.map(|report| report.race.clone()).collect()
+    }
+
+    /// Judges an occurrence in the working directory. An accepted one stays in the report, as if it were new.
+    pub(super) fn age(&self, race: &Race, occurrence: &Occurrence) -> Age {
+        let own = routes(race);
+        // If a copy of a request could already make its check stale, a new partner does not make that race new.
+        let checker = occurrence.checker.and_then(|at| race.routes.get(at));
+        let related = self
+            .findings
+            .iter()
+            .filter(|(routes, _)| *routes == own || routes.iter().eq(checker));
+        let related = Vec::from_iter(related.map(|(_, finding)| finding));
+        let doubt = self
+            .doubts
+            .iter()
+            .find(|(routes, _)| routes.is_subset(&own));
+        match doubt {
+            _ if occurrence.report.is_none() => Age::New,
+            _ if is_shown_by(&occurrence.finding, &related) => Age::Old,
+            Some((_, reason)) => Age::Undecided(reason.clone()),
+            None => Age::New,
+        }
+    }
+}
+
+/// Returns whether the findings of the base show all the harm of a finding.
+fn is_shown_by(finding: &Finding, base: &[&Finding]) -> bool {
+    // The fields of a response change with every feature, and only repeat what is wrong elsewhere.
+    let harm = Vec::from_iter(finding.subjects.iter().filter(|subject| {
+        matches!(
+            subject,
+            Subject::Table(_) | Subject::Column(..) | Subject::Effect(_)
+        )
+    }));
+    // A change that turns a duplicate row into an error about that row has not caused a race.
+    let is_as_severe = |old: &&&Finding| {
+        let is_milder = old.kind.is_violation() && !finding.kind.is_violation();
+        old.kind == finding.kind || (is_milder && !harm.is_empty())
+    };
+    let base = Vec::from_iter(base.iter().filter(is_as_severe));
+    !base.is_empty()
+        && harm
+            .iter()
+            .all(|subject| base.iter().any(|old| old.includes(subject)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::queue::tests::{occurrence, report};
+    use super::*;
+
+    /// Returns a race from a text such as `a+b lost n m`: its routes, and the kind and the columns of its
+    /// finding. A question mark at the end makes it one that was cut short.
+    fn race(text: &str) -> RaceReport {
+        let is_cut = text.ends_with('?');
+        let mut race = report(if is_cut {
+            Coverage::CutShort(Reason::OutOfTime)
+        } else {
+            Coverage::Complete
+        });
+        let mut words = text.trim_end_matches('?').split(' ');
+        race.race.routes = words
+            .next()
+            .unwrap()
+            .split('+')
+            .map(str::to_owned)
+            .collect();
+        if let Some(kind) = words.next() {
+            let mut found = occurrence(kind.parse().unwrap());
+            found.finding.subjects = words
+                .map(|name| Subject::Column("t".into(), name.into()))
+                .collect();
+            found.checker = Some(0);
+            race.occurrences.push(found);
+        }
+        race
+    }
+
+    #[test]
+    fn a_finding_is_old_if_the_base_has_its_harm_on_its_route() {
+        let undecided = Age::Undecided(Reason::OutOfTime.as_str().to_owned());
+        for (head, base, expected) in [
+            ("a lost n", "a lost n m", Age::Old),
+            ("a lost n", "a lost n?", Age::Old),
+            ("a+b lost n", "b+a lost n", Age::Old),
+            ("a+b lost n", "a lost n", Age::Old),
+            ("a error n", "a twice n", Age::Old),
+            ("a lost n m", "a lost n", Age::New),
+            ("a lost n", "a overwrite n", Age::New),
+            ("a lost n", "b lost n?", Age::New),
+            ("a lost n", "a+b lost n", Age::New),
+            ("a error", "a lost n", Age::New),
+            ("a+b lost n", "b lost n", Age::New),
+            ("a lost n", "a?", undecided),
+        ] {
+            let mut evidence = Evidence::default();
+            evidence.add(ScanReport {
+                races: vec![race(base)],
+                ..ScanReport::default()
+            });
+            let own = race(head);
+            assert_eq!(
+                evidence.age(&own.race, &own.occurrences[0]),
+                expected,
+                "{head} after {base}"
+            );
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Chooses from the [notes](super::notes) the requests to race, their order, and the tests that run again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowlock_reports::scan::{Opponent, RaceReport, Reason};
+
+use super::ScanOptions;
+use super::capture::{Role, Test};
+use super::notes::{Note, NoteId, Notes};
+use super::plan::{describe_race, is_left_out, owns};
+use super::shape::{Usage, Vocabulary};
+
+/// Selected requests that are alike, so that one of them is raced against itself.
+#[derive(Debug)]
+struct Group {
+    /// See [`Role::variant`].
+    variant: String,
+    /// The members in the order of the suite, except that those which cannot be raced come last.
+    members: Vec<NoteId>,
+}
+
+/// The requests that a scan races. Other requests of their tests are only partners in pairs.
+#[derive(Debug)]
+pub(super) struct Selection<'a> {
+    pub(super) notes: &'a Notes,
+    /// The most useful group comes first. The position of a group is its *rank*.
+    groups: Vec<Group>,
+    ranks: BTreeMap<NoteId, usize>,
+}
+
+impl<'a> Selection<'a> {
+    /// Selects the requests for which `choose` returns a [variant](Role::variant).
+    ///
+    /// Most harmful races read a table and then write it, so such requests come first. They take turns by
+    /// table and kind of write, because ten routes that update one table often share one race. In the same
+    /// way, the changed functions take turns, so that a helper which every request runs does not use up the
+    /// time of the others.
+    pub(super) fn new(
+        notes: &'a Notes,
+        choose: impl Fn(NoteId, &Note) -> Option<String>,
+    ) -> Selection<'a> {
+        let mut alike: BTreeMap<_, Vec<NoteId>> = BTreeMap::new();
+        for (id, note) in notes.writers() {
+            if let Some(variant) = choose(id, note) {
+                alike
+                    .entry((&note.conduct.identity, variant))
+                    .or_default()
+                    .push(id);
+            }
+        }
+        let mut groups = Vec::new();
+        for ((_, variant), mut members) in alike {
+            members.sort_by_key(|id| notes.get(*id).obstacle.is_some());
+            groups.push(Group { variant, members });
+        }
+        groups.sort_by_key(|group| group.members[0]);
+        let first = |group: &Group| notes.get(group.members[0]);
+        let groups = in_rounds(groups, |group| &first(group).conduct.checked_writes);
+        let groups = in_rounds(groups, |group| &first(group).functions);
+        let mut ranks = BTreeMap::new();
+        for (rank, group) in groups.iter().enumerate() {
+            ranks.extend(group.members.iter().map(|id| (*id, rank)));
+        }
+        Selection {
+            notes,
+            groups,
+            ranks,
+        }
+    }
+
+    /// Selects every request that writes.
+    pub(super) fn all(notes: &'a Notes) -> Selection<'a> {
+        Selection::new(notes, |_, _| Some(String::new()))
+    }
+
+    /// Returns the number of selected requests that are like an earlier one.
+    pub(super) fn alike(&self) -> usize {
+        let others = self.groups.iter().flat_map(|group| &group.members[1..]);
+        others
+            .filter(|id| self.notes.get(**id).obstacle.is_none())
+            .count()
+    }
+
+    /// Returns one test for each group that can be raced, the most useful first.
+    pub(super) fn first_tests(&self) -> Vec<usize> {
+        self.tests_of(self.groups.iter().map(|group| group.members[0]))
+    }
+
+    /// Returns the [first tests](Self::first_tests), followed by all others with a selected request. Those
+    /// add pairs, and rows or settings with which a request reaches a limit.
+    pub(super) fn all_tests(&self) -> Vec<usize> {
+        let first = self.groups.iter().map(|group| group.members[0]);
+        self.tests_of(first.chain(self.ranks.keys().copied()))
+    }
+
+    /// Returns the [first tests](Self::first_tests), followed by one for each other combination of settings
+    /// and tables with which a selected request runs. Often only one test turns on a limit, such as a quota.
+    pub(super) fn varied_tests(&self) -> Vec<usize> {
+        let mut seen = BTreeSet::new();
+        let first = self.groups.iter().map(|group| group.members[0]);
+        self.tests_of(first.chain(self.ranks.keys().copied()).filter(|id| {
+            let note = self.notes.get(*id);
+            seen.insert((
+                self.ranks[id],
+                &note.environment,
+                &note.conduct.usage.touched,
+            ))
+        }))
+    }
+
+    fn tests_of(&self, requests: impl Iterator<Item = NoteId>) -> Vec<usize> {
+        let mut seen = BTreeSet::new();
+        let requests = requests.filter(|id| self.notes.get(*id).obstacle.is_none());
+        requests
+            .map(|(test, _)| test)
+            .filter(|test| seen.insert(*test))
+            .collect()
+    }
+
+    /// Gives each writing request of a test that has run again the role of its note. `at` is the position of
+    /// the test in the notes. Returns whether the test has repeated all its selected requests.
+    pub(super) fn assign_roles(
+        &self,
+        at: usize,
+        test: &mut Test,
+        latest: &Vocabulary,
+        options: &ScanOptions,
+    ) -> bool {
+        let writers = test.requests.iter_mut().filter(|request| {
+            let known = request.vocabulary().unwrap_or(latest);
+            let usage = Usage::of(&request.statements, known, |_| false);
+            request.writes(&usage) && !is_left_out(request, options)
+        });
+        let writers = Vec::from_iter(writers);
+        let noted = self.notes.tests[at].writers.iter();
+        let noted = Vec::from_iter(noted.map(|note| note.endpoint.clone()));
+        let sent = Vec::from_iter(writers.iter().map(|request| request.endpoint()));
+        let positions = align(&noted, &sent);
+        let is_full_scan = options.since.is_none();
+        for (request, position) in writers.into_iter().zip(&positions) {
+            let note = position.map(|position| (at, position));
+            let rank = note.and_then(|id| self.ranks.get(&id).copied());
+            // The races of two passes are matched by their routes, even if the base spells one differently.
+            let endpoint = position.and_then(|at| noted[at].split_once(' '));
+            if let Some((_, route)) = endpoint.filter(|(method, _)| *method == request.method) {
+                route.clone_into(&mut request.route);
+            }
+            request.role = Role {
+                note,
+                rank: rank.or(is_full_scan.then_some(usize::MAX)),
+                variant: rank.map_or(String::new(), |rank| self.groups[rank].variant.clone()),
+            };
+        }
+        let mut selected = self.ranks.range((at, 0)..(at + 1, 0));
+        selected.all(|((_, position), _)| positions.contains(&Some(*position)))
+    }
+
+    /// Returns a report for each group whose rank is not among those `reached`. `reason` says why a test has
+    /// not been recorded.
+    pub(super) fn unreached(
+        &self,
+        reached: &BTreeSet<usize>,
+        reason: &Reason,
+        options: &ScanOptions,
+    ) -> Vec<RaceReport> {
+        let mut reports = Vec::new();
+        for (rank, group) in self.groups.iter().enumerate() {
+            let id = group.members[0];
+            let note = self.notes.get(id);
+            let identity = note.conduct.identity.clone() + &group.variant;
+            if !reached.contains(&rank) && owns(options.shard, &identity) {
+                let origin = &self.notes.tests[id.0].origin;
+                let routes = vec![note.endpoint.clone()];
+                let race =
+                    describe_race(origin, routes, [note.is_call; 2], Opponent::Copy, &identity);
+                let reason = note.obstacle.as_ref().unwrap_or(reason);
+                reports.push(RaceReport::skipped(race, reason.clone()));
+            }
+        }
+        reports
+    }
+}
+
+/// Orders items so that their keys take turns: the first round has the first item of each key, the second
+/// round the second, and so on. Items without a key come last.
+fn in_rounds<'k, T, K: Ord + 'k>(items: Vec<T>, keys: impl Fn(&T) -> &'k BTreeSet<K>) -> Vec<T> {
+    let mut turns: BTreeMap<&K, usize> = BTreeMap::new();
+    let mut numbered = Vec::new();
+    for item in items {
+        let mut round = usize::MAX;
+        for key in keys(&item) {
+            let turn = turns.entry(key).or_default();
+            round = round.min(*turn);
+            *turn += 1;
+        }
+        numbered.push((round, item));
+    }
+    numbered.sort_by_key(|(round, _)| *round);
+    numbered.into_iter().map(|(_, item)| item).collect()
+}
+
+/// Returns the position among the `noted` endpoints for each one that a test has `sent` when it ran again.
+///
+/// The second request to an endpoint corresponds to the second note of that endpoint. An endpoint can also
+/// differ from run to run, as when a generated name is taken for a part of the route. It then corresponds to
+/// the note at its own position.
+fn align(noted: &[String], sent: &[String]) -> Vec<Option<usize>> {
+    let position = |(at, endpoint): (usize, &String)| {
+        let earlier = sent[..at].iter().filter(|other| *other == endpoint).count();
+        let mut same = (0..noted.len()).filter(|other| noted[*other] == *endpoint);
+        let is_renamed = noted.len() == sent.len() && !sent.contains(&noted[at]);
+        same.nth(earlier).or(is_renamed.then_some(at))
+    };
+    sent.iter().enumerate().map(position).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_finds_its_note_although_others_are_added_or_renamed() {
+        let align = |noted: &str, sent: &str| {
+            let [noted, sent] =
+                [noted, sent].map(|all| Vec::from_iter(all.chars().map(String::from)));
+            align(&noted, &sent)
+        };
+        assert_eq!(align("aba", "xaab"), [None, Some(0), Some(2), Some(1)]);
+        assert_eq!(align("ab", "ax"), [Some(0), Some(1)]);
+        assert_eq!(align("ab", "b"), [Some(1)]);
+    }
+}

@@ -1,0 +1,192 @@
+"""Finds the functions that a pull request changes, by comparing syntax trees.
+
+Comments, docstrings, formatting and the position of a function in its file do not count. A function
+has changed if its body, its parameters or its decorators have, or the header of its class, or a
+constant, an import or an attribute of a class in its module that it names.
+"""
+
+from __future__ import annotations
+
+import ast
+import collections
+import copy
+import os
+import sys
+import warnings
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from types import CodeType
+from typing import Any, NamedTuple
+
+from rowlock._scan import sources
+
+_FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+_CACHES = {"cache", "cached", "cached_property", "lru_cache", "memoize"}
+# A Python application only sends these files to a browser.
+_SCRIPTS = (".js", ".jsx", ".mjs", ".svelte", ".ts", ".tsx", ".vue")
+
+
+class _Function(NamedTuple):
+    """A definition, without the functions that are nested in it.
+
+    Attributes:
+        name: Its name after those of the classes and functions around it, such as ``Order.pay``.
+        line: The line of its first decorator or else its own, as in ``co_firstlineno``.
+        tree: A dump of its syntax tree, and of the headers of its classes.
+        variables: The names that it uses. An attribute, as in ``self.limit``, begins with a dot.
+        is_cached: Whether a decorator may keep its result for other requests.
+    """
+
+    name: str
+    line: int
+    tree: str
+    variables: set[str]
+    is_cached: bool
+
+
+class _Module(ast.NodeTransformer):
+    """Takes a module apart.
+
+    Attributes:
+        functions: All its functions and methods.
+        bindings: The statements that assign or import each global name or attribute of a class.
+        rest: A dump of the other code that runs when it is imported, such as the fields of models.
+    """
+
+    def __init__(self, source: bytes) -> None:
+        self.functions: list[_Function] = []
+        self.bindings: dict[str, list[str]] = collections.defaultdict(list)
+        self._names: list[str] = []
+        self._headers: list[str] = []
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            tree = ast.parse(source)
+        self._used = _variables(tree)
+        self.visit(tree)
+        self._add_bindings(tree.body, "")
+        self.rest = ast.dump(tree)
+
+    def _add_bindings(self, statements: list[ast.stmt], prefix: str) -> None:
+        for statement in statements:
+            if isinstance(statement, ast.ClassDef):
+                self._add_bindings(statement.body, f"{statement.name}.")
+            else:
+                for name in _variables(statement, ast.Store):
+                    self.bindings[prefix + name].append(ast.dump(statement))
+
+    def visit(self, node: ast.AST) -> Any:
+        """Returns what remains of a node, or None."""
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
+            return None
+        if isinstance(node, (ast.Import, ast.ImportFrom)) and not self._names:
+            return self._take_import(node)
+        if not isinstance(node, (ast.ClassDef, *_FUNCTIONS)):
+            return self.generic_visit(node)
+        header = copy.copy(node)
+        header.body = []
+        self._names.append(node.name)
+        self._headers.append(ast.dump(header) if isinstance(node, ast.ClassDef) else "")
+        self.generic_visit(node)
+        if isinstance(node, _FUNCTIONS):
+            line = min([node.lineno, *(each.lineno for each in node.decorator_list)])
+            tree = "".join([*self._headers, ast.dump(node)])
+            decorators = {name.lstrip(".") for d in node.decorator_list for name in _variables(d)}
+            name, is_cached = ".".join(self._names), bool(decorators & _CACHES)
+            self.functions.append(_Function(name, line, tree, _variables(node), is_cached))
+        del self._names[-1], self._headers[-1]
+        return None if isinstance(node, _FUNCTIONS) else node
+
+    def _take_import(self, node: ast.Import | ast.ImportFrom) -> ast.AST | None:
+        """Keeps the names that the module does not use, as in an import that connects signals."""
+        origin = f"{node.level} {node.module}" if isinstance(node, ast.ImportFrom) else ""
+        unused = []
+        for alias in node.names:
+            name = alias.asname or alias.name.partition(".")[0]
+            self.bindings[name].append(f"{origin} {alias.name}")
+            if name not in self._used:
+                unused.append(alias)
+        node.names = unused
+        return node if unused else None
+
+
+def _variables(tree: ast.AST, use: type = ast.Load) -> set[str]:
+    nodes = (each for each in ast.walk(tree) if isinstance(each, (ast.Name, ast.Attribute)))
+    used = (each for each in nodes if isinstance(each.ctx, use))
+    return {each.id if isinstance(each, ast.Name) else f".{each.attr}" for each in used}
+
+
+def compare(before: bytes, after: bytes) -> tuple[dict[int, str], bool]:
+    """Compares two versions of a module.
+
+    Returns the names of the new and the changed functions by their lines, and whether anything else
+    has changed. That includes a removed function, which may have overridden another, and one whose
+    result is cached.
+    """
+    try:
+        old, new = _Module(before), _Module(after)
+    except (SyntaxError, ValueError, RecursionError):
+        return {}, True
+    common = old.bindings.keys() & new.bindings.keys()
+    rebound = {name for name in common if old.bindings[name] != new.bindings[name]}
+    rebound |= {name[name.index(".") :] for name in rebound if "." in name}
+    known = {(each.name, each.tree) for each in old.functions}
+    changed = [f for f in new.functions if (f.name, f.tree) not in known or f.variables & rebound]
+    removed = {each.name for each in old.functions} - {each.name for each in new.functions}
+    is_cached = any(each.is_cached for each in changed)
+    has_others = bool(removed or rebound or is_cached or old.rest != new.rest)
+    return {each.line: each.name for each in changed}, has_others
+
+
+class Edits:
+    """The changes of the application since the base.
+
+    Attributes:
+        lines: The first lines of the changed functions in all files. Nearly every call of another
+            function can be dismissed by these alone.
+    """
+
+    def __init__(self, files: Iterable[Sequence[Any]] = ()) -> None:
+        """Each file is a path, and the path of its content in the base unless it is new."""
+        self._functions: dict[tuple[str | None, int], str] = {}
+        self._modules: list[Path] = []
+        self._has_others = False
+        for path, original in files:
+            if not path.endswith(".py"):
+                self._has_others |= not path.endswith(_SCRIPTS)
+                continue
+            changed, has_others = compare(_read(original), _read(path))
+            self._has_others |= has_others
+            self._modules += [Path(path)] if changed or has_others else []
+            for line, name in changed.items():
+                self._functions[sources.normalize(path), line] = f"{os.path.relpath(path)!a}:{name}"
+        self.lines = frozenset(line for _, line in self._functions)
+
+    def __bool__(self) -> bool:
+        return self._has_others or bool(self._functions)
+
+    def function(self, code: CodeType) -> str | None:
+        """Returns the file and the name of a function if it has changed."""
+        return self._functions.get((sources.normalize(code.co_filename), code.co_firstlineno))
+
+    def message(self) -> dict[str, object]:
+        return {"functions": sorted(self._functions.values()), "has_others": self._has_others}
+
+    def problems(self) -> Iterator[str]:
+        """Names a changed module if the tests have imported an installed copy in its place."""
+        for path in self._modules:
+            top = path.parent
+            while (top / "__init__.py").exists():
+                top = top.parent
+            name = ".".join(path.relative_to(top).with_suffix("").parts).removesuffix(".__init__")
+            file = getattr(sys.modules.get(name), "__dict__", {}).get("__file__")
+            is_elsewhere = type(file) is str and Path(file).resolve() != path.resolve()
+            if is_elsewhere and _read(file) == _read(path):
+                yield (
+                    f"the tests import an installed copy of `{name}`, so --rowlock-since cannot "
+                    "compare it with the base. Install the project with `pip install --editable`."
+                )
+                return
+
+
+def _read(path: str | Path | None) -> bytes:
+    return Path(path).read_bytes() if path and Path(path).is_file() else b""

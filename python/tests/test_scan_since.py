@@ -1,0 +1,204 @@
+"""Scans of pull requests: which functions have changed, and which findings are new."""
+
+import importlib.util
+import json
+import os
+import shutil
+import subprocess
+import sys
+import types
+from pathlib import Path
+
+import pytest
+
+from rowlock._scan import edits, launch, plugin
+
+MODULE = '''
+import signals
+from locks import lock
+LIMIT = 3
+
+class Order(Model):
+    total = Field()
+    waits = True
+
+    @atomic
+    def pay(self):
+        """Pays."""
+        lock(self.waits)
+
+def create_app():
+    def order():
+        return LIMIT + 1
+'''
+
+
+@pytest.mark.parametrize(
+    "old, new, functions, has_others",
+    [
+        ('"""Pays."""', "# A comment\n\n", [], False),
+        ("    @atomic\n", "", ["Order.pay"], False),
+        ("LIMIT + 1", "LIMIT + 2", ["create_app.order"], False),
+        ("LIMIT = 3", "LIMIT = 3\nimport os\ndef new(): os.sep", ["new"], False),
+        ("LIMIT = 3", "LIMIT = 4", ["create_app.order"], True),
+        ("from locks", "from stubs", ["Order.pay"], True),
+        ("(Model)", "(Locked)", ["Order.pay"], True),
+        ("def pay", "def settle", ["Order.settle"], True),
+        ("Field()", "Field(unique=True)", [], True),
+        ("waits = True", "waits = False", ["Order.pay"], True),
+        ("@atomic", "@functools.cache", ["Order.pay"], True),
+        ("import signals", "", [], True),
+        ("LIMIT = 3", "LIMIT =", [], True),
+    ],
+)
+def test_what_has_changed_in_a_module(old, new, functions, has_others):
+    changed, others = edits.compare(MODULE.encode(), MODULE.replace(old, new).encode())
+    assert (list(changed.values()), others) == (functions, has_others)
+
+
+def test_an_installed_copy_of_a_changed_module_is_a_problem(tmp_path, monkeypatch):
+    for directory in ("project", "site-packages"):
+        (tmp_path / directory).mkdir()
+        (tmp_path / directory / "shop.py").write_text("def pay(): pass")
+    found = edits.Edits([(str(tmp_path / "project/shop.py"), None)])
+    for directory, count in [("project", 0), ("site-packages", 1)]:
+        module = types.SimpleNamespace(__file__=str(tmp_path / directory / "shop.py"))
+        monkeypatch.setitem(sys.modules, "shop", module)
+        assert len(list(found.problems())) == count
+
+
+def test_the_finder_of_an_editable_installation_is_redirected(tmp_path, monkeypatch):
+    (tmp_path / "copy/shop").mkdir(parents=True)
+    (tmp_path / "copy/shop/__init__.py").touch()
+
+    def find_spec(name, *_):
+        return importlib.util.spec_from_file_location(name, tmp_path / "own" / name / "__init__.py")
+
+    redirection = launch.Redirection(str(tmp_path / "own"), str(tmp_path / "copy"))
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "meta_path", [redirection, types.SimpleNamespace(find_spec=find_spec)])
+        directories = redirection.find_spec("shop").submodule_search_locations
+        with pytest.raises(ModuleNotFoundError):
+            redirection.find_spec("added")
+    assert directories == [str(tmp_path / "copy/shop")]
+
+
+def test_a_test_is_found_again_although_its_id_has_changed():
+    wanted = ["a.py::y[81]", "a.py::gone", "a.py::x[2]@group", "a.py::z"]
+    collected = ["a.py::x[1]", "a.py::x[2]", "a.py::y[37]", "a.py::z"]
+    found = plugin.match_tests(wanted, collected)
+    assert list(found.items()) == [(2, wanted[0]), (1, wanted[2]), (3, wanted[3])]
+
+
+PYTEST = ["-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider", "--rowlock-scan"]
+UNITTEST = ["-m", "rowlock.scan", "-m", "unittest"]
+VIEWS, SUITE = "src/bank/urls.py", "tests/suite.py"
+NO_LOCK = VIEWS, ".select_for_update()", ""
+
+
+@pytest.fixture
+def scan(tmp_path, real_server):
+    """Returns a function that edits ``scan_since`` and scans that change.
+
+    Each edit is a file, a text and its replacement. The function returns the exit status, the
+    routes of the new findings, and the summary.
+    """
+    project = shutil.copytree(Path(__file__).with_name("scan_since"), tmp_path / "project")
+    for words in ("init -qb main", "add .", "-c user.name=a -c user.email=a@a commit -qm base"):
+        subprocess.run(["git", *words.split()], cwd=project, check=True)
+    # This has the effect of the file that `pip install --editable` writes.
+    (tmp_path / "sitecustomize.py").write_text(f"import sys; sys.path.append('{project}/src')")
+    variables = {**os.environ, "PYTHONPATH": f"{os.environ['PYTHONPATH']}:{tmp_path}"}
+    report = tmp_path / "report.json"
+
+    def run(*changes, runner=PYTEST, options=()):
+        for file, old, new in changes:
+            text = (project / file).read_text()
+            assert old in text
+            (project / file).write_text(text.replace(old, new, 1))
+        command = [sys.executable, *runner, SUITE, "--rowlock-since=main", "--rowlock-on=postgres"]
+        command += ["--rowlock-format=json", f"--rowlock-output={report}", *options]
+        status = subprocess.run(command, cwd=project, env=variables).returncode
+        *objects, summary = map(json.loads, report.read_text().splitlines())
+        routes = [each["routes"][0] for each in objects if each["type"] == "finding"]
+        return status, routes, summary
+
+    return run
+
+
+@pytest.mark.parametrize("runner", [PYTEST, pytest.param(UNITTEST, marks=pytest.mark.long)])
+def test_a_removed_lock_is_new_in_an_editable_installation(scan, runner):
+    status, routes, summary = scan(NO_LOCK, runner=runner)
+    assert (status, routes, summary["distinct"]) == (1, ["POST /withdraw"], 1)
+
+
+def test_a_change_of_tests_and_comments_is_not_even_noted(scan):
+    status, _, summary = scan((SUITE, "< 400", "< 300"), (VIEWS, "def join", "# Joins\ndef join"))
+    assert (status, summary["requests"]) == (0, 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "change, route",
+    [
+        ((VIEWS, "@atomic\n", ""), "POST /deposit"),
+        (("src/bank/models.py", "unique=True", ""), "POST /join"),
+        # The base has a milder finding on the same lines.
+        ((VIEWS, 'F("balance") + 1', "before + 1"), "POST /reward"),
+    ],
+)
+def test_a_removed_guard_is_the_only_new_finding(scan, change, route):
+    status, routes, summary = scan(change)
+    assert (status, routes, summary["distinct"]) == (1, [route], 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("line", ["pass", "from bank.urls import count"])
+def test_a_race_that_moves_is_old_even_if_its_new_test_fails_on_the_base(scan, line):
+    status, routes, summary = scan(
+        (VIEWS, "def visit(request):", "def visit(request):\n    return count()\ndef count():"),
+        (SUITE, "test_visit(self):", f"test_count(self):\n        {line}"),
+    )
+    assert (status, routes, len(summary["since"]["old"])) == (0, [], 1)
+
+
+@pytest.mark.long
+def test_the_race_of_a_renamed_route_is_old_in_every_shard(scan):
+    renames = [(VIEWS, "visit(", "see("), (VIEWS, "visit, ", "see, "), (SUITE, "/visit", "/see")]
+    first = scan(*renames, options=["--rowlock-shard=1/2"])
+    second = scan(options=["--rowlock-shard=2/2"])
+    assert first[:2] == second[:2] == (0, [])
+    assert len(first[2]["since"]["old"] + second[2]["since"]["old"]) == 1
+
+
+@pytest.mark.long
+def test_the_base_does_not_use_a_database_that_the_tests_keep(scan, tmp_path):
+    kept = tmp_path / "kept.sqlite3"
+    setting = f"django.db.connection.settings_dict['TEST']['NAME'] = '{kept}'"
+    status, routes, _ = scan(
+        (SUITE, "utils.setup_databases(", f"{setting}\nutils.setup_databases(keepdb=True, "),
+        ("src/bank/models.py", "unique=True", ""),
+    )
+    assert (status, routes, list(tmp_path.glob("kept*"))) == (1, ["POST /join"], [kept])
+
+
+@pytest.mark.long
+def test_a_decorator_affects_more_than_the_request_that_imports_it(scan):
+    status, routes, _ = scan((VIEWS, "return transaction.atomic(view)", "return view"))
+    assert (status, routes) == (1, ["POST /deposit"])
+
+
+@pytest.mark.long
+def test_requests_that_do_not_fit_the_budget_do_not_fail_the_scan(scan):
+    change = VIEWS, "get_response(request)", "get_response(request) or None"
+    status, _, summary = scan(change, options=["--rowlock-max-time=1ms", "--rowlock-jobs=1"])
+    assert (status, summary["distinct"], summary["distinct_raced"]) == (0, 5, 0)
+    assert summary["unreached_tests"] > 0
+
+
+@pytest.mark.long
+def test_a_new_finding_gets_a_fix_and_the_report_of_pytest_has_all_tests(scan, tmp_path):
+    scan(NO_LOCK, options=["--rowlock-fixes=auto", f"--junitxml={tmp_path}/junit.xml"])
+    finding = json.loads((tmp_path / "report.json").read_text().splitlines()[0])
+    assert finding["fixes"]["found"][0]["clause"] == "FOR UPDATE"
+    assert 'tests="6"' in (tmp_path / "junit.xml").read_text()

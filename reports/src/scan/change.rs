@@ -1,0 +1,134 @@
+//! What a scan of a pull request adds to the report: its base, and the findings that are not new.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::describe::some_of;
+use super::{FindingKey, Occurrence, Race};
+use crate::layout::pluralize;
+
+/// The comparison of the working directory with the base of a change.
+#[derive(Clone, Debug, Default)]
+pub struct ChangeReport {
+    /// The reference of Git that the user has named, such as `origin/main`.
+    pub reference: String,
+    /// The hash of the base, which is the merge base with that reference.
+    pub commit: String,
+    /// Whether anything has changed apart from tests, comments, documentation and dependencies.
+    pub changes_application: bool,
+    /// Whether the scan knows which functions each request runs. Otherwise it has compared only statements.
+    pub follows_functions: bool,
+    /// Whether a part of the change could be followed only by comparing the statements of both versions.
+    pub has_compared_statements: bool,
+    /// The changed files that count as tests.
+    pub tests: Vec<String>,
+    /// The changed migrations, if the tables of the tests are nevertheless the same in both versions.
+    pub idle_migrations: Vec<String>,
+    /// The changed files that list dependencies.
+    pub dependencies: Vec<String>,
+    /// Why the tests have not run properly on the base, possibly followed by lines of their output.
+    pub base_problem: Option<String>,
+    /// The occurrences that the base has too. They are not among those of the races.
+    pub old: Vec<(Race, Occurrence)>,
+    /// The occurrences that the base may have too, each with the reason for which its race was not completed
+    /// there. They are not among those of the races either.
+    pub undecided: Vec<(Race, Occurrence, String)>,
+}
+
+impl ChangeReport {
+    /// Returns a line for each old finding.
+    pub(super) fn old_findings(&self) -> Vec<String> {
+        let old = self.old.iter().rev();
+        let lines = old.map(|(race, found)| (found.key(race), describe(race, found)));
+        BTreeMap::from_iter(lines).into_values().collect()
+    }
+
+    /// Returns a line for each undecided finding.
+    pub(super) fn undecided_findings(&self) -> Vec<String> {
+        let undecided = self.undecided.iter().rev();
+        let lines = undecided.map(|(race, found, _)| (found.key(race), describe(race, found)));
+        BTreeMap::from_iter(lines).into_values().collect()
+    }
+
+    /// Returns its lines of the summary. Details are indented.
+    pub(super) fn lines(&self, is_verbose: bool) -> Vec<String> {
+        let indented = |line: String| format!("  {line}");
+        let mut lines = vec![format!(
+            "Base: {:.10}, the merge base with {}",
+            self.commit, self.reference
+        )];
+        if self.has_compared_statements {
+            lines.push(String::from(if self.follows_functions {
+                "Not raced: any change outside the functions of a request that alters no SQL statement or table"
+            } else {
+                "Not raced: any change that alters no SQL statement or table, such as a removed `catch`"
+            }));
+        }
+        for (files, reason) in [
+            (&self.tests, "the scan takes such files for tests"),
+            (
+                &self.dependencies,
+                "the base runs with the same installed packages",
+            ),
+            (
+                &self.idle_migrations,
+                "the tests have the same tables on the base",
+            ),
+        ] {
+            if !files.is_empty() {
+                let files = some_of(files, is_verbose);
+                lines.push(format!(
+                    "Not raced: the changes to {files}, because {reason}"
+                ));
+            }
+        }
+        if let Some(problem) = &self.base_problem {
+            let text = format!("On the base, {problem}");
+            lines.extend(text.lines().map(str::to_owned));
+            if !self.follows_functions {
+                let remedy = "    remedy: if the application has to be built, do that in --setup-command or \
+                              --server, because the copy of the base lacks the directories that Git ignores";
+                lines.push(remedy.to_owned());
+            }
+        }
+        let old = self.old_findings();
+        if !old.is_empty() {
+            let count = pluralize(old.len() as u64, "finding");
+            let hint = if is_verbose { "" } else { "; -v lists them" };
+            lines.push(format!("Old: the base has {count} too{hint}"));
+            lines.extend(old.into_iter().filter(|_| is_verbose).map(indented));
+        }
+        let undecided = self.undecided_findings();
+        if !undecided.is_empty() {
+            let count = pluralize(undecided.len() as u64, "finding");
+            lines.push(format!("Undecided: {count} may be new or old"));
+            lines.extend(undecided.into_iter().map(indented));
+            let reasons = self
+                .undecided
+                .iter()
+                .filter_map(|(.., reason)| reason.lines().next());
+            for reason in BTreeSet::from_iter(reasons) {
+                lines.push(format!("    not raced on the base, because {reason}"));
+            }
+        }
+        lines
+    }
+
+    /// Returns why no request was selected, as a clause.
+    pub(super) fn why_nothing_is_selected(&self) -> &'static str {
+        if !self.changes_application {
+            "the code of the application has not changed"
+        } else if self.follows_functions {
+            "no request of the tests that writes runs a changed function, or differs from the base in its SQL or its tables"
+        } else {
+            "no request of the tests that writes differs from the base in its SQL or its tables"
+        }
+    }
+}
+
+fn describe(race: &Race, occurrence: &Occurrence) -> String {
+    let place = match occurrence.key(race) {
+        FindingKey::Line(file, line, _) => format!(" at {file}:{line}"),
+        _ => String::new(),
+    };
+    format!("{}{place}: {}", race.name(), occurrence.message)
+}
