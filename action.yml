@@ -4,9 +4,14 @@ description: Finds race conditions from your tests, and annotates their source l
 inputs:
   command:
     description: >-
-      The scan, which starts with `rowlock scan` or contains `--rowlock-scan`. Quotes group its words,
-      but no shell expands them. The action adds the options for the format and the HTML report.
+      The scan, which starts with `rowlock scan`, or contains `--rowlock-scan` or `-m rowlock.scan`.
+      Quotes group its words, but no shell expands them. The action adds the options for the base of a
+      pull request, the format and the HTML report.
     default: pytest --rowlock-scan
+  since:
+    description: >-
+      The Git reference against which the scan compares, or `none` for a full scan. By default, a pull
+      request is compared with its target branch, and any other event gets a full scan.
   fail-on:
     description: >-
       The findings that fail the scan: `violated` or `error`. By default, the settings of the
@@ -90,6 +95,7 @@ runs:
       env:
         INPUT_COMMAND: ${{ inputs.command }}
         INPUT_FAIL_ON: ${{ inputs.fail-on }}
+        INPUT_SINCE: ${{ inputs.since }}
       run: |
         fail() { echo "::error title=Rowlock::$1" && exit 2; }
         directory=$(mktemp -d "$RUNNER_TEMP/rowlock.XXXXXX")
@@ -99,17 +105,31 @@ runs:
         # xargs removes quotes as a shell does, but expands nothing.
         xargs printf '%s\0' <<<"${INPUT_COMMAND//\\$'\n'/}" >"$directory/words" ||
           fail "The input 'command' has an unmatched quote"
+        since=$INPUT_SINCE
+        if [[ $since == none || $INPUT_COMMAND =~ \ --(rowlock-)?since[=\ ] ]]; then
+          since=''
+        elif [[ -z $since && $GITHUB_EVENT_NAME == pull_request ]]; then
+          since=origin/$GITHUB_BASE_REF
+          # By default, actions/checkout fetches one commit. If this fails too, the scan says what it lacks.
+          if ! git merge-base HEAD "$since" >/dev/null 2>&1; then
+            fetch=(git fetch --quiet --no-tags)
+            [[ $(git rev-parse --is-shallow-repository) != true ]] || fetch+=(--unshallow)
+            "${fetch[@]}" origin "+refs/heads/$GITHUB_BASE_REF:refs/remotes/$since" "$(git rev-parse HEAD)" || true
+          fi
+        fi
+        options=(format=github "html=$report" ${INPUT_FAIL_ON:+"fail-on=$INPUT_FAIL_ON"} ${since:+"since=$since"})
+
         words=() is_scan=''
         while IFS= read -r -d '' word; do
           words+=("$word")
           if [[ ${words[*]} == 'rowlock scan' ]]; then
-            words+=(--format=github "--html=$report" ${INPUT_FAIL_ON:+"--fail-on=$INPUT_FAIL_ON"}) is_scan=1
-          elif [[ $word == --rowlock-scan && -z $is_scan ]]; then
-            words+=(--rowlock-format=github "--rowlock-html=$report" ${INPUT_FAIL_ON:+"--rowlock-fail-on=$INPUT_FAIL_ON"})
-            is_scan=1
+            words+=("${options[@]/#/--}") is_scan=1
+          elif [[ ($word == --rowlock-scan || $word == rowlock.scan) && -z $is_scan ]]; then
+            words+=("${options[@]/#/--rowlock-}") is_scan=1
           fi
         done <"$directory/words"
-        [[ $is_scan ]] || fail "The input 'command' must start with 'rowlock scan' or contain '--rowlock-scan'"
+        [[ $is_scan ]] ||
+          fail "The input 'command' must start with 'rowlock scan', or contain '--rowlock-scan' or '-m rowlock.scan'"
         "${words[@]}"
 
     - name: Upload the HTML report
