@@ -18,7 +18,7 @@ pub(super) type NoteId = (usize, usize);
 
 /// The facts that follow from the route and the statements of a request.
 #[derive(Debug)]
-pub(super) struct Conduct {
+pub(super) struct Analysis {
     /// The text that it shares with the requests that are like it.
     pub(super) identity: String,
     /// Each table that it reads before it writes it, with the verb of that write.
@@ -35,7 +35,7 @@ pub(super) struct Note {
     /// Its method and its route.
     pub(super) endpoint: String,
     pub(super) is_call: bool,
-    pub(super) conduct: Arc<Conduct>,
+    pub(super) analysis: Arc<Analysis>,
     /// See [`Captured::environment`].
     pub(super) environment: String,
     /// The changed functions that it has run.
@@ -69,7 +69,7 @@ pub(super) struct Notes {
     /// The endpoints of the actions that have failed. In a scan of a change, they must have run a changed function.
     failed_routes: BTreeSet<String>,
     /// Most requests repeat the statements of an earlier one, and are not examined again.
-    known: BTreeMap<u64, Arc<Conduct>>,
+    known: BTreeMap<u64, Arc<Analysis>>,
 }
 
 impl Notes {
@@ -84,8 +84,8 @@ impl Notes {
         };
         self.counts.tests += usize::from(!test.requests.is_empty());
         for request in &test.requests {
-            let conduct = self.conduct(request, request.vocabulary().unwrap_or(latest));
-            let writes = request.writes(&conduct.usage);
+            let analysis = self.analyze(request, request.vocabulary().unwrap_or(latest));
+            let writes = request.writes(&analysis.usage);
             let has_failed = !(100..400).contains(&request.status);
             if request.is_call() {
                 self.counts.calls += 1;
@@ -96,7 +96,7 @@ impl Notes {
                 self.counts.failed_writing += usize::from(has_failed && writes);
             }
             self.functions.extend(request.functions.iter().cloned());
-            noted.tables.extend(conduct.usage.touched.iter().cloned());
+            noted.tables.extend(analysis.usage.touched.iter().cloned());
             if is_left_out(request, options) {
                 continue;
             }
@@ -112,7 +112,7 @@ impl Notes {
                 noted.writers.push(Note {
                     endpoint: request.endpoint(),
                     is_call: request.is_call(),
-                    conduct,
+                    analysis,
                     environment: request.environment.clone(),
                     functions: request.functions.clone(),
                     obstacle: request.obstacle().cloned(),
@@ -126,7 +126,7 @@ impl Notes {
         self.tests.insert(at, noted);
     }
 
-    fn conduct(&mut self, request: &Captured, known: &Vocabulary) -> Arc<Conduct> {
+    fn analyze(&mut self, request: &Captured, known: &Vocabulary) -> Arc<Analysis> {
         let statements = &request.statements;
         let key = hash(&(request.endpoint(), statements, &known.definitions));
         let examine = || {
@@ -136,7 +136,7 @@ impl Notes {
                 .iter()
                 .map(|table| known.definitions.get(table));
             let skeleton = shape::skeleton(statements, known);
-            Arc::new(Conduct {
+            Arc::new(Analysis {
                 identity: identity(request, &usage),
                 checked_writes: shape::checked_writes(statements, known),
                 signature: hash(&(request.endpoint(), skeleton, Vec::from_iter(definitions))),
@@ -164,11 +164,12 @@ impl Notes {
         let endpoints = |notes: &Notes| {
             BTreeSet::from_iter(notes.writers().map(|(_, note)| note.endpoint.clone()))
         };
-        let (old, new) = (endpoints(self), endpoints(head));
+        let old = endpoints(self);
+        let new = endpoints(head);
         let writers = self.tests.iter_mut().flat_map(|test| &mut test.writers);
         for note in writers.filter(|note| !new.contains(&note.endpoint)) {
             let renamed = head.writers().find(|(_, other)| {
-                !old.contains(&other.endpoint) && other.conduct.usage == note.conduct.usage
+                !old.contains(&other.endpoint) && other.analysis.usage == note.analysis.usage
             });
             if let Some((_, renamed)) = renamed {
                 note.endpoint.clone_from(&renamed.endpoint);

@@ -232,7 +232,11 @@ impl Scanner<'_> {
         };
         let can_all_wait = is_small || !self.suite.has_named_tests() || !agenda.retries_in_order;
         let mut remarks = Vec::new();
-        let (observer, protection) = (self.observer, self.protection);
+        let Scanner {
+            observer,
+            protection,
+            ..
+        } = *self;
         let mut run_pass = |scan: &Scan<'_>, tests: &[usize], depth, order| {
             scan.begin_pass(order, tests.len());
             let is_in_order = order == Order::AsPlanned;

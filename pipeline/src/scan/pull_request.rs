@@ -169,11 +169,11 @@ impl<'a> PullRequest<'a, '_> {
             let files = self.base.change.files_of(FileKind::Application);
             self.summary.idle_migrations = names(files.filter(|file| file.is_migration()));
         }
-        let known = BTreeSet::from_iter(on_base.writers().map(|(_, note)| note.conduct.signature));
+        let known = BTreeSet::from_iter(on_base.writers().map(|(_, note)| note.analysis.signature));
         let compared = notes
             .writers()
             .filter(|((test, _), _)| tests.contains(test));
-        let differing = compared.filter(|(_, note)| !known.contains(&note.conduct.signature));
+        let differing = compared.filter(|(_, note)| !known.contains(&note.analysis.signature));
         Ok(differing.map(|(id, _)| id).collect())
     }
 
@@ -367,7 +367,7 @@ fn take_fixes(report: &mut ScanReport, repeated: ScanReport) {
                 .and_then(|details| details.fixes.as_ref());
             let own = occurrences
                 .iter_mut()
-                .find(|own| own.finding == other.finding && own.key(race) == other.key(race));
+                .find(|found| found.finding == other.finding && found.key(race) == other.key(race));
             if let Some(own) = own.filter(|_| fixes.is_some_and(|fixes| fixes.tried > 0)) {
                 *own = other.clone();
             }

@@ -43,7 +43,7 @@ impl<'a> Selection<'a> {
         for (id, note) in notes.writers() {
             if let Some(variant) = choose(id, note) {
                 alike
-                    .entry((&note.conduct.identity, variant))
+                    .entry((&note.analysis.identity, variant))
                     .or_default()
                     .push(id);
             }
@@ -55,7 +55,7 @@ impl<'a> Selection<'a> {
         }
         groups.sort_by_key(|group| group.members[0]);
         let first = |group: &Group| notes.get(group.members[0]);
-        let groups = in_rounds(groups, |group| &first(group).conduct.checked_writes);
+        let groups = in_rounds(groups, |group| &first(group).analysis.checked_writes);
         let groups = in_rounds(groups, |group| &first(group).functions);
         let mut ranks = BTreeMap::new();
         for (rank, group) in groups.iter().enumerate() {
@@ -103,7 +103,7 @@ impl<'a> Selection<'a> {
             seen.insert((
                 self.ranks[id],
                 &note.environment,
-                &note.conduct.usage.touched,
+                &note.analysis.usage.touched,
             ))
         }))
     }
@@ -167,7 +167,7 @@ impl<'a> Selection<'a> {
         for (rank, group) in self.groups.iter().enumerate() {
             let id = group.members[0];
             let note = self.notes.get(id);
-            let identity = note.conduct.identity.clone() + &group.variant;
+            let identity = note.analysis.identity.clone() + &group.variant;
             if !reached.contains(&rank) && owns(options.shard, &identity) {
                 let origin = &self.notes.tests[id.0].origin;
                 let routes = vec![note.endpoint.clone()];

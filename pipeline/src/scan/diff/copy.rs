@@ -169,8 +169,10 @@ impl<'a> BaseCopy<'a> {
         let from = entry.path();
         let to = self.path(&from);
         let kind = entry.file_type()?;
-        // Python's bytecode has the paths of the originals. The temporary directory may be in the project.
-        let is_needless = matches!(entry.file_name().to_str(), Some(".git" | "__pycache__"));
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // Python corrects the path of the source in its own bytecode, but pytest does not.
+        let is_needless = name == ".git" || (name.ends_with(".pyc") && name.contains("-pytest-"));
+        // The temporary directory may be within the project.
         if is_needless || self.root.starts_with(&from) {
             Ok(())
         } else if kind.is_symlink() {
@@ -218,6 +220,8 @@ impl<'a> BaseCopy<'a> {
             Ok(_) => fs::remove_file(&path)?,
             Err(_) => {}
         }
+        // Python would trust the bytecode of the changed file if that had the same size and time.
+        let _ = fs::remove_dir_all(path.with_file_name("__pycache__"));
         let Some(original) = &file.original else {
             // An empty directory would count as a migration of Prisma, or as a package of Python.
             let _ = parents().try_for_each(fs::remove_dir);

@@ -35,6 +35,7 @@ import traceback
 import warnings
 import weakref
 from collections.abc import Callable, Iterator, Mapping
+from operator import is_
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
@@ -116,6 +117,8 @@ def unmocked() -> Iterator[_Mocks]:
         (owner, name, original)
         for owner, originals in _originals
         for current in [vars(owner)]
+        # This runs several times for each request, and most modules have no mock.
+        if not all(map(is_, current.values(), originals.values()))
         for name, original in originals.items()
         if current.get(name, original) is not original
     ]
