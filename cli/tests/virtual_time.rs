@@ -210,20 +210,24 @@ fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
 #[ignore = "long"]
 fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {
     let reads = String::from_iter((0..40).map(|n| format!("SELECT {n}; ")));
-    let check = |last: &str| {
+    let never = "--never-reports=leased";
+    let once = "--at-most-once=leased";
+    let check = |property: &str, last: &str| {
         let request = shell_command(&format!("{reads}{last}"));
-        run(directory().path(), &["--at-most-once=leased"], &request)
+        run(directory().path(), &[property], &request)
     };
-    let stamps = check("UPDATE counter SET due = now(), owner = :uuid");
+    let stamps = check(never, "UPDATE counter SET due = now(), owner = :uuid");
     assert_reports(&stamps, 0, &["pauses only for", " 3 program runs"]);
-    let own_stamps = check("UPDATE counter SET due = :now::timestamptz");
+    let own_stamps = check(never, "UPDATE counter SET due = :now::timestamptz");
     assert_reports(&own_stamps, 0, &["pauses only for"]);
     let lease_in_sql = check(
+        once,
         "UPDATE counter SET due = now() + interval '30 s', n = :seconds+0 \
          WHERE due IS NULL OR due < now() RETURNING n; exit-unless-row; report leased",
     );
     assert_reports(&lease_in_sql, 1, &["`--max-delay` below"]);
     let leases = check(
+        once,
         "UPDATE counter SET n = :seconds+30 WHERE n < :seconds+0 RETURNING n; exit-unless-row; \
          report leased",
     );
