@@ -19,7 +19,11 @@ impl<T> PendingWrites<T> {
     /// Records a statement that has succeeded with the command tag `tag`, and returns the writes that it has
     /// committed. A savepoint that has not been recorded is taken to precede all writes.
     pub fn apply(&mut self, control: TransactionControl, tag: &str) -> Vec<T> {
-        let position = |name| self.savepoints.iter().rposition(|(own, _)| *own == name);
+        let position = |name| {
+            self.savepoints
+                .iter()
+                .rposition(|(known, _)| *known == name)
+        };
         match control {
             // PostgreSQL answers the `COMMIT` of a failed transaction with this tag.
             TransactionControl::Commit { .. } if tag != "ROLLBACK" => return self.end(),
