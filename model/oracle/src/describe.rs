@@ -47,7 +47,10 @@ pub(crate) fn shorten(text: &str) -> String {
 fn show(table: &str, column: &str, value: &Value) -> String {
     // The value may be from a serial run, which no counterexample contains.
     redact::remember(|secrets| secrets.add_column(table, column, value));
-    shorten(&value.to_string())
+    match shorten(&value.to_string()) {
+        text if text.is_empty() => "''".to_owned(),
+        text => text,
+    }
 }
 
 fn show_cell(line: &Line, cell: &Cell) -> String {
@@ -426,6 +429,11 @@ pub(crate) fn sentence(symptoms: &[Symptom]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_text_is_visible() {
+        assert_eq!(show("member", "city", &Value::Text("".into())), "''");
+    }
 
     #[test]
     fn a_page_is_quoted_without_its_tags_and_tokens() {
