@@ -203,42 +203,28 @@ fn findings_are_grouped_by_line_and_ranked() {
     let findings = Findings::new(&scan, &policy(Vec::new()));
     assert_eq!(findings.status(), Status::Fail);
     expect![[r#"
-        1. Reported success, but its write is lost (lost update), in POST /withdraw
-          Sent twice at once, both requests got 200.
-          Account differs.
+        error[check-then-update]: account differs
+          --> bank.py:13
+           |
+        12 |     { name = "read", sql = "SELECT balance FROM account WHERE id = 1" },
+           |     --- check: reads 100; request-2 then updates account
+        13 |     { sql = "UPDATE account SET balance = :read.balance - 30 WHERE id = 1" },
+           |     ^^^ act: updates 1 row
+           |
+           = POST /withdraw, twice at once: 200 and 200.
+           = also in: POST /deposit with POST /withdraw
+           = also affects: ledger
+           = fix, checked on PostgreSQL 18.1: add FOR UPDATE to step `read` of `request`
+           = found on PostgreSQL 18.1
+           = if harmless: # rowlock: ignore[check-then-update] REASON
 
-          check  bank.py:12 (request-1)
-                 SELECT balance FROM account WHERE id = 1 → 1 row (100)
-                   request-2 runs in between, and updates the `account` row with `id = 1`
-          act    bank.py:13
-                 UPDATE account SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
+        error[answer]: card differs
+         = DELETE /cards/{id}, twice at once: 200 and 200.
 
-          fix: add FOR UPDATE to step `read` of `request`
-            Checked: this race is gone in every order (19 states).
-          found on PostgreSQL 18.1
-          also in: POST /deposit with POST /withdraw
-          also affects: ledger
-          test: test_bank.py::test_it
-          repeat it: pytest --rowlock-scan --rowlock-only 'POST /withdraw'
+        error[check-then-update]: users differs
+         = POST /users, twice at once: 200 and 200.
+         = if harmless: # rowlock: ignore[check-then-update] REASON
 
-        2. [REVIEW] Check this: the answer differs, in DELETE /cards/{id}
-          Sent twice at once, both requests got 200.
-          Card differs.
-          If this is harmless, accept it in the baseline:
-            answer card DELETE /cards/{id}
-          test: test_bank.py::test_it
-          repeat it: pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'
-
-        3. [REVIEW] Unhandled error; the data is right, in POST /users
-          Sent twice at once, both requests got 200.
-          users differs.
-          This does not fail the scan; with --fail-on error, every finding does.
-          test: test_bank.py::test_it
-          repeat it: pytest --rowlock-scan --rowlock-only 'POST /users'
-
-        Raced: 4 of 5 distinct requests that write (1 cut short), and 1 pair
-        Recorded: 20 requests from 4 tests; 9 writing
-        Cost: 48 runs and 5 starts of the server
         Skipped: 1 of 6 races; -v lists the routes
           1: it hangs
             remedy: none is known; to leave the route out, use --ignore-route
@@ -246,9 +232,14 @@ fn findings_are_grouped_by_line_and_ranked() {
           1: the time limit of the scan was reached
             remedy: raise --max-time, or divide the scan with --shard
 
-        3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use
-          --update-baseline (with pytest, --rowlock-update-baseline).
-    "#]].assert_eq(&render(&findings, false));
+        1 bank.py:13          check-then-update  account differs (2 routes)
+        2 DELETE /cards/{id}  answer             card differs
+        3 bank.py:4           check-then-update  users differs
+
+        Raced 4 of 5 requests that write (1 cut short), and 1 pair.
+        3 errors. Details: rowlock show N. Accept: rowlock accept [N...]
+    "#]]
+    .assert_eq(&render(&findings, false));
 }
 
 #[test]
@@ -315,6 +306,9 @@ fn a_line_that_serves_several_tables_is_one_finding_and_stays_accepted_with_anot
     };
     let scan = scan_of(["a", "b", "c"].map(of_table).into());
     assert_eq!(Findings::new(&scan, &Policy::default()).new.len(), 1);
+    let text = |is_verbose| render(&Findings::new(&scan, &Policy::default()), is_verbose);
+    assert!(text(false).contains("one of 3 races"));
+    assert_eq!(text(true).matches("repeat it:").count(), 3);
     let earlier = entries(&scan_of(vec![of_table("b")]));
     assert_eq!(
         Findings::new(&scan, &policy(earlier)).status(),
@@ -369,18 +363,19 @@ fn races_in_libraries_share_one_note_that_fails_in_no_format() {
 
 #[test]
 fn three_errors_are_printed_in_full_and_a_table_that_they_share_may_be_a_log() {
-    let text = |count| {
+    let text = |count, table| {
         let found =
-            (1..=count).map(|line| occurrence(FindingKind::Twice, "audit", Some((line, "f"))));
+            (1..=count).map(|line| occurrence(FindingKind::Twice, table, Some((line, "f"))));
         let scan = scan_of(vec![race(&["POST /a"], found.collect())]);
         render(&Findings::new(&scan, &Policy::default()), false)
     };
-    assert_eq!(text(4).matches("error[").count(), 3);
-    assert!(text(4).contains("\n4 bank.py:5  check-then-update  audit differs\n"));
+    assert_eq!(text(4, "audit").matches("error[").count(), 3);
+    assert!(text(4, "audit").contains("\n4 bank.py:5  check-then-update  audit differs\n"));
     assert_eq!(
-        [2, 3].map(|count| text(count).contains("If `audit` is a log")),
+        [2, 3].map(|count| text(count, "audit").contains("If `audit` is a log")),
         [false, true]
     );
+    assert!(!text(3, "account").contains("is a log"));
 }
 
 #[test]
@@ -440,35 +435,30 @@ fn a_finding_says_how_its_race_came_about() {
     ]);
     let findings = Findings::new(&scan, &policy(Vec::new()));
     expect![[r#"
-        1. Done twice, in POST /keys after 19 such requests
-          At a limit: after 19 such requests, two more both succeed. To get there, the scan added the
-            changes of 19 such requests to the rows of the test. Sent twice at once, both requests got 200.
-          Key differs.
-          test: test_bank.py::test_it
-          repeat it: pytest --rowlock-scan --rowlock-only 'POST /keys'
+        error[check-then-update]: key differs
+         = POST /keys after 19 such requests, twice at once: 200 and 200.
+         = At a limit: after 19 such requests, two more both succeed. To get there, the scan added the
+           changes of 19 such requests to the rows of the test.
+         = if harmless: # rowlock: ignore[check-then-update] REASON
 
-        2. Done twice, in call shop.bill
-          If it runs twice at once, both calls return None.
-          Invoice differs.
-          test: test_bank.py::test_it
-          repeat it: pytest --rowlock-scan --rowlock-only 'call shop.bill'
+        error[check-then-update]: invoice differs
+         = call shop.bill: If it runs twice at once, both calls return None.
+         = if harmless: # rowlock: ignore[check-then-update] REASON
 
-        3. Reported success, but its write is lost, in POST /join with another value
-          No test sends request-2: the scan made it from request-1, by substituting `ano@example.com` for
-            `ann@example.com` in `member.email`. It assumes that the application accepts that too. Sent at
-            once, both requests got 200.
-          Member differs.
-          also affects: log
-          test: test_bank.py::test_it
-          repeat it: pytest --rowlock-scan --rowlock-only 'POST /join'
+        error[check-then-update]: member differs
+         = POST /join with another value, at once: 200 and 200.
+         = No test sends request-2: the scan made it from request-1, by substituting `ano@example.com`
+           for `ann@example.com` in `member.email`. It assumes that the application accepts that too.
+         = also affects: log
+         = if harmless: # rowlock: ignore[check-then-update] REASON
 
-        Raced: 2 of 2 distinct requests that write, 1 of 1 direct call, 1 at a limit, 1 against another
-          value, and 0 pairs
-        Recorded: 20 requests from 4 tests; 9 writing
-        Cost: 48 runs and 5 starts of the server
+        1 bank.py:2  check-then-update  key differs
+        2 bank.py:4  check-then-update  invoice differs
+        3 bank.py:3  check-then-update  member differs
 
-        3 findings: 3 violated. To accept what you will not fix, use --update-baseline
-          (with pytest, --rowlock-update-baseline).
+        Raced 2 of 2 requests that write, 1 of 1 direct call, 1 at a limit, 1 against another value, and 0
+          pairs.
+        3 errors. Details: rowlock show N. Accept: rowlock accept [N...]
     "#]].assert_eq(&render(&findings, false));
 }
 
@@ -489,13 +479,13 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
     let findings = Findings::new(&scan, &policy(Vec::new()));
     assert_eq!(findings.status(), Status::Pass);
     expect![[r#"
-        Raced: 1 of 1 distinct request that writes, 0 of 2 direct calls, and 0 pairs
         Recorded: 20 requests from 4 tests; 9 writing
         Cost: 48 runs and 5 starts of the server
         Skipped: 2 of 2 races with a direct call; -v lists the routes
           2: an argument is a model object
             remedy: none is known; to leave the route out, use --ignore-route
 
+        Raced 1 of 1 request that writes, 0 of 2 direct calls, and 0 pairs.
         No race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
           Skipped or cut short: 2 of 3 races. Left out as similar to an earlier one: 3 requests
           (see --thorough, or --rowlock-thorough).
@@ -536,13 +526,11 @@ fn a_pass_states_its_bound_and_its_gaps() {
     let findings = Findings::new(&scan, &policy(entries));
     assert_eq!(findings.status(), Status::Pass);
     expect![[r#"
-        In the baseline:
-          Reported success, but its write is lost (lost update), in POST /withdraw, at bank.py:12: account
-            differs
-          Check this: the answer differs, in DELETE /cards/{id}: card differs
-          Unhandled error; the data is right, in POST /users, at bank.py:3: users differs
+        Accepted:
+          bank.py:13          check-then-update  account differs (2 routes)
+          DELETE /cards/{id}  answer             card differs
+          bank.py:4           check-then-update  users differs
 
-        Raced: 4 of 5 distinct requests that write (1 cut short), and 1 pair
         Recorded: 20 requests from 4 tests; 9 writing
         Cost: 48 runs and 5 starts of the server
         Skipped: 1 of 6 races
@@ -553,11 +541,12 @@ fn a_pass_states_its_bound_and_its_gaps() {
           1: the time limit of the scan was reached
             POST /import (test_bank.py::test_it)
             remedy: raise --max-time, or divide the scan with --shard
-        Baseline: 3 findings accepted; 1 line matched nothing in this scan
+        Baseline: 1 line matched nothing in this scan
 
-        No new race found in 4 of 5 requests, on PostgreSQL 18.1, with two requests at a time, one of which
-          is interrupted once. Skipped or cut short: 2 of 6 races. Left out as similar to an earlier one: 3
-          requests (see --thorough, or --rowlock-thorough).
+        Raced 4 of 5 requests that write (1 cut short), and 1 pair.
+        0 errors, 3 accepted. No new race found in 4 of 5 requests, on PostgreSQL 18.1, with two requests at
+          a time, one of which is interrupted once. Skipped or cut short: 2 of 6 races. Left out as similar
+          to an earlier one: 3 requests (see --thorough, or --rowlock-thorough).
     "#]].assert_eq(&render(&findings, true));
 }
 
@@ -678,10 +667,9 @@ fn the_formats_for_tools_point_at_the_source_line() {
     let annotations = formats::annotations(&findings).into_iter();
     let heads = annotations.map(|a| format!("{} {:?} {:?} {}\n", a.level, a.file, a.line, a.title));
     expect![[r#"
-        error Some("bank.py") Some(12) Reported success, but its write is lost (lost update), in POST /withdraw
-        notice Some("bank.py") Some(13) The act of: Reported success, but its write is lost (lost update), in POST /withdraw
-        error Some("test_bank.py") None Check this: the answer differs, in DELETE /cards/{id}
-        warning Some("bank.py") Some(3) Unhandled error; the data is right, in POST /users
+        error Some("bank.py") Some(13) error[check-then-update]: account differs
+        error Some("test_bank.py") None error[answer]: card differs
+        error Some("bank.py") Some(4) error[check-then-update]: users differs
         notice None None Some requests were skipped or cut short
     "#]]
     .assert_eq(&String::from_iter(heads));
@@ -704,13 +692,13 @@ fn the_formats_for_tools_point_at_the_source_line() {
         shown.iter().any(|start| tag.starts_with(start))
     });
     expect![[r#"
-        <testsuites name="rowlock" tests="5" skipped="1" failures="2" errors="0">
-        <testsuite name="rowlock scan" tests="5" skipped="1" errors="0" failures="2">
-        <testcase name="Reported success, but its write is lost (lost update), in POST /withdraw, at bank.py:12" classname="test_bank.py::test_it" file="bank.py" line="12">
+        <testsuites name="rowlock" tests="5" skipped="1" failures="3" errors="0">
+        <testsuite name="rowlock scan" tests="5" skipped="1" errors="0" failures="3">
+        <testcase name="check-then-update at bank.py:13" classname="test_bank.py::test_it" file="bank.py" line="13">
         <property name="check" value="bank.py:12"/>
         <property name="act" value="bank.py:13"/>
-        <testcase name="Check this: the answer differs, in DELETE /cards/{id}" classname="test_bank.py::test_it" file="test_bank.py">
-        <testcase name="Unhandled error; the data is right, in POST /users, at bank.py:3" classname="test_bank.py::test_it" file="bank.py" line="3">
+        <testcase name="answer at DELETE /cards/{id}" classname="test_bank.py::test_it" file="test_bank.py">
+        <testcase name="check-then-update at bank.py:4" classname="test_bank.py::test_it" file="bank.py" line="4">
         <testcase name="POST /upload" classname="test_bank.py::test_it">
         <skipped message="it hangs"/>
         <testcase name="POST /import" classname="test_bank.py::test_it">"#]].assert_eq(&Vec::from_iter(tags).join("\n"));
@@ -725,15 +713,15 @@ fn the_formats_for_tools_point_at_the_source_line() {
     assert_eq!(first["wrong_rows"][0]["serial"][0][1], "40");
     assert_eq!(first["fixes"]["found"][0]["kind"], "lock");
     expect![[r#"
-        {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"answer","subjects":["card"],"key":"answer card DELETE /cards/{id}","fails":true,"routes":["DELETE /cards/{id}"],"basis":"plain","test":"test_bank.py::test_it","detail":"card differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"other_bases":[],"command":"pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'"}
-        {"schema":1,"type":"finding","status":"new","verdict":"review","kind":"error","subjects":["users"],"key":"error users POST /users | join@1 > join@1","fails":false,"routes":["POST /users"],"basis":"plain","test":"test_bank.py::test_it","location":{"file":"bank.py","line":3,"function":"join"},"detail":"users differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"other_bases":[],"command":"pytest --rowlock-scan --rowlock-only 'POST /users'"}
+        {"schema":1,"type":"finding","status":"new","level":"error","number":2,"rule":"answer","message":"card differs","verdict":"review","kind":"answer","subjects":["card"],"key":"answer card DELETE /cards/{id}","other_keys":[],"fails":true,"tables":[],"races":1,"routes":["DELETE /cards/{id}"],"basis":"plain","test":"test_bank.py::test_it","detail":"card differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"other_bases":[],"command":"pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'","text":"error[answer]: card differs\n  Check this: the answer differs, in DELETE /cards/{id}\n  Sent twice at once, both requests got 200.\n  Card differs.\n  test: test_bank.py::test_it\n  repeat it: pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'\n"}
+        {"schema":1,"type":"finding","status":"new","level":"error","number":3,"rule":"check-then-update","message":"users differs","verdict":"review","kind":"error","subjects":["users"],"key":"check-then-update account join@9ad847","other_keys":[],"fails":true,"tables":["account"],"races":1,"routes":["POST /users"],"basis":"plain","test":"test_bank.py::test_it","location":{"file":"bank.py","line":4,"function":"join"},"detail":"users differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"other_bases":[],"command":"pytest --rowlock-scan --rowlock-only 'POST /users'","text":"error[check-then-update]: users differs\n  Unhandled error; the data is right, in POST /users\n  Sent twice at once, both requests got 200.\n  users differs.\n  if harmless, at bank.py:4: # rowlock: ignore[check-then-update] REASON\n  test: test_bank.py::test_it\n  repeat it: pytest --rowlock-scan --rowlock-only 'POST /users'\n"}
         {"all_runs":0,"basis":"plain","routes":["POST /users"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","routes":["POST /deposit","POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","routes":["POST /withdraw"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","routes":["DELETE /cards/{id}"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"raced"}
         {"all_runs":0,"basis":"plain","cause":"other","reason":"it hangs","remedy":"none is known; to leave the route out, use --ignore-route","routes":["POST /upload"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
         {"all_runs":0,"basis":"plain","cause":"time-budget","reason":"the time limit of the scan was reached","remedy":"raise --max-time, or divide the scan with --shard","routes":["POST /import"],"runs":5,"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
-        {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"exit_code":1,"failed":0,"failed_routes":[],"failing":2,"message":"3 findings: 1 violated, 1 for review, 1 listed without failing. To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unrecorded":0,"writing":9}
+        {"accepted":0,"all_runs":48,"calls":0,"cut_short":1,"distinct":5,"distinct_calls":0,"distinct_calls_raced":0,"distinct_raced":4,"errors":3,"exit_code":1,"failed":0,"failed_routes":[],"failing":3,"message":"3 errors. Details: rowlock show N. Accept: rowlock accept [N...]","new":3,"notes":[],"probe_runs":{"limit":0,"rival":0},"problem":null,"raced":5,"requests":20,"runs":30,"runs_by_basis":{},"schema":1,"server_starts":5,"skipped":1,"tests":4,"type":"summary","unmatched":0,"unrecorded":0,"writing":9}
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));
@@ -771,7 +759,14 @@ fn the_saved_report_is_shown_and_accepted_without_another_scan() {
     assert_reports(&run(&["accept", "ci.json"]), 0, &["Added 2 lines"]);
     assert_reports(&run(&["accept"]), 0, &["Added 0 lines"]);
     let path = project.join(Baseline::FILE);
-    expect![[r#""#]].assert_eq(&fs::read_to_string(&path).unwrap());
+    expect![[r#"
+        rowlock baseline 2
+        # The accepted findings, each as RULE TABLES FUNCTION@CHECKSUM or KIND SUBJECTS ROUTES | CHECK > ACT.
+        # Add a reason after a `#`. Delete a line to have its finding reported again.
+        check-then-update account join@9ad847  # bank.py
+        check-then-update account withdraw@76ab43  # bank.py
+        answer card DELETE /cards/{id}
+    "#]].assert_eq(&fs::read_to_string(&path).unwrap());
 
     // The lines have moved, and a new test shows a worse outcome on another route.
     let mut later = bank(7);

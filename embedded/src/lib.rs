@@ -81,22 +81,25 @@
 //! # Reading a failure
 //!
 //! With `assert_holds()` in a test named `no_job_runs_twice`, the first example fails as
-//! follows. Each step has the line of your code that sent it, and time runs downward.
+//! follows. The *check* is the statement whose result went stale, and the *act* relied on it.
 //!
 //! ```text
 //! violated: a job runs once  (postgres)
 //!          no_job_runs_twice
 //!          its query returned 1 row: (1)
 //!
-//! Lost update: worker-1 overwrote a change that it had not seen
-//!
-//!   check  src/workers/claims.rs:12 (worker-1)
-//!          SELECT id FROM job WHERE state = 'ready' LIMIT 1 → 1 row (1)
-//!            worker-2 runs in between, and updates the `job` row with `id = 1`
-//!   act    src/workers/claims.rs:17
-//!          UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1 [1] → 1 affected
-//!
-//!   the HTML report shows all 4 steps
+//! error[check-then-update]: violates `a job runs once`
+//!   --> src/workers/claims.rs:21
+//!    |
+//! 15 |         .execute("SELECT id FROM job WHERE state = 'ready' LIMIT 1", &[])
+//!    |         --- check: reads 1; worker-2 then updates job
+//! ...
+//! 21 |         .execute(
+//!    |         ^^^ act: updates 1 row
+//! 22 |             "UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1",
+//!    |
+//!    = Lost update: worker-1 overwrote a change that it had not seen
+//!    = the HTML report shows all 4 steps
 //! ```
 //!
 //! The message ends with two commands. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule

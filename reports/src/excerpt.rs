@@ -151,7 +151,11 @@ impl Excerpt<'_> {
         let first = numbers().min().unwrap_or(1);
         let mut source = String::new();
         let mut annotations = Vec::new();
-        for number in first..=numbers().max().unwrap_or(first) {
+        // A line such as `db.query(` says nothing without the next one.
+        let is_open = |number: &u32| known.get(number).is_some_and(|text| text.ends_with('('));
+        let continuations = Vec::from_iter(numbers().filter(is_open).map(|number| number + 1));
+        let last = numbers().chain(continuations.iter().copied()).max();
+        for number in first..=last.unwrap_or(first) {
             // A line that no frame has is far from every label, so it will be folded.
             let line = known
                 .get(&number)
@@ -166,6 +170,9 @@ impl Excerpt<'_> {
                     AnnotationKind::Context
                 };
                 annotations.push(kind.span(start..start + length).label(label.text.clone()));
+            }
+            if continuations.contains(&number) {
+                annotations.push(AnnotationKind::Visible.span(start..start + length));
             }
             source += &(line + "\n");
         }

@@ -95,10 +95,14 @@ fn no_job_runs_twice() {
         .collect();
     // The paths that follow the timeline depend on the machine.
     let timeline = text.split("replay it:").next().unwrap_or_default().trim();
-    let place = |offset| format!("tests/library/main.rs:{}", BEFORE_CLAIM + offset);
-    let timeline = timeline
-        .replace(&place(5), "src/workers/claims.rs:12")
-        .replace(&place(11), "src/workers/claims.rs:17");
+    let mut timeline = timeline.replace(
+        &format!("tests/library/main.rs:{}", BEFORE_CLAIM + 11),
+        "src/workers/claims.rs:21",
+    );
+    for offset in [5, 11, 12] {
+        let [actual, shown] = [BEFORE_CLAIM, 10].map(|start| format!("\n{} |", start + offset));
+        timeline = timeline.replace(&actual, &shown);
+    }
     assert_eq!(timeline, documented.join("\n"), "the failure is:\n{text}");
     let file = text
         .split("ROWLOCK_REPLAY=")

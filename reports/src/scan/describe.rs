@@ -108,6 +108,11 @@ pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> Stri
     notes.extend(basis(finding));
     notes.extend(others(finding, options.verbose));
     notes.extend(short_fix(finding));
+    if let count @ 2.. = finding.distinct_races().len() {
+        notes.push(format!(
+            "This is one of {count} races here, and the others may need their own fixes."
+        ));
+    }
     let doubt = finding
         .confirmation()
         .filter(|(_, status)| *status != Status::Pass);
@@ -163,13 +168,10 @@ fn short_fix(finding: &Finding<'_>) -> Option<String> {
     ))
 }
 
-/// Renders a finding with its SQL, its test and the command that repeats it, as `rowlock show` prints it.
+/// Renders each race of a finding with its SQL, its test and the command that repeats it, as `rowlock show` prints it.
 /// Each line ends with a newline.
 pub(super) fn long_form(finding: &Finding<'_>, options: &RenderOptions) -> String {
-    let races = match finding.level() {
-        Level::Error => vec![finding.clone()],
-        Level::Note => finding.distinct_races(),
-    };
+    let races = finding.distinct_races();
     let bodies = Vec::from_iter(races.iter().map(|race| body(race, options)));
     paragraph(&title(finding), options.palette.strong, options) + "\n" + &bodies.join("\n")
 }

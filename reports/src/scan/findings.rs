@@ -155,31 +155,41 @@ impl<'a> Finding<'a> {
         tables.all(|table| table == Some(first)).then_some(first)
     }
 
-    /// Divides it into one part for each pair of a check and an act, as the details of the note list them.
+    /// Divides it into one part for each pair of a check and an act. The part that is shown comes first.
     pub(super) fn distinct_races(&self) -> Vec<Finding<'a>> {
-        let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut parts: Vec<Finding<'a>> = Vec::new();
         for (race, occurrence) in self.occurrences() {
-            let group = groups.entry(occurrence.identity(&race.race)).or_default();
-            group.push((race, occurrence));
+            let identity = occurrence.identity(&race.race);
+            // Without a check, nothing shows that an occurrence is another race.
+            let is_same = |part: &&mut Finding<'a>| {
+                occurrence.blame.is_empty() || part.occurrence.identity(&part.race.race) == identity
+            };
+            match parts.iter_mut().find(is_same) {
+                Some(part) => part.others.push((race, occurrence)),
+                None => parts.push(Finding {
+                    race,
+                    occurrence,
+                    others: Vec::new(),
+                    ..*self
+                }),
+            }
         }
-        let parts = groups
-            .into_values()
-            .filter_map(|group| Finding::new(group, FailOn::Error));
-        let mut parts = Vec::from_iter(parts);
-        parts.sort_by_key(Finding::rank);
         parts
+    }
+
+    /// Returns whether, in any of its races, the table that the check has read ends up wrong.
+    pub(super) fn is_checked_table_wrong(&self) -> bool {
+        self.occurrences()
+            .any(|(_, found)| found.is_checked_table_wrong)
     }
 
     /// Returns its position in a report. Among the errors that fail, those come first in which the checked
     /// table ends up wrong, because they are the most likely to do harm.
     fn rank(&self) -> (Level, bool, bool, FindingKind) {
-        let is_checked_table_wrong = self
-            .occurrences()
-            .any(|(_, found)| found.is_checked_table_wrong);
         (
             self.level(),
             self.status.is_success(),
-            !is_checked_table_wrong,
+            !self.is_checked_table_wrong(),
             self.occurrence.finding.kind,
         )
     }

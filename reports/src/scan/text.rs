@@ -95,11 +95,13 @@ fn index(findings: &[Finding<'_>], options: &RenderOptions) -> String {
     out
 }
 
-/// Suggests ignoring each table that is the only difference in several errors.
+/// Suggests ignoring each table that is the only difference in several errors. A table that their checks
+/// read is not a log, and ignoring it would hide lost updates.
 pub(super) fn log_hints(findings: &Findings<'_>) -> impl Iterator<Item = String> {
     let mut errors: BTreeMap<&str, usize> = BTreeMap::new();
     for table in findings
         .of_level(Level::Error)
+        .filter(|error| !error.is_checked_table_wrong())
         .filter_map(Finding::sole_table)
     {
         *errors.entry(table).or_default() += 1;
