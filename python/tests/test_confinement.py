@@ -136,13 +136,14 @@ class World:
         return {each["routes"][0].removeprefix("POST "): each for each in own}
 
     def files(self):
-        """Returns the mode and a digest of each file of the project."""
+        """Returns the mode and a digest of each file of the project, except the saved report."""
         return {
             str(path.relative_to(self.project)): (
                 path.stat().st_mode,
                 path.is_file() and hashlib.sha256(path.read_bytes()).hexdigest(),
             )
             for path in self.project.rglob("*")
+            if not path.is_relative_to(self.project / ".rowlock")
         }
 
     def calls(self):

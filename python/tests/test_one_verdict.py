@@ -99,7 +99,7 @@ def read_scan(objects, requests, races):
     if not findings:
         assert all(each["type"] == "raced" for each in entries), "a race was cut short"
         return Result("holds", None, [])
-    worst = findings[0]
+    worst = min(findings, key=lambda each: each["verdict"] != "violated")
     return Result(worst["verdict"], worst["kind"], sorted(worst["subjects"]))
 
 

@@ -134,6 +134,11 @@ impl StatementView {
 
     /// Returns its role, its place, its session, its text and its result, on one line.
     pub(crate) fn line(&self) -> String {
+        self.describe(" ")
+    }
+
+    /// Like [`line`](Self::line), with a `separator` before its text.
+    pub(crate) fn describe(&self, separator: &str) -> String {
         let mut line = self.role.to_owned();
         line.extend(
             self.place
@@ -143,7 +148,7 @@ impl StatementView {
         line += &format!(" ({})", self.frame.actor);
         if let Some(statement) = &self.frame.statement {
             let sql = without_qualifiers(&one_line(&statement.sql));
-            line += &format!(": {}", shorten(&sql, LINE_PART_WIDTH));
+            line += &format!(":{separator}{}", shorten(&sql, LINE_PART_WIDTH));
         }
         if let Some(outcome) = &self.frame.outcome {
             line += &format!(" → {}", truncate(&outcome.text, LINE_PART_WIDTH));

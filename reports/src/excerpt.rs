@@ -121,7 +121,7 @@ impl Excerpt<'_> {
                 let sequel = sequel.map_or(String::new(), |text| format!("; {text}"));
                 let frame = view.place.as_ref().filter(|_| !view.is_at_view());
                 let Some(frame) = frame.filter(|frame| !frame.excerpt.is_empty()) else {
-                    notes.push(view.line() + &sequel);
+                    notes.push(view.describe("\n  ") + &sequel);
                     continue;
                 };
                 let mut role = view.role.to_owned();

@@ -19,6 +19,9 @@ const IGNORE_MARKER: &str = "rowlock: ignore[";
 /// The characters with which a line of a comment starts in common languages.
 const COMMENT_STARTS: [&str; 9] = ["#", "//", "/*", "* ", "*/", "--", ";", "%", "(*"];
 
+/// The directories into which package managers install.
+const PACKAGE_DIRECTORIES: [&str; 3] = ["site-packages", "dist-packages", "node_modules"];
+
 /// How much attention a finding of a scan needs, from the most to the least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -115,9 +118,11 @@ impl Owner {
     /// Returns the owner of a check or an act. A race in a library does not fail a scan, so that answer
     /// needs a stack which shows the library.
     pub(crate) fn of(statement: &BlamedStatement, stacks: &BTreeMap<usize, CallStack>) -> Owner {
-        // A stack without a frame of the project has the frame of a package instead.
-        let is_own = |place: &&StackFrame| place.library.is_none() || through(place).is_some();
-        if let Some(place) = statement.place.as_ref().filter(is_own) {
+        if let Some(place) = statement
+            .place
+            .as_ref()
+            .filter(|place| !is_installed(place))
+        {
             return Owner::Project(place.clone());
         }
         let stack = stacks.get(&statement.event).map_or(&[][..], Vec::as_slice);
@@ -130,6 +135,14 @@ impl Owner {
             Owner::Unknown
         }
     }
+}
+
+/// Returns whether a frame is in an installed package. A stack has such a frame if it has none of the project.
+/// Wherever the package is installed, that frame usually names itself as the library that sends the statement.
+fn is_installed(frame: &StackFrame) -> bool {
+    let mut directories = frame.path.split('/');
+    directories.any(|name| PACKAGE_DIRECTORIES.contains(&name))
+        || (frame.library.is_some() && through(frame).is_none())
 }
 
 /// Returns the package of a line such as `django/views/edit.py:7` or `@scope/name/index.js:7`.
@@ -296,7 +309,7 @@ mod tests {
     #[test]
     fn a_race_belongs_to_a_library_only_if_both_statements_are_known_to() {
         let owner = |check, act| site(BlameKind::StaleRead, Verb::Update, &[check, act]).owner;
-        let package = || Some(frame("node_modules/@a/b/c.js", 7, Some("@a/b/c.js:7")));
+        let package = || Some(frame("node_modules/@a/b/c.js", 5, Some("@a/b/c.js:7")));
         let view = StackFrame {
             mention: Mention::Definition,
             ..frame("views.py", 1, Some("django/views/edit.py:7"))
@@ -305,6 +318,8 @@ mod tests {
         let library = |name: &str| Owner::Library(Some(name.to_owned()));
         assert_eq!(owner(package(), package()), library("@a/b"));
         assert_eq!(owner(package(), Some(view)), library("django"));
+        let elsewhere = frame("/opt/otp/models.py", 7, Some("otp/models.py:7"));
+        assert_eq!(owner(package(), Some(elsewhere)), library("otp"));
         assert_eq!(owner(None, package()), Owner::Unknown);
         assert_eq!(
             owner(Some(caller.clone()), package()),
