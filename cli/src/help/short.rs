@@ -19,6 +19,10 @@ const SCAN: &[Entry] = &[
         "server",
         "Shell command that starts the application on $PORT",
     ),
+    (
+        "since",
+        "Report only the races that are new since this Git reference",
+    ),
     ("setup", "SQL file or directory of migrations"),
     ("setup_command", "Shell command that creates the tables"),
     ("port", "Port to which the tests send, if it is fixed"),
