@@ -23,6 +23,7 @@ use rowlock_model::Outcome;
 use rowlock_model::blame::BlameKind;
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::cause::ChangeKind;
+use rowlock_model::redact::mask;
 use rowlock_model::schedule::final_outcome;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
@@ -30,7 +31,6 @@ use rowlock_model::verdict::Violation;
 use crate::blame::{BlameView, StatementView, process, through};
 use crate::finding::error_name;
 use crate::layout::{pluralize, truncate, width, wrap};
-use crate::shorten::one_line;
 use crate::site::Site;
 use crate::style::{Palette, paint};
 use crate::terminal::RenderOptions;
@@ -212,18 +212,18 @@ fn result(violation: &Violation, view: &StatementView) -> String {
     let rows = pluralize(done.affected.max(done.rows.len() as u64), "row");
     match (view.verb, &done.rows[..]) {
         // The one row of a count or of `EXISTS` does not mean that a row was found.
-        (Verb::Select, [row]) if row.len() == 1 => {
-            format!(
-                "reads {}",
-                truncate(&one_line(&row[0].to_string()), VALUE_WIDTH)
-            )
-        }
+        (Verb::Select, [row]) if row.len() == 1 => format!("reads {}", short_value(&row[0].to_string())),
         (Verb::Select, _) => format!("finds {rows}"),
         (Verb::Insert, _) => format!("inserts {rows}"),
         (Verb::Update, _) => format!("updates {rows}"),
         (Verb::Delete, _) => format!("deletes {rows}"),
         _ => "succeeds".to_owned(),
     }
+}
+
+/// Fits a value into a label. It is masked first, because a secret is not recognized once it has been changed.
+fn short_value(value: &str) -> String {
+    truncate(&mask(value).replace(char::is_control, " "), VALUE_WIDTH)
 }
 
 /// Says what the other request does between a check and its act, if that is known.
@@ -243,4 +243,19 @@ fn meanwhile(blame: &BlameView) -> Option<String> {
     } else {
         format!("it misses that {writer} {write} {table}")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::{Value, redact};
+
+    use super::short_value;
+
+    #[test]
+    fn two_dashes_in_a_value_do_not_start_a_comment() {
+        let token = "Zk3fQ9xLm2Vb7Rt1--aB";
+        redact::remember(|secrets| secrets.add_column("", "token", &Value::Text(token.into())));
+        assert!(!short_value(token).contains("Zk3fQ9"));
+        assert_eq!(short_value("a--b\nc"), "a--b c");
+    }
 }

@@ -405,7 +405,7 @@ fn withhold_pass(found: &mut Exploration) -> Option<Note> {
 }
 
 /// Has the secrets in the counterexamples of a case, and in its setup, masked in all output.
-fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
+pub(crate) fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
     let mut violations = Vec::from_iter(&exploration.plans.warnings);
     violations.extend(exploration.violations());
     if violations.is_empty() {

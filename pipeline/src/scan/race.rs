@@ -28,7 +28,7 @@ use super::warm::WarmForks;
 use super::{ScanObserver, ScanOptions, lock};
 use crate::backend::{Backend, Orders, SearchOptions, Server, ServerCase, Simulator};
 use crate::fixes::Surroundings;
-use crate::run::check::Checker;
+use crate::run::check::{Checker, remember_secrets};
 use crate::run::real::{check_alive, target_for, temporary_target};
 use crate::run::suite::SelectedCase;
 use crate::run::{Case, CaseOutcome, CheckOptions, Failure, Origin, RealServer};
@@ -456,6 +456,8 @@ impl RaceAttempt<'_> {
     ) {
         let checker = self.context.checker();
         let policy = &self.context.options.check.policy;
+        // The report also has the message and the detail of an accepted occurrence.
+        remember_secrets(selected, found);
         for violation in reported(found) {
             let mut occurrence = Occurrence::new(violation, self.spec.state.database);
             if !occurrence.is_accepted(&self.spec.race, policy) {
