@@ -66,7 +66,7 @@ impl FromStr for FailOn {
 /// A line of a baseline.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Entry {
-    /// The form for a finding of a scan that has a source line.
+    /// The form for a finding of a scan that has a source line. It does not apply to `run` and `check`.
     Line(LineEntry),
     /// The form for any other finding.
     Race(RaceEntry),
@@ -335,7 +335,7 @@ impl Policy {
     pub fn may_accept_violation(&self, routes: &[String]) -> bool {
         let routes = routes.iter().map(|route| escape(route)).collect();
         let applies = |entry: &Entry| match entry {
-            Entry::Line(_) => true,
+            Entry::Line(_) => false,
             Entry::Race(entry) => entry.kind.is_violation() && entry.has_routes(&routes),
         };
         self.accepts_all || self.entries.iter().any(applies)
@@ -351,7 +351,6 @@ impl Policy {
         let is_accepted = |violation: &Violation| {
             violation.finding.as_ref().is_some_and(|finding| {
                 self.accepts(&Entry::of_race(finding, &violation.blame, routes))
-                    || self.accepts_line(&Site::of(violation))
             })
         };
         if !exploration.violations().any(is_accepted) {
@@ -465,7 +464,7 @@ mod tests {
 
     #[test]
     fn a_search_goes_on_only_if_one_of_its_violations_may_be_accepted() {
-        let entries = ["differs t app", "twice t worker"].map(|line| line.parse().unwrap());
+        let entries = ["differs t app", "twice t worker", "split-write t f@1"].map(|line| line.parse().unwrap());
         let policy = Policy {
             entries: entries.into(),
             ..Policy::default()
