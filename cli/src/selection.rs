@@ -39,7 +39,7 @@ impl Selection {
                 let project = last_scan::find_project()?;
                 Ok((last_scan::read(&last_scan::path(&project))?, project))
             }
-            [file] => Ok((last_scan::read(file)?, PathBuf::new())),
+            [file] => Ok((last_scan::read(file)?, last_scan::infer_project())),
             _ => Err(Failure::Usage(
                 "expected the numbers of findings, and at most one JSON report".to_owned(),
             )),

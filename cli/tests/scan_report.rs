@@ -344,7 +344,7 @@ fn races_without_lines_are_grouped_by_the_route_that_checks() {
 fn races_in_libraries_share_one_note_that_fails_in_no_format() {
     let in_library = |(line, table): (u32, &str)| {
         let mut found = occurrence(FindingKind::Twice, table, Some((line, "save")));
-        found.site.owner = Owner::Library(Some("django".to_owned()));
+        found.site.owner = Owner::Library("django".to_owned());
         found.site.table = Some(table.to_owned());
         race(&[&format!("POST /{table}")], vec![found])
     };
@@ -359,6 +359,20 @@ fn races_in_libraries_share_one_note_that_fails_in_no_format() {
     assert_eq!(formats::annotations(&findings)[0].level, "notice");
     assert!(formats::junit(&findings).contains("failures=\"0\""));
     assert_eq!(entries(&scan), []);
+}
+
+#[test]
+fn the_note_does_not_absorb_a_race_whose_lines_are_unknown() {
+    let mut in_library = occurrence(FindingKind::Twice, "a", Some((1, "save")));
+    in_library.site.owner = Owner::Library("django".to_owned());
+    let mut unfinished = race(
+        &["POST /a"],
+        vec![occurrence(FindingKind::Twice, "a", None)],
+    );
+    unfinished.coverage = Coverage::CutShort("it hangs".to_owned().into());
+    let scan = scan_of(vec![race(&["POST /a"], vec![in_library]), unfinished]);
+    let findings = Findings::new(&scan, &Policy::default());
+    assert_eq!((findings.new.len(), findings.status()), (2, Status::Fail));
 }
 
 #[test]
@@ -807,10 +821,36 @@ fn the_saved_report_is_shown_and_accepted_without_another_scan() {
 }
 
 #[test]
+fn accept_finds_the_project_and_names_all_that_it_accepts() {
+    let directory = directory();
+    let project = directory.path();
+    let inner = project.join("shop");
+    fs::create_dir(&inner).unwrap();
+    fs::create_dir_all(project.join(".git")).unwrap();
+    let found = [1, 20].map(|line| occurrence(FindingKind::Twice, "a", Some((line, "post"))));
+    let scan = scan_of(vec![race(&["POST /a"], found.into())]);
+    let json = formats::json(&Findings::new(&scan, &Policy::default()), 1);
+    fs::write(inner.join("ci.json"), &json).unwrap();
+    let run = |words: &[&str]| rowlock(&inner, words);
+    assert_reports(
+        &run(&["accept", "ci.json", "1"]),
+        0,
+        &["also accepts error 2"],
+    );
+    assert!(project.join(Baseline::FILE).exists());
+
+    last_scan::save(project, &json.replace("\"fails\":true", "\"fails\":false")).unwrap();
+    assert_reports(&run(&["accept"]), 0, &["no failing errors"]);
+    last_scan::remove(project).unwrap();
+    assert_reports(&run(&["accept"]), 2, &["there is no .rowlock/report.json"]);
+}
+
+#[test]
 fn the_report_is_not_saved_through_a_link() {
     let directory = directory();
     std::os::unix::fs::symlink(".", directory.path().join(".rowlock")).unwrap();
     assert!(last_scan::save(directory.path(), "").is_err());
+    assert!(last_scan::remove(directory.path()).is_err());
     assert!(!directory.path().join(".gitignore").exists());
 }
 

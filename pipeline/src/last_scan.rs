@@ -5,11 +5,24 @@ use std::path::{Path, PathBuf};
 use rowlock_reports::scan::saved::SavedReport;
 use rowlock_scenarios::files::Project;
 
+use crate::baseline::Baseline;
 use crate::run::Failure;
 use crate::sanitize::{self, write_sanitized};
 
 const DIRECTORY: &str = ".rowlock";
 const FILE: &str = "report.json";
+
+/// The files that mark a directory from which tests are usually run.
+const ROOT_MARKERS: [&str; 8] = [
+    "pyproject.toml",
+    "pytest.ini",
+    "setup.cfg",
+    "setup.py",
+    "tox.ini",
+    "manage.py",
+    "package.json",
+    ".git",
+];
 
 /// Returns the path of the saved report. `project` is empty for the working directory.
 pub fn path(project: &Path) -> PathBuf {
@@ -22,6 +35,24 @@ pub fn path(project: &Path) -> PathBuf {
 /// Fails if a file cannot be written, or if the directory is a symbolic link, through which a checkout
 /// could have files replaced elsewhere.
 pub fn save(project: &Path, json: &str) -> Result<(), Failure> {
+    write_sanitized(&directory(project)?.join(".gitignore"), "*\n")?;
+    write_sanitized(&path(project), &sanitize::json(json))
+}
+
+/// Removes the saved report, if there is one.
+///
+/// # Errors
+/// Fails if it cannot be removed, or if its directory is a symbolic link.
+pub fn remove(project: &Path) -> Result<(), Failure> {
+    let file = directory(project)?.join(FILE);
+    if !file.exists() {
+        return Ok(());
+    }
+    std::fs::remove_file(&file).map_err(|error| Failure::Io(format!("{}: {error}", file.display())))
+}
+
+/// Returns the directory of the saved report, or an error if it is a symbolic link.
+fn directory(project: &Path) -> Result<PathBuf, Failure> {
     let directory = project.join(DIRECTORY);
     if directory.is_symlink() {
         return Err(Failure::Io(format!(
@@ -29,8 +60,7 @@ pub fn save(project: &Path, json: &str) -> Result<(), Failure> {
             directory.display()
         )));
     }
-    write_sanitized(&directory.join(".gitignore"), "*\n")?;
-    write_sanitized(&path(project), &sanitize::json(json))
+    Ok(directory)
 }
 
 /// Returns the nearest directory with a saved report, from the working directory up to the root of the
@@ -39,20 +69,32 @@ pub fn save(project: &Path, json: &str) -> Result<(), Failure> {
 /// # Errors
 /// Fails if there is none.
 pub fn find_project() -> Result<PathBuf, Failure> {
+    nearest(|top| path(top).exists()).ok_or_else(|| {
+        Failure::Usage(format!(
+            "there is no {DIRECTORY}/{FILE}; run this command in the directory of a scan (with \
+             pytest, its rootdir), or name a JSON report"
+        ))
+    })
+}
+
+/// Returns the directory in which the project is scanned, for a report that was written elsewhere. That is the
+/// nearest one with a file of Rowlock, or else with one such as `pyproject.toml`, or else the working directory.
+pub fn infer_project() -> PathBuf {
+    let has = |top: &Path, names: &[&str]| names.iter().any(|name| top.join(name).exists());
+    nearest(|top| path(top).exists() || has(top, &[Baseline::FILE, "rowlock.toml"]))
+        .or_else(|| nearest(|top| has(top, &ROOT_MARKERS)))
+        .unwrap_or_default()
+}
+
+/// Returns the relative path of the first matching directory, from the working directory up to the root of the project.
+fn nearest(is_match: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     let project = Project::of(Path::new("."));
     let working = std::env::current_dir().unwrap_or_default();
     let mut directories = working
         .ancestors()
         .take_while(|top| project.resolve(top).is_ok());
-    let depth = directories
-        .position(|top| path(top).exists())
-        .ok_or_else(|| {
-            Failure::Usage(format!(
-                "there is no {DIRECTORY}/{FILE}; run this command in the directory of a scan (with \
-             pytest, its rootdir), or name a JSON report"
-            ))
-        })?;
-    Ok(std::iter::repeat_n("..", depth).collect())
+    let depth = directories.position(is_match)?;
+    Some(std::iter::repeat_n("..", depth).collect())
 }
 
 /// Reads the JSON report of a scan.

@@ -212,7 +212,9 @@ fn result(violation: &Violation, view: &StatementView) -> String {
     let rows = pluralize(done.affected.max(done.rows.len() as u64), "row");
     match (view.verb, &done.rows[..]) {
         // The one row of a count or of `EXISTS` does not mean that a row was found.
-        (Verb::Select, [row]) if row.len() == 1 => format!("reads {}", short_value(&row[0].to_string())),
+        (Verb::Select, [row]) if row.len() == 1 => {
+            format!("reads {}", short_value(&row[0].to_string()))
+        }
         (Verb::Select, _) => format!("finds {rows}"),
         (Verb::Insert, _) => format!("inserts {rows}"),
         (Verb::Update, _) => format!("updates {rows}"),

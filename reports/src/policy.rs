@@ -464,7 +464,8 @@ mod tests {
 
     #[test]
     fn a_search_goes_on_only_if_one_of_its_violations_may_be_accepted() {
-        let entries = ["differs t app", "twice t worker", "split-write t f@1"].map(|line| line.parse().unwrap());
+        let entries = ["differs t app", "twice t worker", "split-write t f@1"]
+            .map(|line| line.parse().unwrap());
         let policy = Policy {
             entries: entries.into(),
             ..Policy::default()

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::Path;
 
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
-use rowlock_model::call_stack::{CallStack, Mention, StackFrame};
+use rowlock_model::call_stack::{CallStack, StackFrame};
 use rowlock_model::finding::FindingKind;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
@@ -15,9 +15,6 @@ use crate::blame::through;
 
 /// The text with which a comment accepts a finding. The names of rules and a `]` follow it.
 const IGNORE_MARKER: &str = "rowlock: ignore[";
-
-/// The characters with which a line of a comment starts in common languages.
-const COMMENT_STARTS: [&str; 9] = ["#", "//", "/*", "* ", "*/", "--", ";", "%", "(*"];
 
 /// The directories into which package managers install.
 const PACKAGE_DIRECTORIES: [&str; 3] = ["site-packages", "dist-packages", "node_modules"];
@@ -108,8 +105,8 @@ impl fmt::Display for Rule {
 pub enum Owner {
     /// The project, at this line.
     Project(StackFrame),
-    /// A framework or another installed package, with its name if that is known, such as `django`.
-    Library(Option<String>),
+    /// A framework or another installed package, with its name, such as `django`.
+    Library(String),
     /// The call stacks are missing, or do not tell.
     Unknown,
 }
@@ -127,19 +124,13 @@ impl Owner {
         }
         let stack = stacks.get(&statement.event).map_or(&[][..], Vec::as_slice);
         let line = stack.iter().find_map(|frame| frame.library.as_deref());
-        let shows_framework =
-            |frame: &StackFrame| frame.orm.is_some() || frame.mention == Mention::Definition;
-        if line.is_some() || stack.iter().any(shows_framework) {
-            Owner::Library(line.map(package))
-        } else {
-            Owner::Unknown
-        }
+        line.map_or(Owner::Unknown, |line| Owner::Library(package(line)))
     }
 }
 
 /// Returns whether a frame is in an installed package. A stack has such a frame if it has none of the project.
 /// Wherever the package is installed, that frame usually names itself as the library that sends the statement.
-fn is_installed(frame: &StackFrame) -> bool {
+pub(crate) fn is_installed(frame: &StackFrame) -> bool {
     let mut directories = frame.path.split('/');
     directories.any(|name| PACKAGE_DIRECTORIES.contains(&name))
         || (frame.library.is_some() && through(frame).is_none())
@@ -149,6 +140,34 @@ fn is_installed(frame: &StackFrame) -> bool {
 fn package(line: &str) -> String {
     let components = if line.starts_with('@') { 2 } else { 1 };
     Vec::from_iter(line.split(['/', ':']).take(components)).join("/")
+}
+
+/// Returns the texts that start a comment in the language of a file. The usual one comes first.
+fn comment_starts(path: &str) -> &'static [&'static str] {
+    match Path::new(path).extension().and_then(|e| e.to_str()) {
+        Some("py" | "rb" | "rake" | "ex" | "exs" | "pl" | "sh") => &["#"],
+        Some("sql" | "lua" | "hs") => &["--"],
+        Some("clj" | "lisp") => &[";"],
+        Some("erl") => &["%"],
+        Some("php") => &["//", "/*", "#"],
+        Some(_) => &["//", "/*"],
+        None => &["#", "//", "/*"],
+    }
+}
+
+/// Returns whether a line of the file at `path` has a comment and no code.
+fn is_comment(path: &str, line: &str) -> bool {
+    let line = line.trim();
+    comment_starts(path).iter().any(|&start| {
+        if start != "/*" {
+            return line.starts_with(start);
+        }
+        let continues_block = matches!(line.split_whitespace().next(), Some("*" | "*/"));
+        (line.starts_with(start) || continues_block)
+            && line
+                .split_once("*/")
+                .is_none_or(|(_, rest)| rest.is_empty())
+    })
 }
 
 /// The rule of a race, and the place at which it is reported.
@@ -221,14 +240,10 @@ impl Site {
         let Some(frame) = self.line() else {
             return false;
         };
-        let is_comment = |text: &str| {
-            let mut starts = COMMENT_STARTS.iter();
-            starts.any(|start| text.trim_start().starts_with(start))
-        };
         let upward = frame.excerpt.iter().rev();
         upward
             .skip_while(|(number, _)| *number > frame.line)
-            .take_while(|(number, text)| *number == frame.line || is_comment(text))
+            .take_while(|(number, text)| *number == frame.line || is_comment(&frame.path, text))
             .flat_map(|(_, text)| text.split(IGNORE_MARKER).skip(1))
             .filter_map(|rest| rest.split_once(']'))
             .flat_map(|(names, _)| names.split(','))
@@ -239,16 +254,15 @@ impl Site {
     /// reported line is unknown or cannot be read.
     pub fn ignore_comment(&self) -> Option<String> {
         let frame = self.line().filter(|frame| !frame.excerpt.is_empty())?;
-        let start = match Path::new(&frame.path).extension().and_then(|e| e.to_str()) {
-            Some("py" | "rb" | "rake" | "ex" | "exs" | "pl" | "sh") | None => "#",
-            Some(_) => "//",
-        };
+        let start = comment_starts(&frame.path)[0];
         Some(format!("{start} {IGNORE_MARKER}{}] REASON", self.rule))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::call_stack::Mention;
+
     use super::*;
 
     fn frame(path: &str, line: u32, library: Option<&str>) -> StackFrame {
@@ -315,7 +329,12 @@ mod tests {
             ..frame("views.py", 1, Some("django/views/edit.py:7"))
         };
         let caller = frame("views.py", 1, Some("otp/models.py:7"));
-        let library = |name: &str| Owner::Library(Some(name.to_owned()));
+        let library = |name: &str| Owner::Library(name.to_owned());
+        let bare_view = StackFrame {
+            library: None,
+            ..view.clone()
+        };
+        assert_eq!(owner(package(), Some(bare_view)), Owner::Unknown);
         assert_eq!(owner(package(), package()), library("@a/b"));
         assert_eq!(owner(package(), Some(view)), library("django"));
         let elsewhere = frame("/opt/otp/models.py", 7, Some("otp/models.py:7"));
@@ -348,6 +367,12 @@ mod tests {
             ("# IGNORE\nother()\nsave()", false),
             ("# IGNORE\n\nsave()", false),
             ("save()\n# IGNORE", false),
+            ("# IGNORE\nsave()", true),
+            ("/** IGNORE\n *\n */\nsave()", true),
+            (";[a] = f() // IGNORE\nsave()", false),
+            ("--n; // IGNORE\nsave()", false),
+            ("#n = f() // IGNORE\nsave()", false),
+            ("/* IGNORE */ other()\nsave()", false),
         ] {
             let source = source.replace("IGNORE", "rowlock: ignore[check-then-update]");
             let excerpt = Vec::from_iter((1..).zip(source.lines().map(str::to_owned)));
@@ -356,7 +381,11 @@ mod tests {
                 .find(|(_, text)| text.starts_with("save"))
                 .unwrap()
                 .0;
-            let act = own(line).map(|frame| StackFrame { excerpt, ..frame });
+            let path = if source.contains('/') { "a.js" } else { "a.py" };
+            let act = Some(StackFrame {
+                excerpt,
+                ..frame(path, line, None)
+            });
             let site = site(BlameKind::StaleRead, Verb::Update, &[None, act]);
             assert_eq!(site.is_ignored(), expected, "{source}");
         }

@@ -25,7 +25,7 @@ Examples:
   rowlock accept report-from-ci.json"
 )]
 pub(crate) struct Args {
-    /// Numbers of the errors to accept [default: all], and a report that `--format json` has written
+    /// Numbers of the errors to accept [default: all that fail], and a report that `--format json` has written
     /// [default: that of the last scan]
     #[arg(value_name = "REPORT|N")]
     selection: Vec<PathBuf>,
@@ -43,21 +43,40 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     }
     let (report, project) = selection.read()?;
     let findings: Result<Vec<_>, String> = match &selection.numbers[..] {
-        [] => Ok(report.of_level(Level::Error).collect()),
+        [] => Ok(report
+            .of_level(Level::Error)
+            .filter(|found| found.fails)
+            .collect()),
         numbers => numbers.iter().map(|&n| report.numbered(n)).collect(),
     };
+    let findings = findings.map_err(Failure::Usage)?;
     let mut entries = Vec::new();
-    for finding in findings.map_err(Failure::Usage)? {
+    for finding in &findings {
         let own = finding.entries().map_err(Failure::Usage)?;
         entries.extend(own.into_iter().map(|entry| (entry, finding.file())));
     }
     if entries.is_empty() {
-        output.line("The scan had no errors to accept")?;
+        output.line("The scan had no failing errors to accept")?;
         return Ok(Exit::Passed);
     }
     let named = args.baseline.or(Settings::read(&project)?.baseline);
     let path = named.unwrap_or_else(|| project.join(Baseline::FILE));
+    let listed = Vec::from_iter(entries.iter().map(|(entry, _)| entry.clone()));
     let added = Baseline::update(&path, entries)?;
     output.baseline_update(&path, added, true)?;
+    for other in report.of_level(Level::Error) {
+        if let Some(number) = other.number
+            && findings.iter().all(|found| found.number != other.number)
+            && other.is_accepted_by(&listed)
+        {
+            let place = other
+                .file()
+                .map_or(String::new(), |file| format!(" in {file}"));
+            output.line(&format!(
+                "This also accepts error {number}{place}, which matches the same entry. To accept \
+                 only one source line, use a `rowlock: ignore` comment instead."
+            ))?;
+        }
+    }
     Ok(Exit::Passed)
 }

@@ -158,6 +158,12 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         let message = "a scan does not update the baseline; run `rowlock accept` after it";
         return Err(Failure::Usage(message.to_owned()));
     }
+    // If this scan ends without a report, `rowlock accept` must not use that of an earlier one.
+    if let Err(failure) = last_scan::remove(args.findings.directory()) {
+        output.error_line(&format!(
+            "warning: the report of the last scan was not removed: {failure}"
+        ));
+    }
     let report = &args.report;
     let settings = Settings::read(args.findings.directory())?;
     let fail_on = settings.scan_fail_on.or(settings.fail_on);

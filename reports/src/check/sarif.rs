@@ -27,7 +27,10 @@ pub type Resolver<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// `version` is that of Rowlock.
 pub fn render(run: &RunReport, version: &str, resolve: Resolver<'_>) -> String {
     let found = run.files.iter().flat_map(github::results);
-    let results = Vec::from_iter(found.map(|(note, violation)| result(&note, violation, resolve)));
+    let results = Vec::from_iter(found.map(|(note, violation)| {
+        let text = format!("{}\n\n{}", note.title, note.message);
+        result(&note, &text, violation, resolve)
+    }));
     log(&results, version, run.unchecked == 0)
 }
 
@@ -47,8 +50,10 @@ pub(crate) fn log(results: &[Value], version: &str, is_complete: bool) -> String
     crate::json::line(&log) + "\n"
 }
 
+/// Returns a result with the level and the location of `annotation`, and with `text` as its message.
 pub(crate) fn result(
     annotation: &Annotation,
+    text: &str,
     violation: Option<&Violation>,
     resolve: Resolver<'_>,
 ) -> Value {
@@ -60,13 +65,10 @@ pub(crate) fn result(
         .file
         .as_deref()
         .and_then(|f| location(f, annotation.line, resolve));
-    // The text of a finding of a scan begins with its title.
-    let text = annotation.message.strip_prefix(&annotation.title);
-    let text = text.map_or(&*annotation.message, |rest| rest.trim_start_matches('\n'));
     let mut result = json!({
         "ruleId": violation.map_or(level.to_owned(), rule),
         "level": level,
-        "message": message(&format!("{}\n\n{text}", annotation.title)),
+        "message": message(text),
         "locations": Vec::from_iter(place),
     });
     let blames = violation.map_or(Vec::new(), BlameView::all);

@@ -57,10 +57,7 @@ fn race_message(finding: &Finding<'_>) -> String {
 fn note_message(note: &Finding<'_>) -> String {
     let count = note.distinct_races().len();
     let verb = if count == 1 { "lies" } else { "lie" };
-    let code = match Vec::from_iter(note.libraries()).join(", ") {
-        names if names.is_empty() => "library code".to_owned(),
-        names => format!("the code of {names}"),
-    };
+    let libraries = Vec::from_iter(note.libraries()).join(", ");
     let tables = match Vec::from_iter(note.tables())[..] {
         [] => String::new(),
         [only] => format!(", on {only}"),
@@ -72,7 +69,7 @@ fn note_message(note: &Finding<'_>) -> String {
         }
     };
     format!(
-        "{} {verb} entirely in {code}{tables}",
+        "{} {verb} entirely in the code of {libraries}{tables}",
         pluralize(count as u64, "race")
     )
 }
@@ -101,27 +98,20 @@ pub(super) fn columns(finding: &Finding<'_>) -> [String; 3] {
 pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> String {
     if finding.level() == Level::Note {
         let races = library_races(finding).map(|line| format!("  {line}\n"));
-        return title(finding) + "\n" + &String::from_iter(races);
+        return note_heading(finding, options) + &String::from_iter(races);
     }
     let site = &finding.occurrence.site;
     let mut notes = vec![short_answers(finding)];
     notes.extend(basis(finding));
     notes.extend(others(finding, options.verbose));
     notes.extend(short_fix(finding));
-    if let count @ 2.. = finding.distinct_races().len() {
-        notes.push(format!(
-            "This is one of {count} races here, and the others may need their own fixes."
-        ));
-    }
+    notes.extend(race_count(finding));
     let doubt = finding
         .confirmation()
         .filter(|(_, status)| *status != Status::Pass);
     notes.extend(doubt.map(|(text, _)| text));
     notes.extend(caveats(finding));
-    notes.extend(
-        site.ignore_comment()
-            .map(|comment| format!("if harmless: {comment}")),
-    );
+    notes.extend(if_harmless(finding, false));
     let excerpt = Excerpt {
         level: finding.level().name(),
         site,
@@ -130,6 +120,42 @@ pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> Stri
         notes,
     };
     excerpt.render(options)
+}
+
+/// Says how many races an error has, if it has several.
+pub(super) fn race_count(finding: &Finding<'_>) -> Option<String> {
+    let count = finding.distinct_races().len();
+    (finding.level() == Level::Error && count > 1).then(|| {
+        format!("This is one of {count} races here, and the others may need their own fixes.")
+    })
+}
+
+/// Suggests the comment that accepts a finding. With `names_line`, it also says where the comment belongs.
+pub(super) fn if_harmless(finding: &Finding<'_>, names_line: bool) -> Option<String> {
+    let comment = finding.occurrence.site.ignore_comment()?;
+    let line = finding.line().filter(|_| names_line);
+    let place = line.map_or(String::new(), |line| format!(", at {line}"));
+    Some(format!("if harmless{place}: {comment}"))
+}
+
+/// Returns the remedy for a note whose library may be the project itself, as after `pip install .`.
+pub(super) fn installation_remedy(finding: &Finding<'_>) -> Option<&'static str> {
+    // An accepted race has no call stacks to judge by.
+    let has_stacks = finding.violation().is_some();
+    (finding.level() == Level::Note && has_stacks && !finding.has_project_frame()).then_some(
+        "Only installed packages take part. If one of them is your project, scan it from its \
+         source (with pip, install it with --editable), so that its races are errors.",
+    )
+}
+
+/// Renders the title of the note, and its remedy if it has one. Each line ends with a newline.
+pub(super) fn note_heading(note: &Finding<'_>, options: &RenderOptions) -> String {
+    let mut out = title(note) + "\n";
+    if let Some(remedy) = installation_remedy(note) {
+        out += &paragraph(&format!("  {remedy}"), Style::new(), options);
+        out.push('\n');
+    }
+    out
 }
 
 /// Describes each race of the note in one line.
@@ -224,10 +250,7 @@ fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
     for text in others(finding, true).into_iter().chain(caveats(finding)) {
         out += &line(&text, Style::new());
     }
-    let comment = finding.occurrence.site.ignore_comment();
-    if let Some((frame, comment)) = finding.line().zip(comment) {
-        out += &format!("  if harmless, at {frame}: {comment}\n");
-    }
+    out.extend(if_harmless(finding, true).map(|text| format!("  {text}\n")));
     // Names and commands are never wrapped, so that they can be copied.
     out += &format!("  test: {}\n", race.test);
     out + &format!("  repeat it: {}\n", paint(palette.strong, &race.command))

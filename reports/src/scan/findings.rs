@@ -10,7 +10,7 @@ use super::{Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Rea
 use crate::finding;
 use crate::fixes::Fixes;
 use crate::policy::{Entry, FailOn, Policy};
-use crate::site::{Level, Owner, Rule};
+use crate::site::{Level, Owner, Rule, is_installed};
 use crate::status::Status;
 
 impl Race {
@@ -139,10 +139,18 @@ impl<'a> Finding<'a> {
         let names = self
             .occurrences()
             .filter_map(|(_, found)| match &found.site.owner {
-                Owner::Library(name) => name.as_deref(),
+                Owner::Library(name) => Some(name.as_str()),
                 Owner::Project(_) | Owner::Unknown => None,
             });
         names.collect()
+    }
+
+    /// Returns whether any call stack of its races has a frame outside the installed packages.
+    pub(super) fn has_project_frame(&self) -> bool {
+        self.occurrences()
+            .filter_map(|(_, found)| found.report.as_ref()?.violation())
+            .flat_map(|violation| violation.stacks.values().flatten())
+            .any(|frame| !is_installed(frame))
     }
 
     /// Returns the table in which its races differ from the serial runs, if they differ in nothing else.
@@ -251,7 +259,8 @@ impl<'a> Finding<'a> {
 }
 
 /// Returns an occurrence with a check that accounts for one without, as [`Violation::supersedes`] does
-/// within one race. A race that is cut short may not have come to look for the check.
+/// within one race. A race that is cut short may not have come to look for the check. A race in a library
+/// accounts for none, because the unknown lines may be those of the project.
 fn explanation<'a>(
     scan: &'a ScanReport,
     race: &RaceReport,
@@ -263,7 +272,11 @@ fn explanation<'a>(
     let races = scan.races.iter();
     let alike = races.filter(|other| other.race.routes == race.race.routes);
     let mut occurrences = alike.flat_map(|other| &other.occurrences);
-    occurrences.find(|other| !other.blame.is_empty() && other.finding.covers(&unexplained.finding))
+    occurrences.find(|other| {
+        other.level() == Level::Error
+            && !other.blame.is_empty()
+            && other.finding.covers(&unexplained.finding)
+    })
 }
 
 /// A scan as it is reported. In each list, findings of equal rank are ordered by their line or route.

@@ -75,7 +75,13 @@ pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
 /// Renders a SARIF log with a result for each new finding, as one line. `version` is that of Rowlock.
 pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> String {
     let results = findings.new.iter().map(|finding| {
-        let mut result = sarif::result(&annotation(finding), finding.violation(), resolve);
+        let annotation = annotation(finding);
+        let mut result = sarif::result(
+            &annotation,
+            &annotation.message,
+            finding.violation(),
+            resolve,
+        );
         result["ruleId"] = format!("scan/{}", rule_name(finding)).into();
         result
     });
@@ -338,7 +344,6 @@ pub fn page(findings: &Findings<'_>) -> html::Report {
 
 fn case(finding: &Finding<'_>) -> html::Case {
     let race = &finding.race.race;
-    let occurrence = finding.occurrence;
     let run = finding.violation().map(|violation| html::Run {
         title: describe::message(finding),
         blame: BlameView::all(violation),
@@ -355,13 +360,9 @@ fn case(finding: &Finding<'_>) -> html::Case {
         Level::Note => describe::library_races(finding).collect(),
     };
     notes.extend(describe::caveats(finding));
-    let comment = occurrence.site.ignore_comment();
-    notes.extend(
-        finding
-            .line()
-            .zip(comment)
-            .map(|(line, text)| format!("If this is harmless, add at {line}: {text}")),
-    );
+    notes.extend(describe::race_count(finding));
+    notes.extend(describe::installation_remedy(finding).map(str::to_owned));
+    notes.extend(describe::if_harmless(finding, true));
     html::Case {
         file: format!("Test: {}", race.test),
         database: finding.race.server.clone().unwrap_or_default(),

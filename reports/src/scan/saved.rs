@@ -16,7 +16,10 @@ pub struct SavedReport {
 #[derive(Clone, Debug, Deserialize)]
 pub struct SavedFinding {
     level: Level,
-    number: Option<usize>,
+    /// Its number in the index. The note has none.
+    pub number: Option<usize>,
+    /// Whether it has failed the scan.
+    pub fails: bool,
     /// Its long form, with the SQL, the test and the command that repeats the race.
     pub text: String,
     key: String,
@@ -108,6 +111,12 @@ impl SavedFinding {
     pub fn entries(&self) -> Result<Vec<Entry>, String> {
         let keys = std::iter::once(&self.key).chain(&self.other_keys);
         keys.map(|key| key.parse()).collect()
+    }
+
+    /// Returns whether these entries of a baseline accept it.
+    pub fn is_accepted_by(&self, listed: &[Entry]) -> bool {
+        let is_listed = |own: &Entry| listed.iter().any(|entry| entry.accepts(own));
+        self.entries().is_ok_and(|own| own.iter().all(is_listed))
     }
 
     /// Returns the file of its reported line.

@@ -91,7 +91,11 @@ fn index(findings: &[Finding<'_>], options: &RenderOptions) -> String {
         let position = paint(options.palette.strong, position);
         out += &format!("{number:>digits$} {position}{gap}  {rule:rule_width$}  {message}\n");
     }
-    out.extend(notes.into_iter().map(|note| describe::title(note) + "\n"));
+    out.extend(
+        notes
+            .into_iter()
+            .map(|note| describe::note_heading(note, options)),
+    );
     out
 }
 
