@@ -126,7 +126,7 @@ def test_a_listener_learns_that_its_session_is_terminated(rowlock):
 
 
 @pytest.mark.long
-def test_an_update_that_is_lost_with_its_lock_is_found_without_a_property(rowlock):
+def test_a_lost_update_is_explained_by_the_loss_of_its_lock(rowlock):
     def program(url):
         guard = psycopg.connect(url, autocommit=True)
         connection = psycopg.connect(url, autocommit=True)
@@ -135,11 +135,14 @@ def test_an_update_that_is_lost_with_its_lock_is_found_without_a_property(rowloc
             (n,) = connection.execute("SELECT n FROM counter").fetchone()
             connection.execute("UPDATE counter SET n = %s", [n + 1])
         finally:
-            guard.execute("SELECT pg_advisory_unlock(1)")
+            try:
+                guard.execute("SELECT pg_advisory_unlock(1)")
+            except psycopg.OperationalError:
+                guard.close()
 
     explorer = rowlock.setup(SCHEMA).process(program, count=2).kills(1).options("--fixes=always")
     result = explorer.check()
-    assert result.verdict == "review"
+    assert result.verdict == "violated"
     report = " ".join(result.report.split())
     assert "an advisory lock ends with its session" in report
     assert "FOR UPDATE" not in report

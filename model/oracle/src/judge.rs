@@ -17,7 +17,7 @@ use crate::lines::{Atom, Cell, Line, Source};
 use crate::matching::{Comparison, Pairing};
 use crate::outcome::{Actor, Outcome};
 use crate::stale::{self, Access};
-use crate::{Answer, Contrast, Oracle, Participant, Run};
+use crate::{Contrast, Oracle, Run};
 
 /// What is wrong with a run, or may be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,59 +86,6 @@ fn find_race(
         process.answers.retain(|answer| !answer.is_excused);
     }
     apply_rules(oracle, &crashed, accesses, dialect)
-        .or_else(|| find_vanished_work(oracle, run, crashed))
-}
-
-/// Looks for an actor that has failed only after it had committed all its writes, and whose work is missing
-/// all the same. For example, its update is overwritten because its session has lost a lock, and it notices
-/// that loss only when it releases the lock. Such an actor cannot count as not having run.
-///
-/// `crashed` is `run` without its excused answers. The finding is for review, because the actor has not
-/// reported success, and one of its writes may have undone another.
-fn find_vanished_work(oracle: &Oracle, run: &Run, crashed: Run) -> Option<Judgment> {
-    let mut completed = crashed;
-    let mut has_late_failure = false;
-    for (process, completed) in run.processes.iter().zip(&mut completed.processes) {
-        if let Some(answer) = answer_without_late_failure(oracle, process) {
-            completed.answers.push(answer.clone());
-            has_late_failure = true;
-        }
-    }
-    if !has_late_failure {
-        return None;
-    }
-    let comparison = Comparison::new(oracle, &completed);
-    let is_missing = !comparison.has_right_data() && !comparison.has_complete_rows();
-    is_missing.then(|| comparison.describe(Some(FindingKind::Differs), None))
-}
-
-/// Returns the answer that a process gives when it runs alone, if its own answer is an excused failure and it
-/// has committed as many writes to each table as it does alone.
-fn answer_without_late_failure<'a>(
-    oracle: &'a Oracle,
-    process: &Participant,
-) -> Option<&'a Answer> {
-    let [answer] = &process.answers[..] else {
-        return None;
-    };
-    // The writes of a script are not counted, so nothing shows whether it has made all of them.
-    if !answer.is_excused
-        || answer.is_mute
-        || !answer.is_failure()
-        || !process.summary.has_written_rows()
-    {
-        return None;
-    }
-    let class = (Arc::clone(&process.group), answer.request.clone());
-    oracle.samples.iter().find_map(|sample| {
-        let [alone] = &sample.actors[..] else {
-            return None;
-        };
-        let usual = &sample.processes[alone.process].summary;
-        let is_same =
-            alone.class == class && usual.matched_writes().eq(process.summary.matched_writes());
-        is_same.then_some(&alone.answer)
-    })
 }
 
 fn apply_rules(
@@ -147,7 +94,12 @@ fn apply_rules(
     accesses: &[Access],
     dialect: Dialect,
 ) -> Option<Judgment> {
-    let comparison = Comparison::new(oracle, run);
+    let (outcome, forms) = oracle.outcome(run);
+    let comparison = Comparison {
+        oracle,
+        forms,
+        run: outcome,
+    };
     if comparison.is_serial() {
         return overwrite(oracle, run, accesses, dialect);
     }

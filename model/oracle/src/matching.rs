@@ -9,7 +9,7 @@ use crate::form::{Canonicalizer, Form, count};
 use crate::lines::{Line, Source};
 use crate::outcome::{Actor, Class, Outcome, Sample};
 use crate::summary::{Conflict, Conflicts};
-use crate::{AnswerKind, Oracle, Run};
+use crate::{AnswerKind, Oracle};
 
 /// A concurrent run beside the serial ones.
 pub(crate) struct Comparison<'a> {
@@ -64,12 +64,7 @@ fn keys(outcome: &Outcome, actor: usize) -> BTreeSet<&Subject> {
     keys.collect()
 }
 
-impl<'a> Comparison<'a> {
-    pub(crate) fn new(oracle: &'a Oracle, run: &'a Run) -> Comparison<'a> {
-        let (run, forms) = oracle.outcome(run);
-        Comparison { oracle, forms, run }
-    }
-
+impl Comparison<'_> {
     /// Returns the first actor with an unhandled error that no serial run has.
     pub(crate) fn unhandled_error(&self) -> Option<&Actor> {
         let mut actors = self.run.actors.iter();

@@ -448,16 +448,7 @@ impl StatementSummary {
 
     /// Returns whether it has committed a statement that wrote a row of any table.
     pub(crate) fn has_written_rows(&self) -> bool {
-        self.matched_writes().next().is_some()
-    }
-
-    /// Returns each table whose rows it has written, with the number of committed statements that have.
-    pub(crate) fn matched_writes(&self) -> impl Iterator<Item = (&TableName, u32)> {
-        let counts = self
-            .committed
-            .iter()
-            .map(|(table, writes)| (table, writes.matched));
-        counts.filter(|(_, count)| *count > 0)
+        self.committed.values().any(|writes| writes.matched > 0)
     }
 }
 

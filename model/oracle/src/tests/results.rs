@@ -919,22 +919,6 @@ fn only_the_part_of_a_body_that_varies_by_itself_is_masked() {
 }
 
 #[test]
-fn a_process_that_fails_after_its_last_write_has_run_fully() {
-    const ADD: &str = "UPDATE t SET n = 1 => exit 0 added";
-    const LATE: &str = "UPDATE t SET n = 1 => excused";
-    const ROLLED_BACK: &str = "BEGIN; UPDATE t SET n = 1; ROLLBACK => excused";
-    const UNDONE: &str = "UPDATE t SET n = 1; UPDATE t SET n = 0 => excused";
-    let program = Program::new("t(n): 0", [("t(n): 1", ADD), ("t(n): 2", ADD)]);
-    program.assert(&[
-        ("t(n): 1", &[ADD, LATE], "differs t.n"),
-        ("t(n): 2", &[ADD, LATE], "holds"),
-        ("t(n): 1", &["=> excused", LATE], "holds"),
-        ("t(n): 1", &[ADD, ROLLED_BACK], "holds"),
-        ("t(n): 1", &[ADD, UNDONE], "holds"),
-    ]);
-}
-
-#[test]
 fn a_crashed_process_has_run_fully_or_not_at_all() {
     const WORK: &str = "UPDATE t SET n = 1; !mail; UPDATE t SET n = 1 => exit 0";
     let program = Program::new(
