@@ -36,8 +36,11 @@ const MIN_SUFFIX_LEN: usize = 5;
 pub(super) enum Kind {
     /// A name that mentions a secret, such as `SECRET_FOR_STRIPE` or `token_owner`.
     Mention,
-    /// The name `key` alone. Its value is a secret if it is generated, like the key of an invitation, and not
+    /// A column named `key`. Its value is a secret if it is generated, like the key of an invitation, and not
     /// if it is a name, like the key of a setting.
+    KeyColumn,
+    /// The name `key` elsewhere, or in a table whose name mentions a secret. Its value is a secret if it
+    /// would be one for either of the weaker kinds.
     Key,
     /// A name that is also used for counters and labels, such as `token` or `provider_key`.
     Token,
@@ -64,8 +67,8 @@ impl Kind {
         (is_mentioned && !is_attribute).then_some(Kind::Mention)
     }
 
-    /// Returns the kind of secret that an environment variable or an option holds. There, `key` can also be
-    /// a secret that a person has made up, as in `--key my-signing-key-2026`.
+    /// Returns the kind of secret that an environment variable or an option holds. There, `key` only
+    /// mentions a secret, as in `--key my-signing-key-2026`.
     pub(super) fn of_option(name: &str) -> Option<Kind> {
         match Kind::of(name)? {
             Kind::Key => Some(Kind::Mention),
@@ -83,7 +86,10 @@ impl Kind {
     /// hold what its table is named after. `table` is empty if it is unknown.
     pub(super) fn of_column(table: &str, column: &str) -> Option<Kind> {
         if is_generic(column) {
-            Kind::of(table).max(Kind::of(column))
+            match (Kind::of(table), Kind::of(column)) {
+                (None, Some(Kind::Key)) => Some(Kind::KeyColumn),
+                (of_table, of_column) => of_table.max(of_column),
+            }
         } else if column.eq_ignore_ascii_case("id") {
             // The ID of a session is its cookie.
             Kind::of(table).map(|_| Kind::Mention)
@@ -96,7 +102,7 @@ impl Kind {
     /// before it.
     pub(super) fn of_setting(column: &str, previous_cell: &str) -> Option<Kind> {
         let is_setting = is_generic(column) && !previous_cell.contains(' ');
-        is_setting.then(|| Kind::of(previous_cell)).flatten()
+        is_setting.then(|| Kind::of_column(previous_cell, column))?
     }
 
     /// Returns the kind that the last words of a name stand for.
@@ -138,9 +144,10 @@ impl Kind {
         match self {
             Kind::Credential => !is_number || value.len() > 6,
             // A fencing token can be a time in milliseconds.
-            Kind::Token | Kind::Key if is_number => value.len() > 13,
+            Kind::Token | Kind::KeyColumn if is_number => value.len() > 13,
             Kind::Token => value.len() >= 8 && !is_label(value),
-            Kind::Key => is_uuid(value) || is_random(value),
+            Kind::Key => Kind::KeyColumn.admits(value) || Kind::Mention.admits(value),
+            Kind::KeyColumn => is_uuid(value) || is_random(value),
             Kind::Mention => value.len() >= 16 && is_generated(value) && !is_uuid(value),
         }
     }

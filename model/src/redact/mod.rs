@@ -231,7 +231,7 @@ impl Secrets {
                 return;
             }
             // A key with a space is a phrase, such as the key of a translation.
-            let may_have_scheme = kind.is_some_and(|kind| kind != Kind::Key);
+            let may_have_scheme = kind.is_some_and(|kind| kind != Kind::KeyColumn);
             if may_have_scheme && let Some((scheme, credential)) = value.split_once(' ') {
                 self.add_credential(scheme, credential, tag);
             }

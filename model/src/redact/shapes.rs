@@ -185,7 +185,12 @@ fn named_value(text: &str, at: usize) -> Option<(Kind, Range<usize>)> {
     if is_identifier || rest.starts_with('{') {
         return None;
     }
-    let kind = Kind::of(name)?;
+    let is_sql = !is_colon && (closing == ")" || rest.starts_with('\''));
+    let kind = if is_sql {
+        Kind::of_column("", name)?
+    } else {
+        Kind::of(name)?
+    };
     if let Some(value) = quoted_value(text, value_start) {
         return Some((kind, value));
     }

@@ -369,10 +369,21 @@ fn a_key_that_is_a_name_stays_readable() {
         "PROJ-1234",
         "Welcome message-of-the-day",
     ] {
-        for mut secrets in with_key("setting", key) {
-            secrets.add_request(&format!("/?key={key}"), &format!(r#"{{"key": "{key}"}}"#));
+        for secrets in with_key("setting", key) {
             check(&secrets, &format!("WHERE key = '{key}'"));
         }
+    }
+}
+
+#[test]
+fn a_chosen_key_is_masked_in_a_request_and_in_a_table_of_secrets() {
+    let key = "my-secret2026-signing-key";
+    let mut all: [Secrets; 3] = Default::default();
+    all[0].add_request(&format!("/?key={key}"), "");
+    all[1].add_request("/", &format!(r#"{{"key": "{key}"}}"#));
+    all[2].add_table_row("secret_store", &["key"], &[Value::text(key)]);
+    for secrets in all {
+        assert!(is_mask(&secrets.mask(key)));
     }
 }
 
