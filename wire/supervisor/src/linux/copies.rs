@@ -10,18 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use nix::errno::Errno;
+use nix::fcntl::OFlag;
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use super::layout::is_writable;
 use super::listeners::numbered_entries;
 use super::lock;
-use super::view::Tree;
+use super::view::{Tree, descriptor_path};
 
 /// The number of symbolic links that Linux follows in one path.
 const LINKS_MAX: usize = 40;
@@ -154,18 +155,31 @@ impl Copies {
         if path.ancestors().any(|each| private.contains(each)) {
             return Ok(());
         }
-        // No ancestor is private, so no program can have put a symbolic link on the way to the copy.
-        let copy = self.in_store(path);
-        fs::create_dir_all(copy.parent().unwrap_or(self.store()))?;
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+            return Err(io::ErrorKind::InvalidInput.into());
+        };
+        let parent = self.create_directory(parent)?;
+        let copy = descriptor_path(&parent).join(name);
         match path.symlink_metadata() {
-            Ok(original) => {
-                copy_file(path, &original, &copy).inspect_err(|_| drop(fs::remove_file(&copy)))?
-            }
+            Ok(original) => copy_file(path, &original, &copy)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
         private.insert(path.to_owned());
         Ok(())
+    }
+
+    /// Opens the directory of the store for a visible path, after creating it and its parents if necessary.
+    ///
+    /// # Errors
+    /// Fails at a symbolic link, which a program in another view can have put into the store.
+    fn create_directory(&self, path: &Path) -> io::Result<File> {
+        if let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
+            let parent = self.create_directory(parent)?;
+            fs::create_dir_all(descriptor_path(&parent).join(name))?;
+        }
+        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
+        self.tree.open_with(path, flags)
     }
 
     /// Returns whether the entries of a real directory may differ from those that a program is to see.
@@ -212,25 +226,39 @@ impl Copies {
     }
 }
 
-/// Copies a regular file, a symbolic link, or a directory without its entries.
+/// Copies a regular file, a symbolic link, or a directory without its entries. It does not follow a link at
+/// `to`, and leaves no incomplete copy of a regular file.
 fn copy_file(from: &Path, original: &Metadata, to: &Path) -> io::Result<()> {
     if original.is_symlink() {
         return symlink(fs::read_link(from)?, to);
     }
     if original.is_dir() {
         fs::create_dir_all(to)?;
+        let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
+        let copy = File::options()
+            .read(true)
+            .custom_flags(flags.bits())
+            .open(to)?;
+        copy_attributes(from, original, &copy)
     } else if original.is_file() {
-        io::copy(&mut File::open(from)?, &mut File::create_new(to)?)?;
+        let mut source = File::open(from)?;
+        let mut copy = File::create_new(to)?;
+        io::copy(&mut source, &mut copy)
+            .and_then(|_| copy_attributes(from, original, &copy))
+            .inspect_err(|_| drop(fs::remove_file(to)))
     } else {
-        return Err(io::ErrorKind::Unsupported.into());
+        Err(io::ErrorKind::Unsupported.into())
     }
-    File::open(to)?.set_modified(original.modified()?)?;
+}
+
+fn copy_attributes(from: &Path, original: &Metadata, copy: &File) -> io::Result<()> {
+    copy.set_modified(original.modified()?)?;
     let mut mode = original.mode() & 0o777;
     // Only root can give a file away. Another user owns the copy, and needs the same access to it.
-    if lchown(to, Some(original.uid()), Some(original.gid())).is_err() && is_writable(from) {
+    if fchown(copy, Some(original.uid()), Some(original.gid())).is_err() && is_writable(from) {
         mode |= 0o600;
     }
-    fs::set_permissions(to, Permissions::from_mode(mode))
+    copy.set_permissions(Permissions::from_mode(mode))
 }
 
 /// Copies everything below a directory, except for pipes and sockets, whose other ends are gone.
@@ -248,4 +276,25 @@ fn copy_entries(from: &Path, to: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_in_the_store_does_not_lead_to_a_real_file() {
+        let directory = TempDir::new().unwrap();
+        let real = directory.path().canonicalize().unwrap();
+        let file = real.join("file");
+        fs::write(&file, "real").unwrap();
+        let copies = Copies::create(&real, None).unwrap();
+        let link = copies.in_store(&real);
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        symlink(&real, link).unwrap();
+
+        assert!(copies.make_private(&file).is_err());
+        assert!(copies.make_private(&real).is_err());
+        assert_eq!(fs::read_to_string(file).unwrap(), "real");
+    }
 }
