@@ -98,6 +98,8 @@ fn without_user_namespaces_a_denied_change_is_named() {
         &[&denied, "seccomp=unconfined"],
     );
     assert_reports(&check(format!("touch {path} && {worker}")), 3, &[&denied]);
+    let indirect = format!("exec 8</; ({worker}); chmod 700 /dev/fd/8{path}; true");
+    assert_reports(&check(indirect), 3, &[&denied]);
     // A program that starts without that change is checked.
     assert_reports(&check(format!("touch {path}; {worker}")), 0, &[&denied]);
     assert_reports(&check(format!("mktemp -d && {worker}")), 0, &[" holds "]);

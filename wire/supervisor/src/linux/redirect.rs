@@ -178,9 +178,13 @@ impl State {
             .find(|ending| given.as_os_str().as_bytes().ends_with(ending.as_bytes()));
         let enters_link = ending.is_some() && matches!(intent, Intent::Read | Intent::Write { .. });
         let resolved = copies.resolve(call.tid, &absolute, follows_link || enters_link);
+        // The checks of a change cannot follow a link such as `/dev/fd/3`, so they need the resolved path.
+        let is_indirect_write =
+            matches!(intent, Intent::Write { .. }) && resolved.path.as_ref() != Ok(&absolute);
+        let must_replace = resolved.is_diverted || is_indirect_write;
         let path = match resolved.path {
             Ok(path) => path,
-            Err(error) if resolved.is_diverted => return Err(error),
+            Err(error) if must_replace => return Err(error),
             Err(_) => return Ok(None),
         };
         let is_real = !copies.is_private(&path) && !view.owns(&path);
@@ -195,7 +199,7 @@ impl State {
             }
             _ => copies.location(&path),
         };
-        if location == path && !resolved.is_diverted {
+        if location == path && !must_replace {
             return Ok(None);
         }
         let mut bytes = location.into_os_string().into_vec();
