@@ -260,6 +260,11 @@ impl Change {
 
     /// Lets the view save the files that it affects.
     fn save_originals(&self, view: &View) {
+        // `O_TMPFILE` names a directory, but changes none of its entries.
+        let is_unnamed = |flags: i32| flags & libc::O_TMPFILE == libc::O_TMPFILE;
+        if self.flags.is_some_and(is_unnamed) {
+            return;
+        }
         let appends = |flags: i32| flags & (libc::O_APPEND | libc::O_TRUNC) == libc::O_APPEND;
         let modification = match (&self.destination, self.flags) {
             (Some(_), _) => Modification::Move,
