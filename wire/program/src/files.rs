@@ -245,7 +245,7 @@ impl PrivateView {
         }
         let mut variables =
             Vec::from_iter(bytecode.map(|path| ("PYTHONPYCACHEPREFIX", path.into())));
-        if !view.copies(&std::env::temp_dir()) {
+        if !view.overlay_covers(&std::env::temp_dir()) {
             let temporary = directory.path().join("tmp");
             fs::create_dir(&temporary)?;
             variables.push(("TMPDIR", temporary.into()));

@@ -38,7 +38,7 @@ impl View {
         match self.0 {}
     }
 
-    pub fn copies(&self, _: &Path) -> bool {
+    pub fn overlay_covers(&self, _: &Path) -> bool {
         match self.0 {}
     }
 

@@ -283,7 +283,7 @@ impl Change {
         let is_writable = |path: &Path| {
             view.owns(path)
                 || view.is_in_store(path)
-                || path.parent().is_some_and(|p| view.copies(p))
+                || path.parent().is_some_and(|p| view.overlay_covers(p))
         };
         let destination = self.destination.as_deref();
         destination

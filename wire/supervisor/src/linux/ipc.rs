@@ -75,7 +75,7 @@ impl State {
 
     /// Answers one of the calls in [`IPC`].
     pub(super) fn check_ipc(&mut self) -> nix::Result<Answer> {
-        // A view with copies of the files also has an IPC namespace of its own.
+        // A view with an overlay also has an IPC namespace of its own.
         let view = self.config.view.as_ref();
         if view.is_none_or(|view| view.has_overlay()) {
             return Ok(Answer::Proceed);

@@ -306,7 +306,7 @@ impl State {
         {
             return Access::Internal;
         }
-        // In a view with copies of the files, a socket's file is a copy that nobody listens on.
+        // In a view with an overlay, a socket's file is a copy that nobody listens on.
         let real_path = match (address, &self.config.view) {
             (Address::Path(path), Some(view)) if view.has_overlay() => {
                 let path = absolute_path(call.tid, libc::AT_FDCWD, path);

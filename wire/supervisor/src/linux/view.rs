@@ -207,7 +207,7 @@ impl View {
     }
 
     /// Returns whether an overlay covers this directory.
-    pub fn copies(&self, directory: &Path) -> bool {
+    pub fn overlay_covers(&self, directory: &Path) -> bool {
         let directory = fs::canonicalize(directory);
         let overlay = self.overlay();
         directory.is_ok_and(|directory| overlay.is_some_and(|overlay| overlay.covers(&directory)))
@@ -294,10 +294,10 @@ impl View {
     /// through the descriptor stay in the view.
     ///
     /// # Errors
-    /// Fails unless the view [copies](Self::copies) the directory.
+    /// Fails unless an [overlay covers](Self::overlay_covers) the directory.
     pub fn create_directory(&self, path: &Path) -> io::Result<File> {
         let real = path.ancestors().find(|ancestor| ancestor.exists());
-        if !real.is_some_and(|real| self.copies(real)) {
+        if !real.is_some_and(|real| self.overlay_covers(real)) {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
         let open = || self.open_with(path, OFlag::O_PATH | OFlag::O_DIRECTORY);
