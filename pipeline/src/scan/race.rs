@@ -336,6 +336,7 @@ impl<'a> Racer<'a> {
             Err(Reason::Failed(failure.to_string()))
         });
         let ending = match (ending, denial) {
+            (failed @ Err(Reason::Failed(_)), _) => failed,
             (Ok(Verdict::Incomplete(_)) | Err(_), Some(denial)) => Err(super::reason_for(&denial)),
             (ending, _) => ending,
         };
