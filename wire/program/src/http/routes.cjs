@@ -48,16 +48,21 @@ function namedValues(parameters) {
 
 // Calls `listener` with each value that is assigned to a property. A new property is hidden until the first one.
 function onAssignment(object, name, listener) {
-  let current = object[name]
+  let isOwn = Object.prototype.hasOwnProperty.call(object, name)
+  let current = isOwn ? object[name] : undefined
   Object.defineProperty(object, name, {
     configurable: true,
-    get: () => current,
+    get() {
+      // Express replaces the prototype of a request after this property has been defined.
+      return isOwn ? current : Reflect.get(Object.getPrototypeOf(object) ?? {}, name, this)
+    },
     set(value) {
       // An assignment to an object that inherits from this one must not change this one.
       if (this !== object && Object.prototype.isPrototypeOf.call(object, this)) {
         Reflect.defineProperty(this, name, { value, configurable: true, enumerable: true, writable: true })
         return
       }
+      isOwn = true
       current = value
       Reflect.defineProperty(object, name, { enumerable: true })
       attempt(listener, value)
