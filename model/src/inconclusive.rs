@@ -172,6 +172,8 @@ pub enum VacuousReason {
     NoSerialEnd(String),
     /// The processes sent writes, and none of them ever matched a row.
     NoRowWritten,
+    /// The search would hold, but the property with this name counts an event that occurred in no run.
+    NoEvent(String),
 }
 
 impl fmt::Display for VacuousReason {
@@ -186,6 +188,13 @@ impl fmt::Display for VacuousReason {
                 return write!(
                     f,
                     "`{name}` does not exit, so there is no outcome to compare"
+                );
+            }
+            VacuousReason::NoEvent(name) => {
+                return write!(
+                    f,
+                    "`{name}` was never exercised: its event never occurred; if it must not occur, \
+                     use `--never-reports` or `at_most = 0`"
                 );
             }
             VacuousReason::NoRowWritten => "no write ever matched a row",

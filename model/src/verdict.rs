@@ -267,6 +267,14 @@ impl From<Violation> for Verdict {
 }
 
 impl Verdict {
+    /// Returns whether the search holds, or would hold if each event that a property counts had occurred.
+    pub fn holds_or_lacks_event(&self) -> bool {
+        matches!(
+            self,
+            Verdict::Holds | Verdict::Vacuous(VacuousReason::NoEvent(_))
+        )
+    }
+
     /// Returns the counterexample of `violated` or `review`.
     pub fn violation(&self) -> Option<&Violation> {
         match self {

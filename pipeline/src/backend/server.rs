@@ -132,7 +132,7 @@ impl<'a> Server<'a> {
     /// Adds to a result what the search has left out, which keeps it from passing.
     fn qualify(&self, found: &mut Exploration, inner_race: Option<String>) {
         let mut left_out = self.searched.left_out.clone();
-        let has_passed = found.verdict_without_violations() == Verdict::Holds;
+        let has_passed = found.verdict_without_violations().holds_or_lacks_event();
         if let Some(race) = inner_race.filter(|_| has_passed && self.wants_preemptions()) {
             // Whoever asks for a server gets its weaker verdict, but the simulator would preempt.
             match self.searched.note {
@@ -156,7 +156,7 @@ impl<'a> Server<'a> {
             ))
         };
         match found.verdict {
-            Verdict::Holds => found.verdict = partial("violation"),
+            _ if found.verdict.holds_or_lacks_event() => found.verdict = partial("violation"),
             Verdict::Violated(_) | Verdict::Review(_) if has_passed => {
                 found.remainder = partial("other violation").into()
             }

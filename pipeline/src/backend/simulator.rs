@@ -181,17 +181,19 @@ impl Backend for Simulator<'_> {
         let violations = found.take_violations();
         match found.verdict {
             Verdict::Holds
-            | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten) => {
-                match departure {
-                    Some((Departure::NoWrite, reason)) if violations.is_empty() => {
-                        return Ok(self.give_up(reason));
-                    }
-                    Some((_, reason)) => {
-                        found.verdict = Verdict::Incomplete(IncompleteReason::Program(reason));
-                    }
-                    None => {}
+            | Verdict::Vacuous(
+                VacuousReason::NoContention
+                | VacuousReason::NoRowWritten
+                | VacuousReason::NoEvent(_),
+            ) => match departure {
+                Some((Departure::NoWrite, reason)) if violations.is_empty() => {
+                    return Ok(self.give_up(reason));
                 }
-            }
+                Some((_, reason)) => {
+                    found.verdict = Verdict::Incomplete(IncompleteReason::Program(reason));
+                }
+                None => {}
+            },
             _ => {}
         }
         found.add_violations(violations);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::rewrite::{Rewrite, Rewriter};
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::{DbError, Dialect, ErrorClass, Guarantee, Outcome, Value};
@@ -226,8 +227,13 @@ impl<'t> Trier<'t> {
             return Err(Rejection::Violated(Box::new(violation.clone())));
         }
         match found.verdict {
-            Verdict::Holds if self.has_enough_delays(&found) => {}
-            Verdict::Holds | Verdict::Incomplete(_) => return Err(Rejection::CutShort),
+            // An event that only the race has caused disappears with it.
+            Verdict::Holds | Verdict::Vacuous(VacuousReason::NoEvent(_)) => {
+                if !self.has_enough_delays(&found) {
+                    return Err(Rejection::CutShort);
+                }
+            }
+            Verdict::Incomplete(_) => return Err(Rejection::CutShort),
             _ => return Err(Rejection::Harmful),
         }
         let serial = self.serial_outcomes(trials, Some(candidate));

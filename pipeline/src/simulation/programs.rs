@@ -127,12 +127,12 @@ fn search_with_seeds(
                 }
             }
             exploration.counts.program_runs = seeds.runs();
-            if exploration.verdict == Verdict::Holds && seeds.is_comparison_unfinished() {
+            if exploration.verdict.holds_or_lacks_event() && seeds.is_comparison_unfinished() {
                 exploration.verdict = Verdict::stopped(
                     "stopped before the programs had been tried with other random seeds",
                 );
             }
-            if exploration.verdict == Verdict::Holds
+            if exploration.verdict.holds_or_lacks_event()
                 && options.may_cross_check
                 && cross_check_obstacle(case, &exploration.scope).is_none()
             {

@@ -235,10 +235,7 @@ impl Case {
         let mut properties = self.properties.iter().enumerate();
         let (_, property) =
             properties.find(|(at, property)| property.counts_events() && !has_occurred(*at))?;
-        Some(VacuousReason::NotExercised(format!(
-            "`{}` was never exercised: its event never occurred",
-            property.name
-        )))
+        Some(VacuousReason::NoEvent(property.name.to_string()))
     }
 
     /// Returns whether it has programs that run their own SQLite, which no simulator can replace.

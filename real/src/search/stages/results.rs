@@ -120,7 +120,11 @@ impl<'a> StageResults<'a> {
         let is_about_all_orders = matches!(
             verdict,
             Verdict::Holds
-                | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten)
+                | Verdict::Vacuous(
+                    VacuousReason::NoContention
+                        | VacuousReason::NoRowWritten
+                        | VacuousReason::NoEvent(_)
+                )
         );
         Ok(if is_about_all_orders && has_unreproduced {
             Verdict::stopped("an order had a wrong outcome, but not when it was repeated")
@@ -145,8 +149,10 @@ impl<'a> StageResults<'a> {
         let mut exploration = Exploration::new(self.verdict(result)?, scope);
         exploration.counts = self.search.counts.clone();
         let found = Vec::from_iter(self.findings.violations().cloned());
+        // The trial of a fix passes without the event, and needs the same counts and notes.
+        let may_pass = exploration.verdict.holds_or_lacks_event();
         // The case also passes if its author accepts the findings that are for review.
-        if exploration.verdict == Verdict::Holds && found.iter().all(Violation::is_for_review) {
+        if may_pass && found.iter().all(Violation::is_for_review) {
             exploration.counts.orders = Some(self.search.unfolding.order_count());
             let remarks = self.serial.oracle.iter().flat_map(Oracle::blind_spots);
             let remarks = remarks.chain(case.autocommit_note());

@@ -385,7 +385,7 @@ fn transactions_that_are_not_scheduled_never_pass(journal: &str) {
         journal,
         misspelled,
         &[&format!("{writer} | report sent"), writer],
-        &["Vacuous", "never exercised"],
+        &["Vacuous", "NoEvent"],
     );
     let second = "UPDATE t SET n = 1 | open $path.other | PRAGMA user_version";
     expect(

@@ -477,7 +477,7 @@ fn a_property_whose_event_never_occurs_makes_the_search_vacuous() {
     let mut runner = with_properties(twice(ATOMIC_UPDATE), once);
     assert!(matches!(
         runner.check().verdict,
-        Verdict::Vacuous(VacuousReason::NotExercised(_))
+        Verdict::Vacuous(VacuousReason::NoEvent(_))
     ));
     runner.edit = |run, _| run.activity.exercised.extend([0]);
     assert_eq!(runner.check().verdict, Verdict::Holds);
