@@ -105,6 +105,8 @@ def test_the_fixed_application_is_silent(scan):
 def test_a_baseline_survives_unrelated_lines_and_another_database(scan, postgres):  # noqa: F811
     result, _ = scan("test_buy", POSTGRES_HOST=postgres.query["host"])
     assert result.returncode == 1
+    # The saved report is found from any directory of the repository.
+    (scan.project / ".git").mkdir()
     subprocess.run([find_binary(), "accept"], cwd=scan.project / "shop", check=True)
     views = scan.project / "shop/urls.py"
     views.write_text("\n\n" + views.read_text())

@@ -49,7 +49,8 @@ def manage(scan):
 
 @pytest.mark.long
 def test_a_custom_runner_and_a_replica(manage, real_server):
-    result, routes, _ = manage("club.tests.Points.test_earn", "club.tests.Replica")
+    tests = ["club.tests.Points.test_earn", "club.tests.Replica"]
+    result, routes, _ = manage(*tests, "--rowlock-verbose")
     assert routes == {"/earn", "/earn/replica"}
     assert "python -m rowlock.scan manage.py test" in result.stdout
     assert result.stderr.count("UserWarning") == 1
