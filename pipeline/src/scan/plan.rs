@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::ScanOptions;
 use super::capture::{Captured, Origin, Test};
 use super::rival;
-use super::shape::{Shape, Usage, Vocabulary, outline};
+use super::shape::{Usage, Vocabulary, outline};
 use super::spec::{ProbeSpec, RaceSpec};
 use crate::shard::Shard;
 use pairs::Pairs;
@@ -41,8 +41,6 @@ pub(super) struct Planner<'a> {
     last_vocabulary: Arc<Vocabulary>,
     /// Whether a request has succeeded, for the endpoint of each action.
     successes: BTreeMap<String, bool>,
-    /// The routes of the pages that have made each write.
-    page_writes: BTreeMap<Shape, BTreeSet<String>>,
     pairs: Pairs,
 }
 
@@ -140,7 +138,6 @@ impl<'a> Planner<'a> {
             vocabularies: BTreeMap::new(),
             last_vocabulary: Arc::new(Vocabulary::of_tables(&[], &[])),
             successes: BTreeMap::new(),
-            page_writes: BTreeMap::new(),
             pairs: Pairs::new(options),
         }
     }
@@ -151,7 +148,7 @@ impl<'a> Planner<'a> {
         let mut distinct = self.distinct.clone();
         let mut races = Vec::new();
         for (test, request) in self.unrepeatable.values() {
-            let usage = Usage::of(&request.statements, self.vocabulary(request), |_| false);
+            let usage = Usage::of(&request.statements, self.vocabulary(request));
             let identity = identity(request, &usage);
             if let Err(reason) = &request.replay
                 && distinct.insert((identity.clone(), request.is_call()))
@@ -225,19 +222,8 @@ impl<'a> Planner<'a> {
             let vocabulary = Arc::clone(&self.last_vocabulary);
             self.vocabularies.insert(request.endpoint(), vocabulary);
         }
-        let known = self.vocabulary(&request);
-        // A write that several pages make, such as the time of the last visit, is no reason for a pair.
-        let is_bookkeeping =
-            |shape: &Shape| self.page_writes.get(shape).is_some_and(|r| r.len() > 1);
-        let usage = Usage::of(&request.statements, known, is_bookkeeping);
-        let candidate = Candidate { request, usage };
-        if candidate.is_page() {
-            for shape in &candidate.usage.writes {
-                let routes = self.page_writes.entry(shape.clone()).or_default();
-                routes.insert(candidate.request.route.clone());
-            }
-        }
-        candidate
+        let usage = Usage::of(&request.statements, self.vocabulary(&request));
+        Candidate { request, usage }
     }
 
     /// `values` are those that the requests of the test have carried so far.
@@ -298,7 +284,8 @@ pub(super) mod tests {
     const LOOK: &str = "SELECT * FROM seat";
 
     pub(crate) fn state(rows: &str) -> Arc<State> {
-        let vocabulary = Vocabulary::of_tables(&["seat", "note"], &["owner"]);
+        let vocabulary = Vocabulary::of_tables(&["seat", "note"], &["owner", "seen"]);
+        let vocabulary = vocabulary.with_timestamp("seat", "seen");
         Arc::new(State {
             database: Dialect::Postgres,
             schema: "".into(),
@@ -394,16 +381,19 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_write_that_several_pages_make_pairs_nothing() {
+    fn a_page_is_not_paired_for_a_timestamp_that_both_requests_set() {
         let options = ScanOptions::default();
-        let mut planner = Planner::new(&options);
-        let pages = [("GET", "/a", BUY), ("GET", "/b", BUY)];
-        assert_eq!(
-            plan(&mut planner, test(&pages)),
-            ["GET /a [0]", "GET /b [0]"]
-        );
-        let requests = [("GET", "/a", BUY), ("POST", "/c", BUY)];
-        assert_eq!(plan(&mut planner, test(&requests)), ["POST /c [0]"]);
+        let visit = "UPDATE seat SET seen = now()";
+        let both = format!("{visit}; {BUY}");
+        for (page, action, is_paired) in [
+            (visit, &*both, false),
+            (visit, BUY, true),
+            (&both, &both, true),
+        ] {
+            let requests = [("GET", "/a", page), ("POST", "/b", action)];
+            let planned = plan(&mut Planner::new(&options), test(&requests));
+            assert_eq!(planned.len() > 2, is_paired, "{page} with {action}");
+        }
     }
 
     #[test]
@@ -474,23 +464,50 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn there_are_no_more_pairs_from_different_tests_than_requests() {
-        for (is_thorough, expected) in [(false, 5), (true, 10)] {
-            let options = ScanOptions {
-                is_thorough,
-                ..ScanOptions::default()
-            };
+    fn other_tests_do_not_change_which_pairs_are_raced() {
+        let options = ScanOptions::default();
+        let routes = ["/a", "/b", "/c", "/d", "/e"];
+        for unrelated in [0, 1, 20] {
             let mut planner = Planner::new(&options);
-            let routes = ["/a", "/b", "/c", "/d", "/e"];
-            let specs = routes.map(|route| planner.plan(test(&[("POST", route, BUY)])).len());
-            assert_eq!(specs.iter().sum::<usize>(), routes.len() + expected);
-            let notes = planner.report(&[]).notes.concat();
-            assert_eq!(
-                notes.contains("save time: 5 pairs"),
-                !is_thorough,
-                "{notes}"
-            );
+            let mut pairs = 0;
+            for route in routes {
+                pairs += planner.plan(test(&[("POST", route, BUY)])).len() - 1;
+                for number in 0..unrelated {
+                    let route = format!("{route}/{number}");
+                    let log = test(&[("POST", &route, "INSERT INTO note VALUES (1)")]);
+                    assert_eq!(planner.plan(log).len(), 1);
+                }
+            }
+            assert_eq!(pairs, 10);
         }
+    }
+
+    #[test]
+    fn pages_that_make_the_same_write_do_not_keep_two_actions_apart() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let pages = [("GET", "/a", BUY), ("GET", "/b", BUY)];
+        assert_eq!(
+            plan(&mut planner, test(&pages)),
+            ["GET /a [0]", "GET /b [0]"]
+        );
+        let actions = [("POST", "/c", BUY), ("POST", "/d", BUY)];
+        assert!(plan(&mut planner, test(&actions)).contains(&"POST /c, POST /d [0, 1]".to_owned()));
+    }
+
+    #[test]
+    fn the_report_says_if_there_are_too_many_requests_to_keep() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        for number in 0..=pairs::KEPT_MAX {
+            planner.plan(test(&[(
+                "POST",
+                &format!("/{number}"),
+                "INSERT INTO note VALUES (1)",
+            )]));
+        }
+        let notes = planner.report(&[]).notes.concat();
+        assert!(notes.contains("later tests: 1 request,"), "{notes}");
     }
 
     #[test]

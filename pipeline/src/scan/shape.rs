@@ -18,6 +18,8 @@ pub(super) struct Vocabulary {
     /// Each table, with those of its columns that are compared.
     tables: BTreeMap<String, BTreeSet<String>>,
     columns: BTreeSet<String>,
+    /// Each table, with its columns that hold a date and a time.
+    timestamps: BTreeMap<String, BTreeSet<String>>,
     routines: BTreeSet<String>,
 }
 
@@ -29,8 +31,13 @@ impl Vocabulary {
             let compared = compared.iter().map(|column| column.to_lowercase());
             (table.name().to_lowercase(), compared.collect())
         };
+        let timestamps = |table: &CatalogTable| {
+            let columns = table.timestamp_columns().map(str::to_lowercase);
+            (table.name().to_lowercase(), columns.collect())
+        };
         Vocabulary {
             dialect: catalog.dialect(),
+            timestamps: tables().map(timestamps).collect(),
             tables: tables().map(entry).collect(),
             columns: tables()
                 .flat_map(|table| table.columns())
@@ -58,6 +65,14 @@ impl Vocabulary {
         self
     }
 
+    /// Declares a column of a table as a timestamp.
+    #[cfg(test)]
+    pub(super) fn with_timestamp(mut self, table: &str, column: &str) -> Vocabulary {
+        let columns = self.timestamps.entry(table.to_owned()).or_default();
+        columns.insert(column.to_owned());
+        self
+    }
+
     /// Returns a vocabulary without routines, in which all tables have the same columns.
     pub(super) fn of_tables(tables: &[&str], columns: &[&str]) -> Vocabulary {
         let columns = BTreeSet::from_iter(columns.iter().map(|&column| column.to_owned()));
@@ -65,6 +80,7 @@ impl Vocabulary {
             dialect: Dialect::Postgres,
             tables: BTreeMap::from_iter(tables.iter().map(|&t| (t.to_owned(), columns.clone()))),
             columns,
+            timestamps: BTreeMap::new(),
             routines: BTreeSet::new(),
         }
     }
@@ -123,30 +139,48 @@ pub(super) struct Usage {
     pub(super) checks: BTreeSet<Shape>,
     /// The tables that it has read or written.
     pub(super) touched: BTreeSet<String>,
+    /// Those of them in which it looks for rows, to read or to change them. A plain `INSERT` does not.
+    searched: BTreeSet<String>,
+    /// Its writes to the tables in `written`.
+    changes: BTreeSet<TableWrite>,
 }
 
-/// Returns whether a write is an `UPDATE` that sets none of the `compared` columns.
-fn sets_only_ignored(
+/// A write to one table.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct TableWrite {
+    table: String,
+    /// The columns that it sets, if it is an `UPDATE` that sets nothing but timestamps.
+    timestamps: Option<BTreeSet<String>>,
+}
+
+/// Returns those of the `compared` columns that the `SET` clause names, if the write is an `UPDATE`.
+fn updated_columns(
     statement: &Statement<'_>,
     write: &Write,
     compared: &BTreeSet<String>,
-) -> bool {
+) -> Option<BTreeSet<String>> {
     let rest = statement.tokens()[write.position..].iter();
     let clause = rest.skip_while(|token| !token.is("set"));
-    let mut names = clause
+    let names = clause
         .take_while(|token| !token.is("where"))
-        .filter_map(Token::name);
-    write.verb == Verb::Update && !names.any(|name| compared.contains(&name.to_lowercase()))
+        .filter_map(Token::name)
+        .map(str::to_lowercase);
+    (write.verb == Verb::Update).then(|| names.filter(|name| compared.contains(name)).collect())
+}
+
+/// Returns whether a statement adds rows without looking at any: it is an `INSERT` that has neither a
+/// query nor a rule for duplicate keys.
+fn is_plain_insert(statement: &Statement<'_>) -> bool {
+    const SEARCHES: [&str; 4] = ["select", "table", "conflict", "duplicate"];
+    statement.is_phrase(0, &["insert", "into"])
+        && !(0..statement.tokens().len()).any(|at| statement.is(at, &SEARCHES))
 }
 
 impl Usage {
-    /// `is_bookkeeping` selects the writes that do not count for [`written`](Self::written).
-    pub(super) fn of(
-        statements: &[String],
-        known: &Vocabulary,
-        is_bookkeeping: impl Fn(&Shape) -> bool,
-    ) -> Usage {
+    pub(super) fn of(statements: &[String], known: &Vocabulary) -> Usage {
         let mut usage = Usage::default();
+        // A trigger, a view or a function can search a table that no statement names.
+        let mut has_hidden_reads = !known.routines.is_empty();
         let batches = statements
             .iter()
             .map(|sql| Statement::batch(sql, known.dialect));
@@ -156,28 +190,32 @@ impl Usage {
             let is_table = |name: &&String| known.tables.contains_key(*name);
             let routines = names().filter(|name| known.routines.contains(*name));
             let mut shape = Shape::from_iter(routines.cloned());
-            let mut written = Vec::new();
             // A routine or a view can write anywhere.
             if !shape.is_empty() {
-                written.extend(known.tables.keys());
+                usage.add_all_tables(known);
             }
             for write in statement.writes() {
                 shape.insert(write.verb.keyword().to_lowercase());
                 let exact = known.tables.get_key_value(&write.table.name);
                 let mut tables = known.tables.iter();
                 match exact.or_else(|| tables.find(|(name, _)| write.table.matches(name))) {
-                    Some((_, compared)) if sets_only_ignored(&statement, &write, compared) => {}
-                    Some((table, _)) => {
-                        written.push(table);
-                        usage.targets.insert(table.clone());
+                    Some((table, compared)) => {
+                        let updated = updated_columns(&statement, &write, compared);
+                        usage.add_target(table, updated, known);
                     }
                     None => {
                         shape.insert(write.table.name.to_lowercase());
-                        written.extend(known.tables.keys());
+                        usage.add_all_tables(known);
                     }
                 }
             }
             usage.touched.extend(names().filter(is_table).cloned());
+            let source = statement.table().map(|table| table.name.to_lowercase());
+            has_hidden_reads |=
+                statement.verb() == Verb::Select && !source.iter().any(|name| is_table(&name));
+            if !is_plain_insert(&statement) {
+                usage.searched.extend(names().filter(is_table).cloned());
+            }
             let is_known = |name: &&String| is_table(name) || known.columns.contains(*name);
             if shape.is_empty() {
                 // The rows that it finds matter, and not the columns that it returns.
@@ -188,25 +226,73 @@ impl Usage {
                 continue;
             }
             shape.extend(names().filter(is_known).cloned());
-            if !is_bookkeeping(&shape) {
-                usage.written.extend(written.into_iter().cloned());
-            }
             usage.writes.insert(shape);
         }
         usage
-            .written
-            .retain(|table| !known.tables[table].is_empty());
+            .changes
+            .retain(|write| !known.ignores_table(&write.table));
+        usage.written = usage
+            .changes
+            .iter()
+            .map(|write| write.table.clone())
+            .collect();
         usage.targets.retain(|table| usage.written.contains(table));
         usage
             .checks
             .retain(|query| !query.is_disjoint(&usage.written));
         usage.touched.extend(usage.written.iter().cloned());
+        if has_hidden_reads {
+            usage.searched.clone_from(&usage.touched);
+        }
         usage
     }
 
-    /// Returns whether it writes a table that the other request uses.
+    /// Adds a write to a table, unless it is an `UPDATE` without any [`updated_columns`].
+    fn add_target(&mut self, table: &str, updated: Option<BTreeSet<String>>, known: &Vocabulary) {
+        if updated.as_ref().is_some_and(BTreeSet::is_empty) {
+            return;
+        }
+        let timestamps = known.timestamps.get(table);
+        self.targets.insert(table.to_owned());
+        self.changes.insert(TableWrite {
+            table: table.to_owned(),
+            timestamps: updated.filter(|set| timestamps.is_some_and(|all| set.is_subset(all))),
+        });
+    }
+
+    /// Adds a statement that may read and write any table.
+    fn add_all_tables(&mut self, known: &Vocabulary) {
+        self.searched.extend(known.tables.keys().cloned());
+        self.changes
+            .extend(known.tables.keys().map(|table| TableWrite {
+                table: table.clone(),
+                timestamps: None,
+            }));
+    }
+
+    /// Returns the tables in which it may write rows that the other request reads or writes. The values
+    /// in the statements are unknown, so any search of a table may find any of its rows.
+    ///
+    /// Two requests that only insert into a table, such as a log, share none of its rows.
+    pub(super) fn affected_tables(&self, other: &Usage) -> BTreeSet<String> {
+        let is_shared = |table: &&String| {
+            other.searched.contains(*table)
+                || (self.searched.contains(*table) && other.written.contains(*table))
+        };
+        self.written.iter().filter(is_shared).cloned().collect()
+    }
+
+    /// Returns whether there are any [affected tables](Self::affected_tables).
     pub(super) fn affects(&self, other: &Usage) -> bool {
-        !self.written.is_disjoint(&other.touched)
+        !self.affected_tables(other).is_empty()
+    }
+
+    /// Returns whether it writes nothing but timestamps that the other request sets in the same way, as
+    /// a middleware does with the time of a user's last visit.
+    pub(super) fn only_repeats_timestamps_of(&self, other: &Usage) -> bool {
+        !self.changes.is_empty()
+            && self.changes.is_subset(&other.changes)
+            && self.changes.iter().all(|write| write.timestamps.is_some())
     }
 
     /// Returns whether one of its statements both inserts rows and names a table.
@@ -230,7 +316,7 @@ mod tests {
         let known = Vocabulary::of_tables(&["account", "entry"], &["id", "balance"]);
         let mut known = known.ignoring("session");
         known.routines.insert("settle".to_owned());
-        Usage::of(&[sql.to_owned()], &known, |_| false)
+        Usage::of(&[sql.to_owned()], &known)
     }
 
     #[test]
@@ -264,6 +350,24 @@ mod tests {
                 written,
                 "{sql}"
             );
+        }
+    }
+
+    #[test]
+    fn an_inserted_row_affects_only_a_request_that_searches_its_table() {
+        let known = Vocabulary::of_tables(&["account", "entry"], &["id", "balance"]);
+        let usage = |sql: &str| Usage::of(&[sql.to_owned()], &known);
+        let insert = usage("INSERT INTO entry (balance) VALUES (%s) RETURNING id");
+        assert!(!insert.affects(&insert));
+        for sql in [
+            "SELECT count(*) FROM entry",
+            "DELETE FROM entry",
+            "INSERT INTO entry VALUES (1) ON CONFLICT DO NOTHING",
+            "INSERT IGNORE INTO entry VALUES (1)",
+            "INSERT INTO account SELECT * FROM entry",
+            "SELECT * FROM some_view; INSERT INTO entry VALUES (1)",
+        ] {
+            assert!(insert.affects(&usage(sql)), "{sql}");
         }
     }
 

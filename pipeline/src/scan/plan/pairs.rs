@@ -1,7 +1,9 @@
 //! Selects the races between two different requests.
 //!
-//! Two requests race if one writes a table that the other uses, and there are rows from which both can
-//! start: those before either request if one test has sent both, and otherwise rows that both tests have had.
+//! Two requests race if one may write rows that the other reads or writes, and there are rows from which
+//! both can start: those before either request if one test has sent both, and otherwise rows that both tests
+//! have had. Requests to other routes have no part in that decision, so a new test does not change the races
+//! between old routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +28,13 @@ const WINDOW: usize = 8;
 /// same route. Such pairs differ in their arguments, as two transfers in opposite directions do.
 const PAIRS_OF_ONE_ROUTE: usize = 3;
 
-/// The number of requests that are kept for later tests, at most. Each may hold a paused process.
-const KEPT_MAX: usize = 32;
+/// The number of requests with one [`identity`] that are kept for later tests, at most. They differ in their
+/// rows or their settings.
+const KEPT_ALIKE_MAX: usize = 4;
+
+/// The number of all requests that are kept, at most. Each may hold a paused process, so this limits the
+/// memory of a scan. The report says if it was exceeded.
+pub(super) const KEPT_MAX: usize = 200;
 
 /// The endpoints of a pair. There is only one if both requests have the same.
 type Routes = BTreeSet<String>;
@@ -68,16 +75,12 @@ pub(super) struct Pairs {
     /// The [fingerprint](start::fingerprint) for each [exact one](State::fingerprint), since it takes
     /// a pass over all rows.
     fingerprints: BTreeMap<u64, u64>,
-    /// The identities of all requests that have been kept.
-    identities: BTreeSet<String>,
+    /// The number of requests that have been dropped because of [`KEPT_MAX`].
+    dropped: u64,
     /// The reads and writes of the latest such action on each route.
     actions: BTreeMap<String, Usage>,
     /// The number of races of each kind, in all shards.
     planned: BTreeMap<Routes, BTreeMap<Kind, usize>>,
-    /// The number of those whose requests come from separate tests.
-    across_tests: usize,
-    /// The pairs from separate tests that were left out to save time.
-    left_out: BTreeSet<(Routes, Kind)>,
 }
 
 impl Candidate {
@@ -95,9 +98,15 @@ impl Candidate {
         self.request.input == other.request.input && self.request.headers == other.request.headers
     }
 
-    /// Returns whether both write a common table that is compared.
+    /// Returns whether both write a table that is compared, and whose rows they may share.
     fn overlaps(&self, other: &Candidate) -> bool {
-        !self.usage.written.is_disjoint(&other.usage.written)
+        let affected = self.usage.affected_tables(&other.usage);
+        !affected.is_disjoint(&other.usage.written)
+    }
+
+    /// Returns whether it is a page that only notes the time of the visit, as the other request does too.
+    fn is_mere_visit(&self, other: &Candidate) -> bool {
+        self.is_page() && self.usage.only_repeats_timestamps_of(&other.usage)
     }
 
     /// Returns whether a race with another request is worth its time. Most pages read tables that some
@@ -110,18 +119,21 @@ impl Candidate {
             let is_refused = each.request.status >= 400 && !has_call;
             !each.is_page() && (!each.usage.written.is_empty() || is_refused)
         };
+        let is_browsing = (self.is_page() && other.is_page())
+            || self.is_mere_visit(other)
+            || other.is_mere_visit(self);
         (self.usage.affects(&other.usage) || other.usage.affects(&self.usage))
             && self.request.environment == other.request.environment
             && (is_thorough
                 || self.request.endpoint() == other.request.endpoint()
-                || self.overlaps(other) && !(self.is_page() && other.is_page())
+                || self.overlaps(other) && !is_browsing
                 || is_action(self) && is_action(other))
     }
 
     /// Describes its part in a race with another request.
     fn describe(&self, other: &Candidate) -> String {
         let is_refused = self.request.status >= 400;
-        let written = &self.usage.written & &other.usage.touched;
+        let written = self.usage.affected_tables(&other.usage);
         format!("{} {is_refused} {written:?}", self.request.endpoint())
     }
 
@@ -173,7 +185,6 @@ impl Pairs {
                 rows: *known.or_insert_with(|| start::fingerprint(&replay.state)),
                 candidate: Arc::clone(&candidate),
             };
-            self.identities.insert(latest.identity.clone());
             if !candidate.is_page() && !candidate.request.is_call() {
                 let usage = candidate.usage.clone();
                 self.actions.insert(candidate.request.endpoint(), usage);
@@ -193,6 +204,10 @@ impl Pairs {
                 (&old.identity, old.rows) != (&new.identity, new.rows)
                     || old.candidate.request.environment != new.candidate.request.environment
             });
+            let alike = (0..self.kept.len()).filter(|at| self.kept[*at].identity == new.identity);
+            if let Some(oldest) = alike.rev().nth(KEPT_ALIKE_MAX - 1) {
+                self.kept.remove(oldest);
+            }
             self.kept.push(new);
         }
         while self.kept.len() > KEPT_MAX {
@@ -201,6 +216,7 @@ impl Pairs {
                 later.any(|other| other.identity == self.kept[*at].identity)
             };
             let oldest = (0..self.kept.len()).find(is_repeated).unwrap_or(0);
+            self.dropped += 1;
             self.kept.remove(oldest);
         }
     }
@@ -252,8 +268,7 @@ impl Pairs {
         specs
     }
 
-    /// Returns the races of a request with those of earlier tests. Their number could grow with the square
-    /// of the routes, so a scan that is not thorough has at most one for each distinct request.
+    /// Returns the races of a request with those of earlier tests.
     fn with_other_tests(&mut self, latest: &Kept) -> Vec<RaceSpec> {
         let is_thorough = self.is_thorough;
         let second = &*latest.candidate;
@@ -263,14 +278,7 @@ impl Pairs {
                 && other.candidate.may_race(second, is_thorough)
         });
         let partners = partners.map(|other| (other.test.clone(), Arc::clone(&other.candidate)));
-        let mut partners = Vec::from_iter(partners);
-        // Most races need each request to invalidate a read of the other. One route has been raced
-        // against itself already.
-        partners.sort_by_key(|(_, first)| {
-            let is_mutual =
-                first.usage.affects(&second.usage) && second.usage.affects(&first.usage);
-            (!is_mutual, first.routes(second).len() == 1)
-        });
+        let partners = Vec::from_iter(partners);
         let mut specs = Vec::new();
         for (other, first) in &partners {
             let routes = first.routes(second);
@@ -283,13 +291,6 @@ impl Pairs {
             if !is_thorough && planned.is_some_and(|kinds| kinds.keys().any(is_alike)) {
                 continue;
             }
-            let key = (routes, (parts, Start::Shared));
-            if !is_thorough && self.across_tests >= self.identities.len() {
-                self.left_out.insert(key);
-                continue;
-            }
-            self.left_out.remove(&key);
-            self.across_tests += 1;
             let mut test = latest.test.clone();
             test.name = format!("{} and {}", other.name, test.name);
             let selector = other.selector.iter();
@@ -346,14 +347,14 @@ impl Pairs {
     /// Returns the remarks on the pairs that have not been raced. `unraced` has the tentative races that
     /// were skipped, each with its reason.
     pub(super) fn notes(&self, unraced: &[(Race, String)]) -> Vec<String> {
-        let left_out = (!self.left_out.is_empty()).then(|| {
+        let dropped = (self.dropped > 0).then(|| {
             format!(
-                "Left out to save time: {} from separate tests (see --thorough, or \
-                 --rowlock-thorough).",
-                pluralize(self.left_out.len() as u64, "pair")
+                "Not paired with later tests: {}, because a scan keeps at most {KEPT_MAX} in memory. \
+                 Scan fewer tests or routes at a time to race those pairs.",
+                pluralize(self.dropped, "request")
             )
         });
-        let notes = [self.apart(), left_out, self.failed(unraced)];
+        let notes = [self.apart(), dropped, self.failed(unraced)];
         notes.into_iter().flatten().collect()
     }
 
@@ -367,7 +368,6 @@ impl Pairs {
                 && ours.affects(theirs)
                 && theirs.affects(ours)
                 && !self.planned.contains_key(&routes())
-                && !self.left_out.iter().any(|(pair, _)| *pair == routes())
         });
         let ((a, _), (b, _)) = pairs.next()?;
         Some(format!(

@@ -336,7 +336,7 @@ impl<'a> Tracker<'a> {
             _ => self.read(live, &place),
         };
         watch.is_settled = rows.as_ref().ok().is_none_or(|state| {
-            let usage = Usage::of(&[sent.sql.to_string()], &state.vocabulary, |_| false);
+            let usage = Usage::of(&[sent.sql.to_string()], &state.vocabulary);
             !usage.touched.is_empty()
         });
         watch.before = Some((place, rows));

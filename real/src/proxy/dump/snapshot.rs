@@ -102,6 +102,16 @@ impl CatalogTable {
         self.columns.iter().map(|column| &*column[1])
     }
 
+    /// Returns those that hold a date with a time.
+    pub fn timestamp_columns(&self) -> impl Iterator<Item = &str> {
+        let is_timestamp = |column: &&Vec<String>| {
+            let name = column[2].split([' ', '(']).next();
+            matches!(name, Some("timestamp" | "datetime"))
+        };
+        let columns = self.columns.iter().filter(is_timestamp);
+        columns.map(|column| &*column[1])
+    }
+
     /// Returns those that `no race` compares, given the tables and columns that it is told to ignore.
     pub fn compared_columns(&self, ignore: &[String]) -> Vec<Arc<str>> {
         let table = Table {
