@@ -12,12 +12,15 @@ import contextlib
 import hashlib
 import pickle
 import re
+import sys
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
+from datetime import MAXYEAR
+from types import FrameType
 from typing import Any
 
 from django.conf import settings
-from django.core.cache.backends import locmem
+from django.core.cache.backends import db, locmem
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -29,6 +32,9 @@ _BIGINT = range(-(1 << 63), 1 << 63)
 # The store, the key, the pickled value and the time of expiry.
 Entry = tuple[str, str, bytes, float | None]
 
+# Runs a query on the test's own connection, and returns its rows.
+Query = Callable[[str], Iterable[Sequence[Any]]]
+
 _lock = threading.Lock()
 _connections: list[Any] = []
 
@@ -39,13 +45,56 @@ def setup(target: str) -> str:
     return f"CREATE TABLE {_TABLE} ({columns}, PRIMARY KEY (store, entry))"
 
 
-def entries() -> list[Entry]:
-    """Returns the entries of the caches in this process's memory."""
-    return [
+def is_sending() -> bool:
+    """Returns whether the current statement comes from Django's database cache.
+
+    A race replaces that cache like any other, so it will not send the statement.
+    """
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_globals is not vars(db):
+        frame = frame.f_back
+    return frame is not None
+
+
+def entries(query: Query) -> list[Entry]:
+    """Returns the entries of the caches in this process's memory and in the default database."""
+    found = [
         (store, key, pickled, locmem._expire_info[store].get(key))
         for store, own in list(locmem._caches.items())
         for key, pickled in list(own.items())
     ]
+    for table in _database_cache_tables():
+        found += _entries_in_table(table, query)
+    return found
+
+
+def _database_cache_tables() -> list[str]:
+    tables = set()
+    for each in settings.CACHES.values():
+        # A backend that has not been imported has not stored anything.
+        module, _, name = each["BACKEND"].rpartition(".")
+        backend = getattr(sys.modules.get(module), name, None)
+        if isinstance(backend, type) and issubclass(backend, db.DatabaseCache):
+            tables.add(each.get("LOCATION", ""))
+    return sorted(tables)
+
+
+def _entries_in_table(table: str, query: Query) -> list[Entry]:
+    connection = connections[DEFAULT_DB_ALIAS]
+    if connection.connection is None:
+        return []
+    try:
+        stored = query(f"SELECT cache_key, value, expires FROM {connection.ops.quote_name(table)}")
+    except connection.Database.Error:
+        # The tests have not created the table, or a router has put it into another database.
+        return []
+    found = []
+    for key, value, expires in stored:
+        expiry = None
+        if expires.year < MAXYEAR:
+            expiry = expires.replace(tzinfo=expires.tzinfo or connection.timezone).timestamp()
+        found.append((table, key, base64.b64decode(value), expiry))
+    return found
 
 
 def rows(cached: Iterable[Entry], now: float | None) -> str:
@@ -122,6 +171,8 @@ class _Shared(BaseCache):  # type: ignore[misc]
         return timeout is not None and timeout <= 0
 
     def _store(self) -> str:
+        if isinstance(self, db.DatabaseCache):
+            return str(self._table)
         own = vars(self).get("_cache")
         stores = (name for name, entries in locmem._caches.items() if entries is own)
         return str(next(stores, type(self).__name__))

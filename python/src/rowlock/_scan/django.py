@@ -279,6 +279,8 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
 
 
 def _record_statement(cursor: Any, sql: Any) -> None:
+    if cache.is_sending():
+        return
     if request := record(sql if isinstance(sql, str) else text_of(sql, repr)):
         with request.guard():
             if not _is_default_database(cursor.db):
@@ -322,7 +324,7 @@ class _Orm(Database):
         if not settings.configured or not call.is_wanted:
             return
         # By its first write, the call may have taken a lock in the cache.
-        self._cached = call, cache.entries()
+        self._cached = call, cache.entries(self.query)
         connection = connections[DEFAULT_DB_ALIAS]
         has_atomic_requests = session.has_atomic_requests or connection.settings_dict.get(
             "ATOMIC_REQUESTS"
@@ -423,7 +425,7 @@ class _Orm(Database):
             session.notes.add(_ATOMIC.format("--rowlock-atomic-requests"))
         else:
             session.notes.add(_NOT_ATOMIC)
-        cached = self._cached[1] if request is self._cached[0] else cache.entries()
+        cached = self._cached[1] if request is self._cached[0] else cache.entries(self.query)
         return {"setup": cache.setup(target), "rows": cache.rows(cached, clock())}
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
