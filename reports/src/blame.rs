@@ -22,6 +22,8 @@ const LINE_PART_WIDTH: usize = 120;
 pub struct BlameView {
     /// How the two statements are related.
     pub kind: BlameKind,
+    /// See [`has_check`].
+    pub has_check: bool,
     /// The check, or the statement that took the first lock of a deadlock.
     pub check: StatementView,
     /// The act, or the statement that waits for the second lock.
@@ -61,6 +63,16 @@ pub struct Interference {
     pub change: Change,
     /// The same in words, without a final period.
     pub words: Phrase,
+}
+
+/// Returns whether the check of a blame is a statement of the application.
+///
+/// It is not if the application has relied on a value in its cache. [`Blame::check`] then only repeats
+/// the act, and has no table.
+pub fn has_check(blame: &Blame) -> bool {
+    blame.kind != BlameKind::StaleRead
+        || blame.check.event != blame.act.event
+        || blame.check.table.is_some()
 }
 
 /// Returns whether a call is a step of a scenario file or of an isolation spec.
@@ -273,6 +285,7 @@ impl BlameView {
         Some(BlameView {
             onlooker: has_onlooker.then(|| explain::onlooker(sole_other(violation, blame))),
             kind: blame.kind,
+            has_check: has_check(blame),
             check: StatementView::new(violation, &blame.check, first)?,
             act,
             interference,

@@ -1,8 +1,12 @@
 //! The tables, columns and other differences that the judge is told to ignore.
 
+use rowlock_model::Outcome;
 use rowlock_model::finding::{Finding, FindingKind, Subject};
 
 use crate::Table;
+
+/// The table that stands in for an application's caches in a scan. The pytest plugin creates it.
+pub const CACHE_TABLE: &str = "rowlock_cache";
 
 /// The session tables of web frameworks, each with all the columns that it can have. A table with any
 /// other column is the application's own.
@@ -89,6 +93,24 @@ pub fn compared_columns(table: &Table, ignore: &[String]) -> Vec<std::sync::Arc<
     };
     let columns = table.columns.iter().filter(|_| !ignored.has_table(table));
     Vec::from_iter(columns.filter(|c| !ignored.has_column(table, c)).cloned())
+}
+
+/// Returns whether a table holds the sessions of a web framework, judging by its name and by the
+/// `columns` that a query returns from it.
+pub fn is_session_table<'a>(name: &str, columns: impl IntoIterator<Item = &'a str>) -> bool {
+    Ignored::default().has_table(&Table {
+        name: name.into(),
+        columns: columns.into_iter().map(Into::into).collect(),
+        rows: Vec::new(),
+    })
+}
+
+/// Returns whether a query of `table` with this outcome has read the session of a web framework.
+pub fn reads_session(table: &str, outcome: Option<&Outcome>) -> bool {
+    let Some(Outcome::Done(result)) = outcome else {
+        return false;
+    };
+    is_session_table(table, result.columns.iter().map(|column| &*column.name))
 }
 
 impl Ignored {

@@ -44,7 +44,7 @@ use rowlock_model::{Row, Value};
 pub use answer::{Answer, AnswerKind, is_call};
 pub use contrast::Contrast;
 pub use failure::{SerialFailure, output_tail};
-pub use ignore::{Exemption, compared_columns};
+pub use ignore::{CACHE_TABLE, Exemption, compared_columns, is_session_table, reads_session};
 pub use judge::{Differences, Judgment, judge};
 pub use lines::without;
 pub use oracle::Oracle;

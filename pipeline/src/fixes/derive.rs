@@ -10,6 +10,7 @@ use rowlock_model::cause::ChangeKind;
 use rowlock_model::sql_text::{Statement, Verb, fold, is_named};
 use rowlock_model::{Dialect, ErrorClass, Isolation, Outcome};
 use rowlock_oracle::{SerialOutcomes, Table, compared_columns};
+use rowlock_reports::blame::has_check;
 use rowlock_reports::fixes::Change;
 use rowlock_scenarios::Case;
 
@@ -106,7 +107,10 @@ impl<'a> Deriver<'a> {
     }
 
     fn span(&self, blame: &Blame) -> Option<Span<'a>> {
-        let check = self.history.at(blame.check.event)?;
+        let check = self
+            .history
+            .at(blame.check.event)
+            .filter(|_| has_check(blame))?;
         let name = blame.check.table.clone();
         let name = name.or_else(|| Some(check.statement.table()?.name))?;
         Some(Span {

@@ -34,15 +34,11 @@ use self::keys::Keys;
 pub(crate) use self::lookup::searched_columns;
 use self::migration::Migration;
 use self::trial::{Rejection, Trier};
-pub(crate) use self::unchecked::reads_session;
 use crate::backend::{Backend, SearchOptions, TrialLimits, Trials};
 use crate::run::check::Checker;
 use crate::run::suite::SelectedCase;
 use crate::run::{Case, Failure, TryFixes};
 use crate::{Exploration, Limits, Violation, supervise};
-
-/// The table that stands in for a cache in a scan. The pytest plugin creates it.
-pub(crate) const CACHE_TABLE: &str = "rowlock_cache";
 
 /// The number of states that the search of one change may have: a constant, and a multiple of the
 /// states of the finding.

@@ -4,10 +4,10 @@ use rowlock_model::blame::BlameKind;
 use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
 use rowlock_model::sql_text::fold;
 use rowlock_model::{Dialect, ErrorClass, Outcome};
-use rowlock_oracle::{Table, compared_columns};
+use rowlock_oracle::reads_session;
+use rowlock_reports::blame::has_check;
 use rowlock_reports::fixes::{MigrationNeed, Need, Unchecked};
 
-use super::CACHE_TABLE;
 use super::history::{History, Sent};
 use super::lookup::Lookup;
 use super::migration::{Migration, names_any};
@@ -50,7 +50,7 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     let tests_existence =
         check.statement.has_phrase(&["exists"]) && !is_row_query(&check.statement);
     let is_computed = check.has_rows() && !tests_existence;
-    let is_private = |name: &str| name == CACHE_TABLE || reads_session(name, check.outcome);
+    let is_session = |name: &str| reads_session(name, check.outcome);
     let changed = blame.interference.as_ref();
     let need = if blame.kind == BlameKind::Deadlock {
         Need::LockOrder
@@ -62,7 +62,7 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
         Need::RetryDuplicate
     } else if is_duplicate {
         Need::HandleDuplicate
-    } else if table.as_deref().is_some_and(is_private) {
+    } else if !has_check(blame) || table.as_deref().is_some_and(is_session) {
         Need::SharedRow
     } else if !check.has_rows() || changed.is_some_and(|change| change.kind == ChangeKind::Insert) {
         Need::KeepAbsent
@@ -172,18 +172,4 @@ fn refused_upgrade(history: &History<'_>) -> Option<Unchecked> {
         check: history.sender(history.at(*read)?),
         act: history.sender(history.at(*write)?),
     })
-}
-
-/// Returns whether the result of a query has the table and the columns of a framework's sessions.
-pub(crate) fn reads_session(table: &str, outcome: Option<&Outcome>) -> bool {
-    let Some(Outcome::Done(result)) = outcome else {
-        return false;
-    };
-    let columns = result.columns.iter().map(|column| (*column.name).into());
-    let table = Table {
-        name: table.into(),
-        columns: columns.collect(),
-        rows: Vec::new(),
-    };
-    !table.columns.is_empty() && compared_columns(&table, &[]).is_empty()
 }

@@ -40,7 +40,6 @@ pub use protocol::capture;
 pub use record::{Traffic, record};
 
 use crate::Dialect;
-use crate::fixes::CACHE_TABLE;
 use crate::run::{CheckOptions, Services};
 use crate::shard::Shard;
 
@@ -74,7 +73,7 @@ impl ScanOptions {
     /// a user's last login. With its question mark, an entry need not name anything.
     fn all_ignored(&self) -> Vec<String> {
         let named = self.ignore.iter().map(String::as_str);
-        let all = named.chain([CACHE_TABLE, "*.last_login"]);
+        let all = named.chain([rowlock_oracle::CACHE_TABLE, "*.last_login"]);
         all.map(|name| format!("{name}?")).collect()
     }
 }

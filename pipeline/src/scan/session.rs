@@ -8,9 +8,9 @@
 use rowlock_model::blame::Blame;
 use rowlock_model::finding::{Finding, FindingKind, Subject};
 use rowlock_model::schedule::final_outcome;
+use rowlock_oracle::reads_session;
 
 use crate::Violation;
-use crate::fixes::reads_session;
 
 /// Returns whether the rows, the effects, the statuses, the redirects and the JSON fields are all right.
 fn is_only_text(finding: &Finding) -> bool {

@@ -19,7 +19,6 @@ use super::capture::{Captured, Handler, PausedFork};
 use super::shape::{head, names, statements};
 use super::state::State;
 use super::warm::WarmForks;
-use crate::fixes::CACHE_TABLE;
 use crate::run::{Case, Failure, Scenario, Setup, Source, Supervision};
 use crate::supervise;
 
@@ -173,7 +172,7 @@ impl RaceSpec {
             lazy_tables: self.state.lazy_tables(),
             known_turns: self.known_turns.clone(),
             is_translated: self.state.is_translated(),
-            cache: CACHE_TABLE,
+            cache: rowlock_oracle::CACHE_TABLE,
             exemptions: if self.race.basis.has_rival() {
                 &RIVAL_EXEMPTIONS
             } else {

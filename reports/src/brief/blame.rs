@@ -35,7 +35,11 @@ pub(crate) fn render(
     let mut lines = Vec::new();
     for blame in blames {
         let session = format!("({})", label(blame, &blame.check.frame.actor));
-        lines.extend(statement(violation, &blame.check, &session, options));
+        if blame.has_check {
+            lines.extend(statement(violation, &blame.check, &session, options));
+        } else {
+            lines.push(role(&blame.check, options) + "a value in the cache " + &session);
+        }
         let interference = blame.interference.as_ref().map(|other| {
             let words = other.words.to_string();
             words.replacen(&other.session, label(blame, &other.session), 1)
@@ -47,7 +51,7 @@ pub(crate) fn render(
                 |line: &String| format!("{:INDENT$}  {}", "", paint(options.palette.warn, line));
             lines.extend(words.iter().map(indented));
         }
-        if blame.act.event == blame.check.event {
+        if blame.has_check && blame.act.event == blame.check.event {
             lines.push(role(&blame.act, options) + "the same statement");
         } else {
             let remark = match blame.kind {

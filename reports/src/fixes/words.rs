@@ -224,7 +224,7 @@ impl Unchecked {
             ),
             Need::SharedRow => (
                 "check and change the value in one atomic step".to_owned(),
-                format!("instead of {span}"),
+                if self.check == self.act { format!("before {act}") } else { format!("instead of {span}") },
                 Some(
                     "It is kept in a session or a cache, which a row lock cannot protect.".to_owned(),
                 ),

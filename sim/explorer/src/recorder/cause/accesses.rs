@@ -197,6 +197,12 @@ impl<'a> Accesses<'a> {
         })
     }
 
+    /// Returns whether a step uses the table that stands in for a cache. Rowlock has written that
+    /// statement, so it is never reported as a check or an act.
+    pub(super) fn uses_cache(&self, step: usize) -> bool {
+        self.names(step, rowlock_oracle::CACHE_TABLE)
+    }
+
     /// Returns whether a step writes rows, or tries to.
     pub(super) fn is_write(&self, step: usize) -> bool {
         self.writes.iter().any(|write| write.step == step)

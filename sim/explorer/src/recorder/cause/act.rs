@@ -11,6 +11,7 @@ use rowlock_model::blame::BlameKind;
 use rowlock_model::call_stack::calls;
 use rowlock_model::cause::Fact;
 use rowlock_model::sql_text::shape;
+use rowlock_oracle::reads_session;
 
 use super::accesses::Write;
 use super::blame::StaleRead;
@@ -41,7 +42,7 @@ impl StaleRead<'_> {
         if let Some(step) = failure.or(guarded) {
             return (BlameKind::StaleRead, step);
         }
-        if self.has_rival_passed_check() {
+        if self.has_rival_passed_check() && !self.log.uses_cache(self.change.step) {
             return (BlameKind::Forestalled, self.change.step);
         }
         if let Some(step) = self.later_steps().find(|step| self.sees_rival(*step)) {
@@ -51,8 +52,10 @@ impl StaleRead<'_> {
         (BlameKind::StaleRead, write.unwrap_or(self.read))
     }
 
+    /// Returns the steps of the reader that can be its act.
     fn later_steps(&self) -> impl DoubleEndedIterator<Item = usize> {
-        (self.read + 1..self.log.events.len()).filter(|step| self.is_own(*step))
+        let later = self.read + 1..self.log.events.len();
+        later.filter(|step| self.is_own(*step) && !self.log.uses_cache(*step))
     }
 
     /// Returns the step that the rule of this module chooses, unless nothing links any to the read or to
@@ -62,7 +65,10 @@ impl StaleRead<'_> {
         let effects = self.effects;
         let failed_lookup = self.failed_lookup();
         let surplus = self.surplus_writes();
+        // A framework saves the session after every view that changes it, so the view's own write tells more.
+        let is_session = reads_session(&self.change.table, log.events[self.read].outcome.as_ref());
         let rank = |step: usize| {
+            let saves_session = is_session && log.writes_to(step, &self.change.table);
             let likeness = if Some(step) == failed_lookup {
                 Likeness {
                     has_same_table: true,
@@ -79,8 +85,15 @@ impl StaleRead<'_> {
             };
             let departs = is_surplus || self.stores_wrong_value(step);
             let is_effect = effects.steps.contains(&step);
-            (departs || is_alike || is_effect)
-                .then(|| (departs, likeness, log.is_write(step), Reverse(step)))
+            (departs || is_alike || is_effect).then(|| {
+                (
+                    !saves_session,
+                    departs,
+                    likeness,
+                    log.is_write(step),
+                    Reverse(step),
+                )
+            })
         };
         let (.., Reverse(step)) = self.later_steps().filter_map(rank).max()?;
         Some(step)

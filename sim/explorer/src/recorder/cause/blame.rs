@@ -45,7 +45,25 @@ pub(super) fn derive(cause: &Cause, effects: &Effects<'_>, log: &Accesses<'_>) -
         all.retain(|other| *other == first || !is_mirror(&first, other, cause, log));
     }
     all.sort_by_key(|blame| Reverse(blame.act.event));
-    all
+    without_cache(all, log)
+}
+
+/// Removes the checks that read the [cache](Accesses::uses_cache). If there is no other check, the race is
+/// located by its act alone: the act also takes the place of the check, but without a table.
+fn without_cache(all: Vec<Blame>, log: &Accesses<'_>) -> Vec<Blame> {
+    let reads_cache = |blame: &Blame| log.uses_cache(blame.check.event);
+    let (cached, others): (Vec<_>, Vec<_>) = all.into_iter().partition(reads_cache);
+    if !others.is_empty() {
+        return others;
+    }
+    let mut acts = cached.into_iter().map(|blame| blame.act);
+    let act = acts.find(|act| !log.uses_cache(act.event));
+    Vec::from_iter(act.map(|act| Blame {
+        kind: BlameKind::StaleRead,
+        check: BlamedStatement::new(act.event, None),
+        act,
+        interference: None,
+    }))
 }
 
 /// Returns whether both processes have written one row, and that of `blame` first. Its check was then
@@ -178,13 +196,13 @@ impl StaleRead<'_> {
         let Some(missed) = self.missed().filter(|_| is_lookup) else {
             return self.read;
         };
-        let columns = self.searched_columns(self.read, missed.table);
+        let columns = searched_columns(log, self.read, missed.table);
         let is_same_lookup = |step: &usize| {
             let mut reads = log.reads.iter().filter(|read| read.step == *step);
             log.is_query(*step)
                 && reads.any(|read| log.sees(read, missed) == Some(false))
                 && log.reflects(*step, missed) != Some(false)
-                && self.searched_columns(*step, missed.table) == columns
+                && searched_columns(log, *step, missed.table) == columns
                 && (self.change.kind == ChangeKind::Delete || self.leads_to_read(*step))
         };
         let earlier = (0..self.read).rev().filter(|step| self.is_own(*step));
@@ -210,20 +228,22 @@ impl StaleRead<'_> {
                 || frames.iter().all(|frame| frame.mention <= Mention::Nothing)
         })
     }
+}
 
-    /// Returns the columns of a table that the condition of the query in `step` names.
-    fn searched_columns(&self, step: usize, table: u32) -> BTreeSet<String> {
-        let in_condition = |query: Statement<'_>| {
-            let end = query.tokens().len();
-            let start = (0..end).find(|at| query.is(*at, &["where"])).unwrap_or(end);
-            let end = query.find(start, &["group", "order"]).unwrap_or(end);
-            let names = query.tokens()[start..end].iter().filter_map(|t| t.name());
-            Vec::from_iter(names.map(fold))
-        };
-        let columns = self.log.tables.columns(table);
-        let names = self.log.parsed(step).flat_map(in_condition);
-        names
-            .filter(|name| columns.iter().any(|column| is_named(column, name)))
-            .collect()
-    }
+/// Returns the columns of a table that the condition of the statement in `step` names.
+pub(super) fn searched_columns(log: &Accesses<'_>, step: usize, table: u32) -> BTreeSet<String> {
+    let in_condition = |query: Statement<'_>| {
+        let end = query.tokens().len();
+        let start = (0..end).find(|at| query.is(*at, &["where"])).unwrap_or(end);
+        let end = query
+            .find(start, &["group", "order", "returning"])
+            .unwrap_or(end);
+        let names = query.tokens()[start..end].iter().filter_map(|t| t.name());
+        Vec::from_iter(names.map(fold))
+    };
+    let columns = log.tables.columns(table);
+    let names = log.parsed(step).flat_map(in_condition);
+    names
+        .filter(|name| columns.iter().any(|column| is_named(column, name)))
+        .collect()
 }

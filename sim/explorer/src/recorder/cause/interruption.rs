@@ -48,6 +48,8 @@ pub(super) fn add(found: &mut Derivation, start: usize, log: &Accesses<'_>) {
         let read_back = read_back(first, start, log);
         read_back.into_iter().chain(half_done(first, start, log))
     });
+    let candidates =
+        candidates.filter(|pair| !log.uses_cache(pair.first.step) && !log.uses_cache(pair.second));
     let Some(best) = candidates.min_by_key(|candidate| (candidate.changes_table, candidate.second))
     else {
         return;

@@ -8,11 +8,12 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::ENQUEUE;
 use rowlock_model::observed::WindowStart;
 use rowlock_model::schedule::Event;
-use rowlock_model::sql_text::Verb;
+use rowlock_model::sql_text::{Verb, fold};
 use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
 use rowlock_oracle::windows::may_be_check;
 
 use super::accesses::{Accesses, Read, Target, Write};
+use super::blame::searched_columns;
 use super::{Derivation, Effects, error_class, faults, process, start_of};
 use crate::property::adya::{DependencyKind, Edge};
 use crate::recorder::reorder::{Reordering, SeenWrite};
@@ -262,6 +263,7 @@ fn unobserved(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
             && process(&log.events[write.step]) != process(&log.events[step])
             && (!log.is_write(step) || write.old.is_none())
             && table.is_some_and(|table| log.names(step, table))
+            && !is_unrelated_to_deletion(write, step, log)
     })?;
     let mut found = Derivation::default();
     found.cause.pattern = Some(Pattern::CheckThenAct);
@@ -272,6 +274,32 @@ fn unobserved(step: usize, log: &Accesses<'_>) -> Option<Derivation> {
     });
     found.tables.insert(write.table);
     Some(found)
+}
+
+/// Returns whether the statement of `step` has deleted a row, and a later `insert` has not made it stale.
+///
+/// That is so if it has named its row by the key, and the new row has another key. It is also so if the
+/// insert restores the deleted row, which its own process had still found. Django's `save()` does that if
+/// its `UPDATE` matches no row, and the stale statement is then the query that found the row.
+fn is_unrelated_to_deletion(insert: &Write<'_>, step: usize, log: &Accesses<'_>) -> bool {
+    let key = |write| log.change(write).map(|change| change.key);
+    let Some(inserted) = key(insert).filter(|key| !key.is_empty()) else {
+        return false;
+    };
+    let was_missed = |deletion| {
+        log.reads.iter().any(|read| {
+            process(&log.events[read.step]) == process(&log.events[insert.step])
+                && log.sees(read, deletion) == Some(false)
+        })
+    };
+    let is_deletion = |write: &&Write<'_>| write.step == step && write.table == insert.table;
+    let mut deletions = log.writes.iter().filter(is_deletion);
+    let has_deleted = deletions.clone().next().is_some();
+    let key_columns = BTreeSet::from_iter(inserted.iter().map(|(column, _)| fold(column)));
+    match deletions.find(|deletion| key(deletion).as_ref() == Some(&inserted)) {
+        Some(restored) => was_missed(restored),
+        None => has_deleted && searched_columns(log, step, insert.table) == key_columns,
+    }
 }
 
 /// Explains effects by the likeliest of the stale reads that precede them.
