@@ -7,6 +7,7 @@ import asyncio
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -356,6 +357,23 @@ def test_node_with_its_own_options(tmp_path):
     (tmp_path / "node_modules" / "knex" / "index.js").write_text(LAZY)
     program.write_text(NODE.replace("'lazy'", "'knex'"))
     assert orms(tmp_path, "node", program.name, **variables) == ["knex"]
+
+
+@pytest.mark.parametrize(
+    ("script", "library"),
+    [("node_modules/shop/server.js", None), ("start.cjs", "shop/server.js:1")],
+)
+def test_an_installed_package_is_a_library_unless_its_script_is_started(tmp_path, script, library):
+    package = tmp_path / "node_modules" / "shop"
+    package.mkdir(parents=True)
+    (package / "server.js").write_text("new (require('pg').Client)().query('SELECT 1')")
+    (tmp_path / "start.cjs").write_text("import('shop/server.js')")
+    source = Path(__file__).parents[2] / "wire/program/src/stack_logger/stack_logger.cjs"
+    command = ["node", "--require", shutil.copy(source, tmp_path), script]
+    variables = {**os.environ, "NODE_PATH": str(node_modules())}
+    subprocess.run(command, cwd=tmp_path, env=variables, check=True)
+    call = json.loads((tmp_path / "log").read_text().splitlines()[0])
+    assert call.get("library") == library
 
 
 # Like Prisma, it sends the queries that it has collected in the next tick.

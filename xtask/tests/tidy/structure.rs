@@ -27,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "model claims lnd scenarios engine explorer postgres mysql sqlite",
     ),
     ("supervisor", ""),
-    ("program", "model scenarios supervisor"),
+    ("program", "model oracle scenarios supervisor"),
     ("mysql-packets", "model"),
     (
         "wire",

@@ -165,6 +165,7 @@ impl Backtrace {
                 frame.mention = mention;
             }
         }
+        names.assign_query(&mut stack, None);
         if let Some(innermost) = stack.first_mut() {
             innermost.orm = orm;
             innermost.library = packaged.and_then(|(path, line)| {

@@ -6,8 +6,12 @@
 use std::collections::BTreeSet;
 
 use rowlock_model::Dialect;
-use rowlock_model::call_stack::Mention;
+use rowlock_model::call_stack::{Mention, StackFrame};
 use rowlock_model::sql_text::{Statement, Verb};
+use rowlock_oracle::is_session_table;
+
+/// The usual names of a primary key. A stack logger does not know the schema.
+const KEYS: [&str; 3] = ["id", "pk", "uuid"];
 
 /// The names in a statement, each as its [`words`].
 #[derive(Debug, Default)]
@@ -15,6 +19,12 @@ pub(super) struct Names {
     tables: Vec<Vec<String>>,
     /// The columns to which it gives values.
     written: Vec<Vec<String>>,
+    /// The columns in the conditions of a query, other than the primary key.
+    searched: Vec<Vec<String>>,
+    /// Whether it is a query of a table of the application.
+    is_query: bool,
+    /// Whether it is a query of a web framework's session table.
+    pub(super) reads_session: bool,
 }
 
 impl Names {
@@ -30,17 +40,22 @@ impl Names {
         let tokens = statement.tokens();
         let column = |at: usize| {
             let last = tokens.get(statement.name_end(at) - 1)?;
-            let mut words = words(last.name()?);
-            // An ORM names a foreign key after its relation.
-            if words.len() > 1 {
-                words.pop_if(|word| word == "id");
-            }
-            Some(words)
+            last.name().map(column_words)
         };
         let sources = (0..tokens.len()).filter(|&at| statement.is(at, &["from"]));
         let sources = sources.filter_map(|at| statement.table_at(at + 1));
         let tables = statement.table().into_iter().chain(sources);
+        // A driver reads PostgreSQL's catalog when it connects, within the application's first call.
+        let tables = tables.filter(|table| !table.name.starts_with("pg_"));
         self.tables.extend(tables.map(|table| words(&table.name)));
+        if statement.verb() == Verb::Select && !self.tables.is_empty() {
+            self.is_query = true;
+            self.reads_session |= reads_session(statement);
+            let is_key = |column: &[String]| KEYS.contains(&&*column.concat());
+            let columns = condition_columns(statement).filter_map(column);
+            self.searched
+                .extend(columns.filter(|column| !is_key(column)));
+        }
         let assigned = match statement.verb() {
             Verb::Update => statement.find(0, &["set"]),
             Verb::Insert | Verb::Replace => statement
@@ -64,53 +79,186 @@ impl Names {
         let call = (line as usize).saturating_sub(1).min(lines.len());
         let first = (first as usize).saturating_sub(1).min(call);
         let headers = enclosing_lines(&lines, first);
-        if self.is_override(&headers, lines.get(call).unwrap_or(&"")) {
-            return Mention::Nothing;
+        let end = call + call_length(&lines[call..]);
+        let body = without_comments(&lines[first..end]);
+        // An override has added this query to the method of its base class, for whichever model.
+        let is_added = self.is_query
+            && rest_of_function(&lines, first, end).any(|at| only_calls_super(&lines, at));
+        if is_added || self.names_condition(&body) {
+            return Mention::Statement;
         }
-        let body = &lines[first..call + call_length(&lines[call..])];
-        let known = phrases(headers.into_iter().chain(without_comments(body)));
+        let known = phrases(headers.into_iter().chain(body));
         let is_known = |name: &str| known.contains(&stem(name));
-        let has_written = self.written.iter().any(|column| is_known(&column.concat()));
+        // Like `save(user)`, a getter such as `find_user(**fields)` leaves the columns to its callers.
+        let columns = if self.written.is_empty() {
+            &self.searched
+        } else {
+            &self.written
+        };
+        let has_column = columns.iter().any(|column| is_known(&column.concat()));
         // The first words of a table's name may be those of its package, which a helper names too.
         let mut last_words = self.tables.iter().filter_map(|table| table.last());
         let has_table = last_words.any(|word| is_known(word));
-        match (has_table, has_written || self.written.is_empty()) {
+        match (has_table, has_column || columns.is_empty()) {
             (true, true) => Mention::Statement,
             (true, false) => Mention::Table,
             (false, _) => Mention::Nothing,
         }
     }
 
-    /// Returns whether a call only passes a method of the table's own model, or of a base of models, on to
-    /// its base class. Every caller's change goes through it, whichever columns it sets itself.
-    fn is_override(&self, headers: &[&str], call: &str) -> bool {
-        let is_model = |class: &str| {
-            let class = stem(&words(class).concat());
-            let names = |table: &Vec<String>| {
-                (0..table.len()).any(|start| stem(&table[start..].concat()) == class)
-            };
-            self.tables.iter().any(names)
-        };
-        let is_base = |class: &str| words(class).last().is_some_and(|word| word == "model");
-        let opens_model = |header: &&str| {
-            // The arguments of a generic base class are not bases.
-            let bases = header.split(['[', '<']).next()?;
-            let mut rest = identifiers(bases).skip_while(|word| *word != "class");
-            let name = rest.nth(1)?;
-            Some(is_model(name) || is_base(name) || rest.any(is_base))
-        };
-        identifiers(call).any(|word| word == "super")
-            && headers.iter().find_map(opens_model).unwrap_or(false)
+    /// Chooses the frame that holds a query if no function of its `stack` spells out the condition.
+    ///
+    /// That is the innermost one that names the table. If none does, the code is generic throughout, as in
+    /// an admin site, and it is the frame at the index `builder`, which [builds the condition](builds_condition).
+    pub(super) fn assign_query(&self, stack: &mut [StackFrame], builder: Option<usize>) {
+        let innermost = |mention| stack.iter().position(|frame| frame.mention == mention);
+        if self.is_query
+            && innermost(Mention::Statement).is_none()
+            && let Some(at) = innermost(Mention::Table).or(builder)
+        {
+            stack[at].mention = Mention::Statement;
+        }
+    }
+
+    /// Returns whether some code names a column in the condition of the query, as
+    /// `model.objects.filter(slug__iexact=text)` does. It then states the rule, even if its caller
+    /// chooses the table.
+    ///
+    /// Only a whole identifier counts, because columns have common names: a generic helper with a
+    /// `table_name` says nothing about a column `name`.
+    fn names_condition(&self, code: &[&str]) -> bool {
+        let all = code.iter().copied().flat_map(identifiers);
+        let public = all.filter(|identifier| !identifier.starts_with('_'));
+        let mut names = public.flat_map(|identifier| identifier.split("__"));
+        names.any(|name| self.searched.contains(&column_words(name)))
     }
 }
 
-/// Returns whether the call on `line`, which is numbered from 1, only hands parameters on to a function that
-/// is itself a parameter, as a decorator or a middleware does. It cannot know which statements that sends,
-/// whatever tables it names for its own purposes.
+/// Returns the [`words`] of a column without a final `id`, since an ORM names a foreign key after its
+/// relation.
+fn column_words(name: &str) -> Vec<String> {
+    let mut words = words(name);
+    if words.len() > 1 {
+        words.pop_if(|word| word == "id");
+    }
+    words
+}
+
+/// Returns the positions of the columns in the `WHERE` clauses of a query. A column is a name that is
+/// qualified, or that stands before a comparison, possibly as the argument of a function.
+fn condition_columns<'a>(query: &'a Statement<'_>) -> impl Iterator<Item = usize> + 'a {
+    let count = query.tokens().len();
+    let starts = (0..count).filter(|&at| query.is(at, &["where"]));
+    let positions =
+        starts.flat_map(|at| at + 1..query.clause_end(at, &["group", "order", "union"]));
+    positions.filter(move |&at| {
+        let name = query.tokens()[at].name();
+        let is_name = name.is_some_and(|name| name.starts_with(char::is_alphabetic));
+        let is_type = query.is_symbol(at - 1, ':');
+        let next = (at + 1..count).find(|&next| !query.is_symbol(next, ')'));
+        let is_compared = next.is_some_and(|next| {
+            "=<>!".chars().any(|symbol| query.is_symbol(next, symbol))
+                || query.is(next, &["is", "in", "like", "ilike", "between"])
+        });
+        is_name
+            && !is_type
+            && !query.is(at, &["not"])
+            && (is_compared || query.is_symbol(at - 1, '.'))
+    })
+}
+
+/// Returns whether a query selects the columns of a web framework's session table.
+fn reads_session(query: &Statement<'_>) -> bool {
+    let (Some(table), Some(end)) = (query.table(), query.table_position()) else {
+        return false;
+    };
+    let items = query.list(1).into_iter().filter(|item| item.start < end);
+    let columns = items.filter_map(|item| query.tokens()[query.name_end(item.start) - 1].name());
+    is_session_table(&table.name, columns)
+}
+
+/// Returns whether the call on `line`, which is numbered from 1, only passes control on: to the method of a
+/// base class, or to a function that a decorator or a middleware has been given. Such a line does not decide
+/// which statements are sent, whatever tables its function names for its own purposes.
 pub(super) fn is_relay(source: &str, line: u32) -> bool {
     let lines = Vec::from_iter(source.lines());
     let at = (line as usize).saturating_sub(1).min(lines.len());
-    let call = lines[at..at + call_length(&lines[at..])].join(" ");
+    only_calls_super(&lines, at) || only_calls_parameter(&lines, at)
+}
+
+/// Returns whether the lines from `start` to `end` call the method with which ORMs add a condition to a
+/// query. Lines are numbered from 1.
+pub(super) fn builds_condition(source: &str, start: u32, end: u32) -> bool {
+    let lines = (1..=end).zip(source.lines()).filter(|(at, _)| *at >= start);
+    let mut names = lines.flat_map(|(_, line)| identifiers(before_comment(line)));
+    names.any(|name| ["filter", "filter_by", "where"].contains(&name))
+}
+
+/// Returns the line on which a reader would look for the call that a runtime reports on `line`, in the
+/// function that starts on line `first`. Lines are numbered from 1.
+///
+/// For a chain of methods over several lines, a runtime reports the last link, such as `.first()`. For a
+/// query that an `async` function returns without awaiting it, Node.js reports the head of the function.
+pub(super) fn start_of_call(source: &str, first: u32, line: u32) -> u32 {
+    let lines = Vec::from_iter(source.lines());
+    let mut at = (line as usize).saturating_sub(1);
+    let Some(text) = lines.get(at).filter(|_| line > 0).map(|text| text.trim()) else {
+        return line;
+    };
+    if line == first && identifiers(text).any(|word| word == "async") && text.ends_with('{') {
+        let returns = |at: &usize| identifiers(lines[*at]).next() == Some("return");
+        if let [only] = Vec::from_iter(rest_of_function(&lines, at, at + 1).filter(returns))[..] {
+            return only as u32 + 1;
+        }
+    }
+    let is_link = |at: usize| {
+        let text = lines[at].trim_start();
+        text.starts_with('.') && !text.starts_with("...")
+    };
+    // The number of brackets that are closed before the call, and opened above the current line.
+    let mut unopened = text.len() - text.trim_start_matches([')', ']', '}']).len();
+    while unopened > 0 || is_link(at) {
+        let is_code = |at: &usize| !without_comments(&lines[*at..=*at]).concat().is_empty();
+        let Some(previous) = ((first as usize).saturating_sub(1)..at).rfind(is_code) else {
+            return line;
+        };
+        at = previous;
+        unopened += lines[at].matches([')', ']', '}']).count();
+        unopened = unopened.saturating_sub(lines[at].matches(['(', '[', '{']).count());
+    }
+    at as u32 + 1
+}
+
+/// Returns the indexes from `from` to the end of the function that starts at the index `first`.
+fn rest_of_function(lines: &[&str], first: usize, from: usize) -> impl Iterator<Item = usize> {
+    (from..lines.len()).take_while(move |&at| {
+        lines[at].trim().is_empty() || indentation(lines[at]) > indentation(lines[first])
+    })
+}
+
+/// Returns the code of the call that starts on the line with this index, on one line.
+fn call_at(lines: &[&str], at: usize) -> String {
+    without_comments(&lines[at..at + call_length(&lines[at..])]).join(" ")
+}
+
+/// Returns whether a line is like `response = super().post(request)` or `return await super.save()`. A
+/// further call, in an argument or on the result, could send a statement of its own.
+fn only_calls_super(lines: &[&str], at: usize) -> bool {
+    let call = call_at(lines, at);
+    let callees = Vec::from_iter(call.split('('));
+    let names_super = |text: &str| identifiers(text).any(|word| word == "super");
+    match callees[..] {
+        // JavaScript
+        [callee, _] => names_super(callee) && callee.contains("super."),
+        // Python, in which `super` is a call too
+        [callee, _, _] => identifiers(callee).last() == Some("super"),
+        _ => false,
+    }
+}
+
+/// Returns whether a line only hands parameters on to a function that is itself a parameter.
+fn only_calls_parameter(lines: &[&str], at: usize) -> bool {
+    let call = call_at(lines, at);
     let Some((before, rest)) = call.split_once('(') else {
         return false;
     };
@@ -120,7 +268,7 @@ pub(super) fn is_relay(source: &str, line: u32) -> bool {
     let opens_function = |header: &&str| {
         header.contains("=>") || identifiers(header).any(|word| ["def", "function"].contains(&word))
     };
-    let headers = enclosing_lines(&lines, at).into_iter();
+    let headers = enclosing_lines(lines, at).into_iter();
     let lists = headers
         .filter(opens_function)
         .map(|header| header.split_once('(').map_or(header, |(_, list)| list));
@@ -141,7 +289,6 @@ pub(super) fn is_relay(source: &str, line: u32) -> bool {
 /// The debug information may not have the name, because the body of an `async fn` is a closure.
 pub(super) fn rust_function(source: &str, line: u32) -> Option<(&str, u32)> {
     let lines = Vec::from_iter(source.lines().take(line as usize));
-    let indentation = |line: &str| line.len() - line.trim_start().len();
     let depth = indentation(lines.last()?);
     let mut headers = lines.iter().enumerate().rev().filter_map(|(at, text)| {
         let (modifiers, rest) = text.split_once("fn ")?;
@@ -157,9 +304,12 @@ pub(super) fn rust_function(source: &str, line: u32) -> Option<(&str, u32)> {
     })
 }
 
+fn indentation(line: &str) -> usize {
+    line.len() - line.trim_start().len()
+}
+
 /// Returns the lines that open the blocks around a line, such as that of its class, innermost first.
 fn enclosing_lines<'a>(lines: &[&'a str], at: usize) -> Vec<&'a str> {
-    let indentation = |line: &str| line.len() - line.trim_start().len();
     let mut depth = lines.get(at).map_or(0, |line| indentation(line));
     let mut found = Vec::new();
     for line in lines[..at].iter().rev() {
@@ -183,7 +333,15 @@ fn call_length(lines: &[&str]) -> usize {
     last.map_or(lines.len().min(1), |at| at + 1)
 }
 
-/// Leaves out the lines that are comments or docstrings, where a helper may name a table as an example.
+/// Returns a line without the comment at its end.
+fn before_comment(line: &str) -> &str {
+    let starts = [" # ", " // "]
+        .into_iter()
+        .filter_map(|mark| line.find(mark));
+    line[..starts.min().unwrap_or(line.len())].trim_end()
+}
+
+/// Leaves out comments and docstrings, where a helper may name a table as an example.
 fn without_comments<'a>(lines: &[&'a str]) -> Vec<&'a str> {
     const QUOTES: &str = "\"\"\"";
     let mut code: Vec<&str> = Vec::new();
@@ -198,7 +356,7 @@ fn without_comments<'a>(lines: &[&'a str]) -> Vec<&'a str> {
             .iter()
             .any(|mark| line.starts_with(mark))
         {
-            code.push(line);
+            code.push(before_comment(line));
         }
     }
     code
@@ -277,6 +435,15 @@ mod tests {
     }
 
     #[test]
+    fn no_function_spells_out_a_query_of_the_catalog() {
+        let sql = "SELECT oid FROM pg_type WHERE name = $1";
+        assert_eq!(
+            mention(sql, "def f(name): await type(row).get()"),
+            Mention::Nothing
+        );
+    }
+
+    #[test]
     fn a_write_is_spelled_out_only_with_one_of_its_columns() {
         let method = |body| format!("class GiftCardStore(\n  Base\n):\n  def f(id):\n    {body}");
         for (body, expected) in [
@@ -299,11 +466,43 @@ mod tests {
     }
 
     #[test]
-    fn a_query_is_spelled_out_by_its_model() {
-        assert_eq!(
-            mention(SELECT, "def f(): await Category.count()"),
-            Mention::Statement
-        );
+    fn a_query_belongs_to_the_function_that_says_most_about_its_condition() {
+        let holder = |calls: [&str; 2]| {
+            let mut stack = calls.map(|call| StackFrame {
+                path: String::new(),
+                line: 1,
+                function: None,
+                excerpt: Vec::new(),
+                orm: None,
+                library: None,
+                mention: mention(SELECT, &format!("def f(): await {call}")),
+            });
+            let builder = calls.iter().position(|call| builds_condition(call, 1, 1));
+            Names::of(SELECT, Dialect::Postgres).assign_query(&mut stack, builder);
+            stack
+                .iter()
+                .position(|frame| frame.mention == Mention::Statement)
+        };
+        assert_eq!(holder(["Category.count()", "count_categories()"]), Some(0));
+        assert_eq!(holder(["Category.count(**by)", "count(slug=a)"]), Some(1));
+        assert_eq!(holder(["rows.filter(a == b)", "count(Category)"]), Some(1));
+        assert_eq!(holder(["rows.filter(a == b)", "form.validate()"]), Some(0));
+        assert_eq!(holder(["run(query)", "form.validate()"]), None);
+    }
+
+    #[test]
+    fn a_call_over_several_lines_starts_at_the_head_of_its_chain() {
+        let source = "async add(row) {
+            log(row)
+            return db('cards')
+                // A comment
+                .insert({
+                    rank: await count(),
+                }).onConflict()
+                .then(() => audit())\n}";
+        let starts = [1, 2, 5, 6, 7, 8].map(|line| start_of_call(source, 1, line));
+        assert_eq!(starts, [3, 2, 3, 6, 3, 3]);
+        assert_eq!(start_of_call(source, 8, 8), 8);
     }
 
     #[test]
@@ -312,24 +511,67 @@ mod tests {
     """Saves a row,
     such as a gift_card."""
     # A GiftCard has no key yet.
-    await g()"#;
+    await g()  # rowlock: ignore[check-then-update] one GiftCard for each user"#;
         assert_eq!(mention(UPDATE, source), Mention::Nothing);
     }
 
     #[test]
-    fn only_the_override_of_the_model_itself_is_a_helper() {
-        let of = |class| {
-            format!("class {class}:\n  def save():\n    owner = 1\n    await super().save()")
-        };
-        assert_eq!(mention(UPDATE, &of("GiftCard(Model)")), Mention::Nothing);
-        assert_eq!(
-            mention(UPDATE, &of("AbstractGiftCard(models.Model)")),
-            Mention::Nothing
-        );
-        assert_eq!(
-            mention(UPDATE, &of("GiftCardForm(ModelForm[BaseModel])")),
-            Mention::Statement
-        );
+    fn a_line_that_only_calls_the_base_class_is_a_relay() {
+        for (line, expected) in [
+            ("super().save(*args, **kwargs)  # (always)", true),
+            ("response = super(View, self).post(\n  request,\n)", true),
+            ("return await super.save(options);", true),
+            ("return super().get_queryset().exists()", false),
+            ("super().save(rank=cards.count())", false),
+            ("super.save(await count())", false),
+            ("superuser.save()", false),
+            ("card.save()  # not super().save()", false),
+        ] {
+            assert_eq!(is_relay(line, 1), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn an_override_holds_the_query_that_it_adds() {
+        let start = "def save():\n  rank = await type(self).objects.count()\n\n";
+        let of = |rest| mention(SELECT, &format!("{start}{rest}"));
+        assert_eq!(of("  super().save()"), Mention::Statement);
+        assert_eq!(of("class Other:\n  super().save()"), Mention::Nothing);
+    }
+
+    #[test]
+    fn a_query_is_spelled_out_by_a_column_of_its_condition_other_than_the_key() {
+        for (condition, code, is_spelled_out) in [
+            ("UPPER(t.slug::text) = UPPER('a')", "slug__iexact=a", true),
+            ("lower(email) = $1", "email", true),
+            ("t.owner_id = 1 AND t.id <> 2", "ownerId", true),
+            ("t.id = 1 ORDER BY t.rank", "id, rank", false),
+            ("t.name = 'a'", "table_name, model.__name__", false),
+            ("t.slug::text NOT IN ('a') AND 1 = 1", "not text, 1", false),
+        ] {
+            let sql = format!("SELECT 1 FROM teams t WHERE {condition}");
+            let found = mention(&sql, &format!("def f(model): await model.find({code})"));
+            assert_eq!(found == Mention::Statement, is_spelled_out, "{condition}");
+        }
+    }
+
+    #[test]
+    fn a_session_table_is_known_by_its_name_and_its_columns() {
+        for (sql, expected) in [
+            (
+                "SELECT s.session_key, s.session_data FROM django_session s",
+                true,
+            ),
+            ("SELECT sess FROM \"session\" WHERE sid = $1", true),
+            ("SELECT id, data, speaker FROM sessions", false),
+            ("SELECT * FROM sessions", false),
+        ] {
+            assert_eq!(
+                Names::of(sql, Dialect::Postgres).reads_session,
+                expected,
+                "{sql}"
+            );
+        }
     }
 
     #[test]

@@ -34,7 +34,7 @@ use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
 pub(crate) use self::comment::stack_in_comment;
-use self::mention::{Names, is_relay};
+use self::mention::{Names, builds_condition, is_relay, start_of_call};
 use self::rust::Senders;
 use self::sqlite::RunningStatements;
 pub use self::sqlite::SqliteStatement;
@@ -101,20 +101,27 @@ fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
     let common = stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
     let frames = common.unwrap_or_default();
     let mut stack = CallStack::new();
+    let mut builder = None;
     for (path, line, function, first) in frames {
-        let Some(mut frame) = file_frame(Path::new(path), *line, function.clone()) else {
+        // Nothing of the text is kept, so the file may be one of a package outside the project.
+        let source = fs::read(path).ok();
+        let source = source.as_deref().map(String::from_utf8_lossy);
+        let start = source
+            .as_ref()
+            .map_or(*line, |text| start_of_call(text, *first, *line));
+        let Some(mut frame) = file_frame(Path::new(path), start, function.clone()) else {
             break;
         };
-        // Nothing of the text is kept, so the file may be one of a package outside the project.
-        if let Ok(source) = fs::read(path) {
-            let source = String::from_utf8_lossy(&source);
+        if let Some(source) = source {
             if is_relay(&source, *line) {
                 continue;
             }
-            frame.mention = names.mention(&source, *first, *line);
+            frame.mention = names.mention(&source, *first, start.max(*line));
+            builder = builder.or(builds_condition(&source, start, *line).then_some(stack.len()));
         }
         stack.push(frame);
     }
+    names.assign_query(&mut stack, builder);
     if let Some(innermost) = stack.first_mut() {
         let libraries = calls.clone().map(|call| call.library.as_ref());
         let library = libraries.reduce(|a, b| a.filter(|_| a == b));
@@ -122,8 +129,18 @@ fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
         let orms = calls.clone().map(|call| call.orm);
         innermost.orm = orms.reduce(|a, b| a.filter(|_| a == b)).flatten();
     }
-    let views = calls.map(|call| call.view.as_ref());
+    let views = calls.clone().map(|call| call.view.as_ref());
     let view = views.reduce(|a, b| a.filter(|_| a == b)).flatten();
+    // A framework loads the session at whichever line first needs it, such as one with `request.user`.
+    let is_indirect = |call: &&Call| call.orm.is_some() || call.library.is_some();
+    if names.reads_session && calls.clone().all(is_indirect) {
+        // A middleware runs before the view is known, and then stands in for it.
+        let middleware = stack.into_iter().next().map(|frame| StackFrame {
+            mention: Mention::Definition,
+            ..frame
+        });
+        return Vec::from_iter(view.and_then(View::frame).or(middleware));
+    }
     let view = view.filter(|view| stack.is_empty() || view.is_bypassed);
     stack.extend(view.and_then(View::frame));
     stack

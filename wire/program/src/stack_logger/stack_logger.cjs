@@ -78,6 +78,17 @@ function frameOf(site) {
   return [file, line, site.getFunctionName() || null, first]
 }
 
+// Returns the directory of the installed package that contains a file, if one does.
+const packageOf = (file) => /^.*\/node_modules\/(@[^/]+\/)?[^/]+\//.exec(file)?.[0]
+
+// The installed package whose script has been started, if any. It is the application, and not a library.
+let application
+try {
+  application = packageOf(require.resolve(process.argv[1]))
+} catch {
+  // There is no script, as with `node --eval`.
+}
+
 function origin() {
   const inherited = running[running.length - 1] ?? UNKNOWN
   const own = []
@@ -100,7 +111,10 @@ function origin() {
     } else if (own.length === 0) orm = ORMS.get(dependency) ?? orm
   }
   if (own.length > 0) return { stack: own.slice(0, FRAMES_MAX), isOwn: true, orm, library }
-  if (packaged && !inherited.isOwn) return { stack: [packaged], isOwn: false, orm, library }
+  if (packaged && !inherited.isOwn) {
+    if (application && packageOf(packaged[0]) === application) library = undefined
+    return { stack: [packaged], isOwn: false, orm, library }
+  }
   if (!orm && !library) return inherited
   return { ...inherited, orm: inherited.orm ?? orm, library: library ?? inherited.library }
 }
