@@ -130,7 +130,7 @@ impl Notes {
         let statements = &request.statements;
         let key = hash(&(request.endpoint(), statements, &known.definitions));
         let examine = || {
-            let usage = Usage::of(statements, known, |_| false);
+            let usage = Usage::of(statements, known);
             let definitions = usage
                 .written
                 .iter()

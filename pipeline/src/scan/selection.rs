@@ -128,7 +128,7 @@ impl<'a> Selection<'a> {
     ) -> bool {
         let writers = test.requests.iter_mut().filter(|request| {
             let known = request.vocabulary().unwrap_or(latest);
-            let usage = Usage::of(&request.statements, known, |_| false);
+            let usage = Usage::of(&request.statements, known);
             request.writes(&usage) && !is_left_out(request, options)
         });
         let writers = Vec::from_iter(writers);

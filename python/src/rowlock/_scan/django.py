@@ -282,6 +282,8 @@ def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any
 
 
 def _record_statement(cursor: Any, sql: Any) -> None:
+    if cache.is_sending():
+        return
     text = sql if isinstance(sql, str) else text_of(sql, repr)
     if request := record(text + " FOR UPDATE" if _has_omitted_lock(cursor) else text):
         with request.guard():
@@ -332,10 +334,10 @@ class _Orm(Database):
         return _VENDORS[connection.vendor]
 
     def watch(self, call: Call) -> None:
-        if not settings.configured or not call.is_wanted:
+        if session.is_noting or not settings.configured or not call.is_wanted:
             return
         # By its first write, the call may have taken a lock in the cache.
-        self._cached = call, cache.entries()
+        self._cached = call, cache.entries(self.query)
         connection = connections[DEFAULT_DB_ALIAS]
         has_atomic_requests = session.has_atomic_requests or connection.settings_dict.get(
             "ATOMIC_REQUESTS"
@@ -438,7 +440,7 @@ class _Orm(Database):
             session.notes.add(_ATOMIC.format("--rowlock-atomic-requests"))
         else:
             session.notes.add(_NOT_ATOMIC)
-        cached = self._cached[1] if request is self._cached[0] else cache.entries()
+        cached = self._cached[1] if request is self._cached[0] else cache.entries(self.query)
         return {"setup": cache.setup(target), "rows": cache.rows(cached, clock())}
 
     def prepare(self, target: str, request: Request) -> Callable[[], None]:
