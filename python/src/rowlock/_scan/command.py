@@ -80,7 +80,9 @@ class Command:
             raise RowlockError("rowlock did not start")
         return self._client
 
-    def finish(self, remarks: Sequence[Remarks], runner: str, invocation: object) -> tuple[int, list[str]]:
+    def finish(
+        self, remarks: Sequence[Remarks], runner: str, invocation: object
+    ) -> tuple[int, list[str]]:
         """Waits for the races, and returns the exit status and the lines of the report.
 
         `remarks` come from the processes that have run tests, and `runner` names their program.

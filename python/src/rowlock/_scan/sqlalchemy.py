@@ -104,7 +104,9 @@ class _Adapter(Database):
 
         return call.answer((lambda: run_on_new_loop(run_async())) if call.is_async else run)
 
-    def before_statement(self, connection: Any, cursor: Any, sql: str, _: object, context: Any, __: object) -> None:
+    def before_statement(
+        self, connection: Any, cursor: Any, sql: str, _: object, context: Any, __: object
+    ) -> None:
         if getattr(context, "isddl", False):
             # Each test may have tables of its own under the same names.
             recorder.session.known_writes.clear()
