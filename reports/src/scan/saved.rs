@@ -115,8 +115,8 @@ impl SavedFinding {
 
     /// Returns whether these entries of a baseline accept it.
     pub fn is_accepted_by(&self, listed: &[Entry]) -> bool {
-        let is_listed = |own: &Entry| listed.iter().any(|entry| entry.accepts(own));
-        self.entries().is_ok_and(|own| own.iter().all(is_listed))
+        let is_listed = |chosen: &Entry| listed.iter().any(|entry| entry.accepts(chosen));
+        self.entries().is_ok_and(|chosen| chosen.iter().all(is_listed))
     }
 
     /// Returns the file of its reported line.
