@@ -444,6 +444,28 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn a_common_timestamp_or_log_pairs_two_routes_only_in_a_thorough_scan() {
+        let visit = "UPDATE seat SET seen = now()";
+        let log = "INSERT INTO note VALUES (1)";
+        for (sql, route, is_thorough, is_paired) in [
+            (visit, "/b", false, false),
+            (visit, "/a", false, true),
+            (visit, "/b", true, true),
+            (log, "/b", false, false),
+            (log, "/b", true, true),
+        ] {
+            let options = ScanOptions {
+                is_thorough,
+                ..ScanOptions::default()
+            };
+            let requests = [("POST", "/a", sql), ("POST", route, sql)];
+            let specs = Planner::new(&options).plan(test(&requests));
+            let has_pair = specs.iter().any(|spec| spec.requests.len() == 2);
+            assert_eq!(has_pair, is_paired, "{sql} {route} {is_thorough}");
+        }
+    }
+
+    #[test]
     fn a_request_like_an_earlier_one_is_left_out_unless_the_scan_is_thorough() {
         for (is_thorough, expected) in [(false, 0), (true, 1)] {
             let options = ScanOptions {
@@ -493,6 +515,8 @@ pub(super) mod tests {
         let race = &specs.last().unwrap().race;
         assert_eq!(race.routes, ["POST /ship", "POST /refund"]);
         assert_eq!(race.basis.opponent, Opponent::OtherTest);
+        let notes = planner.report(&[]).notes.concat();
+        assert!(notes.contains("later tests: 96 requests,"), "{notes}");
     }
 
     #[test]

@@ -233,17 +233,17 @@ fn essence(statement: &Statement<'_>, known: &Vocabulary) -> String {
 pub(super) struct Usage {
     /// The shapes of the statements that write.
     pub(super) writes: BTreeSet<Shape>,
-    /// The tables that it has written, apart from ignored ones. A routine may write any.
+    /// The tables that the request has written, apart from ignored ones. A routine may write any.
     pub(super) written: BTreeSet<String>,
-    /// Those of them that a statement has named as its target.
+    /// The tables in `written` that a statement has named as its target.
     pub(super) targets: BTreeSet<String>,
-    /// The shapes of the queries that read one of them.
+    /// The shapes of the queries that read a table in `written`.
     pub(super) checks: BTreeSet<Shape>,
-    /// The tables that it has read or written.
+    /// The tables that the request has read or written.
     pub(super) touched: BTreeSet<String>,
-    /// Those of them in which it looks for rows, to read or to change them. A plain `INSERT` does not.
+    /// The tables in which the request looks for rows, to read or to change them. A plain `INSERT` does not.
     searched: BTreeSet<String>,
-    /// Its writes to the tables in `written`.
+    /// The request's writes to the tables in `written`.
     changes: BTreeSet<TableWrite>,
 }
 
@@ -251,7 +251,7 @@ pub(super) struct Usage {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct TableWrite {
     table: String,
-    /// The columns that it sets, if it is an `UPDATE` that sets nothing but timestamps.
+    /// The columns that are set, if the write is an `UPDATE` that sets nothing but timestamps.
     timestamps: Option<BTreeSet<String>>,
 }
 
@@ -276,6 +276,16 @@ fn is_plain_insert(statement: &Statement<'_>) -> bool {
     const SEARCHES: [&str; 4] = ["select", "table", "conflict", "duplicate"];
     statement.is_phrase(0, &["insert", "into"])
         && !(0..statement.tokens().len()).any(|at| statement.is(at, &SEARCHES))
+}
+
+/// Returns whether a query reads from something other than a known table or PostgreSQL's catalog, such as
+/// a view. `SELECT 1` reads from nothing.
+fn reads_unknown_source(statement: &Statement<'_>, known: &Vocabulary) -> bool {
+    let starts = (0..statement.tokens().len()).filter(|&at| statement.is(at, &["from", "join"]));
+    let sources = starts.filter_map(|at| statement.table_at(at + 1));
+    let mut names = sources.map(|source| source.name.to_lowercase());
+    statement.verb() == Verb::Select
+        && names.any(|name| !known.tables.contains_key(&name) && !name.starts_with("pg_"))
 }
 
 impl Usage {
@@ -312,9 +322,7 @@ impl Usage {
                 }
             }
             usage.touched.extend(names().filter(is_table).cloned());
-            let source = statement.table().map(|table| table.name.to_lowercase());
-            has_hidden_reads |=
-                statement.verb() == Verb::Select && !source.iter().any(|name| is_table(&name));
+            has_hidden_reads |= reads_unknown_source(&statement, known);
             if !is_plain_insert(&statement) {
                 usage.searched.extend(names().filter(is_table).cloned());
             }
@@ -349,7 +357,7 @@ impl Usage {
         usage
     }
 
-    /// Adds a write to a table, unless it is an `UPDATE` without any [`updated_columns`].
+    /// Adds a write to a table, unless the write is an `UPDATE` without any [`updated_columns`].
     fn add_target(&mut self, table: &str, updated: Option<BTreeSet<String>>, known: &Vocabulary) {
         if updated.as_ref().is_some_and(BTreeSet::is_empty) {
             return;
@@ -372,29 +380,34 @@ impl Usage {
             }));
     }
 
-    /// Returns the tables in which it may write rows that the other request reads or writes. The values
-    /// in the statements are unknown, so any search of a table may find any of its rows.
+    /// Returns the written tables that count in a race with the other request.
+    ///
+    /// If requests to different routes both make an `UPDATE` that only sets the same timestamps, that write
+    /// does not count. A middleware that records a user's last visit would otherwise pair all routes.
+    pub(super) fn written_beside(&self, other: &Usage, is_same_route: bool) -> BTreeSet<String> {
+        let counts = |write: &&TableWrite| {
+            is_same_route || write.timestamps.is_none() || !other.changes.contains(*write)
+        };
+        let writes = self.changes.iter().filter(counts);
+        writes.map(|write| write.table.clone()).collect()
+    }
+
+    /// Returns the tables in which this request [may write](Self::written_beside) rows that the other request
+    /// reads or writes. The values in the statements are unknown, so any search of a table may find any row.
     ///
     /// Two requests that only insert into a table, such as a log, share none of its rows.
-    pub(super) fn affected_tables(&self, other: &Usage) -> BTreeSet<String> {
-        let is_shared = |table: &&String| {
-            other.searched.contains(*table)
-                || (self.searched.contains(*table) && other.written.contains(*table))
-        };
-        self.written.iter().filter(is_shared).cloned().collect()
+    pub(super) fn affected_tables(&self, other: &Usage, is_same_route: bool) -> BTreeSet<String> {
+        let mut tables = self.written_beside(other, is_same_route);
+        tables.retain(|table| {
+            other.searched.contains(table)
+                || (self.searched.contains(table) && other.written.contains(table))
+        });
+        tables
     }
 
     /// Returns whether there are any [affected tables](Self::affected_tables).
-    pub(super) fn affects(&self, other: &Usage) -> bool {
-        !self.affected_tables(other).is_empty()
-    }
-
-    /// Returns whether it writes nothing but timestamps that the other request sets in the same way, as
-    /// a middleware does with the time of a user's last visit.
-    pub(super) fn only_repeats_timestamps_of(&self, other: &Usage) -> bool {
-        !self.changes.is_empty()
-            && self.changes.is_subset(&other.changes)
-            && self.changes.iter().all(|write| write.timestamps.is_some())
+    pub(super) fn affects(&self, other: &Usage, is_same_route: bool) -> bool {
+        !self.affected_tables(other, is_same_route).is_empty()
     }
 
     /// Returns whether one of its statements both inserts rows and names a table.
@@ -518,7 +531,10 @@ mod tests {
         let known = Vocabulary::of_tables(&["account", "entry"], &["id", "balance"]);
         let usage = |sql: &str| Usage::of(&[sql.to_owned()], &known);
         let insert = usage("INSERT INTO entry (balance) VALUES (%s) RETURNING id");
-        assert!(!insert.affects(&insert));
+        for query in ["", "SELECT 1;", "SELECT set_config('a', 'b', true);"] {
+            let other = usage(&format!("{query} INSERT INTO entry VALUES (1)"));
+            assert!(!insert.affects(&other, false), "{query}");
+        }
         for sql in [
             "SELECT count(*) FROM entry",
             "DELETE FROM entry",
@@ -527,7 +543,7 @@ mod tests {
             "INSERT INTO account SELECT * FROM entry",
             "SELECT * FROM some_view; INSERT INTO entry VALUES (1)",
         ] {
-            assert!(insert.affects(&usage(sql)), "{sql}");
+            assert!(insert.affects(&usage(sql), false), "{sql}");
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! Two requests race if one may write rows that the other reads or writes, and there are rows from which
 //! both can start: those before either request if one test has sent both, and otherwise rows that both tests
-//! have had. Requests to other routes have no part in that decision, so a new test does not change the races
-//! between old routes.
+//! have had. Other requests have no part in that decision, but they can displace a request from those that
+//! are kept for later tests. The report counts the displaced requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,7 +75,7 @@ pub(super) struct Pairs {
     /// The [fingerprint](start::fingerprint) for each [exact one](State::fingerprint), since it takes
     /// a pass over all rows.
     fingerprints: BTreeMap<u64, u64>,
-    /// The number of requests that have been dropped because of [`KEPT_MAX`].
+    /// The number of requests that have been dropped because of [`KEPT_ALIKE_MAX`] or [`KEPT_MAX`].
     dropped: u64,
     /// The reads and writes of the latest such action on each route.
     actions: BTreeMap<String, Usage>,
@@ -88,57 +88,65 @@ impl Candidate {
         Routes::from([self.request.endpoint(), other.request.endpoint()])
     }
 
-    /// Returns whether it has succeeded, and has written a table that is compared.
+    /// Returns whether the request has succeeded, and has written a table that is compared.
     fn has_changed_rows(&self) -> bool {
         self.request.status < 400 && !self.usage.written.is_empty()
     }
 
-    /// Returns whether both carry the same values.
+    /// Returns whether both requests carry the same values.
     fn is_copy(&self, other: &Candidate) -> bool {
         self.request.input == other.request.input && self.request.headers == other.request.headers
     }
 
-    /// Returns whether both write a table that is compared, and whose rows they may share.
+    fn has_route_of(&self, other: &Candidate) -> bool {
+        self.request.endpoint() == other.request.endpoint()
+    }
+
+    /// Returns whether the two requests may write the same rows of a table that races compare.
     fn overlaps(&self, other: &Candidate) -> bool {
-        let affected = self.usage.affected_tables(&other.usage);
-        !affected.is_disjoint(&other.usage.written)
+        let is_same_route = self.has_route_of(other);
+        let affected = self.usage.affected_tables(&other.usage, is_same_route);
+        !affected.is_disjoint(&other.usage.written_beside(&self.usage, is_same_route))
     }
 
-    /// Returns whether it is a page that only notes the time of the visit, as the other request does too.
-    fn is_mere_visit(&self, other: &Candidate) -> bool {
-        self.is_page() && self.usage.only_repeats_timestamps_of(&other.usage)
-    }
-
-    /// Returns whether a race with another request is worth its time. Most pages read tables that some
-    /// request writes, but make no write that depends on those reads.
+    /// Returns whether this request races with another. In a thorough scan, it is enough that one request
+    /// writes a table that the other uses.
     fn may_race(&self, other: &Candidate, is_thorough: bool) -> bool {
-        // One that has written nothing may have been refused because of the other, unless that is a
+        let (ours, theirs) = (&self.usage, &other.usage);
+        (!ours.written.is_disjoint(&theirs.touched) || !theirs.written.is_disjoint(&ours.touched))
+            && (self.is_selected() || other.is_selected())
+            && self.request.environment == other.request.environment
+            && (is_thorough || self.is_worth_racing(other))
+    }
+
+    /// Returns whether a race of the two requests is worth its time in a default scan. Most pages read tables
+    /// that some request writes, but make no write that depends on those reads.
+    fn is_worth_racing(&self, other: &Candidate) -> bool {
+        // A request that has written nothing may have been refused because of the other, unless that is a
         // call, which has more likely prepared the test.
         let has_call = self.request.is_call() || other.request.is_call();
         let is_action = |each: &Candidate| {
             let is_refused = each.request.status >= 400 && !has_call;
             !each.is_page() && (!each.usage.written.is_empty() || is_refused)
         };
-        let is_browsing = (self.is_page() && other.is_page())
-            || self.is_mere_visit(other)
-            || other.is_mere_visit(self);
-        (self.usage.affects(&other.usage) || other.usage.affects(&self.usage))
-            && (self.is_selected() || other.is_selected())
-            && self.request.environment == other.request.environment
-            && (is_thorough
-                || self.request.endpoint() == other.request.endpoint()
-                || self.overlaps(other) && !is_browsing
+        let is_same_route = self.has_route_of(other);
+        let (ours, theirs) = (&self.usage, &other.usage);
+        (ours.affects(theirs, is_same_route) || theirs.affects(ours, is_same_route))
+            && (is_same_route
+                || self.overlaps(other) && !(self.is_page() && other.is_page())
                 || is_action(self) && is_action(other))
     }
 
-    /// Describes its part in a race with another request.
+    /// Describes the part of this request in a race with another.
     fn describe(&self, other: &Candidate) -> String {
         let is_refused = self.request.status >= 400;
-        let written = self.usage.affected_tables(&other.usage);
+        let written = self
+            .usage
+            .affected_tables(&other.usage, self.has_route_of(other));
         format!("{} {is_refused} {written:?}", self.request.endpoint())
     }
 
-    /// Returns the rows before it, with the sessions that another request needs.
+    /// Returns the rows before this request, with the sessions that another request needs.
     fn state_for(&self, other: &Candidate) -> Option<Arc<State>> {
         let base = &self.request.replay.as_ref().ok()?.state;
         let theirs = &other.request.replay.as_ref().ok()?.state;
@@ -207,6 +215,7 @@ impl Pairs {
             });
             let alike = (0..self.kept.len()).filter(|at| self.kept[*at].identity == new.identity);
             if let Some(oldest) = alike.rev().nth(KEPT_ALIKE_MAX - 1) {
+                self.dropped += 1;
                 self.kept.remove(oldest);
             }
             self.kept.push(new);
@@ -229,7 +238,7 @@ impl Pairs {
         let partners = Vec::from_iter(partners.cloned());
         let mut specs = Vec::new();
         for (distance, first) in partners.iter().rev().take(WINDOW).enumerate() {
-            let has_one_route = first.routes(second).len() == 1;
+            let has_one_route = first.has_route_of(second);
             let limit = if has_one_route { PAIRS_OF_ONE_ROUTE } else { 1 };
             // It may use a result of the first, such as the link in a mail, and cannot precede that.
             let may_depend = second.has_changed_rows() && !has_one_route && !is_thorough;
@@ -350,7 +359,8 @@ impl Pairs {
     pub(super) fn notes(&self, unraced: &[(Race, String)]) -> Vec<String> {
         let dropped = (self.dropped > 0).then(|| {
             format!(
-                "Not paired with later tests: {}, because a scan keeps at most {KEPT_MAX} in memory. \
+                "Not paired with later tests: {}, because a scan keeps at most {KEPT_MAX} in memory, \
+                 and at most {KEPT_ALIKE_MAX} that are similar. \
                  Scan fewer tests or routes at a time to race those pairs.",
                 pluralize(self.dropped, "request")
             )
@@ -366,8 +376,8 @@ impl Pairs {
         let mut pairs = pairs.filter(|((a, ours), (b, theirs))| {
             let routes = || Routes::from([a, b].map(|route| route.to_string()));
             a < b
-                && ours.affects(theirs)
-                && theirs.affects(ours)
+                && ours.affects(theirs, false)
+                && theirs.affects(ours, false)
                 && !self.planned.contains_key(&routes())
         });
         let ((a, _), (b, _)) = pairs.next()?;
