@@ -17,13 +17,13 @@ const KEYS: [&str; 3] = ["id", "pk", "uuid"];
 #[derive(Debug, Default)]
 pub(super) struct Names {
     tables: Vec<Vec<String>>,
-    /// The columns to which it gives values.
+    /// The columns to which the statement gives values.
     written: Vec<Vec<String>>,
     /// The columns in the conditions of a query, other than the primary key.
     searched: Vec<Vec<String>>,
-    /// Whether it is a query of a table of the application.
+    /// Whether the statement is a query of a table of the application.
     is_query: bool,
-    /// Whether it is a query of a web framework's session table.
+    /// Whether the statement is a query of a web framework's session table.
     pub(super) reads_session: bool,
 }
 
@@ -124,14 +124,61 @@ impl Names {
     /// `model.objects.filter(slug__iexact=text)` does. It then states the rule, even if its caller
     /// chooses the table.
     ///
-    /// Only a whole identifier counts, because columns have common names: a generic helper with a
+    /// Only a whole [field name](field_names) counts, because columns have common names: a generic helper with a
     /// `table_name` says nothing about a column `name`.
     fn names_condition(&self, code: &[&str]) -> bool {
-        let all = code.iter().copied().flat_map(identifiers);
+        let code = code.join("\n");
+        let all = field_names(&code).into_iter();
         let public = all.filter(|identifier| !identifier.starts_with('_'));
         let mut names = public.flat_map(|identifier| identifier.split("__"));
         names.any(|name| self.searched.contains(&column_words(name)))
     }
+}
+
+/// Returns the identifiers with which some code can name a column: a keyword argument (`f(slug=a)`), a key
+/// (`{ slug: a }` or `{ slug }`), an attribute (`model.slug`) or a word in a string. The name of a variable or
+/// a parameter is not among them.
+fn field_names(code: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    // Each open bracket, and whether it starts the parameters of a Python function.
+    let mut brackets = Vec::new();
+    let mut quote = None;
+    let mut at = 0;
+    while let Some(next) = code[at..].chars().next() {
+        let (before, rest) = code.split_at(at);
+        let after = rest.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_');
+        let name = &rest[..rest.len() - after.len()];
+        at += name.len().max(next.len_utf8());
+        match (quote, next) {
+            // A name after a brace is a variable that the string interpolates.
+            (Some(_), _) if !name.is_empty() && !before.ends_with('{') => names.push(name),
+            (Some(_), '\\') => at += code[at..].chars().next().map_or(0, char::len_utf8),
+            (Some(open), _) => quote = (open != next).then_some(open),
+            // A lifetime in Rust
+            (None, '\'') if before.ends_with(['&', '<']) => {}
+            (None, '"' | '\'' | '`') => quote = Some(next),
+            (None, '(' | '[' | '{') => {
+                brackets.push((next, before.split_whitespace().nth_back(1) == Some("def")));
+            }
+            (None, ')' | ']' | '}') => brackets.truncate(brackets.len().saturating_sub(1)),
+            (None, _) if name.is_empty() => {}
+            (None, _) => {
+                let is_attribute =
+                    (before.ends_with('.') && !before.ends_with("..")) || before.ends_with("::");
+                let is_label = match brackets.last() {
+                    Some(('(', false)) => after
+                        .strip_prefix('=')
+                        .is_some_and(|value| !value.starts_with(['=', '>'])),
+                    Some(('{', _)) => after.trim_start().starts_with([':', ',', '}']),
+                    _ => false,
+                };
+                if is_attribute || (is_label && before.trim_end().ends_with(['(', '{', ','])) {
+                    names.push(name);
+                }
+            }
+        }
+    }
+    names
 }
 
 /// Returns the [`words`] of a column without a final `id`, since an ORM names a foreign key after its
@@ -241,19 +288,23 @@ fn call_at(lines: &[&str], at: usize) -> String {
     without_comments(&lines[at..at + call_length(&lines[at..])]).join(" ")
 }
 
-/// Returns whether a line is like `response = super().post(request)` or `return await super.save()`. A
-/// further call, in an argument or on the result, could send a statement of its own.
+/// Returns whether a line only calls the method that its function overrides, as `super().post(request)` does
+/// in `post`. A further call, in an argument or on the result, could send a statement of its own.
 fn only_calls_super(lines: &[&str], at: usize) -> bool {
     let call = call_at(lines, at);
     let callees = Vec::from_iter(call.split('('));
     let names_super = |text: &str| identifiers(text).any(|word| word == "super");
-    match callees[..] {
+    let callee = match callees[..] {
         // JavaScript
-        [callee, _] => names_super(callee) && callee.contains("super."),
+        [callee, _] if names_super(callee) && callee.contains("super.") => callee,
         // Python, in which `super` is a call too
-        [callee, _, _] => identifiers(callee).last() == Some("super"),
-        _ => false,
-    }
+        [base, callee, _] if identifiers(base).last() == Some("super") => callee,
+        _ => return false,
+    };
+    let method = identifiers(callee).last();
+    let headers = enclosing_lines(lines, at).into_iter();
+    let heads = headers.filter_map(|header| Some(header.split_once('(')?.0));
+    heads.flat_map(identifiers).any(|name| Some(name) == method)
 }
 
 /// Returns whether a line only hands parameters on to a function that is itself a parameter.
@@ -519,15 +570,17 @@ mod tests {
     fn a_line_that_only_calls_the_base_class_is_a_relay() {
         for (line, expected) in [
             ("super().save(*args, **kwargs)  # (always)", true),
-            ("response = super(View, self).post(\n  request,\n)", true),
+            ("response = super(View, self).save(\n  request,\n)", true),
             ("return await super.save(options);", true),
             ("return super().get_queryset().exists()", false),
             ("super().save(rank=cards.count())", false),
             ("super.save(await count())", false),
             ("superuser.save()", false),
+            ("super().delete()", false),
             ("card.save()  # not super().save()", false),
         ] {
-            assert_eq!(is_relay(line, 1), expected, "{line}");
+            let source = format!("def save(self):\n  {line}");
+            assert_eq!(is_relay(&source, 2), expected, "{line}");
         }
     }
 
@@ -543,14 +596,28 @@ mod tests {
     fn a_query_is_spelled_out_by_a_column_of_its_condition_other_than_the_key() {
         for (condition, code, is_spelled_out) in [
             ("UPPER(t.slug::text) = UPPER('a')", "slug__iexact=a", true),
-            ("lower(email) = $1", "email", true),
-            ("t.owner_id = 1 AND t.id <> 2", "ownerId", true),
-            ("t.id = 1 ORDER BY t.rank", "id, rank", false),
-            ("t.name = 'a'", "table_name, model.__name__", false),
-            ("t.slug::text NOT IN ('a') AND 1 = 1", "not text, 1", false),
+            ("lower(email) = $1", "model.email == a", true),
+            ("t.owner_id = 1 AND t.id <> 2", "{ ownerId }", true),
+            ("t.name = 'a'", "{ where: { name: a } }", true),
+            ("t.name = 'a'", "'lower(name) = ?', a", true),
+            (
+                "t.name = 'a'",
+                "'a', name, name==a, {a: name}, f'{name}'",
+                false,
+            ),
+            ("t.id = 1 ORDER BY t.rank", "id=1, rank=2", false),
+            ("t.name = 'a'", "table_name=a, model.__name__", false),
+            (
+                "t.slug::text NOT IN ('a') AND 1 = 1",
+                "'not text, 1'",
+                false,
+            ),
         ] {
             let sql = format!("SELECT 1 FROM teams t WHERE {condition}");
-            let found = mention(&sql, &format!("def f(model): await model.find({code})"));
+            let found = mention(
+                &sql,
+                &format!("def f(model, name=None): await model.find({code})"),
+            );
             assert_eq!(found == Mention::Statement, is_spelled_out, "{condition}");
         }
     }
