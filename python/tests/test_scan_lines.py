@@ -62,8 +62,9 @@ def test_a_read_of_the_session_is_not_a_line_of_the_project(scan):
 @pytest.mark.parametrize(
     "backend", ["db.DatabaseCache", pytest.param("locmem.LocMemCache", marks=pytest.mark.long)]
 )
-def test_the_cache_is_neither_a_check_nor_an_act(scan, backend):
+def test_the_cache_is_neither_a_check_nor_an_act(scan, backend, capfd):
     assert scan("test_cache", CACHE=backend) == {
         ("link from the cache", "link from the cache"),
         ("lookup to append", "append"),
     }
+    assert "act: inserts 1 row; relies on a value in the cache" in capfd.readouterr().out

@@ -19,6 +19,9 @@ use crate::terminal::highlighted_events;
 /// The width of the text and of the result of a statement in [`StatementView::line`].
 const LINE_PART_WIDTH: usize = 120;
 
+/// The words that stand in for the check of a blame that [has none](has_check).
+pub(crate) const CACHED_VALUE: &str = "a value in the cache";
+
 /// A [`Blame`] with the statements that it refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlameView {
@@ -193,7 +196,7 @@ pub(crate) fn location(violation: &Violation) -> Option<&StackFrame> {
         .blame
         .iter()
         .flat_map(|pair| [&pair.check, &pair.act]);
-    let mut places = statements.filter_map(|statement| statement.place.as_ref());
+    let mut places = statements.filter_map(|statement| place(violation, statement));
     places
         .find(|place| site.line() == Some(place))
         .or(spelled_out)
@@ -318,9 +321,10 @@ impl BlameView {
         })
     }
 
-    /// Returns the check and the act, in this order.
-    pub fn statements(&self) -> [&StatementView; 2] {
-        [&self.check, &self.act]
+    /// Returns the check, if the blame [has one](has_check), and then the act.
+    pub fn statements(&self) -> impl Iterator<Item = &StatementView> {
+        let check = self.has_check.then_some(&self.check);
+        check.into_iter().chain([&self.act])
     }
 }
 

@@ -28,7 +28,7 @@ use rowlock_model::schedule::final_outcome;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
 
-use crate::blame::{BlameView, StatementView, process, through};
+use crate::blame::{BlameView, CACHED_VALUE, StatementView, process, through};
 use crate::finding::error_name;
 use crate::layout::{pluralize, truncate, width, wrap};
 use crate::site::Site;
@@ -117,7 +117,12 @@ impl Excerpt<'_> {
             return (labels, notes);
         };
         for blame in blames {
-            for (view, sequel) in [(&blame.check, meanwhile(blame)), (&blame.act, None)] {
+            let first_sequel = if blame.has_check {
+                meanwhile(blame)
+            } else {
+                Some(format!("relies on {CACHED_VALUE}"))
+            };
+            for (view, sequel) in blame.statements().zip([first_sequel, None]) {
                 let sequel = sequel.map_or(String::new(), |text| format!("; {text}"));
                 let frame = view.place.as_ref().filter(|_| !view.is_at_view());
                 let Some(frame) = frame.filter(|frame| !frame.excerpt.is_empty()) else {

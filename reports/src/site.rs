@@ -5,13 +5,13 @@ use std::fmt;
 use std::path::Path;
 
 use rowlock_model::blame::{Blame, BlameKind, BlamedStatement};
-use rowlock_model::call_stack::{CallStack, StackFrame};
+use rowlock_model::call_stack::{CallStack, Mention, StackFrame, calls};
 use rowlock_model::finding::FindingKind;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
 use serde::{Deserialize, Serialize};
 
-use crate::blame::through;
+use crate::blame::{has_check, through};
 
 /// The text with which a comment accepts a finding. The names of rules and a `]` follow it.
 const IGNORE_MARKER: &str = "rowlock: ignore[";
@@ -128,12 +128,33 @@ impl Owner {
     }
 }
 
-/// Returns whether a frame is in an installed package. A stack has such a frame if it has none of the project.
-/// Wherever the package is installed, that frame usually names itself as the library that sends the statement.
+/// Returns whether a frame is in an installed library. A stack has such a frame if it has none of the project.
+///
+/// Wherever the package is installed, a call in it names the library that sends the statement, which is usually
+/// the frame itself. A call that names none belongs to the application, even if the application is installed,
+/// as with `node node_modules/shop/server.js`.
 pub(crate) fn is_installed(frame: &StackFrame) -> bool {
     let mut directories = frame.path.split('/');
-    directories.any(|name| PACKAGE_DIRECTORIES.contains(&name))
-        || (frame.library.is_some() && through(frame).is_none())
+    let is_in_package = directories.any(|name| PACKAGE_DIRECTORIES.contains(&name));
+    match frame.library {
+        Some(_) => is_in_package || through(frame).is_none(),
+        None => is_in_package && frame.mention == Mention::Definition,
+    }
+}
+
+/// Returns the project's innermost call that leads to an act without a place, such as `serializer.save()`,
+/// if the check has no calls, as with a value from the cache or the session.
+///
+/// Such an act is normally placed in the function that leads to both statements, which is unknown here.
+fn call_of_act<'a>(pair: &Blame, stacks: &'a BTreeMap<usize, CallStack>) -> Option<&'a StackFrame> {
+    let check = stacks.get(&pair.check.event)?;
+    if pair.act.place.is_some() || (has_check(pair) && !calls(check).is_empty()) {
+        return None;
+    }
+    let call = calls(stacks.get(&pair.act.event)?).first()?;
+    // A middleware class is on the stack of every statement, even if the view is a library's.
+    let is_middleware = call.function.iter().any(|name| name.ends_with("__call__"));
+    (!is_middleware && !is_installed(call)).then_some(call)
 }
 
 /// Returns the package of a line such as `django/views/edit.py:7` or `@scope/name/index.js:7`.
@@ -193,10 +214,17 @@ impl Site {
     pub fn new(kind: FindingKind, blame: &[Blame], stacks: &BTreeMap<usize, CallStack>) -> Site {
         let pairs = blame.iter().filter_map(|pair| {
             let rule = Rule::of(pair);
+            if let Some(call) = call_of_act(pair, stacks) {
+                return Some(Site {
+                    rule,
+                    owner: Owner::Project(call.clone()),
+                    table: pair.act.table.clone(),
+                });
+            }
             // The check of an insert states the condition that the race has got past. Any other check
             // is often a getter that many routes share.
             let preferred = match rule {
-                Rule::CheckThenInsert => [&pair.check, &pair.act],
+                Rule::CheckThenInsert if has_check(pair) => [&pair.check, &pair.act],
                 _ => [&pair.act, &pair.check],
             };
             let sites = preferred.map(|statement| Site {
@@ -261,8 +289,6 @@ impl Site {
 
 #[cfg(test)]
 mod tests {
-    use rowlock_model::call_stack::Mention;
-
     use super::*;
 
     fn frame(path: &str, line: u32, library: Option<&str>) -> StackFrame {
@@ -344,6 +370,44 @@ mod tests {
             owner(Some(caller.clone()), package()),
             Owner::Project(caller)
         );
+    }
+
+    #[test]
+    fn an_installed_application_has_its_lines() {
+        let act = frame("node_modules/shop/store.js", 5, None);
+        let site = site(
+            BlameKind::StaleRead,
+            Verb::Update,
+            &[None, Some(act.clone())],
+        );
+        assert_eq!(site.owner, Owner::Project(act));
+    }
+
+    #[test]
+    fn a_call_of_a_library_that_relies_on_the_session_or_the_cache_is_a_line_of_the_project() {
+        let session = StackFrame {
+            mention: Mention::Definition,
+            ..frame("views.py", 1, Some("django/sessions.py:7"))
+        };
+        for (function, line) in [("redeem", Some(3)), ("__call__", None)] {
+            let call = StackFrame {
+                mention: Mention::Nothing,
+                function: Some(function.to_owned()),
+                ..frame("views.py", 3, Some("rest/serializers.py:7"))
+            };
+            let stacks = BTreeMap::from([(0, vec![session.clone()]), (1, vec![call])]);
+            // A check that repeats the act stands for the cache.
+            for check in [0, 1] {
+                let blame = Blame {
+                    kind: BlameKind::StaleRead,
+                    check: BlamedStatement::new(check, None),
+                    act: BlamedStatement::new(1, None),
+                    interference: None,
+                };
+                let site = Site::new(FindingKind::Lost, &[blame], &stacks);
+                assert_eq!(site.line().map(|at| at.line), line);
+            }
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use rowlock_model::blame::BlameKind;
 use rowlock_model::verdict::Violation;
 
 use super::{Form, STATEMENT_MIN_WIDTH, decisive_columns, statement_and_result, wrap_within};
-use crate::blame::{BlameView, StatementView, process};
+use crate::blame::{BlameView, CACHED_VALUE, StatementView, process};
 use crate::frame::Tone;
 use crate::layout::width;
 use crate::shorten::{one_line, without_qualifiers};
@@ -38,7 +38,7 @@ pub(crate) fn render(
         if blame.has_check {
             lines.extend(statement(violation, &blame.check, &session, options));
         } else {
-            lines.push(role(&blame.check, options) + "a value in the cache " + &session);
+            lines.push(role(&blame.check, options) + CACHED_VALUE + " " + &session);
         }
         let interference = blame.interference.as_ref().map(|other| {
             let words = other.words.to_string();
@@ -74,7 +74,7 @@ pub(crate) fn render(
 fn label<'a>(blame: &BlameView, session: &'a str) -> &'a str {
     let own = blame.statements().map(|view| &*view.frame.actor);
     let writer = blame.interference.iter().map(|other| &*other.session);
-    let mut sessions = own.into_iter().chain(writer);
+    let mut sessions = own.chain(writer);
     let has_sibling = sessions.any(|other| other != session && process(other) == process(session));
     if has_sibling || blame.kind == BlameKind::Deadlock {
         session

@@ -48,19 +48,22 @@ impl Annotation {
         let title = self.title.clone();
         let mut all = vec![self];
         for blame in violation.map_or_else(Vec::new, BlameView::all) {
-            for (own, other) in [(&blame.check, &blame.act), (&blame.act, &blame.check)] {
+            for own in blame.statements() {
                 let Some(place) = &own.place else {
                     continue;
                 };
                 let file = Some(place.path.clone());
                 let line = Some(place.line as usize);
                 if all.iter().all(|a| a.file != file || a.line != line) {
+                    let others = blame.statements().filter(|other| other.role != own.role);
+                    let mut message = own.line();
+                    message.extend(others.map(|other| format!("\n{}", other.line())));
                     all.push(Annotation {
                         level: "notice",
                         file,
                         line,
                         title: format!("The {} of: {title}", own.role),
-                        message: format!("{}\n{}", own.line(), other.line()),
+                        message,
                     });
                 }
             }

@@ -73,7 +73,7 @@ pub(crate) fn result(
     });
     let blames = violation.map_or(Vec::new(), BlameView::all);
     let located = |blame: &BlameView| {
-        let statements = blame.statements().into_iter();
+        let statements = blame.statements();
         Vec::from_iter(statements.filter_map(|blamed| blamed_location(blamed, resolve)))
     };
     let mut threads = Vec::from_iter(blames.iter().map(located));

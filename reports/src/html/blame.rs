@@ -5,7 +5,7 @@ use rowlock_model::blame::WrongRows;
 
 use super::source;
 use super::text::{self, View};
-use crate::blame::{BlameView, StatementView};
+use crate::blame::{BlameView, CACHED_VALUE, StatementView};
 use crate::layout::truncate;
 use crate::shorten::{one_line, shorten, without_qualifiers};
 
@@ -22,7 +22,11 @@ pub(super) fn render(view: &View<'_>) -> Markup {
 fn pair(view: &View<'_>, blame: &BlameView) -> Markup {
     html! {
         section.card.blame {
-            (statement(view, &blame.check))
+            @if blame.has_check {
+                (statement(view, &blame.check))
+            } @else {
+                p.interference { "The act relies on " (CACHED_VALUE) "." }
+            }
             @if let Some(interference) = &blame.interference {
                 p.interference {
                     (view.phrase(&interference.words)) " ("

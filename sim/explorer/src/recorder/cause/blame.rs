@@ -48,22 +48,22 @@ pub(super) fn derive(cause: &Cause, effects: &Effects<'_>, log: &Accesses<'_>) -
     without_cache(all, log)
 }
 
-/// Removes the checks that read the [cache](Accesses::uses_cache). If there is no other check, the race is
-/// located by its act alone: the act also takes the place of the check, but without a table.
+/// Removes the checks that read the [cache](Accesses::uses_cache). An act that has no other check is
+/// appended alone: the act also takes the place of the check, but without a table.
 fn without_cache(all: Vec<Blame>, log: &Accesses<'_>) -> Vec<Blame> {
     let reads_cache = |blame: &Blame| log.uses_cache(blame.check.event);
-    let (cached, others): (Vec<_>, Vec<_>) = all.into_iter().partition(reads_cache);
-    if !others.is_empty() {
-        return others;
-    }
+    let (cached, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(reads_cache);
+    let sql = |act: &BlamedStatement| log.statement(act.event).map(|statement| &statement.sql);
+    let has_check = |act: &BlamedStatement| others.iter().any(|other| sql(&other.act) == sql(act));
     let mut acts = cached.into_iter().map(|blame| blame.act);
-    let act = acts.find(|act| !log.uses_cache(act.event));
-    Vec::from_iter(act.map(|act| Blame {
+    let act = acts.find(|act| !log.uses_cache(act.event) && !has_check(act));
+    others.extend(act.map(|act| Blame {
         kind: BlameKind::StaleRead,
         check: BlamedStatement::new(act.event, None),
         act,
         interference: None,
-    }))
+    }));
+    others
 }
 
 /// Returns whether both processes have written one row, and that of `blame` first. Its check was then
