@@ -578,8 +578,7 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
         unreached_tests: Some((5, Reason::OutOfTime)),
         ..clean()
     };
-    let late = |route| RaceReport::skipped(skipped(route).race, Reason::OutOfTime);
-    unreached.races.extend(["POST /b", "POST /c"].map(late));
+    unreached.races.extend(["POST /b", "POST /c"].map(skipped));
     let change = Some(ChangeReport {
         changes_application: true,
         ..ChangeReport::default()
@@ -591,7 +590,10 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
     assert_eq!(Findings::new(&large_change, &none).status(), Status::Pass);
     let skipped_change = ScanReport {
         change,
-        ..scan_of(vec![skipped("POST /a")])
+        ..scan_of(vec![RaceReport::skipped(
+            skipped("POST /a").race,
+            Reason::NotSentAgain,
+        )])
     };
     let failed = ScanReport {
         problem: Some("the traffic command failed\n  1 test failed".to_owned()),

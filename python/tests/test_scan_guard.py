@@ -241,7 +241,7 @@ def test_the_hooks_of_djangos_cursor_and_templates(monkeypatch):
     monkeypatch.setattr(django, "_execute", lambda _, sql: log.append(sql))
     monkeypatch.setattr(django, "record", fail)
     with Request("POST", "/"):
-        django._record_and_execute(None, "SELECT 1")
+        django._record_and_execute(mock.Mock(), "SELECT 1")
         assert log == ["SELECT 1"]
         assert_reported("django")
         django._note_template(template=Broken())

@@ -36,3 +36,5 @@ def test_visit():
     with sa.create_engine(database_url()).begin() as owner:
         owner.exec_driver_sql(SCHEMA)
     assert app.test_client().post("/visit").status_code == 200
+    with sa.create_engine(database_url()).begin() as owner:
+        owner.exec_driver_sql("DROP TABLE account; DROP ROLE web, auditor")

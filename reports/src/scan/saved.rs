@@ -116,7 +116,8 @@ impl SavedFinding {
     /// Returns whether these entries of a baseline accept it.
     pub fn is_accepted_by(&self, listed: &[Entry]) -> bool {
         let is_listed = |chosen: &Entry| listed.iter().any(|entry| entry.accepts(chosen));
-        self.entries().is_ok_and(|chosen| chosen.iter().all(is_listed))
+        self.entries()
+            .is_ok_and(|chosen| chosen.iter().all(is_listed))
     }
 
     /// Returns the file of its reported line.

@@ -222,9 +222,7 @@ pub fn capture(
     // The test runner waits for the socket, so after one of these errors it stops before its first test.
     let protection = &Protection::begin(options)?;
     let change = options.change()?;
-    let listener = UnixListener::bind(socket)
-        .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
-        .map_err(|error| failure(socket, &error))?;
+    let listener = listen(socket).map_err(|error| failure(socket, &error))?;
     let change = change.as_ref();
     let suite = &mut Runner {
         socket,
@@ -257,6 +255,15 @@ pub fn capture(
             ..report??
         })
     })
+}
+
+/// The plugin connects as soon as the socket exists, so the socket gets its name only when it is listening.
+fn listen(socket: &Path) -> io::Result<UnixListener> {
+    let provisional = socket.with_file_name("new");
+    let listener = UnixListener::bind(&provisional)?;
+    listener.set_nonblocking(true)?;
+    fs::rename(provisional, socket)?;
+    Ok(listener)
 }
 
 /// Serves each connection on a thread, until the pass has ended. Returns its last message, unless the scan has
