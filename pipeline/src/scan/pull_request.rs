@@ -179,7 +179,8 @@ impl<'a> PullRequest<'a, '_> {
 
     /// Repeats on the base the races that have findings, and takes out of the report those that are not new.
     fn remove_old_findings(&mut self, raced: &mut Raced) -> Result<(), Failure> {
-        let mut evidence = Evidence::default();
+        let changed = self.base.change.files.iter().map(|file| file.path.clone());
+        let mut evidence = Evidence::new(&raced.report.races, changed.collect());
         let mut open = evidence.open_races(&raced.report);
         if !open.is_empty() && !supervise::is_interrupted() {
             let have_tests_passed = if self.scanner.suite.has_named_tests() {
@@ -198,6 +199,7 @@ impl<'a> PullRequest<'a, '_> {
         if supervise::is_interrupted() {
             evidence.doubt_all(&open, "the scan was interrupted");
         }
+        evidence.vocabularies = vec![self.head.states.vocabulary(), self.base.states.vocabulary()];
         raced.report.cost += evidence.cost;
         let fail_on = self.repeated.check.policy.fail_on;
         let fails = |found: &Occurrence| {

@@ -2,13 +2,17 @@
 //!
 //! A finding is old if the base shows the same kind of harm, to the same columns or effects, on the same
 //! route. Source lines and the text of statements do not count, since a harmless edit changes both.
+//! But a race of the base that is still there cannot also account for a second race in the changed code.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, Subject};
 use rowlock_reports::scan::{Cost, Coverage, Occurrence, Race, RaceReport, Reason, ScanReport};
 
 use super::super::notes::Notes;
+use super::super::shape::Vocabulary;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Age {
@@ -21,8 +25,14 @@ pub(super) enum Age {
 /// What the races of the base have shown.
 #[derive(Default)]
 pub(super) struct Evidence {
-    /// Each finding, with the routes of its race.
-    findings: Vec<(BTreeSet<String>, Finding)>,
+    /// Each occurrence, with the routes of its race.
+    findings: Vec<(BTreeSet<String>, Occurrence)>,
+    /// The [`line()`] of each occurrence in the working directory, with the routes of its race.
+    current_lines: BTreeSet<(BTreeSet<String>, String)>,
+    /// The paths of the changed files, from the top of the repository.
+    changed_files: Vec<PathBuf>,
+    /// The names in the databases of both versions.
+    pub(super) vocabularies: Vec<Arc<Vocabulary>>,
     /// The routes of the races that have been completed.
     completed: BTreeSet<BTreeSet<String>>,
     /// Why a finding may have been missed, by the routes of the race.
@@ -34,12 +44,52 @@ fn routes(race: &Race) -> BTreeSet<String> {
     race.routes.iter().cloned().collect()
 }
 
+/// Identifies the reported line of an occurrence by its text and its function, so it is equal in both versions.
+fn line(occurrence: &Occurrence) -> Option<String> {
+    Some(occurrence.site.line()?.signature())
+}
+
 /// Returns whether a race was skipped because its test has not sent a request that writes.
 pub(super) fn was_not_sent(report: &RaceReport) -> bool {
     report.coverage == Coverage::Skipped(Reason::NotSentAgain)
 }
 
 impl Evidence {
+    /// Begins the comparison of the races of the working directory.
+    pub(super) fn new(races: &[RaceReport], changed_files: Vec<PathBuf>) -> Evidence {
+        let mut current_lines = BTreeSet::new();
+        for report in races {
+            let lines = report.occurrences.iter().filter_map(line);
+            current_lines.extend(lines.map(|line| (routes(&report.race), line)));
+        }
+        Evidence {
+            current_lines,
+            changed_files,
+            ..Evidence::default()
+        }
+    }
+
+    /// Returns a finding in which a column that only one version has is nameless, so that a renamed column
+    /// matches its former self.
+    fn without_changed_names(&self, finding: &Finding) -> Finding {
+        let neutral = |subject: &Subject| {
+            let Subject::Column(table, column) = subject else {
+                return subject.clone();
+            };
+            let name = table.rsplit('.').next().unwrap_or_default().to_lowercase();
+            let mut versions = self.vocabularies.iter();
+            if versions.any(|known| known.ignores_column(&name, &column.to_lowercase())) {
+                Subject::Column(Arc::clone(table), "".into())
+            } else {
+                subject.clone()
+            }
+        };
+        Finding {
+            kind: finding.kind,
+            subjects: finding.subjects.iter().map(neutral).collect(),
+        }
+    }
+
     /// Adds an attempt to repeat races on the base. A complete race removes the doubts of an earlier attempt.
     pub(super) fn add(&mut self, attempt: ScanReport) {
         self.cost += attempt.cost;
@@ -48,7 +98,7 @@ impl Evidence {
             let routes = routes(&report.race);
             let findings = report.occurrences.into_iter();
             self.findings
-                .extend(findings.map(|found| (routes.clone(), found.finding)));
+                .extend(findings.map(|found| (routes.clone(), found)));
             match report.coverage {
                 Coverage::Complete => {
                     earlier.remove(&routes);
@@ -119,14 +169,29 @@ impl Evidence {
             .findings
             .iter()
             .filter(|(routes, _)| *routes == own || routes.iter().eq(checker));
-        let related = Vec::from_iter(related.map(|(_, finding)| finding));
+        let is_in_changed_file = occurrence.site.line().is_some_and(|frame| {
+            self.changed_files
+                .iter()
+                .any(|file| file.ends_with(&frame.path))
+        });
+        // For example, a new quota and an old check for duplicates both leave one row too many.
+        let is_another_race = |(routes, old): &&(BTreeSet<String>, Occurrence)| {
+            let other = line(old).filter(|other| Some(other) != line(occurrence).as_ref());
+            is_in_changed_file
+                && other.is_some_and(|other| self.current_lines.contains(&(routes.clone(), other)))
+        };
+        let related = related.filter(|old| !is_another_race(old));
+        let related =
+            Vec::from_iter(related.map(|(_, old)| self.without_changed_names(&old.finding)));
         let doubt = self
             .doubts
             .iter()
             .find(|(routes, _)| routes.is_subset(&own));
         match doubt {
             _ if occurrence.report.is_none() => Age::New,
-            _ if is_shown_by(&occurrence.finding, &related) => Age::Old,
+            _ if is_shown_by(&self.without_changed_names(&occurrence.finding), &related) => {
+                Age::Old
+            }
             Some((_, reason)) => Age::Undecided(reason.clone()),
             None => Age::New,
         }
@@ -134,7 +199,7 @@ impl Evidence {
 }
 
 /// Returns whether the findings of the base show all the harm of a finding.
-fn is_shown_by(finding: &Finding, base: &[&Finding]) -> bool {
+fn is_shown_by(finding: &Finding, base: &[Finding]) -> bool {
     // The fields of a response change with every feature, and only repeat what is wrong elsewhere.
     let harm = Vec::from_iter(finding.subjects.iter().filter(|subject| {
         matches!(
@@ -143,7 +208,7 @@ fn is_shown_by(finding: &Finding, base: &[&Finding]) -> bool {
         )
     }));
     // A change that turns a duplicate row into an error about that row has not caused a race.
-    let is_as_severe = |old: &&&Finding| {
+    let is_as_severe = |old: &&Finding| {
         let is_milder = old.kind.is_violation() && !finding.kind.is_violation();
         old.kind == finding.kind || (is_milder && !harm.is_empty())
     };
@@ -156,6 +221,9 @@ fn is_shown_by(finding: &Finding, base: &[&Finding]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_reports::site::Owner;
+    use rowlock_scenarios::source::source_frame;
+
     use super::super::super::queue::tests::{occurrence, report};
     use super::*;
 
@@ -186,6 +254,53 @@ mod tests {
         race
     }
 
+    fn ages(mut evidence: Evidence, head: &[RaceReport], base: RaceReport) -> Vec<Age> {
+        evidence.add(ScanReport {
+            races: vec![base],
+            ..ScanReport::default()
+        });
+        let age = |report: &RaceReport| evidence.age(&report.race, &report.occurrences[0]);
+        head.iter().map(age).collect()
+    }
+
+    #[test]
+    fn a_race_that_is_still_there_does_not_excuse_another_in_the_changed_code() {
+        let at = |code: &str| {
+            let mut report = race("a twice n");
+            let frame = source_frame("views.py".to_owned(), code, 1, None).unwrap();
+            report.occurrences[0].site.owner = Owner::Project(frame);
+            report
+        };
+        let judge = |head: &[RaceReport]| {
+            ages(
+                Evidence::new(head, vec!["shop/views.py".into()]),
+                head,
+                at("exists()"),
+            )
+        };
+        assert_eq!(
+            judge(&[at("exists()"), at("count()")]),
+            [Age::Old, Age::New]
+        );
+        assert_eq!(judge(&[at("count()")]), [Age::Old]);
+    }
+
+    #[test]
+    fn the_race_of_a_renamed_column_is_old_but_that_of_an_added_one_is_new() {
+        for (columns, expected) in [(&["m"][..], Age::Old), (&["n", "m"], Age::New)] {
+            let versions =
+                [columns, &["n"]].map(|names| Arc::new(Vocabulary::of_tables(&["t"], names)));
+            let evidence = Evidence {
+                vocabularies: versions.into(),
+                ..Evidence::default()
+            };
+            assert_eq!(
+                ages(evidence, &[race("a lost m")], race("a lost n")),
+                [expected]
+            );
+        }
+    }
+
     #[test]
     fn a_finding_is_old_if_the_base_has_its_harm_on_its_route() {
         let undecided = Age::Undecided(Reason::OutOfTime.as_str().to_owned());
@@ -203,17 +318,8 @@ mod tests {
             ("a+b lost n", "b lost n", Age::New),
             ("a lost n", "a?", undecided),
         ] {
-            let mut evidence = Evidence::default();
-            evidence.add(ScanReport {
-                races: vec![race(base)],
-                ..ScanReport::default()
-            });
-            let own = race(head);
-            assert_eq!(
-                evidence.age(&own.race, &own.occurrences[0]),
-                expected,
-                "{head} after {base}"
-            );
+            let found = ages(Evidence::default(), &[race(head)], race(base));
+            assert_eq!(found, [expected], "{head} after {base}");
         }
     }
 }
