@@ -317,6 +317,20 @@ fn a_line_that_serves_several_tables_is_one_finding_and_stays_accepted_with_anot
 }
 
 #[test]
+fn a_race_without_lines_that_spoils_one_more_column_is_no_second_finding() {
+    for (table, expected) in [("account", 1), ("entry", 2)] {
+        let located = occurrence(FindingKind::Lost, "account", Some((1, "pay")));
+        let mut other = occurrence(FindingKind::Lost, "account", None);
+        other
+            .finding
+            .subjects
+            .insert(Subject::Column(table.into(), "version".into()));
+        let scan = scan_of(vec![race(&["POST /a"], vec![located, other])]);
+        assert_eq!(Findings::new(&scan, &Policy::default()).new.len(), expected);
+    }
+}
+
+#[test]
 fn races_without_lines_are_grouped_by_the_route_that_checks() {
     let found = |checker| {
         vec![Occurrence {

@@ -266,16 +266,21 @@ fn explanation<'a>(
     race: &RaceReport,
     unexplained: &Occurrence,
 ) -> Option<&'a Occurrence> {
-    if !unexplained.blame.is_empty() || cut(race).is_none() {
+    if !unexplained.blame.is_empty() {
         return None;
     }
+    let accounts_for_it = |known: &rowlock_model::finding::Finding| {
+        let own = &unexplained.finding;
+        // Another order of the same race can spoil a further column, such as one of a table of versions.
+        let is_variation =
+            own.covers(known) && !own.tables().is_empty() && own.tables() == known.tables();
+        is_variation || (cut(race).is_some() && known.covers(own))
+    };
     let races = scan.races.iter();
     let alike = races.filter(|other| other.race.routes == race.race.routes);
     let mut occurrences = alike.flat_map(|other| &other.occurrences);
     occurrences.find(|other| {
-        other.level() == Level::Error
-            && !other.blame.is_empty()
-            && other.finding.covers(&unexplained.finding)
+        other.level() == Level::Error && !other.blame.is_empty() && accounts_for_it(&other.finding)
     })
 }
 
