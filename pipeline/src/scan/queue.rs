@@ -67,6 +67,8 @@ enum Priority {
     Resumed(u32),
     /// The full search of two different requests.
     ResumedPair(Reverse<u32>),
+    /// A probe under a budget that is expected to suffice, and the races that it leads to.
+    Probe,
     /// A race of two different requests that has had no brief search.
     Pair,
     /// A race that is not [plain](rowlock_reports::scan::Basis::is_plain).
@@ -150,6 +152,10 @@ impl Queue {
             let (Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })) = &work;
             let priority = match work {
                 _ if self.order == Order::AsPlanned || wait == Wait::ForEnd => Priority::Urgent(0),
+                // A new quota shows only at its limit, so the many pairs must not use up the time for that.
+                Work::Probe(_) if self.order == Order::CopiesFirst && self.budget.is_some() => {
+                    Priority::Probe
+                }
                 Work::Probe(_) => Priority::LateProbe,
                 Work::Race(_) if !spec.race.basis.is_plain() => Priority::Extra,
                 Work::Race(_) if spec.is_pair() => Priority::Pair,

@@ -147,7 +147,11 @@ fn without_brief_searches_each_race_runs_once() {
     let wide = "slow racy pair limit probe limit-done done";
     for (budget, kind, expected) in [
         (None, Order::BriefCopiesFirst, wide),
-        (BUDGET, Order::CopiesFirst, wide),
+        (
+            BUDGET,
+            Order::CopiesFirst,
+            "slow racy probe limit-done done pair limit",
+        ),
         (
             BUDGET,
             Order::AsPlanned,
