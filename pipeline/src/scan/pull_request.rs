@@ -305,6 +305,9 @@ impl<'a> PullRequest<'a, '_> {
         if races.is_empty() || options.check.fixes == TryFixes::Never {
             return Ok(());
         }
+        self.scanner
+            .observer
+            .repeating("Trying fixes for the new findings");
         let selection = requests_of(&races, raced, self.notes);
         let fixed = self
             .scanner

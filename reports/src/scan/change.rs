@@ -58,7 +58,7 @@ impl ChangeReport {
         )];
         if self.has_compared_statements {
             lines.push(String::from(if self.follows_functions {
-                "Not raced: any change outside the functions of a request that alters no SQL statement or table"
+                "Changes to settings, models and other code that runs at startup were raced only if they alter a SQL statement or a table."
             } else {
                 "Not raced: any change that alters no SQL statement or table, such as a removed `catch`"
             }));

@@ -125,6 +125,8 @@ pub(super) fn raced(findings: &Findings<'_>) -> String {
     let (raced, all) = findings.raced_requests();
     let pairs = findings.raced().filter(|race| race.race.routes.len() > 1);
     let requests = match all {
+        1 if findings.scan.change.is_some() => "request that the change affects",
+        _ if findings.scan.change.is_some() => "requests that the change affects",
         1 => "request that writes",
         _ => "requests that write",
     };
@@ -216,7 +218,8 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
         lines.push("    remedy: add a test in which such a request succeeds".to_owned());
     }
     lines.extend(unreached(scan));
-    let all = Vec::from_iter(&scan.races);
+    let mut all = Vec::from_iter(&scan.races);
+    all.retain(|race| is_verbose || !is_unreached(scan, race));
     let (calls, requests): (Vec<_>, Vec<_>) =
         all.iter().partition(|race| race.race.basis.has_call());
     let list = |title, races, reason| reasons(title, races, reason, scan.option_prefix, is_verbose);
@@ -225,6 +228,17 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     lines.extend(list(("Cut short", ""), &all, cut));
     lines.extend(scan.notes.iter().cloned());
     if let Some(change) = &scan.change {
+        let copies = scan
+            .races
+            .iter()
+            .filter(|race| race.race.basis.is_repetition());
+        let routes = Vec::from_iter(BTreeSet::from_iter(copies.map(|race| race.race.name())));
+        if !routes.is_empty() {
+            lines.push(format!(
+                "Affected by the change: {}",
+                some_of(&routes, is_verbose)
+            ));
+        }
         lines.extend(change.lines(is_verbose));
     } else if findings.unmatched > 0 {
         let unmatched = pluralize(findings.unmatched as u64, "line");
@@ -235,16 +249,22 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     lines
 }
 
+/// Returns whether a request has not raced against itself because the scan has not come to it.
+fn is_unreached(scan: &ScanReport, race: &RaceReport) -> bool {
+    let mut reasons = scan.unreached_tests.iter().map(|(_, reason)| reason);
+    race.race.basis.is_repetition() && reasons.any(|reason| skip(race) == Some(reason))
+}
+
 /// Returns the lines that count the tests and the requests that the scan has not come to.
 fn unreached(scan: &ScanReport) -> Vec<String> {
     let Some((tests, reason)) = &scan.unreached_tests else {
         return Vec::new();
     };
-    let copies = scan
+    let requests = scan
         .races
         .iter()
-        .filter(|race| race.race.basis.is_repetition());
-    let requests = copies.filter(|race| skip(race) == Some(reason)).count();
+        .filter(|race| is_unreached(scan, race))
+        .count();
     vec![
         format!(
             "Not reached: {} and {}, because {}",
@@ -443,6 +463,8 @@ fn hint(findings: &Findings<'_>) -> String {
         "every request was skipped, for the reasons above"
     } else if findings.is_empty_shard() {
         "all races belong to other shards"
+    } else if findings.is_interrupted {
+        "the tests had not ended"
     } else if let Some(change) = &scan.change
         && (scan.writing + scan.calls > 0 || !change.changes_application)
     {
