@@ -49,6 +49,51 @@ pub(super) struct Agenda<'a> {
     pub(super) retries_in_order: bool,
 }
 
+impl Agenda<'_> {
+    /// Returns the passes that race it. Each leaves out the tests that an earlier one has finished, so the last
+    /// is usually empty for a small agenda. `has_own_budget` is whether the user has set a time limit.
+    fn passes(
+        &self,
+        has_named_tests: bool,
+        has_own_budget: bool,
+    ) -> Vec<(Vec<usize>, Depth, Order)> {
+        let is_small = |tests: &[usize]| {
+            let writers = tests
+                .iter()
+                .map(|test| self.selection.notes.tests[*test].writers.len());
+            writers.sum::<usize>() <= WAITING_REQUESTS_MAX
+        };
+        let complete = |tests: Vec<usize>| {
+            // A few requests fit the default budget of a pull request, so brief searches would only add runs.
+            let order = if is_small(&tests) && !has_own_budget {
+                Order::CopiesFirst
+            } else {
+                Order::BriefCopiesFirst
+            };
+            (tests, Depth::All, order)
+        };
+        let mut passes = Vec::new();
+        if is_small(&self.tests) || !has_named_tests || !self.retries_in_order {
+            passes.push(complete(self.tests.clone()));
+        } else {
+            // Many variants of one changed route must not keep it from ever being raced at its limit.
+            let leading = self.selection.leading_tests();
+            if self.options.since.is_some() && is_small(&leading) {
+                passes.push(complete(leading));
+            }
+            passes.push((
+                self.selection.first_tests(),
+                Depth::Copies,
+                Order::BriefCopiesFirst,
+            ));
+        }
+        if self.retries_in_order {
+            passes.push((self.tests.clone(), Depth::All, Order::AsPlanned));
+        }
+        passes
+    }
+}
+
 /// The result of an [`Agenda`].
 #[derive(Default)]
 pub(super) struct Raced {
@@ -219,18 +264,10 @@ impl Scanner<'_> {
         let _directory = self.suite.enter(version)?;
         let notes = selection.notes;
         let progress = Mutex::new(Progress::default());
-        let writers = agenda
-            .tests
-            .iter()
-            .map(|test| notes.tests[*test].writers.len());
-        let is_small = writers.sum::<usize>() <= WAITING_REQUESTS_MAX;
-        // A few requests fit the default budget of a pull request, so brief searches would only add runs.
-        let first_order = if is_small && self.options.budget().is_none() {
-            Order::CopiesFirst
-        } else {
-            Order::BriefCopiesFirst
-        };
-        let can_all_wait = is_small || !self.suite.has_named_tests() || !agenda.retries_in_order;
+        let plan = agenda.passes(
+            self.suite.has_named_tests(),
+            self.options.budget().is_some(),
+        );
         let mut remarks = Vec::new();
         let Scanner {
             observer,
@@ -259,15 +296,11 @@ impl Scanner<'_> {
         };
         let (mut report, sources) =
             workers::run(options, agenda.only, observer, protection, |scan| {
-                if can_all_wait {
-                    run_pass(scan, &agenda.tests, Depth::All, first_order)?;
-                } else {
-                    run_pass(scan, &selection.first_tests(), Depth::Copies, first_order)?;
-                }
-                let mut rest = agenda.tests.clone();
-                rest.retain(|test| !lock(&progress).planned.contains(test));
-                if agenda.retries_in_order && scan.has_time() {
-                    run_pass(scan, &rest, Depth::All, Order::AsPlanned)?;
+                for (mut tests, depth, order) in plan {
+                    tests.retain(|test| !lock(&progress).planned.contains(test));
+                    if scan.has_time() {
+                        run_pass(scan, &tests, depth, order)?;
+                    }
                 }
                 Ok(())
             })?;

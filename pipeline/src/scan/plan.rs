@@ -179,7 +179,8 @@ impl<'a> Planner<'a> {
     fn admits(&self, race: &Race, is_probe: bool) -> bool {
         let is_repeated = |other: &Race| {
             let needs_probe = other.basis.limit.is_some() || other.basis.has_rival();
-            race.routes.iter().all(|route| other.routes.contains(route))
+            race.routes.len() <= other.routes.len()
+                && race.routes.iter().all(|route| other.routes.contains(route))
                 && (needs_probe || !is_probe)
         };
         self.only.is_none_or(|only| only.iter().any(is_repeated))
