@@ -287,9 +287,10 @@ fn finds_a_race_and_passes_its_fix(client: &Client) -> TestResult {
     assert_eq!(lines[0]["output"]["racy-2"], "claimed 1\n");
     let lines = client.run(&[&RUNS_ONCE, &REAL], &["-f", "locking.sql"], 0)?;
     // Three statements each have C(6, 3) = 20 orders, and the two programs are interchangeable.
+    // One more run, in which the second goes first, shows that they send the same statements.
     assert_eq!(
         (&lines[0]["verdict"], &lines[0]["orders"]),
-        (&"holds".into(), &10.into())
+        (&"holds".into(), &11.into())
     );
     Ok(())
 }
