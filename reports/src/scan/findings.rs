@@ -263,25 +263,26 @@ impl<'a> Finding<'a> {
 /// accounts for none, because the unknown lines may be those of the project.
 fn explanation<'a>(
     scan: &'a ScanReport,
-    race: &RaceReport,
+    race: &'a RaceReport,
     unexplained: &Occurrence,
 ) -> Option<&'a Occurrence> {
     if !unexplained.blame.is_empty() {
         return None;
     }
-    let accounts_for_it = |known: &rowlock_model::finding::Finding| {
-        let own = &unexplained.finding;
-        // Another order of the same race can spoil a further column, such as one of a table of versions.
-        let is_variation =
-            own.covers(known) && !own.tables().is_empty() && own.tables() == known.tables();
-        is_variation || (cut(race).is_some() && known.covers(own))
-    };
-    let races = scan.races.iter();
+    let own = &unexplained.finding;
+    // Another order of the same race can spoil a further column, such as one of a table of versions.
+    let narrower = race.occurrences.iter().filter(|other| {
+        let tables = other.finding.tables();
+        own.covers(&other.finding) && !tables.is_empty() && tables == own.tables()
+    });
+    let races = scan.races.iter().filter(|_| cut(race).is_some());
     let alike = races.filter(|other| other.race.routes == race.race.routes);
-    let mut occurrences = alike.flat_map(|other| &other.occurrences);
-    occurrences.find(|other| {
-        other.level() == Level::Error && !other.blame.is_empty() && accounts_for_it(&other.finding)
-    })
+    let wider = alike
+        .flat_map(|other| &other.occurrences)
+        .filter(|other| other.finding.covers(own));
+    narrower
+        .chain(wider)
+        .find(|other| other.level() == Level::Error && !other.blame.is_empty())
 }
 
 /// A scan as it is reported. In each list, findings of equal rank are ordered by their line or route.
