@@ -63,7 +63,10 @@ impl FileKind {
             FileKind::Dependency
         } else if is_named_as_test || is_within(path, &TEST_DIRECTORIES) {
             FileKind::Test
-        } else if has_extension(path, PRESENTATION_EXTENSIONS) || is_within(path, &[".github"]) {
+        } else if has_extension(path, PRESENTATION_EXTENSIONS)
+            || is_within(path, &[".github"])
+            || (is_within(path, &["doc", "docs"]) && !has_extension(path, CODE_EXTENSIONS))
+        {
             FileKind::Presentation
         } else {
             FileKind::Application
@@ -110,7 +113,7 @@ mod tests {
     fn a_file_belongs_to_the_application_unless_its_path_shows_otherwise() {
         for (paths, kind) in [
             (
-                "shop/views.py shop/factories.py testimonials/a.py db/1.sql .env limits.txt",
+                "shop/views.py shop/factories.py testimonials/a.py docs/views.py db/1.sql .env limits.txt",
                 FileKind::Application,
             ),
             (
@@ -122,7 +125,7 @@ mod tests {
                 FileKind::Dependency,
             ),
             (
-                "README.md static/a.css .github/workflows/ci.yml",
+                "README.md docs/api.txt static/a.css .github/workflows/ci.yml",
                 FileKind::Presentation,
             ),
         ] {
