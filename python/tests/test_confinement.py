@@ -178,10 +178,11 @@ def world(has_overlay, real_server):
 
 @functools.cache
 def without_scan(*routes):
-    """Returns the files and the calls after the tests alone."""
+    """Returns the files and the calls after the tests alone have run twice, as in a scan."""
     with contextlib.ExitStack() as stack:
         world = World(stack)
-        assert world.start(world.tests(), routes).wait() == 0
+        for _ in range(2):
+            assert world.start(world.tests(), routes).wait() == 0
         return world.files(), world.calls()
 
 
@@ -267,4 +268,4 @@ def test_a_request_that_finds_its_own_file_is_not_taken_to_be_raced(real_server)
         world = World(stack)
         scan = world.start(world.pytest_scan(), ["/once"])
         assert scan.wait() == 3
-        assert "wrote `quota` in the test, but not" in world.results("cut-short")["/once"]["reason"]
+        assert world.results("skipped")["/once"]["cause"] == "not-repeatable"

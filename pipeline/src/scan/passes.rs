@@ -44,9 +44,10 @@ pub(super) struct Agenda<'a> {
     pub(super) options: &'a ScanOptions,
     /// If this is set, only the races that are like one of these run.
     pub(super) only: Option<&'a [Race]>,
-    /// Whether a test that behaves differently than in the notes gets a second chance after all the tests
-    /// that precede it in the suite, on which it may depend. Without that pass, all races are planned in the first.
-    pub(super) retries_in_order: bool,
+    /// Whether the notes are of the version that is raced. A test that behaves differently than in the notes then
+    /// gets a second chance after the tests that precede it in the suite, on which it may depend. Otherwise
+    /// such differences are expected, and there is only one pass.
+    pub(super) is_same_code: bool,
 }
 
 impl Agenda<'_> {
@@ -73,7 +74,7 @@ impl Agenda<'_> {
             (tests, Depth::All, order)
         };
         let mut passes = Vec::new();
-        if is_small(&self.tests) || !has_named_tests || !self.retries_in_order {
+        if is_small(&self.tests) || !has_named_tests || !self.is_same_code {
             passes.push(complete(self.tests.clone()));
         } else {
             // Many variants of one changed route must not keep it from ever being raced at its limit.
@@ -87,7 +88,7 @@ impl Agenda<'_> {
                 Order::BriefCopiesFirst,
             ));
         }
-        if self.retries_in_order {
+        if self.is_same_code {
             passes.push((self.tests.clone(), Depth::All, Order::AsPlanned));
         }
         passes
@@ -153,7 +154,7 @@ impl Scanner<'_> {
                     tests: selection.all_tests(),
                     options,
                     only: None,
-                    retries_in_order: true,
+                    is_same_code: true,
                 };
                 self.race(head, &agenda)?
             }
@@ -279,7 +280,8 @@ impl Scanner<'_> {
             let is_in_order = order == Order::AsPlanned;
             let receive = |at, mut test: Test, is_last: bool| {
                 let known = version.states.vocabulary();
-                let is_repeated = selection.assign_roles(at, &mut test, &known, options);
+                let is_repeated =
+                    selection.assign_roles(at, &mut test, agenda.is_same_code, &known, options);
                 lock(&progress).add(at, &test, is_repeated && depth == Depth::All);
                 scan.add(test, depth);
                 let goes_on = !is_last && scan.has_time();

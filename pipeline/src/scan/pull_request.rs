@@ -116,7 +116,7 @@ pub(super) fn scan(
         },
         options: &with_budget,
         only: None,
-        retries_in_order: true,
+        is_same_code: true,
     };
     let mut raced = pull_request.scanner.race(head, &agenda)?;
     pull_request.remove_old_findings(&mut raced)?;
@@ -231,7 +231,7 @@ impl<'a> PullRequest<'a, '_> {
     ) -> Result<bool, Failure> {
         let selection = requests_of(races, raced, self.notes);
         let agenda = Agenda {
-            retries_in_order: false,
+            is_same_code: false,
             ..repetition(&selection, races, &self.repeated)
         };
         let mut repeated = self.scanner.race(self.base.version()?, &agenda)?;
@@ -351,7 +351,7 @@ fn repetition<'a>(
         tests: selection.all_tests(),
         options,
         only: Some(races),
-        retries_in_order: true,
+        is_same_code: true,
     }
 }
 

@@ -137,27 +137,44 @@ impl<'a> Selection<'a> {
     }
 
     /// Gives each writing request of a test that has run again the role of its note. `at` is the position of
-    /// the test in the notes. Returns whether the test has repeated all its selected requests.
+    /// the test in the notes. `is_same_code` is whether the notes are of the version that has run.
+    /// Returns whether the test has repeated all its selected requests.
     pub(super) fn assign_roles(
         &self,
         at: usize,
         test: &mut Test,
+        is_same_code: bool,
         latest: &Vocabulary,
         options: &ScanOptions,
     ) -> bool {
-        let writers = test.requests.iter_mut().filter(|request| {
+        let writers = test.requests.iter_mut().filter_map(|request| {
             let known = request.vocabulary().unwrap_or(latest);
             let usage = Usage::of(&request.statements, known);
-            request.writes(&usage) && !is_left_out(request, options)
+            (request.writes(&usage) && !is_left_out(request, options)).then_some((request, usage))
         });
         let writers = Vec::from_iter(writers);
         let noted = self.notes.tests[at].writers.iter();
         let noted = Vec::from_iter(noted.map(|note| note.endpoint.clone()));
-        let sent = Vec::from_iter(writers.iter().map(|request| request.endpoint()));
-        let positions = align(&noted, &sent);
+        let sent = Vec::from_iter(writers.iter().map(|(request, _)| request.endpoint()));
+        let mut positions = align(&noted, &sent);
         let is_full_scan = options.since.is_none();
-        for (request, position) in writers.into_iter().zip(&positions) {
+        for ((request, usage), position) in writers.into_iter().zip(&mut positions) {
             let note = position.map(|position| (at, position));
+            // A file that the first pass has left can make a request skip the very write that has a race.
+            let writes_less = |id| {
+                !self
+                    .notes
+                    .get(id)
+                    .analysis
+                    .usage
+                    .targets
+                    .is_subset(&usage.targets)
+            };
+            if is_same_code && note.is_some_and(writes_less) {
+                *position = None;
+                request.role = Role::default();
+                continue;
+            }
             let rank = note.and_then(|id| self.ranks.get(&id).copied());
             // The races of two passes are matched by their routes, even if the base spells one differently.
             let endpoint = position.and_then(|at| noted[at].split_once(' '));

@@ -42,7 +42,7 @@ impl Reason {
         match self {
             Reason::OutOfTime => "the time limit of the scan was reached",
             Reason::NotSentAgain => {
-                "a test failed or sent other requests when it ran a second time"
+                "a test failed or wrote to other tables when it ran a second time"
             }
             Reason::Interrupted => "the scan was interrupted",
             Reason::Obstacle { cause: text, .. }
