@@ -112,7 +112,8 @@ impl Candidate {
     /// Returns whether this request races with another. In a thorough scan, it is enough that one request
     /// writes a table that the other uses.
     fn may_race(&self, other: &Candidate, is_thorough: bool) -> bool {
-        let (ours, theirs) = (&self.usage, &other.usage);
+        let ours = &self.usage;
+        let theirs = &other.usage;
         (!ours.written.is_disjoint(&theirs.touched) || !theirs.written.is_disjoint(&ours.touched))
             && (self.is_selected() || other.is_selected())
             && self.request.environment == other.request.environment
@@ -130,7 +131,8 @@ impl Candidate {
             !each.is_page() && (!each.usage.written.is_empty() || is_refused)
         };
         let is_same_route = self.has_route_of(other);
-        let (ours, theirs) = (&self.usage, &other.usage);
+        let ours = &self.usage;
+        let theirs = &other.usage;
         (ours.affects(theirs, is_same_route) || theirs.affects(ours, is_same_route))
             && (is_same_route
                 || self.overlaps(other) && !(self.is_page() && other.is_page())
