@@ -106,6 +106,7 @@ class World:
             "STUB_PID": str(self._peer.pid),
             "TMPDIR": str(self.temporary),
         }
+        variables.pop("PYTEST_CURRENT_TEST", None)
         prepare = None if self._has_overlay else forbid_user_namespaces
         process = subprocess.Popen(command, cwd=self.project, env=variables, preexec_fn=prepare)
         self._stack.enter_context(process)

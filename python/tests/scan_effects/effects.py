@@ -105,7 +105,7 @@ def stall():
 
     A race runs in a fork of the tests, or in a server after the traffic has written `results`.
     """
-    if is_fork or os.path.exists("results"):
+    if is_fork or (os.path.exists("results") and "PYTEST_CURRENT_TEST" not in os.environ):
         with tempfile.TemporaryDirectory():
             ctypes.CDLL(None).prctl(PR_SET_NAME, b"stalled")
             threading.Event().wait()
