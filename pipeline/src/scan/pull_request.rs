@@ -9,7 +9,7 @@ mod compare;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rowlock_reports::scan::{ChangeReport, Occurrence, Race, RaceReport, ScanReport};
+use rowlock_reports::scan::{ChangeReport, Coverage, Occurrence, Race, RaceReport, ScanReport};
 
 use self::compare::{Age, Evidence};
 use super::ScanOptions;
@@ -120,7 +120,6 @@ pub(super) fn scan(
     };
     let mut raced = pull_request.scanner.race(head, &agenda)?;
     pull_request.remove_old_findings(&mut raced)?;
-    pull_request.add_fixes(&mut raced)?;
     raced.report.change = Some(pull_request.summary);
     Ok(raced)
 }
@@ -201,6 +200,7 @@ impl<'a> PullRequest<'a, '_> {
         }
         evidence.vocabularies = vec![self.head.states.vocabulary(), self.base.states.vocabulary()];
         raced.report.cost += evidence.cost;
+        self.complete_new_races(raced, &evidence);
         let fail_on = self.repeated.check.policy.fail_on;
         let fails = |found: &Occurrence| {
             found.is_new_error() && !fail_on.status(Some(&found.finding)).is_success()
@@ -287,40 +287,42 @@ impl<'a> PullRequest<'a, '_> {
         Ok(self.summary.base_problem.is_none())
     }
 
-    /// Repeats the races with a new violation in the working directory, this time in order to try fixes.
-    fn add_fixes(&mut self, raced: &mut Raced) -> Result<(), Failure> {
+    /// Repeats in the working directory the races whose errors seem new, now to their end and with fixes.
+    ///
+    /// A search keeps only the most telling symptom of each cause. One that the budget has cut short may
+    /// have another symptom than the complete search of the base, although both have found the same race.
+    fn complete_new_races(&mut self, raced: &mut Raced, evidence: &Evidence) {
+        let has_new_error = |report: &&RaceReport| {
+            let mut errors = report
+                .occurrences
+                .iter()
+                .filter(|found| found.is_new_error());
+            errors.any(|found| evidence.age(&report.race, found) == Age::New)
+        };
+        let reports = raced.report.races.iter().filter(has_new_error);
+        let races = Vec::from_iter(reports.map(|report| report.race.clone()));
+        if races.is_empty() {
+            return;
+        }
+        self.scanner
+            .observer
+            .repeating("Examining the findings that seem new, and looking for fixes");
         let options = &ScanOptions {
             shard: None,
             ..self.scanner.options.clone()
         };
-        let has_violation = |report: &&RaceReport| {
-            let mut shown = report
-                .occurrences
-                .iter()
-                .filter(|found| found.is_new_error());
-            shown.any(|found| found.finding.kind.is_violation())
-        };
-        let reports = raced.report.races.iter().filter(has_violation);
-        let races = Vec::from_iter(reports.map(|report| report.race.clone()));
-        if races.is_empty() || options.check.fixes == TryFixes::Never {
-            return Ok(());
-        }
-        self.scanner
-            .observer
-            .repeating("Trying fixes for the new findings");
         let selection = requests_of(&races, raced, self.notes);
-        let fixed = self
+        match self
             .scanner
-            .race(self.head, &repetition(&selection, &races, options));
-        match fixed {
-            Ok(fixed) => take_fixes(&mut raced.report, fixed.report),
+            .race(self.head, &repetition(&selection, &races, options))
+        {
+            Ok(repeated) => replace_results(&mut raced.report, &races, repeated.report),
             // The findings stand without their fixes.
             Err(failure) => raced
                 .report
                 .notes
                 .push(format!("No fixes were tried: {failure}")),
         }
-        Ok(())
     }
 }
 
@@ -355,27 +357,69 @@ fn repetition<'a>(
     }
 }
 
-/// Replaces each occurrence in a report by its repetition, which has fixes.
-fn take_fixes(report: &mut ScanReport, repeated: ScanReport) {
+/// Replaces the findings of some races by those of their repetitions, if these are complete and have any.
+fn replace_results(report: &mut ScanReport, races: &[Race], repeated: ScanReport) {
     report.cost += repeated.cost;
-    for RaceReport {
-        race, occurrences, ..
-    } in &mut report.races
+    for first in report
+        .races
+        .iter_mut()
+        .filter(|first| races.contains(&first.race))
     {
-        let same = repeated.races.iter().filter(|other| {
-            other.race.routes == race.routes && other.race.basis.name() == race.basis.name()
-        });
-        for other in same.flat_map(|other| &other.occurrences) {
-            let fixes = other
-                .report
-                .as_ref()
-                .and_then(|details| details.fixes.as_ref());
-            let own = occurrences
-                .iter_mut()
-                .find(|found| found.finding == other.finding && found.key(race) == other.key(race));
-            if let Some(own) = own.filter(|_| fixes.is_some_and(|fixes| fixes.tried > 0)) {
-                *own = other.clone();
+        let key = |race: &Race| (race.test.clone(), race.routes.clone(), race.basis.name());
+        let same = repeated
+            .races
+            .iter()
+            .filter(|other| key(&other.race) == key(&first.race));
+        let same = Vec::from_iter(same);
+        let occurrences = Vec::from_iter(same.iter().flat_map(|other| other.occurrences.clone()));
+        if !occurrences.is_empty()
+            && same
+                .iter()
+                .all(|other| other.coverage == Coverage::Complete)
+        {
+            first.occurrences = occurrences;
+            first.coverage = Coverage::Complete;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_reports::scan::{FindingKind, Reason};
+
+    use super::super::queue::tests::{occurrence, report};
+    use super::*;
+
+    #[test]
+    fn only_a_complete_search_with_a_finding_replaces_one_that_was_cut_short() {
+        let scan = |coverage, kind: Option<FindingKind>| {
+            let mut race = report(coverage);
+            race.occurrences.extend(kind.map(occurrence));
+            ScanReport {
+                races: vec![race],
+                ..ScanReport::default()
             }
+        };
+        let cut_short = || Coverage::CutShort(Reason::OutOfTime);
+        for (repeated, expected) in [
+            (
+                scan(Coverage::Complete, Some(FindingKind::Lost)),
+                FindingKind::Lost,
+            ),
+            (scan(Coverage::Complete, None), FindingKind::Twice),
+            (
+                scan(cut_short(), Some(FindingKind::Lost)),
+                FindingKind::Twice,
+            ),
+        ] {
+            let mut first = scan(cut_short(), Some(FindingKind::Twice));
+            let races = [first.races[0].race.clone()];
+            replace_results(&mut first, &races, repeated);
+            let kinds = first.races[0]
+                .occurrences
+                .iter()
+                .map(|found| found.finding.kind);
+            assert_eq!(Vec::from_iter(kinds), [expected]);
         }
     }
 }
