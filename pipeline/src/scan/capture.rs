@@ -60,6 +60,9 @@ pub(crate) struct Captured {
     pub(crate) status: u16,
     /// The text of its statements, in which only names and keywords matter.
     pub(crate) statements: Vec<String>,
+    /// Those of its statements whose connection had no open transaction, if the recorder can tell. A statement
+    /// between `BEGIN` and `COMMIT` is among them if it has taken another connection from a pool.
+    pub(crate) outside_transaction: Vec<String>,
     /// Whether Rowlock denied it something while it was recorded, so that it may lack its writes.
     pub(crate) was_denied: bool,
     /// Identifies the mocked time and the overridden settings. Requests that differ in it are never

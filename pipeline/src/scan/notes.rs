@@ -128,14 +128,15 @@ impl Notes {
 
     fn analyze(&mut self, request: &Captured, known: &Vocabulary) -> Arc<Analysis> {
         let statements = &request.statements;
-        let key = hash(&(request.endpoint(), statements, &known.definitions));
+        let lists = [statements, &request.outside_transaction];
+        let key = hash(&(request.endpoint(), lists, &known.definitions));
         let examine = || {
             let usage = Usage::of(statements, known);
             let definitions = usage
                 .written
                 .iter()
                 .map(|table| known.definitions.get(table));
-            let skeleton = shape::skeleton(statements, known);
+            let skeleton = lists.map(|list| shape::skeleton(list, known));
             Arc::new(Analysis {
                 identity: identity(request, &usage),
                 checked_writes: shape::checked_writes(statements, known),

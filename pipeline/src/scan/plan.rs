@@ -343,6 +343,7 @@ pub(super) mod tests {
             }
             let handler = Handler::Fork(PausedFork { socket: "".into() }.into());
             Captured {
+                outside_transaction: Vec::new(),
                 was_denied: false,
                 choices: BTreeSet::new(),
                 input: String::new(),

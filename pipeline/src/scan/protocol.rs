@@ -347,6 +347,7 @@ impl Request {
             route: self.route,
             status: self.status,
             statements: self.statements,
+            outside_transaction: Vec::new(),
             was_denied: false,
             choices: self.contents.choices,
             environment: self.environment,

@@ -230,3 +230,17 @@ fn an_action_that_never_succeeds_is_named_although_it_writes_nothing() {
     notes.count(&mut report);
     assert_eq!(report.failed_routes, ["POST /orders"]);
 }
+
+#[test]
+fn a_statement_that_leaves_its_transaction_changes_the_signature() {
+    let mut test = test(&[("POST", "/buy", CHECKED_BUY); 2]);
+    test.requests[1].outside_transaction.push(BUY.to_owned());
+    let mut notes = Notes::default();
+    notes.add(
+        &test,
+        &States::default().vocabulary(),
+        &ScanOptions::default(),
+    );
+    let signature = |at| notes.get((0, at)).analysis.signature;
+    assert_ne!(signature(0), signature(1));
+}

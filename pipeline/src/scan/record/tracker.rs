@@ -60,6 +60,7 @@ struct Watch {
     /// The number of statements that the traffic command had sent by then.
     traffic_statements: u64,
     statements: Vec<Arc<str>>,
+    outside_transaction: Vec<String>,
     before: Option<(Place, Rows)>,
     /// Whether it has used a table. Until then, it may only be preparing a connection.
     is_settled: bool,
@@ -245,6 +246,7 @@ impl<'a> Tracker<'a> {
             transactions: live.transactions(),
             traffic_statements: self.traffic_statements,
             statements: Vec::new(),
+            outside_transaction: Vec::new(),
             before: None,
             is_settled: false,
             position: None,
@@ -316,6 +318,9 @@ impl<'a> Tracker<'a> {
             }
             if !sent.is_prepared_only {
                 watch.statements.push(Arc::clone(&sent.sql));
+                if !live.transactions().contains(&sent.session) {
+                    watch.outside_transaction.push(sent.sql.to_string());
+                }
             }
         }
         self.watches = watches;
@@ -463,6 +468,7 @@ impl<'a> Tracker<'a> {
             headers: hash(&request.headers),
             status,
             statements,
+            outside_transaction: watch.outside_transaction.clone(),
             was_denied,
             choices: Default::default(),
             environment: String::new(),
