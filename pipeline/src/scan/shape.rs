@@ -69,6 +69,10 @@ impl Vocabulary {
         self
     }
 
+    pub(super) fn has_table(&self, table: &str) -> bool {
+        self.tables.contains_key(table)
+    }
+
     /// Returns whether races compare no column of a table, as with that of the sessions.
     pub(super) fn ignores_table(&self, table: &str) -> bool {
         self.tables.get(table).is_some_and(BTreeSet::is_empty)

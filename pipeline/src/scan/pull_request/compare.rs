@@ -69,20 +69,29 @@ impl Evidence {
         }
     }
 
-    /// Returns a finding in which a column that only one version has is nameless, so that a renamed column
-    /// matches its former self.
+    /// Returns a finding in which a table or a column that only one version has is nameless, so that a renamed
+    /// one matches its former self.
     fn without_changed_names(&self, finding: &Finding) -> Finding {
+        let if_common = |name: &Arc<str>, is_known: &dyn Fn(&Vocabulary) -> bool| {
+            let is_common = self.vocabularies.iter().all(|known| is_known(known));
+            if is_common {
+                Arc::clone(name)
+            } else {
+                "".into()
+            }
+        };
         let neutral = |subject: &Subject| {
-            let Subject::Column(table, column) = subject else {
+            let Some(table) = subject.table() else {
                 return subject.clone();
             };
             let name = table.rsplit('.').next().unwrap_or_default().to_lowercase();
-            let mut versions = self.vocabularies.iter();
-            if versions.any(|known| known.ignores_column(&name, &column.to_lowercase())) {
-                Subject::Column(Arc::clone(table), "".into())
-            } else {
-                subject.clone()
-            }
+            let table = if_common(table, &|known| known.has_table(&name));
+            let Subject::Column(_, column) = subject else {
+                return Subject::Table(table);
+            };
+            let is_known =
+                |known: &Vocabulary| !known.ignores_column(&name, &column.to_lowercase());
+            Subject::Column(table, if_common(column, &is_known))
         };
         Finding {
             kind: finding.kind,
@@ -261,6 +270,21 @@ mod tests {
         });
         let age = |report: &RaceReport| evidence.age(&report.race, &report.occurrences[0]);
         head.iter().map(age).collect()
+    }
+
+    #[test]
+    fn the_race_of_a_renamed_table_is_old() {
+        let versions = ["t", "u"].map(|table| Arc::new(Vocabulary::of_tables(&[table], &["n"])));
+        let evidence = Evidence {
+            vocabularies: versions.into(),
+            ..Evidence::default()
+        };
+        let mut base = race("a lost");
+        base.occurrences[0]
+            .finding
+            .subjects
+            .insert(Subject::Column("u".into(), "n".into()));
+        assert_eq!(ages(evidence, &[race("a lost n")], base), [Age::Old]);
     }
 
     #[test]
