@@ -52,8 +52,16 @@ def create_app():
     ],
 )
 def test_what_has_changed_in_a_module(old, new, functions, has_others):
-    changed, others = edits.compare(MODULE.encode(), MODULE.replace(old, new).encode())
+    changed, others, _ = edits.compare(MODULE.encode(), MODULE.replace(old, new).encode())
     assert (list(changed.values()), others) == (functions, has_others)
+
+
+def test_a_changed_constant_changes_the_functions_of_other_modules(tmp_path):
+    for name, value in [("old.py", "IntegrityError"), ("new.py", "()")]:
+        (tmp_path / name).write_text(f"RETRIED = {value}")
+    found = edits.Edits([(str(tmp_path / "new.py"), tmp_path / "old.py")])
+    views = eval(compile("[lambda: errors.RETRIED, lambda: OTHER]", "/project/views.py", "eval"))
+    assert [found.function(each.__code__) for each in views] == ["RETRIED", None]
 
 
 def test_an_installed_copy_of_a_changed_module_is_a_problem(tmp_path, monkeypatch):

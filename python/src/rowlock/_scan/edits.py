@@ -10,6 +10,7 @@ from __future__ import annotations
 import ast
 import collections
 import copy
+import inspect
 import os
 import sys
 import warnings
@@ -115,26 +116,27 @@ def _variables(tree: ast.AST, use: type = ast.Load) -> set[str]:
     return {each.id if isinstance(each, ast.Name) else f".{each.attr}" for each in used}
 
 
-def compare(before: bytes, after: bytes) -> tuple[dict[int, str], bool]:
+def compare(before: bytes, after: bytes) -> tuple[dict[int, str], bool, set[str]]:
     """Compares two versions of a module.
 
     Returns the names of the new and the changed functions by their lines, and whether anything else
     has changed. That includes a removed function, which may have overridden another, and one whose
-    result is cached.
+    result is cached. The last value has the changed constants, which other modules may import.
     """
     try:
         old, new = _Module(before), _Module(after)
     except (SyntaxError, ValueError, RecursionError):
-        return {}, True
+        return {}, True, set()
     common = old.bindings.keys() & new.bindings.keys()
     rebound = {name for name in common if old.bindings[name] != new.bindings[name]}
     rebound |= {name[name.index(".") :] for name in rebound if "." in name}
     known = {(each.name, each.tree) for each in old.functions}
     changed = [f for f in new.functions if (f.name, f.tree) not in known or f.variables & rebound]
     removed = {each.name for each in old.functions} - {each.name for each in new.functions}
+    constants = {name for name in rebound if name.isupper() and name.isidentifier()}
     is_cached = any(each.is_cached for each in changed)
     has_others = bool(removed or rebound or is_cached or old.rest != new.rest)
-    return {each.line: each.name for each in changed}, has_others
+    return {each.line: each.name for each in changed}, has_others, constants
 
 
 class Edits:
@@ -143,6 +145,8 @@ class Edits:
     Attributes:
         lines: The first lines of the changed functions in all files. Nearly every call of another
             function can be dismissed by these alone.
+        constants: The changed global names in capitals. A function of any module of the application
+            that names one has changed too.
     """
 
     def __init__(self, files: Iterable[Sequence[Any]] = ()) -> None:
@@ -150,12 +154,14 @@ class Edits:
         self._functions: dict[tuple[str | None, int], str] = {}
         self._modules: list[Path] = []
         self._has_others = False
+        self.constants: set[str] = set()
         for path, original in files:
             if not path.endswith(".py"):
                 self._has_others |= not path.endswith(_SCRIPTS)
                 continue
-            changed, has_others = compare(_read(original), _read(path))
+            changed, has_others, constants = compare(_read(original), _read(path))
             self._has_others |= has_others
+            self.constants |= constants
             self._modules += [Path(path)] if changed or has_others else []
             for line, name in changed.items():
                 self._functions[sources.normalize(path), line] = f"{os.path.relpath(path)!a}:{name}"
@@ -165,8 +171,15 @@ class Edits:
         return self._has_others or bool(self._functions)
 
     def function(self, code: CodeType) -> str | None:
-        """Returns the file and the name of a function if it has changed."""
-        return self._functions.get((sources.normalize(code.co_filename), code.co_firstlineno))
+        """Returns the file and the name of a changed function, or a changed constant in it."""
+        file, line = code.co_filename, code.co_firstlineno
+        if line in self.lines and (name := self._functions.get((sources.normalize(file), line))):
+            return name
+        # A module that is still being imported cannot be classified yet.
+        is_function = code.co_flags & inspect.CO_OPTIMIZED
+        if self.constants and is_function and (named := self.constants.intersection(code.co_names)):
+            return min(named) if sources.is_application(file) else None
+        return None
 
     def message(self) -> dict[str, object]:
         return {"functions": sorted(self._functions.values()), "has_others": self._has_others}

@@ -113,7 +113,7 @@ class Recording:
         if self._wanted is not None and name not in self._wanted:
             return
         self.install_adapters()
-        if session.edits.lines and not tracing.follow_edits():
+        if (session.edits.lines or session.edits.constants) and not tracing.follow_edits():
             self._unsupported.append(_PROFILER)
         code = None
         # A doctest, for example, has no function.

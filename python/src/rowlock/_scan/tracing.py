@@ -107,7 +107,7 @@ def _on_start(code: CodeType, _: int) -> object:
         may_begin = calls.may_begin(code)
         if may_begin and _is_watching and not session.running and calls.begin(sys._getframe(1)):
             _monitoring.set_local_events(_tool, code, _monitoring.events.PY_RETURN)
-        is_changed = code.co_firstlineno in session.edits.lines and _note_if_changed(code)
+        is_changed = _note_if_changed(code)
         if not may_begin and not is_changed:
             return _monitoring.DISABLE
     except Exception as error:
@@ -182,7 +182,8 @@ def _on_event(frame: FrameType, event: str, value: object) -> None:
 
 
 def _on_event_in_request(frame: FrameType, event: str, _: object) -> None:
-    if event == "call" and frame.f_code.co_firstlineno in session.edits.lines:
+    edits = session.edits
+    if event == "call" and (frame.f_code.co_firstlineno in edits.lines or edits.constants):
         try:
             _note_if_changed(frame.f_code)
         except Exception as error:
