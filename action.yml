@@ -110,11 +110,13 @@ runs:
           since=''
         elif [[ -z $since && $GITHUB_EVENT_NAME == pull_request ]]; then
           since=origin/$GITHUB_BASE_REF
+        fi
+        if [[ $since == origin/* ]]; then
           # By default, actions/checkout fetches one commit. If this fails too, the scan says what it lacks.
           if ! git merge-base HEAD "$since" >/dev/null 2>&1; then
             fetch=(git fetch --quiet --no-tags)
             [[ $(git rev-parse --is-shallow-repository) != true ]] || fetch+=(--unshallow)
-            "${fetch[@]}" origin "+refs/heads/$GITHUB_BASE_REF:refs/remotes/$since" "$(git rev-parse HEAD)" || true
+            "${fetch[@]}" origin "+refs/heads/${since#origin/}:refs/remotes/$since" "$(git rev-parse HEAD)" || true
           fi
         fi
         options=(format=github "html=$report" ${INPUT_FAIL_ON:+"fail-on=$INPUT_FAIL_ON"} ${since:+"since=$since"})

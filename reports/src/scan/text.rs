@@ -235,7 +235,7 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
         let routes = Vec::from_iter(BTreeSet::from_iter(copies.map(|race| race.race.name())));
         if !routes.is_empty() {
             lines.push(format!(
-                "Affected by the change: {}",
+                "Affected by the change, and raced only with the requests of their own tests: {}",
                 some_of(&routes, is_verbose)
             ));
         }
