@@ -247,6 +247,8 @@ def test_a_killed_scan_leaves_nothing(world, kind):
 @pytest.mark.parametrize("kind", ["pytest", "server"])
 def test_a_scan_does_not_pass_if_the_machine_makes_it_skip_a_request(world, kind):
     command = world.pytest_scan() if kind == "pytest" else world.server_scan()
+    # The other two routes have an error page, whose exit code would take precedence.
+    (world.project / "rowlock.toml").write_text('fail-on = "violated"')
     assert world.start(command, ["/folder", "/upload", "/harmless"]).wait() == 3
     [skipped] = world.results("skipped").values()
     assert skipped["cause"] == "machine"

@@ -112,6 +112,7 @@ impl Runner<'_> {
                 )));
             }
         };
+        let mut watchdog = watch(&child)?;
         // The test for a fix of an endless wait hangs on the base, where nobody sees its output.
         let patience = PATIENCE.0 + PATIENCE.1 * self.first_time;
         let hangs = || lock(&host.silent_since).is_some_and(|since| since.elapsed() > patience);
@@ -120,6 +121,8 @@ impl Runner<'_> {
         });
         let has_hung = hangs();
         let status = stop(child, !matches!(end, Ok(Some(_))))?;
+        watchdog.kill()?;
+        watchdog.wait()?;
         Ok(match end? {
             Some(end) => end,
             None if supervise::is_interrupted() => End::default(),
@@ -139,6 +142,23 @@ impl Runner<'_> {
             }
         })
     }
+}
+
+/// Starts a shell that kills the process group of a test runner some time after this process has been killed.
+/// The runner normally notices that and tears down its fixtures, but not while one of its tests hangs.
+fn watch(runner: &Child) -> io::Result<Child> {
+    let script = format!(
+        "trap '' INT; read _; sleep {}; kill -s KILL 0",
+        EXIT_TIME.as_secs()
+    );
+    Command::new("/bin/sh")
+        .args(["-c", &script])
+        .process_group(runner.id() as i32)
+        .current_dir("/")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
 }
 
 /// Waits for a test runner to exit, or else kills it with the servers that its fixtures have started.

@@ -15,11 +15,9 @@ if __name__ == "__main__" and sys.path[0] == os.path.dirname(os.path.realpath(__
     # This directory has modules with names such as `django`.
     sys.path[0] = os.getcwd()
 
-import ctypes
 import importlib.util
 import json
 import runpy
-import signal
 from collections.abc import Sequence
 from importlib.machinery import ModuleSpec
 from typing import Any
@@ -27,8 +25,6 @@ from typing import Any
 # Holds a JSON object with the command's `socket`, its process as the `owner`, and as `moved` the
 # original and the copy of the project if the pass runs on the base.
 VARIABLE = "ROWLOCK_PASS"
-
-_PR_SET_PDEATHSIG = 1
 
 # What these directories hold is the same in both versions, even if they lie within the project.
 _SHARED = (sys.prefix, sys.base_prefix, os.path.dirname(os.path.dirname(__file__)))
@@ -90,9 +86,6 @@ def run(words: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    if sys.platform == "linux":
-        # A test that hangs must not outlive a scan that is killed; see prctl(2).
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGINT)
     if directories := json.loads(os.environ[VARIABLE])["moved"]:
         Redirection(*directories).install()
     run(sys.argv[1:])
