@@ -221,11 +221,15 @@ fn is_shown_by(finding: &Finding, base: &[Finding]) -> bool {
         let is_milder = old.kind.is_violation() && !finding.kind.is_violation();
         old.kind == finding.kind || (is_milder && !harm.is_empty())
     };
+    // A surplus row and a wrong counter in the same table are two different harms of one kind.
+    let has_subject = |old: &Finding, subject: &Subject| {
+        old.subjects.contains(subject) || (old.kind != finding.kind && old.includes(subject))
+    };
     let base = Vec::from_iter(base.iter().filter(is_as_severe));
     !base.is_empty()
         && harm
             .iter()
-            .all(|subject| base.iter().any(|old| old.includes(subject)))
+            .all(|subject| base.iter().any(|old| has_subject(old, subject)))
 }
 
 #[cfg(test)]
@@ -270,6 +274,19 @@ mod tests {
         });
         let age = |report: &RaceReport| evidence.age(&report.race, &report.occurrences[0]);
         head.iter().map(age).collect()
+    }
+
+    #[test]
+    fn a_surplus_row_does_not_excuse_a_wrong_column() {
+        let mut base = race("a twice");
+        base.occurrences[0]
+            .finding
+            .subjects
+            .insert(Subject::Table("t".into()));
+        assert_eq!(
+            ages(Evidence::default(), &[race("a twice n")], base),
+            [Age::New]
+        );
     }
 
     #[test]
