@@ -124,6 +124,8 @@ pub(super) struct Queue {
     /// The time during which any work has been running, up to `busy_since`.
     spent: Duration,
     busy_since: Option<Instant>,
+    /// The longest time that a worker has taken to start its database server. The budget has grown by it.
+    startup: Duration,
     /// The order of the current pass.
     pub(super) order: Order,
     /// The number of tests that the current pass has yet to add.
@@ -234,12 +236,22 @@ impl Queue {
             start: now,
             is_brief,
             deadline: left.map(|left| now + left),
-            // Most races take far less than an equal share, and the first one has to start the servers.
+            // Most races take far less than an equal share, and the first one has to create the tables.
             slice_end: left
                 .filter(|_| is_brief && is_awaited)
                 .map(|left| now + left / 2),
         };
         Some((work, assignment))
+    }
+
+    /// Gives back the time in which a race has started its server. The most useful race comes first, and under
+    /// a short budget it would otherwise yield before its first run. Workers start their servers side by side.
+    pub(super) fn excuse_startup(&mut self, assignment: &mut Assignment, startup: Duration) {
+        let added = startup.saturating_sub(self.startup);
+        self.startup += added;
+        self.budget = self.budget.map(|budget| budget + added);
+        assignment.deadline = assignment.deadline.map(|end| end + startup);
+        assignment.slice_end = assignment.slice_end.map(|end| end + startup);
     }
 
     fn end(&mut self, ended: Assignment, now: Instant) {

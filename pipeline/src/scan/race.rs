@@ -152,6 +152,15 @@ impl<'a> Racer<'a> {
         }
     }
 
+    /// Starts the database server of a race unless it is running, and returns the time that this has taken.
+    pub(super) fn start_server(&mut self, spec: &RaceSpec) -> Result<Duration, Failure> {
+        if self.servers.contains_key(spec.state.database.name()) {
+            return Ok(Duration::ZERO);
+        }
+        let start = Instant::now();
+        self.prepare(spec).map(|_| start.elapsed())
+    }
+
     /// Runs a race.
     ///
     /// # Errors

@@ -205,13 +205,18 @@ impl Scan<'_> {
         }
     }
 
-    fn race(&self, racer: &mut Racer<'_>, spec: RaceSpec, assignment: Assignment) {
+    fn race(&self, racer: &mut Racer<'_>, spec: RaceSpec, mut assignment: Assignment) {
         let report = if supervise::is_interrupted() {
             None
         } else if assignment.is_overdue(Instant::now()) {
             Some(spec.skipped(Reason::OutOfTime))
         } else {
-            self.unless_failed(supervise::catch(|| racer.race(&spec, assignment)).flatten())
+            let raced = supervise::catch(|| {
+                let startup = racer.start_server(&spec)?;
+                lock(&self.queue).excuse_startup(&mut assignment, startup);
+                racer.race(&spec, assignment)
+            });
+            self.unless_failed(raced.flatten())
         };
         let report = report.unwrap_or_else(|| spec.skipped(Reason::Interrupted));
         lock(&self.results).add(assignment.position, &spec, report.clone());

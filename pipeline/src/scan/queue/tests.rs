@@ -361,3 +361,14 @@ fn the_races_of_a_late_probe_rank_among_the_extra_races() {
     queue.end_probe(assignment, vec![spec("limit1")], now);
     assert_eq!(order(queue), "limit1 limit2");
 }
+
+#[test]
+fn starting_the_servers_takes_nothing_from_the_budget_or_from_a_time_slice() {
+    let now = Instant::now();
+    let mut queue = queue(BUDGET, Wait::Never, "a b c");
+    for mut assignment in [now; 2].map(|now| queue.start(now).unwrap().1) {
+        queue.excuse_startup(&mut assignment, MINUTE);
+        assert_eq!(assignment.slice_end, Some(now + 5 * MINUTE));
+    }
+    assert_eq!(queue.budget_left(now + MINUTE), BUDGET);
+}
