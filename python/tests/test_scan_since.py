@@ -91,6 +91,12 @@ def test_the_finder_of_an_editable_installation_is_redirected(tmp_path, monkeypa
     assert directories == [str(tmp_path / "copy/shop")]
 
 
+def test_no_profile_function_outlives_the_modules_that_it_uses():
+    script = "import atexit, sys; atexit.register(lambda: print(sys.getprofile()))\n"
+    script += "from rowlock._scan import tracing; tracing.follow_edits()"
+    assert subprocess.check_output([sys.executable, "-c", script], text=True) == "None\n"
+
+
 def test_a_test_is_found_again_although_its_id_has_changed():
     wanted = ["a.py::y[81]", "a.py::gone", "a.py::x[2]@group", "a.py::z"]
     collected = ["a.py::x[1]", "a.py::x[2]", "a.py::y[37]", "a.py::z"]

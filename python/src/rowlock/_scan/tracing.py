@@ -62,6 +62,9 @@ def follow_edits() -> bool:
         return _monitor()
     if {sys.getprofile(), threading.getprofile()} - {None, _on_event_in_request}:
         return False
+    if session.request_profile is None:
+        # The interpreter clears the modules while it still runs code.
+        atexit.register(sys.setprofile, None)
     session.request_profile = _on_event_in_request
     sys.setprofile(_on_event_in_request)
     threading.setprofile(_on_event_in_request)
