@@ -170,7 +170,7 @@ impl<'a> Selection<'a> {
                     .targets
                     .is_subset(&usage.targets)
             };
-            if is_same_code && note.is_some_and(writes_less) {
+            if is_same_code && request.replay.is_ok() && note.is_some_and(writes_less) {
                 *position = None;
                 request.role = Role::default();
                 continue;
