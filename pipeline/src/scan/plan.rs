@@ -79,10 +79,6 @@ impl Candidate {
             targets: self.usage.targets.iter().cloned().collect(),
         }
     }
-
-    fn is_page(&self) -> bool {
-        self.request.is_page()
-    }
 }
 
 /// Returns whether a pattern matches a text. `*` stands for any characters.

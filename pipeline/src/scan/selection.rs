@@ -83,32 +83,27 @@ impl<'a> Selection<'a> {
 
     /// Returns one test for each group that can be raced, the most useful first.
     pub(super) fn first_tests(&self) -> Vec<usize> {
-        self.tests_of(self.groups.iter().map(|group| group.members[0]))
+        self.tests_of(self.representatives())
     }
 
     /// Returns those of the [first tests](Self::first_tests) that add a route, a changed function, or a table
     /// that is read and then written. The requests of the others differ from these only in details.
     pub(super) fn leading_tests(&self) -> Vec<usize> {
         let mut seen = BTreeSet::new();
-        self.tests_of(
-            self.groups
-                .iter()
-                .map(|group| group.members[0])
-                .filter(|id| {
-                    let note = self.notes.get(*id);
-                    seen.insert((
-                        &note.endpoint,
-                        &note.functions,
-                        &note.analysis.checked_writes,
-                    ))
-                }),
-        )
+        self.tests_of(self.representatives().filter(|id| {
+            let note = self.notes.get(*id);
+            seen.insert((
+                &note.endpoint,
+                &note.functions,
+                &note.analysis.checked_writes,
+            ))
+        }))
     }
 
     /// Returns the [first tests](Self::first_tests), followed by all others with a selected request. Those
     /// add pairs, and rows or settings with which a request reaches a limit.
     pub(super) fn all_tests(&self) -> Vec<usize> {
-        let first = self.groups.iter().map(|group| group.members[0]);
+        let first = self.representatives();
         self.tests_of(first.chain(self.ranks.keys().copied()))
     }
 
@@ -116,7 +111,7 @@ impl<'a> Selection<'a> {
     /// and tables with which a selected request runs. Often only one test turns on a limit, such as a quota.
     pub(super) fn varied_tests(&self) -> Vec<usize> {
         let mut seen = BTreeSet::new();
-        let first = self.groups.iter().map(|group| group.members[0]);
+        let first = self.representatives();
         self.tests_of(first.chain(self.ranks.keys().copied()).filter(|id| {
             let note = self.notes.get(*id);
             seen.insert((
@@ -125,6 +120,11 @@ impl<'a> Selection<'a> {
                 &note.analysis.usage.touched,
             ))
         }))
+    }
+
+    /// Returns the first request of each group, in the order of their ranks.
+    fn representatives(&self) -> impl Iterator<Item = NoteId> {
+        self.groups.iter().map(|group| group.members[0])
     }
 
     fn tests_of(&self, requests: impl Iterator<Item = NoteId>) -> Vec<usize> {

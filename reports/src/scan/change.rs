@@ -37,16 +37,12 @@ pub struct ChangeReport {
 impl ChangeReport {
     /// Returns a line for each old finding.
     pub(super) fn old_findings(&self) -> Vec<String> {
-        let old = self.old.iter().rev();
-        let lines = old.map(|(race, found)| (found.key(race), describe(race, found)));
-        BTreeMap::from_iter(lines).into_values().collect()
+        describe_findings(self.old.iter().map(|(race, found)| (race, found)))
     }
 
     /// Returns a line for each undecided finding.
     pub(super) fn undecided_findings(&self) -> Vec<String> {
-        let undecided = self.undecided.iter().rev();
-        let lines = undecided.map(|(race, found, _)| (found.key(race), describe(race, found)));
-        BTreeMap::from_iter(lines).into_values().collect()
+        describe_findings(self.undecided.iter().map(|(race, found, _)| (race, found)))
     }
 
     /// Returns its lines of the summary. Details are indented.
@@ -123,6 +119,19 @@ impl ChangeReport {
             "no request of the tests that writes differs from the base in its SQL or its tables"
         }
     }
+}
+
+/// Groups occurrences into findings, and describes each finding by its first occurrence.
+fn describe_findings<'a>(
+    occurrences: impl Iterator<Item = (&'a Race, &'a Occurrence)>,
+) -> Vec<String> {
+    let mut lines = BTreeMap::new();
+    for (race, found) in occurrences {
+        lines
+            .entry(found.key(race))
+            .or_insert_with(|| describe(race, found));
+    }
+    lines.into_values().collect()
 }
 
 fn describe(race: &Race, occurrence: &Occurrence) -> String {

@@ -128,14 +128,14 @@ impl Candidate {
         let has_call = self.request.is_call() || other.request.is_call();
         let is_action = |each: &Candidate| {
             let is_refused = each.request.status >= 400 && !has_call;
-            !each.is_page() && (!each.usage.written.is_empty() || is_refused)
+            !each.request.is_page() && (!each.usage.written.is_empty() || is_refused)
         };
         let is_same_route = self.has_route_of(other);
         let ours = &self.usage;
         let theirs = &other.usage;
         (ours.affects(theirs, is_same_route) || theirs.affects(ours, is_same_route))
             && (is_same_route
-                || self.overlaps(other) && !(self.is_page() && other.is_page())
+                || self.overlaps(other) && !(self.request.is_page() && other.request.is_page())
                 || is_action(self) && is_action(other))
     }
 
@@ -196,7 +196,7 @@ impl Pairs {
                 rows: *known.or_insert_with(|| start::fingerprint(&replay.state)),
                 candidate: Arc::clone(&candidate),
             };
-            if !candidate.is_page() && !candidate.request.is_call() {
+            if !candidate.request.is_page() && !candidate.request.is_call() {
                 let usage = candidate.usage.clone();
                 self.actions.insert(candidate.request.endpoint(), usage);
             }
