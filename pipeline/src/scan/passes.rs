@@ -1,7 +1,8 @@
 //! Runs the passes of a scan: first all tests to note their requests, and then the selected tests to race them.
 //!
 //! A scan goes wide before it goes deep. Every selected request races against itself before any pair or limit
-//! is tried, so a scan that is stopped early has done its most useful part.
+//! is tried, so a scan that is stopped early has done its most useful part. The exceptions are a test that
+//! changes files, whose races cannot wait for its teardown, and the many variants of one route in a pull request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

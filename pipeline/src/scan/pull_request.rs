@@ -63,7 +63,7 @@ struct PullRequest<'a, 's> {
     summary: ChangeReport,
 }
 
-/// Races what a change affects. `suite_time` is the duration of the pass that has made the `notes`.
+/// Races the requests that a change affects. `suite_time` is the duration of the pass that has made the `notes`.
 pub(super) fn scan(
     scanner: &mut Scanner<'_>,
     change: &Change,

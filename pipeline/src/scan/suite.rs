@@ -98,7 +98,7 @@ pub(super) trait Suite {
     /// Runs a pass. The first one notes all tests of the working directory.
     ///
     /// # Errors
-    /// Fails if the scan cannot go on. If only the tests do not start, that is a [problem](Remarks::problem).
+    /// Fails if the scan cannot continue. Tests that do not start are reported in [`Remarks::problem`] instead.
     fn run(&mut self, pass: &Pass<'_>, receive: &Receiver<'_>) -> Result<Remarks, Failure>;
 
     /// Returns what has changed since the base. It is called after the first pass.

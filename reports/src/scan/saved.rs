@@ -32,7 +32,7 @@ struct Location {
     file: String,
 }
 
-/// The keys that tell what a line of a report is.
+/// The keys that identify the type of a line in a JSON report.
 #[derive(Deserialize)]
 struct Header {
     schema: u32,

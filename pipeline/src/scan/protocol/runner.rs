@@ -113,7 +113,7 @@ impl Runner<'_> {
             }
         };
         let mut watchdog = watch(&child)?;
-        // The test for a fix of an endless wait hangs on the base, where nobody sees its output.
+        // If a change fixes a hang, its new test hangs on the base, where its output is hidden.
         let patience = PATIENCE.0 + PATIENCE.1 * self.first_time;
         let hangs = || lock(&host.silent_since).is_some_and(|since| since.elapsed() > patience);
         let end = accept(&self.listener, host, &mut || {
