@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use rowlock_model::Dialect;
-use rowlock_model::sql_text::{self, Verb};
+use rowlock_model::sql_text::{Statement, Verb};
 
 /// The result of a request in its test, which it must have again in the same order.
 #[derive(Clone, Debug)]
@@ -17,8 +17,9 @@ pub struct KnownTurn {
     pub status: u16,
     /// Whether it must commit a statement that writes.
     pub writes: bool,
-    /// The tables that its writes named. If it no longer writes one, its race is not complete.
-    pub targets: Vec<String>,
+    /// The command and the table of each of its writes. If it no longer sends one, it has taken another
+    /// branch than in its test, and its race is not complete.
+    pub targets: Vec<(Verb, String)>,
     /// Where in a serial order it must have this result.
     pub position: TurnPosition,
 }
@@ -50,8 +51,8 @@ pub enum Departure {
     Status,
     /// It committed no write.
     NoWrite,
-    /// No write named this table, so a part of its work has not been raced.
-    Unwritten(String),
+    /// No write with this command named this table, so a part of its work has not been raced.
+    Unwritten(Verb, String),
 }
 
 impl KnownTurn {
@@ -74,34 +75,33 @@ impl KnownTurn {
         if self.writes && !is_met(&|result| has_status(result) && result.has_written) {
             return Some(Departure::NoWrite);
         }
-        let named = names_in_writes(statements, dialect);
-        let unwritten = self.targets.iter().find(|table| !named.contains(*table));
-        unwritten.cloned().map(Departure::Unwritten)
+        let named = targets_of(statements, dialect);
+        let unwritten = self.targets.iter().find(|write| !named.contains(*write));
+        unwritten.map(|(verb, table)| Departure::Unwritten(*verb, table.clone()))
     }
 }
 
 /// Explains [`Departure::Unwritten`] for the request with this title.
-pub fn describe_unwritten(title: &str, table: &str) -> String {
+pub fn describe_unwritten(title: &str, verb: Verb, table: &str) -> String {
     format!(
-        "{title} wrote `{table}` in the test, but not when it was sent again; only the database is \
-         reset before a race, and not files or services"
+        "{title} wrote `{table}` with {} in the test, but not when it was sent again; a row may have \
+         expired, or the request may depend on a file or a service, which a race does not reset",
+        verb.keyword()
     )
 }
 
-/// Returns every name in the statements that may write, in lowercase.
-fn names_in_writes<'a>(
+/// Returns the command of each write in some statements, with the name of its table in lowercase.
+fn targets_of<'a>(
     statements: impl IntoIterator<Item = &'a str>,
     dialect: Dialect,
-) -> BTreeSet<String> {
-    let mut named = BTreeSet::new();
-    for sql in statements {
-        // A write can also be part of a query, as in `WITH moved AS (DELETE ...)`.
-        if sql_text::words(sql, dialect).any(|word| Verb::of_tag(word).is_write_or_copy()) {
-            let parts = sql_text::tokens(sql, dialect).flat_map(|token| token.split('.'));
-            named.extend(parts.map(|part| part.trim_matches(['"', '`']).to_lowercase()));
-        }
-    }
-    named
+) -> BTreeSet<(Verb, String)> {
+    let statements = statements
+        .into_iter()
+        .flat_map(|sql| Statement::batch(sql, dialect));
+    let writes = statements.flat_map(|statement| statement.writes());
+    writes
+        .map(|write| (write.verb, write.table.name.to_lowercase()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -115,7 +115,7 @@ mod tests {
             process: 0,
             status: 200,
             writes: true,
-            targets: vec!["account".to_owned()],
+            targets: vec![(Verb::Update, "account".to_owned())],
             position,
         };
         let results = results.iter().map(|&(status, has_written)| TurnResult {
@@ -128,13 +128,18 @@ mod tests {
     #[test]
     fn the_gravest_departure_is_named() {
         let of = |result, sql| departure(TurnPosition::AsListed, &[result], sql);
-        let unwritten = Some(Departure::Unwritten("account".to_owned()));
+        let unwritten = Some(Departure::Unwritten(Verb::Update, "account".to_owned()));
         assert_eq!(of((200, true), WRITE), None);
         assert_eq!(of((302, false), ""), Some(Departure::Status));
         assert_eq!(of((200, false), ""), Some(Departure::NoWrite));
         assert_eq!(of((200, true), "UPDATE session SET n = 1"), unwritten);
         assert_eq!(of((200, true), "SELECT n FROM account"), unwritten);
-        let nested = "WITH gone AS (DELETE FROM account) SELECT 1";
+        assert_eq!(of((200, true), "INSERT INTO account VALUES (1)"), unwritten);
+        assert_eq!(
+            of((200, true), "SELECT n FROM account FOR UPDATE"),
+            unwritten
+        );
+        let nested = "WITH paid AS (UPDATE account SET n = 1) SELECT 1";
         assert_eq!(of((200, true), nested), None);
     }
 

@@ -112,7 +112,7 @@ impl<'a> Simulator<'a> {
                 Departure::NoWrite => {
                     format!("{title} sent a write in the test, but changed no row on the simulator")
                 }
-                Departure::Unwritten(table) => describe_unwritten(title, table),
+                Departure::Unwritten(verb, table) => describe_unwritten(title, *verb, table),
             };
             Some((departure, description))
         };

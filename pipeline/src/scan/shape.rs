@@ -239,8 +239,8 @@ pub(super) struct Usage {
     pub(super) writes: BTreeSet<Shape>,
     /// The tables that the request has written, apart from ignored ones. A routine may write any.
     pub(super) written: BTreeSet<String>,
-    /// The tables in `written` that a statement has named as its target.
-    pub(super) targets: BTreeSet<String>,
+    /// The tables in `written` that a statement has named as its target, each with the command of that write.
+    pub(super) targets: BTreeSet<(Verb, String)>,
     /// The shapes of the queries that read a table in `written`.
     pub(super) checks: BTreeSet<Shape>,
     /// The tables that the request has read or written.
@@ -317,7 +317,7 @@ impl Usage {
                 match exact.or_else(|| tables.find(|(name, _)| write.table.matches(name))) {
                     Some((table, compared)) => {
                         let updated = updated_columns(&statement, &write, compared);
-                        usage.add_target(table, updated, known);
+                        usage.add_target(write.verb, table, updated, known);
                     }
                     None => {
                         shape.insert(write.table.name.to_lowercase());
@@ -350,7 +350,9 @@ impl Usage {
             .iter()
             .map(|write| write.table.clone())
             .collect();
-        usage.targets.retain(|table| usage.written.contains(table));
+        usage
+            .targets
+            .retain(|(_, table)| usage.written.contains(table));
         usage
             .checks
             .retain(|query| !query.is_disjoint(&usage.written));
@@ -362,12 +364,18 @@ impl Usage {
     }
 
     /// Adds a write to a table, unless the write is an `UPDATE` without any [`updated_columns`].
-    fn add_target(&mut self, table: &str, updated: Option<BTreeSet<String>>, known: &Vocabulary) {
+    fn add_target(
+        &mut self,
+        verb: Verb,
+        table: &str,
+        updated: Option<BTreeSet<String>>,
+        known: &Vocabulary,
+    ) {
         if updated.as_ref().is_some_and(BTreeSet::is_empty) {
             return;
         }
         let timestamps = known.timestamps.get(table);
-        self.targets.insert(table.to_owned());
+        self.targets.insert((verb, table.to_owned()));
         self.changes.insert(TableWrite {
             table: table.to_owned(),
             timestamps: updated.filter(|set| timestamps.is_some_and(|all| set.is_subset(all))),

@@ -205,8 +205,9 @@ impl Execution<'_> {
         let statements = statements.map(|statement| &*statement.sql);
         match turn.departure(&[result], statements, case.database) {
             None => return Ok(true),
-            Some(Departure::Unwritten(table)) => {
-                self.histories.doubt_with(describe_unwritten(title, &table));
+            Some(Departure::Unwritten(verb, table)) => {
+                self.histories
+                    .doubt_with(describe_unwritten(title, verb, &table));
                 return Ok(false);
             }
             Some(Departure::NoWrite) => {
