@@ -424,7 +424,7 @@ class Tests(TestCase):
         models.reset(models.Counter.objects.create(value=1).pk)
 
     def test_broken_hook(self):
-        with mock.patch("rowlock._scan.calls._recognize", new=lambda _: {}["injected"]):
+        with mock.patch("rowlock._scan.calls._recognize", new=lambda *_: {}["injected"]):
             models.reset(0)
 """
 

@@ -51,7 +51,8 @@ def is_sending() -> bool:
     A race replaces that cache like any other, so it will not send the statement.
     """
     frame: FrameType | None = sys._getframe()
-    while frame is not None and frame.f_globals is not vars(db):
+    backend = vars(db)
+    while frame is not None and frame.f_globals is not backend:
         frame = frame.f_back
     return frame is not None
 

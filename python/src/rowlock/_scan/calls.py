@@ -8,6 +8,7 @@ most calls have none, and the call has not changed them by then.
 from __future__ import annotations
 
 import collections
+import enum
 import functools
 import gc
 import inspect
@@ -148,8 +149,11 @@ def may_begin(code: CodeType) -> bool:
 def begin(start: FrameType) -> bool:
     """Begins to record a call if the test has made it, and returns whether it has."""
     global frame, _running
+    # Nearly all calls end here, and `guard` would cost more than this does.
+    if (caller := _caller(start)) is None:
+        return False
     with guard:
-        if found := _recognize(start):
+        if found := _recognize(start, caller):
             call, obstacle = found
             frame, _running = start, call.__enter__(start)
             with call.guard():
@@ -209,10 +213,8 @@ def _leave() -> None:
         del call.arguments, call.invoke, call.request
 
 
-def _recognize(start: FrameType) -> tuple[Call, tuple[str, str] | None] | None:
+def _recognize(start: FrameType, caller: _Caller) -> tuple[Call, tuple[str, str] | None] | None:
     """Returns the call that begins in a frame, and why it cannot be raced, if so."""
-    if (caller := _caller(start)) is None:
-        return None
     if (target := _target(start)) is None:
         return None
     key = getattr(target, "__code__", target)
@@ -256,6 +258,28 @@ class _Caller(NamedTuple):
     retried: tuple[type, ...]
 
 
+class _Link(enum.Enum):
+    """The part that a module plays in the chain of calls from a test to a function."""
+
+    # The application, an ORM or a fixture. What it calls is not called by the test.
+    BARRIER = enum.auto()
+    TEST = enum.auto()
+    RUNNER = enum.auto()
+    MESSENGER = enum.auto()
+    LIBRARY = enum.auto()
+
+
+@functools.cache
+def _link(file: str, module: str | None) -> _Link:
+    if (source := sources.of_file(file)) is not Source.LIBRARY:
+        return _Link.TEST if source is Source.TEST else _Link.BARRIER
+    if sources.is_in(module, _RUNNERS):
+        return _Link.RUNNER
+    if sources.is_in(module, _MESSENGERS):
+        return _Link.MESSENGER
+    return _Link.BARRIER if sources.is_in(module, _SETUP) else _Link.LIBRARY
+
+
 def _caller(start: FrameType) -> _Caller | None:
     """Returns None if the function is called by the application, an ORM or a fixture."""
     is_runner = has_helper = has_library = False
@@ -265,18 +289,16 @@ def _caller(start: FrameType) -> _Caller | None:
         code, module = outer.f_code, outer.f_globals.get("__name__")
         if code is test.function:
             return _Caller(is_runner, has_helper, has_library, retried)
-        source = sources.of_file(code.co_filename)
-        if source is Source.APPLICATION:
+        link = _link(code.co_filename, module if type(module) is str else None)
+        if link is _Link.BARRIER:
             return None
-        if source is Source.TEST:
-            has_helper |= not test.contains(code)
-        elif sources.is_in(module, _RUNNERS):
+        if link is _Link.TEST:
+            has_helper = has_helper or not test.contains(code)
+        elif link is _Link.RUNNER:
             is_runner = True
             if module == "celery.app.autoretry":
                 retried = tuple(outer.f_locals.get("autoretry_for", ()))
-        elif not sources.is_in(module, _MESSENGERS):
-            if sources.is_in(module, _SETUP):
-                return None
+        elif link is _Link.LIBRARY:
             has_library = True
         outer = outer.f_back
     return None

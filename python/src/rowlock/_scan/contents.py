@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import io
-import os
+import posix
 import uuid
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -14,8 +14,11 @@ from rowlock._scan.guard import text_of
 # Secrets are not looked for beyond this.
 _BODY_BYTES_MAX = 1 << 20
 
+# A name and its value.
+_Variable = tuple[str | bytes, str | bytes]
+
 # The variables that the command has seen. It remembers the secrets in them, so each is sent once.
-_sent_variables: set[tuple[str, str]] = set()
+_sent_variables: set[_Variable] = set()
 
 
 @dataclass
@@ -34,7 +37,7 @@ class Contents:
     bodies: list[str | bytes] = field(default_factory=list)
     headers: list[tuple[Any, Any]] = field(default_factory=list)
     parameters: dict[str, object] = field(default_factory=dict)
-    variables: list[tuple[str, str]] = field(default_factory=list)
+    variables: set[_Variable] = field(default_factory=set)
     choices: set[str] = field(default_factory=set)
 
     def add_wsgi(self, environ: Mapping[str, Any]) -> None:
@@ -50,24 +53,23 @@ class Contents:
                 self.bodies.append(each.getvalue())
 
     def add_settings(self, settings: Iterable[tuple[object, object]]) -> None:
-        for name, value in settings:
-            # A subclass could be lazy, and run code of the application.
-            if type(name) is str and type(value) is str:
-                self.variables.append((name, value))
+        # A subclass could be lazy, and run code of the application.
+        self.variables |= {(k, v) for k, v in settings if type(v) is str and type(k) is str}
 
     def add_environment(self) -> None:
         """Adds the variables, which a test may have set since the command started."""
-        self.add_settings(os.environ.items())
+        # This is the storage behind `os.environ`, which would decode every variable each time.
+        self.variables.update(posix.environ.items())
 
     def message(self) -> dict[str, object]:
-        variables = [each for each in self.variables if each not in _sent_variables]
+        variables = self.variables - _sent_variables
         _sent_variables.update(variables)
         return {
             "query": _text(self.query),
             "bodies": [_text(body[:_BODY_BYTES_MAX]) for body in self.bodies],
             "headers": [(_text(name), _text(value)) for name, value in self.headers],
             "parameters": {name: _text(value) for name, value in self.parameters.items()},
-            "variables": [(_text(name), _text(value)) for name, value in variables],
+            "variables": sorted((_text(name), _text(value)) for name, value in variables),
             "choices": [_text(value) for value in self.choices],
         }
 

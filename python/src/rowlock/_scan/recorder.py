@@ -312,9 +312,11 @@ class Request:
                     sys.setprofile(self._profile)
 
     def _end(self, test: Test) -> None:
+        self.contents.add_environment()
+        if self.fork is None:
+            return
         with paused.unmocked():
-            self.contents.add_environment()
-            if self.fork and self.statements and not self.reason:
+            if self.statements and not self.reason:
                 before, after = self._written_bytes, paused.written_bytes()
                 test.has_changed_files |= before is None or after is None or after > before
                 self.hints.update(self.fork.loaded_since())

@@ -35,6 +35,9 @@ _monitoring: Any = getattr(sys, "monitoring", None)
 _tool: int | None = None
 _is_watching = False
 _library_files: set[str] = set()
+# The functions whose starts `sys.monitoring` still reports. Each has its code, whether a call may
+# begin with it, and its name if it has changed. The key is the ID of the code, whose hash is slow.
+_monitored: dict[int, tuple[CodeType, bool, str | None]] = {}
 
 
 @contextlib.contextmanager
@@ -71,13 +74,11 @@ def follow_edits() -> bool:
     return True
 
 
-def _note_if_changed(code: CodeType) -> bool:
-    """Adds a function to the running requests if it has changed, and returns whether it has."""
-    if name := session.edits.function(code):
-        for request in list(session.running):
-            if name not in request.functions and not _is_importing(sys._getframe()):
-                request.functions.add(name)
-    return name is not None
+def _note_change(function: str) -> None:
+    """Adds the name of a changed function to the running requests."""
+    for request in list(session.running):
+        if function not in request.functions and not _is_importing(sys._getframe()):
+            request.functions.add(function)
 
 
 def _is_importing(frame: FrameType | None) -> bool:
@@ -105,14 +106,18 @@ def _monitor() -> bool:
     return True
 
 
-def _on_start(code: CodeType, _: int) -> object:
+def _on_start(code: CodeType, _offset: int) -> object:
     try:
-        may_begin = calls.may_begin(code)
+        if (known := _monitored.get(id(code))) is None:
+            known = code, calls.may_begin(code), session.edits.function(code)
+            if not any(known[1:]):
+                return _monitoring.DISABLE
+            _monitored[id(code)] = known
+        _, may_begin, change = known
         if may_begin and _is_watching and not session.running and calls.begin(sys._getframe(1)):
             _monitoring.set_local_events(_tool, code, _monitoring.events.PY_RETURN)
-        is_changed = _note_if_changed(code)
-        if not may_begin and not is_changed:
-            return _monitoring.DISABLE
+        if change:
+            _note_change(change)
     except Exception as error:
         if not contain(error):
             raise
@@ -188,7 +193,8 @@ def _on_event_in_request(frame: FrameType, event: str, _: object) -> None:
     edits = session.edits
     if event == "call" and (frame.f_code.co_firstlineno in edits.lines or edits.constants):
         try:
-            _note_if_changed(frame.f_code)
+            if name := edits.function(frame.f_code):
+                _note_change(name)
         except Exception as error:
             if not contain(error):
                 raise
