@@ -16,7 +16,7 @@ use crate::run::Failure;
 /// The maximum number of races that wait for their full search after a brief one, if they hold a paused process.
 const MAX_RESUMED: usize = 200;
 
-/// The part of a budget during which the probes of tests that cannot wait may run: the first quarter.
+/// The part of a short budget during which the probes of tests that cannot wait may run: the first quarter.
 const EARLY_PROBES_DIVISOR: u32 = 4;
 
 /// How long the test suite waits after it has added the races of a test.
@@ -148,24 +148,35 @@ impl Queue {
     pub(super) fn add(&mut self, all: impl Iterator<Item = Work>, wait: Wait) -> Range<Position> {
         let first = (self.planned, 0);
         self.tests_left = self.tests_left.saturating_sub(1);
-        for work in all {
-            let position = (self.planned, 0);
-            self.planned += 1;
-            let (Work::Race(spec) | Work::Probe(ProbeSpec { spec, .. })) = &work;
-            let priority = match work {
-                _ if self.order == Order::AsPlanned || wait == Wait::ForEnd => Priority::Urgent(0),
-                // A new quota shows only at its limit, so the many pairs must not use up the time for that.
-                Work::Probe(_) if self.order == Order::CopiesFirst && self.budget.is_some() => {
-                    Priority::Probe
-                }
-                Work::Probe(_) => Priority::LateProbe,
-                Work::Race(_) if !spec.race.basis.is_plain() => Priority::Extra,
-                Work::Race(_) if spec.is_pair() => Priority::Pair,
-                Work::Race(_) => Priority::Urgent(spec.requests[0].role.rank.unwrap_or_default()),
+        let mut all = Vec::from_iter(all.map(|work| (self.priority(&work), work)));
+        if wait == Wait::ForEnd {
+            all.sort_by_key(|(priority, _)| *priority);
+        }
+        let is_urgent = self.order == Order::AsPlanned || wait == Wait::ForEnd;
+        for (usual, work) in all {
+            let priority = if is_urgent {
+                Priority::Urgent(0)
+            } else {
+                usual
             };
-            self.insert(priority, position, work);
+            self.insert(priority, (self.planned, 0), work);
+            self.planned += 1;
         }
         first..(self.planned, 0)
+    }
+
+    /// Returns the priority of new work if it can wait for the work of later tests.
+    fn priority(&self, work: &Work) -> Priority {
+        match work {
+            // A new quota shows only at its limit, so the many pairs must not use up the time for that.
+            Work::Probe(_) if self.order == Order::CopiesFirst && self.budget.is_some() => {
+                Priority::Probe
+            }
+            Work::Probe(_) => Priority::LateProbe,
+            Work::Race(spec) if !spec.race.basis.is_plain() => Priority::Extra,
+            Work::Race(spec) if spec.is_pair() => Priority::Pair,
+            Work::Race(spec) => Priority::Urgent(spec.requests[0].role.rank.unwrap_or_default()),
+        }
     }
 
     fn insert(&mut self, priority: Priority, position: Position, work: Work) {
@@ -221,7 +232,7 @@ impl Queue {
         self.running.insert(position);
         self.busy_since.get_or_insert(now);
         let budget = self.budget.map(|all| match (&work, priority) {
-            (Work::Probe(_), Priority::Urgent(_)) if self.order != Order::AsPlanned => {
+            (Work::Probe(_), Priority::Urgent(_)) if self.order == Order::BriefCopiesFirst => {
                 all / EARLY_PROBES_DIVISOR
             }
             _ => all,

@@ -209,8 +209,26 @@ fn all_work_of_a_test_that_cannot_wait_is_urgent() {
     queue.add(["pair2", "probe", "a"].map(work).into_iter(), Wait::ForEnd);
     assert_eq!(
         order(queue),
-        "pair2? probe limit-done? done? a? a pair2 pair1"
+        "a? pair2? probe limit-done? done? a pair2 pair1"
     );
+}
+
+#[test]
+fn in_a_small_change_a_test_that_cannot_wait_is_probed_before_its_pairs_and_with_the_whole_budget()
+{
+    let planned = |names: &str| {
+        let mut queue = Queue::new(BUDGET);
+        queue.order = Order::CopiesFirst;
+        queue.add(names.split(' ').map(work), Wait::ForEnd);
+        queue
+    };
+    assert_eq!(
+        order(planned("pair a probe")),
+        "a probe limit-done done pair"
+    );
+    let now = Instant::now();
+    let deadline = planned("probe").start(now).unwrap().1.deadline;
+    assert_eq!(deadline.map(|end| end - now), BUDGET);
 }
 
 #[test]
