@@ -1,8 +1,8 @@
 //! Runs the passes of a scan: first all tests to note their requests, and then the selected tests to race them.
 //!
 //! A scan goes wide before it goes deep. Every selected request races against itself before any pair or limit
-//! is tried, so a scan that is stopped early has done its most useful part. The exceptions are a test that
-//! changes files, whose races cannot wait for its teardown, and the many variants of one route in a pull request.
+//! is tried, so a scan that is stopped early has done its most useful part. The exception is a test that
+//! changes files, whose races cannot wait for its teardown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -59,36 +59,20 @@ impl Agenda<'_> {
         has_named_tests: bool,
         has_own_budget: bool,
     ) -> Vec<(Vec<usize>, Depth, Order)> {
-        let is_small = |tests: &[usize]| {
-            let writers = tests
-                .iter()
-                .map(|test| self.selection.notes.tests[*test].writers.len());
-            writers.sum::<usize>() <= WAITING_REQUESTS_MAX
-        };
-        let complete = |tests: Vec<usize>| {
-            // A few requests fit the default budget of a pull request, so brief searches would only add runs.
-            let order = if is_small(&tests) && !has_own_budget {
-                Order::CopiesFirst
-            } else {
-                Order::BriefCopiesFirst
-            };
-            (tests, Depth::All, order)
-        };
-        let mut passes = Vec::new();
-        if is_small(&self.tests) || !has_named_tests || !self.is_same_code {
-            passes.push(complete(self.tests.clone()));
+        let noted = &self.selection.notes.tests;
+        let writers = self.tests.iter().map(|test| noted[*test].writers.len());
+        let is_small = writers.sum::<usize>() <= WAITING_REQUESTS_MAX;
+        // A few requests fit the default budget of a pull request, so brief searches would only add runs.
+        let order = if is_small && !has_own_budget {
+            Order::CopiesFirst
         } else {
-            // Many variants of one changed route must not keep it from ever being raced at its limit.
-            let leading = self.selection.leading_tests();
-            if self.options.since.is_some() && is_small(&leading) {
-                passes.push(complete(leading));
-            }
-            passes.push((
-                self.selection.first_tests(),
-                Depth::Copies,
-                Order::BriefCopiesFirst,
-            ));
-        }
+            Order::BriefCopiesFirst
+        };
+        let mut passes = if is_small || !has_named_tests || !self.is_same_code {
+            vec![(self.tests.clone(), Depth::All, order)]
+        } else {
+            vec![(self.selection.first_tests(), Depth::Copies, order)]
+        };
         if self.is_same_code {
             passes.push((self.tests.clone(), Depth::All, Order::AsPlanned));
         }

@@ -86,20 +86,6 @@ impl<'a> Selection<'a> {
         self.tests_of(self.representatives())
     }
 
-    /// Returns those of the [first tests](Self::first_tests) that add a route, a changed function, or a table
-    /// that is read and then written. The requests of the others differ from these only in details.
-    pub(super) fn leading_tests(&self) -> Vec<usize> {
-        let mut seen = BTreeSet::new();
-        self.tests_of(self.representatives().filter(|id| {
-            let note = self.notes.get(*id);
-            seen.insert((
-                &note.endpoint,
-                &note.functions,
-                &note.analysis.checked_writes,
-            ))
-        }))
-    }
-
     /// Returns the [first tests](Self::first_tests), followed by all others with a selected request. Those
     /// add pairs, and rows or settings with which a request reaches a limit.
     pub(super) fn all_tests(&self) -> Vec<usize> {

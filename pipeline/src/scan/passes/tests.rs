@@ -180,22 +180,6 @@ fn the_changed_functions_take_turns_with_one_test_for_each_distinct_request() {
 }
 
 #[test]
-fn a_changed_route_is_raced_in_depth_before_its_many_variants() {
-    let variant = |number| FakeTest {
-        name: format!("a{number}"),
-        sql: format!("DELETE FROM part_{number}").leak(),
-        function: Some("view"),
-        ..FakeTest::default()
-    };
-    let tests = Vec::from_iter((0..=WAITING_REQUESTS_MAX).map(variant));
-    let passes = scan(&tests, edits(&["view"], false)).0;
-    assert_eq!(
-        (passes.len(), &*passes[0], &passes[1][..5]),
-        (3, "a0", "a1 a2")
-    );
-}
-
-#[test]
 fn the_base_is_noted_only_if_the_functions_of_the_requests_do_not_explain_the_change() {
     let mut tests = fakes([("a", BUY), ("a2", BUY), ("b", CHECKED_BUY), ("c", BUY)]);
     tests[2].sql_on_base = Some("SELECT * FROM seat FOR UPDATE; UPDATE seat SET owner = 1");
