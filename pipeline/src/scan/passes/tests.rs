@@ -94,11 +94,19 @@ impl Suite for FakeSuite {
 
 /// Returns the passes after the first, and the report. With `edits`, it scans a change.
 fn scan(tests: &[FakeTest], edits: Option<Edits>) -> (Vec<String>, ScanReport) {
+    scan_with(tests, edits, ScanOptions::default())
+}
+
+fn scan_with(
+    tests: &[FakeTest],
+    edits: Option<Edits>,
+    options: ScanOptions,
+) -> (Vec<String>, ScanReport) {
     let repository = edits.as_ref().map(|_| Repository::new(&[("a.py", "")]));
     let change = repository.as_ref().map(Repository::change);
     let options = &ScanOptions {
         since: edits.as_ref().map(|_| "main".to_owned()),
-        ..ScanOptions::default()
+        ..options
     };
     let mut suite = FakeSuite {
         tests: tests.to_vec(),
@@ -132,6 +140,16 @@ fn requests_that_read_before_they_write_come_first_and_their_tables_take_turns()
         (report.tests, report.writing, report.distinct, report.alike),
         (6, 5, 4, 1)
     );
+}
+
+#[test]
+fn a_thorough_scan_leaves_out_no_request_as_similar() {
+    let options = ScanOptions {
+        is_thorough: true,
+        ..ScanOptions::default()
+    };
+    let report = scan_with(&fakes([("a", BUY), ("a2", BUY)]), None, options).1;
+    assert_eq!((report.distinct, report.alike), (1, 0));
 }
 
 #[test]
