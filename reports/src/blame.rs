@@ -434,18 +434,11 @@ pub(crate) fn through(place: &StackFrame) -> Option<&String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::site::tests::frame;
 
     #[test]
     fn a_place_in_a_published_crate_starts_at_that_crate() {
-        let place = |path: &str| StackFrame {
-            path: path.to_owned(),
-            line: 7,
-            function: None,
-            excerpt: Vec::new(),
-            orm: None,
-            library: Some("queue-1.2.0/src/job.rs:7".to_owned()),
-            mention: Mention::Statement,
-        };
+        let place = |path: &str| frame(path, 7, Some("queue-1.2.0/src/job.rs:7"));
         let published = place("/cargo/src/index/queue-1.2.0/src/job.rs");
         assert_eq!(short_place(&published), "queue-1.2.0/src/job.rs:7");
         assert_eq!(short_place(&place("src/main.rs")), "src/main.rs:7");
@@ -453,15 +446,7 @@ mod tests {
 
     #[test]
     fn an_installed_application_is_not_named_twice() {
-        let place = |library: &str| StackFrame {
-            path: "node_modules/shop/store.js".to_owned(),
-            line: 7,
-            function: None,
-            excerpt: Vec::new(),
-            orm: None,
-            library: Some(library.to_owned()),
-            mention: Mention::Statement,
-        };
+        let place = |library: &str| frame("node_modules/shop/store.js", 7, Some(library));
         assert_eq!(through(&place("shop/store.js:7")), None);
         assert!(through(&place("orm/query.js:7")).is_some());
     }
@@ -501,15 +486,7 @@ mod tests {
             (6, Some("queue/add.rs:3")),
             (7, None),
         ];
-        let calls = calls.map(|(line, library)| StackFrame {
-            path: "main.rs".to_owned(),
-            line,
-            function: None,
-            excerpt: Vec::new(),
-            orm: None,
-            library: library.map(str::to_owned),
-            mention: Mention::Statement,
-        });
+        let calls = calls.map(|(line, library)| frame("main.rs", line, library));
         let stacks = BTreeMap::from_iter(calls.iter().map(|call| vec![call.clone()]).enumerate());
         assert_eq!(
             calls.map(|call| distinct_place(&call, &stacks)),

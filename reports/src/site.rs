@@ -288,10 +288,10 @@ impl Site {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn frame(path: &str, line: u32, library: Option<&str>) -> StackFrame {
+    pub(crate) fn frame(path: &str, line: u32, library: Option<&str>) -> StackFrame {
         StackFrame {
             path: path.to_owned(),
             line,
