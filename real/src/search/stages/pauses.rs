@@ -43,6 +43,8 @@ struct PausedRun {
     counterexample: Option<Counterexample>,
     /// The statements of that process.
     sent: Vec<Arc<str>>,
+    /// Whether any of them writes.
+    has_written: bool,
 }
 
 /// The runs of the processes of one group, and the statements after which they can be paused.
@@ -176,7 +178,13 @@ impl PausedRuns {
         let group = self.groups.entry(Arc::clone(&first.group)).or_default();
         let is_paused = run.path.steps[switch].default.0 == order[0].0;
         if is_paused {
+            let mut own = run
+                .path
+                .steps
+                .iter()
+                .filter(|step| step.choice.0 == order[0].0);
             let paused = PausedRun {
+                has_written: own.any(|step| summarize(runner, options, run, step).is_write),
                 counterexample: counterexample.cloned(),
                 sent: statements_of(&run.events, &first.label),
             };
@@ -225,7 +233,10 @@ impl PausedRuns {
                         None => group.sent_if_last.clone(),
                     },
                 };
-                let clearest = known[window.clearest].1.counterexample.as_ref();
+                let later = known[window.clearest..].iter();
+                let later = later.map(|(_, paused)| (paused.symptoms(), paused.has_written));
+                let shown = window.clearest + first_with_act(&Vec::from_iter(later));
+                let clearest = known[shown].1.counterexample.as_ref();
                 found.extend(clearest.map(|clearest| Counterexample {
                     window_start: Some(start),
                     is_later_stage: window.is_later_stage,
@@ -235,6 +246,16 @@ impl PausedRuns {
         }
         found
     }
+}
+
+/// Takes the symptoms of successive pauses, each with whether the paused process has written. Among the leading
+/// pauses with equal symptoms, returns the index of the first with a write, or else 0.
+///
+/// After an early pause, a second query may catch the change and stop the process before its act. A later
+/// pause shows the same race with the write that does the harm.
+fn first_with_act<S: PartialEq>(pauses: &[(S, bool)]) -> usize {
+    let mut alike = (0..pauses.len()).take_while(|at| pauses[*at].0 == pauses[0].0);
+    alike.find(|at| pauses[*at].1).unwrap_or(0)
 }
 
 /// Returns the index of the step at which a second process first moves, unless the run has a fault, or a
@@ -299,4 +320,21 @@ pub(super) fn promising_orders(
         }
     }
     orders
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_race_is_shown_at_the_first_pause_after_which_the_process_acts() {
+        assert_eq!(
+            first_with_act(&[("status", false), ("status", true), ("status", true)]),
+            1
+        );
+        assert_eq!(
+            first_with_act(&[("status", false), ("error", true), ("status", true)]),
+            0
+        );
+    }
 }
