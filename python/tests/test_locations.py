@@ -205,8 +205,9 @@ def marks(source):
 
 
 @pytest.mark.long
-def test_a_write_of_sqlalchemy_is_located_at_the_change_instead_of_a_later_flush(tmp_path):
-    (tmp_path / "program.py").write_text(FLUSHING)
+@pytest.mark.parametrize("flush", ["query(Counter).count()", "flush()"])
+def test_a_write_of_sqlalchemy_is_located_at_the_change_instead_of_a_later_flush(tmp_path, flush):
+    (tmp_path / "program.py").write_text(FLUSHING.replace("query(Counter).count()", flush))
     steps = map(json.loads, output_of(tmp_path, sys.executable, "program.py").splitlines())
     found = {step["sql"][:6]: step["stack"][0]["line"] for step in steps if step.get("stack")}
     assert marks(FLUSHING).items() <= found.items()
@@ -360,13 +361,18 @@ def test_node_with_its_own_options(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("script", "library"),
-    [("node_modules/shop/server.js", None), ("start.cjs", "shop/server.js:1")],
+    ("script", "library", "lines"),
+    [("node_modules/shop/server.js", None, [1, 2]), ("start.cjs", "shop/server.js:1", [1])],
 )
-def test_an_installed_package_is_a_library_unless_its_script_is_started(tmp_path, script, library):
+def test_an_installed_package_is_a_library_unless_its_script_is_started(
+    tmp_path, script, library, lines
+):
     package = tmp_path / "node_modules" / "shop"
     package.mkdir(parents=True)
-    (package / "server.js").write_text("new (require('pg').Client)().query('SELECT 1')")
+    (package / "server.js").write_text(
+        "async function get() { await 0; new (require('pg').Client)().query('SELECT 1') }\n"
+        "(async () => await get())()"
+    )
     (tmp_path / "start.cjs").write_text("import('shop/server.js')")
     source = Path(__file__).parents[2] / "wire/program/src/stack_logger/stack_logger.cjs"
     command = ["node", "--require", shutil.copy(source, tmp_path), script]
@@ -374,6 +380,7 @@ def test_an_installed_package_is_a_library_unless_its_script_is_started(tmp_path
     subprocess.run(command, cwd=tmp_path, env=variables, check=True)
     call = json.loads((tmp_path / "log").read_text().splitlines()[0])
     assert call.get("library") == library
+    assert [line for _, line, *_ in call["stack"]] == lines
 
 
 # Like Prisma, it sends the queries that it has collected in the next tick.

@@ -13,6 +13,9 @@ use rowlock_oracle::is_session_table;
 /// The usual names of a primary key. A stack logger does not know the schema.
 const KEYS: [&str; 3] = ["id", "pk", "uuid"];
 
+/// The verbs with which the name of a getter starts.
+const GETTER_VERBS: [&str; 4] = ["get", "find", "fetch", "load"];
+
 /// The names in a statement, each as its [`words`].
 #[derive(Debug, Default)]
 pub(super) struct Names {
@@ -21,6 +24,8 @@ pub(super) struct Names {
     written: Vec<Vec<String>>,
     /// The columns in the conditions of a query, other than the primary key.
     searched: Vec<Vec<String>>,
+    /// Whether the statement is a query whose condition has exactly one column, which may be the primary key.
+    is_lookup: bool,
     /// Whether the statement is a query of a table of the application.
     is_query: bool,
     /// Whether the statement is a query of a web framework's session table.
@@ -52,6 +57,7 @@ impl Names {
             self.is_query = true;
             self.reads_session |= reads_session(statement);
             let is_key = |column: &[String]| KEYS.contains(&&*column.concat());
+            self.is_lookup = condition_columns(statement).count() == 1;
             let columns = condition_columns(statement).filter_map(column);
             self.searched
                 .extend(columns.filter(|column| !is_key(column)));
@@ -118,6 +124,46 @@ impl Names {
         {
             stack[at].mention = Mention::Statement;
         }
+    }
+
+    /// Passes a query on from each [getter](Self::is_getter) to its caller, which decides what the row, or its
+    /// absence, means. A getter whose caller is unknown keeps the query.
+    pub(super) fn skip_getters(&self, stack: &mut [StackFrame]) {
+        for caller in 1..stack.len() {
+            let frame = &mut stack[caller - 1];
+            if frame.mention == Mention::Statement && self.is_getter(frame) {
+                frame.mention = Mention::Table;
+                stack[caller].mention = Mention::Statement;
+            }
+        }
+    }
+
+    /// Returns whether the function of a frame only fetches a row by its key, as `get`, `findById` and
+    /// `load_user` do. The schema is unknown, so the key is recognized as the only column in the condition
+    /// of a function whose name gives no other criterion.
+    fn is_getter(&self, frame: &StackFrame) -> bool {
+        let name = frame.function.iter().flat_map(|name| identifiers(name));
+        let name = words(name.last().unwrap_or_default());
+        let Some((verb, rest)) = name.split_first() else {
+            return false;
+        };
+        let is_neutral = |word: &String| {
+            let mut table_words = self.tables.iter().flatten();
+            ["one", "by", "key"].contains(&word.as_str())
+                || KEYS.contains(&word.as_str())
+                || table_words.any(|known| stem(known) == stem(word))
+        };
+        // A call such as `get_or_create` acts on the result itself.
+        let mut call = frame.excerpt.iter().filter(|(at, _)| *at == frame.line);
+        let creates = call.any(|(_, text)| {
+            words(before_comment(text))
+                .iter()
+                .any(|word| word == "create")
+        });
+        self.is_lookup
+            && GETTER_VERBS.contains(&verb.as_str())
+            && rest.iter().all(is_neutral)
+            && !creates
     }
 
     /// Returns whether some code names a column in the condition of the query, as
@@ -458,6 +504,8 @@ fn stem(word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_scenarios::source::source_frame;
+
     use super::*;
 
     const UPDATE: &str = r#"UPDATE "shop_giftcard" SET "balance" = 1, "owner_id" = 2 WHERE id = 3"#;
@@ -474,6 +522,36 @@ mod tests {
                 .0
         };
         Names::of(sql, Dialect::Postgres).mention(source, last_with("def"), last_with("await"))
+    }
+
+    /// Returns the frame of a function that consists of one call, which sends `sql`.
+    fn frame(sql: &str, function: &str, call: &str) -> StackFrame {
+        let source = format!("def {function}(): await {call}");
+        StackFrame {
+            mention: mention(sql, &source),
+            ..source_frame(String::new(), &source, 1, Some(function.to_owned())).unwrap()
+        }
+    }
+
+    #[test]
+    fn a_getter_by_key_leaves_its_query_to_its_caller() {
+        for (condition, function, call, holder) in [
+            ("name = $1", "get", "db.where({ name })", 1),
+            ("t.id = $1", "findTeamById", "Team.find(id)", 1),
+            ("name = $1", "get_by_name", "Team.get(name=a)", 0),
+            ("name = $1", "require_unique", "Team.get(name=a)", 0),
+            ("name = $1", "get_team", "Team.get_or_create(name=a)", 0),
+            ("id = $1 AND size < 5", "get", "Team.get(size__lt=5)", 0),
+        ] {
+            let sql = format!("SELECT * FROM teams t WHERE {condition}");
+            let names = Names::of(&sql, Dialect::Postgres);
+            let mut stack = [frame(&sql, function, call), frame(&sql, "view", "f()")];
+            names.skip_getters(&mut stack[..1]);
+            assert_eq!(stack[0].mention, Mention::Statement);
+            names.skip_getters(&mut stack);
+            let found = stack.iter().position(|at| at.mention == Mention::Statement);
+            assert_eq!(found, Some(holder), "{function}: {call}");
+        }
     }
 
     #[test]
@@ -519,15 +597,7 @@ mod tests {
     #[test]
     fn a_query_belongs_to_the_function_that_says_most_about_its_condition() {
         let holder = |calls: [&str; 2]| {
-            let mut stack = calls.map(|call| StackFrame {
-                path: String::new(),
-                line: 1,
-                function: None,
-                excerpt: Vec::new(),
-                orm: None,
-                library: None,
-                mention: mention(SELECT, &format!("def f(): await {call}")),
-            });
+            let mut stack = calls.map(|call| frame(SELECT, "f", call));
             let builder = calls.iter().position(|call| builds_condition(call, 1, 1));
             Names::of(SELECT, Dialect::Postgres).assign_query(&mut stack, builder);
             stack

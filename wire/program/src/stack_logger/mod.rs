@@ -122,6 +122,7 @@ fn common_stack(calls: &[&Call], names: &Names) -> CallStack {
         stack.push(frame);
     }
     names.assign_query(&mut stack, builder);
+    names.skip_getters(&mut stack);
     if let Some(innermost) = stack.first_mut() {
         let libraries = calls.clone().map(|call| call.library.as_ref());
         let library = libraries.reduce(|a, b| a.filter(|_| a == b));

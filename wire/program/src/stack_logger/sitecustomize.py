@@ -197,16 +197,19 @@ def origin():
 
     A flush speaks for a change only if the function that has made it is still running, and the
     flush was asked for. Otherwise its line is an unrelated query, or the end of the request.
+    It never speaks for a deletion, which one call of `delete` states in full. An update has no such
+    line, because the assignments that run can vary with the input.
     """
     call = current_origin()
     if not CHANGES or not call["stack"]:
         return call
-    changes, is_automatic = [], False
+    changes, is_automatic, is_deletion = [], False, False
     for frame in callers():
         module, name = frame.f_globals.get("__name__"), frame.f_code.co_name
         if (os.path.abspath(frame.f_code.co_filename), frame.f_lineno) == call["stack"][0][:2]:
             break
         if module == "sqlalchemy.orm.persistence" and name in FLUSHES:
+            is_deletion = name == "_emit_delete_statements"
             for state, *_ in frame.f_back.f_locals.get(FLUSHES[name], ()):
                 origins = origins_of_change(state, name)
                 changes.extend([completion(origins)] if origins else [])
@@ -214,7 +217,7 @@ def origin():
     if not changes or not changes[0]["stack"] or any(each != changes[0] for each in changes):
         return dict(call, stack=[]) if is_automatic else call
     is_running = function_of(changes[0]) in [(path, first) for path, _, _, first in call["stack"]]
-    return call if is_running and not is_automatic else changes[0]
+    return call if is_running and not is_automatic and not is_deletion else changes[0]
 
 
 def origins_of_change(state, flush):

@@ -89,15 +89,20 @@ try {
   // There is no script, as with `node --eval`.
 }
 
+const isInApplication = (file) => application !== undefined && packageOf(file) === application
+
 function origin() {
   const inherited = running[running.length - 1] ?? UNKNOWN
   const own = []
+  // The frames of `application`. They count only without the user's own, since it may be a mere launcher.
+  const installed = []
   let packaged, orm, library
   for (const site of callSites()) {
     const name = site.getFileName() ?? ''
     if (name === __filename && site.getFunctionName() === 'resumed') break
     // A function that awaits the result need not be the one that asked for it.
-    if (site.isAsync() && own.length === 0) break
+    const awaitsApplication = installed.length > 0 && isInApplication(toPath(name))
+    if (site.isAsync() && own.length === 0 && !awaitsApplication) break
     if (name === __filename || !/^(file:|\/)/.test(name)) continue
     if (DISPATCHERS.test(name)) break
     const frame = frameOf(site)
@@ -107,12 +112,13 @@ function origin() {
     if (parts.length === 1) own.push(frame)
     else if (!INTERMEDIARIES.has(dependency)) {
       packaged ??= frame
+      if (isInApplication(packaged[0]) && isInApplication(frame[0])) installed.push(frame)
       if (own.length === 0) library ??= `${file}:${frame[1]}`
     } else if (own.length === 0) orm = ORMS.get(dependency) ?? orm
   }
   if (own.length > 0) return { stack: own.slice(0, FRAMES_MAX), isOwn: true, orm, library }
   if (packaged && !inherited.isOwn) {
-    if (application && packageOf(packaged[0]) === application) library = undefined
+    if (installed.length > 0) return { stack: installed.slice(0, FRAMES_MAX), isOwn: false, orm }
     return { stack: [packaged], isOwn: false, orm, library }
   }
   if (!orm && !library) return inherited
