@@ -316,6 +316,56 @@ fn a_line_that_serves_several_tables_is_one_finding_and_stays_accepted_with_anot
     );
 }
 
+/// Returns a race in which a view calls the getter at line 1 from line `call`, and acts at line `act`.
+fn race_after_read(route: &str, kind: FindingKind, call: Option<u32>, act: u32) -> RaceReport {
+    let mut found = occurrence(kind, "account", Some((act - 1, &format!("act_{act}"))));
+    let check = &mut found.blame[0].check;
+    let frame = check.place.take().unwrap();
+    [check.place, check.caller] = [Some(1), call].map(|line| {
+        Some(StackFrame {
+            line: line?,
+            ..frame.clone()
+        })
+    });
+    race(&[route], vec![found])
+}
+
+fn reported_lines(scan: &ScanReport, accepted: &[Entry]) -> Vec<u32> {
+    let findings = Findings::new(scan, &policy(accepted.to_vec())).new;
+    Vec::from_iter(findings.iter().map(|found| found.line().unwrap().line))
+}
+
+#[test]
+fn the_acts_after_one_read_are_one_finding_whose_lines_are_accepted_separately() {
+    let scan = scan_of(vec![
+        race_after_read("POST /a", FindingKind::Answer, Some(10), 20),
+        race_after_read("POST /a", FindingKind::Lost, Some(10), 30),
+    ]);
+    assert_eq!(reported_lines(&scan, &[]), [30]);
+    let text = render(&Findings::new(&scan, &Policy::default()), false);
+    assert!(text.contains("same cause: check-then-update at bank.py:20"));
+    let entries = entries(&scan);
+    assert!(reported_lines(&scan, &entries).is_empty());
+    assert_eq!(reported_lines(&scan, &entries[..1]), [20]);
+    assert_eq!(reported_lines(&scan, &entries[1..]), [30]);
+}
+
+#[test]
+fn a_line_joins_another_only_if_that_has_all_of_its_reads() {
+    let lines = |races: &[(&str, Option<u32>, u32)]| {
+        let race = |&(route, call, act)| race_after_read(route, FindingKind::Lost, call, act);
+        reported_lines(&scan_of(races.iter().map(race).collect()), &[])
+    };
+    let (a, b) = ("POST /a", "POST /b");
+    assert_eq!(lines(&[(a, Some(10), 20), (a, Some(11), 30)]), [20, 30]);
+    assert_eq!(lines(&[(a, Some(10), 20), (b, Some(10), 30)]), [20, 30]);
+    assert_eq!(lines(&[(a, None, 20), (a, None, 30)]), [20, 30]);
+    let mut races = vec![(a, Some(10), 20), (a, Some(10), 30), (a, Some(11), 30)];
+    assert_eq!(lines(&races), [30]);
+    races.push((a, Some(12), 20));
+    assert_eq!(lines(&races), [20, 30]);
+}
+
 #[test]
 fn a_race_without_lines_that_spoils_one_more_column_is_no_second_finding() {
     for (table, expected) in [("account", 1), ("entry", 2)] {

@@ -105,7 +105,7 @@ pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> Stri
     notes.extend(basis(finding));
     notes.extend(others(finding, options.verbose));
     notes.extend(short_fix(finding));
-    notes.extend(race_count(finding));
+    notes.extend(further_races(finding));
     let doubt = finding
         .confirmation()
         .filter(|(_, status)| *status != Status::Pass);
@@ -122,12 +122,19 @@ pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> Stri
     excerpt.render(options)
 }
 
-/// Says how many races an error has, if it has several.
-pub(super) fn race_count(finding: &Finding<'_>) -> Option<String> {
-    let count = finding.distinct_races().len();
-    (finding.level() == Level::Error && count > 1).then(|| {
+/// Returns the sentences about the races of an error that are not shown: how many its line has, and what
+/// goes wrong at each of its other lines.
+pub(super) fn further_races(finding: &Finding<'_>) -> Vec<String> {
+    let lines = finding.distinct_lines();
+    let count = lines[0].distinct_races().len();
+    let here = (finding.level() == Level::Error && count > 1).then(|| {
         format!("This is one of {count} races here, and the others may need their own fixes.")
-    })
+    });
+    let elsewhere = lines[1..].iter().map(|part| {
+        let [position, rule, message] = columns(part);
+        format!("same cause: {rule} at {position}: {message}")
+    });
+    here.into_iter().chain(elsewhere).collect()
 }
 
 /// Suggests the comment that accepts a finding. With `names_line`, it also says where the comment belongs.

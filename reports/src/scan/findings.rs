@@ -6,7 +6,9 @@ use rowlock_model::call_stack::StackFrame;
 use rowlock_model::finding::Subject;
 use rowlock_model::verdict::Violation;
 
-use super::{Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Reason, ScanReport};
+use super::{
+    Coverage, FindingKey, FindingKind, Occurrence, Race, RaceReport, Reason, ScanReport, causes,
+};
 use crate::finding;
 use crate::fixes::Fixes;
 use crate::policy::{Entry, FailOn, Policy};
@@ -25,7 +27,7 @@ impl Race {
     }
 }
 
-/// The occurrences with one [`FindingKey`].
+/// The occurrences with one [`FindingKey`], and those at other lines that follow from the same stale reads.
 #[derive(Clone, Debug)]
 pub struct Finding<'a> {
     /// The race of `occurrence`.
@@ -165,12 +167,21 @@ impl<'a> Finding<'a> {
 
     /// Divides it into one part for each pair of a check and an act. The part that is shown comes first.
     pub(super) fn distinct_races(&self) -> Vec<Finding<'a>> {
+        self.divide(Occurrence::identity)
+    }
+
+    /// Divides it into one part for each rule and line. The part that is shown comes first.
+    pub(super) fn distinct_lines(&self) -> Vec<Finding<'a>> {
+        self.divide(Occurrence::key)
+    }
+
+    fn divide<K: PartialEq>(&self, key: fn(&Occurrence, &Race) -> K) -> Vec<Finding<'a>> {
         let mut parts: Vec<Finding<'a>> = Vec::new();
         for (race, occurrence) in self.occurrences() {
-            let identity = occurrence.identity(&race.race);
+            let own = key(occurrence, &race.race);
             // Without a check, nothing shows that an occurrence is another race.
             let is_same = |part: &&mut Finding<'a>| {
-                occurrence.blame.is_empty() || part.occurrence.identity(&part.race.race) == identity
+                occurrence.blame.is_empty() || key(part.occurrence, &part.race.race) == own
             };
             match parts.iter_mut().find(is_same) {
                 Some(part) => part.others.push((race, occurrence)),
@@ -193,12 +204,13 @@ impl<'a> Finding<'a> {
 
     /// Returns its position in a report. Among the errors that fail, those come first in which the checked
     /// table ends up wrong, because they are the most likely to do harm.
-    fn rank(&self) -> (Level, bool, bool, FindingKind) {
+    fn rank(&self) -> (Level, bool, bool, FindingKind, FindingKey) {
         (
             self.level(),
             self.status.is_success(),
             !self.is_checked_table_wrong(),
             self.occurrence.finding.kind,
+            self.occurrence.key(&self.race.race),
         )
     }
 
@@ -222,9 +234,14 @@ impl<'a> Finding<'a> {
         format!("{}, in {}", headline(&outcome, &race.routes), race.name())
     }
 
-    /// Returns the entry of a baseline that accepts it, if it has a source line.
-    pub(super) fn line_entry(&self) -> Option<Entry> {
-        Entry::of_line(&self.occurrence.site, self.tables())
+    /// Returns the entries of a baseline that together accept it. That of the shown occurrence comes first.
+    pub(super) fn entries(&self) -> Vec<Entry> {
+        if self.line().is_none() {
+            let all = self.occurrences();
+            return Vec::from_iter(all.map(|(race, found)| found.race_entry(&race.race)));
+        }
+        let entry = |part: &Finding<'a>| Entry::of_line(&part.occurrence.site, part.tables());
+        self.distinct_lines().iter().filter_map(entry).collect()
     }
 
     /// Returns the names of the races with another route that show it, in alphabetical order.
@@ -305,7 +322,8 @@ pub struct Findings<'a> {
 }
 
 impl<'a> Findings<'a> {
-    /// Groups the occurrences of a scan into one finding for each rule and line.
+    /// Groups the occurrences of a scan into one finding for each rule and line, and joins the findings
+    /// that follow from one stale read. Lines are accepted before that, so accepting one does not hide another.
     pub fn new(scan: &'a ScanReport, policy: &Policy) -> Findings<'a> {
         let mut groups: BTreeMap<FindingKey, Vec<_>> = BTreeMap::new();
         let mut found = Vec::new();
@@ -336,8 +354,11 @@ impl<'a> Findings<'a> {
                 new.extend(Finding::new(open, policy.fail_on));
             }
         }
-        new.sort_by_key(Finding::rank);
-        accepted.sort_by_key(Finding::rank);
+        let [mut new, accepted] = [new, accepted].map(|lines| {
+            let mut findings = causes::join(lines);
+            findings.sort_by_cached_key(Finding::rank);
+            findings
+        });
         for (number, finding) in (1..).zip(&mut new) {
             finding.number = (finding.level() != Level::Note).then_some(number);
         }

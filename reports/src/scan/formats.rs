@@ -211,13 +211,9 @@ fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
     let occurrence = finding.occurrence;
     let others = finding.others.iter();
     let bases = others.map(|(other, _)| other.race.basis.name());
-    let line_entry = finding.line_entry();
-    let entry = line_entry
-        .clone()
-        .unwrap_or_else(|| occurrence.race_entry(race));
-    let unlocated = finding.others.iter().filter(|_| line_entry.is_none());
-    let other_entries = unlocated.map(|(other, found)| found.race_entry(&other.race));
-    let other_entries = other_entries.filter(|other| !entry.accepts(other));
+    let entries = finding.entries();
+    let entry = &entries[0];
+    let other_entries = entries[1..].iter().filter(|other| !entry.accepts(other));
     line(&FindingObject {
         schema: SCHEMA,
         r#type: "finding",
@@ -227,8 +223,8 @@ fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
         rule: rule_name(finding),
         message: describe::message(finding),
         verdict: verdict(occurrence.finding.kind),
-        keys: FindingKeys::new(&occurrence.finding, &entry),
-        other_keys: other_entries.map(|other| other.to_string()).collect(),
+        keys: FindingKeys::new(&occurrence.finding, entry),
+        other_keys: other_entries.map(ToString::to_string).collect(),
         fails: !is_accepted && !finding.status.is_success(),
         tables: finding.tables(),
         races: finding.distinct_races().len(),
@@ -360,7 +356,7 @@ fn case(finding: &Finding<'_>) -> html::Case {
         Level::Note => describe::library_races(finding).collect(),
     };
     notes.extend(describe::caveats(finding));
-    notes.extend(describe::race_count(finding));
+    notes.extend(describe::further_races(finding));
     notes.extend(describe::installation_remedy(finding).map(str::to_owned));
     notes.extend(describe::if_harmless(finding, true));
     html::Case {

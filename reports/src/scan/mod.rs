@@ -2,6 +2,7 @@
 
 mod basis;
 mod calls;
+mod causes;
 mod change;
 mod describe;
 mod findings;
@@ -222,7 +223,7 @@ pub struct Occurrence {
     pub report: Option<CaseReport>,
 }
 
-/// The key that the occurrences of one finding share.
+/// The key by which occurrences are grouped and accepted. A finding has several if they follow from one read.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FindingKey {
     /// The file, the number and the rule of a line of the project.
