@@ -130,9 +130,9 @@ impl Names {
     /// absence, means. A getter whose caller is unknown keeps the query.
     pub(super) fn skip_getters(&self, stack: &mut [StackFrame]) {
         for caller in 1..stack.len() {
-            let frame = &mut stack[caller - 1];
-            if frame.mention == Mention::Statement && self.is_getter(frame) {
-                frame.mention = Mention::Table;
+            let frame = &stack[caller - 1];
+            if frame.mention == Mention::Statement && self.is_getter(frame, &stack[caller]) {
+                stack[caller - 1].mention = Mention::Table;
                 stack[caller].mention = Mention::Statement;
             }
         }
@@ -141,9 +141,14 @@ impl Names {
     /// Returns whether the function of a frame only fetches a row by its key, as `get`, `findById` and
     /// `load_user` do. The schema is unknown, so the key is recognized as the only column in the condition
     /// of a function whose name gives no other criterion.
-    fn is_getter(&self, frame: &StackFrame) -> bool {
+    ///
+    /// `caller` must call it by its name. Otherwise a framework lies between the two, as between a middleware and
+    /// the method `get` of a view, and `caller` never sees the row.
+    fn is_getter(&self, frame: &StackFrame, caller: &StackFrame) -> bool {
         let name = frame.function.iter().flat_map(|name| identifiers(name));
-        let name = words(name.last().unwrap_or_default());
+        let name = name.last().unwrap_or_default();
+        let is_called = names_in_call(caller).contains(&name);
+        let name = words(name);
         let Some((verb, rest)) = name.split_first() else {
             return false;
         };
@@ -154,13 +159,10 @@ impl Names {
                 || table_words.any(|known| stem(known) == stem(word))
         };
         // A call such as `get_or_create` acts on the result itself.
-        let mut call = frame.excerpt.iter().filter(|(at, _)| *at == frame.line);
-        let creates = call.any(|(_, text)| {
-            words(before_comment(text))
-                .iter()
-                .any(|word| word == "create")
-        });
+        let mut called = names_in_call(frame).into_iter().flat_map(words);
+        let creates = called.any(|word| ["create", "insert", "upsert"].contains(&word.as_str()));
         self.is_lookup
+            && is_called
             && GETTER_VERBS.contains(&verb.as_str())
             && rest.iter().all(is_neutral)
             && !creates
@@ -430,6 +432,24 @@ fn call_length(lines: &[&str]) -> usize {
     last.map_or(lines.len().min(1), |at| at + 1)
 }
 
+/// Returns the identifiers in the call at which a frame waits, as far as its excerpt reaches. The call includes
+/// the methods that are chained to it on the following lines.
+fn names_in_call(frame: &StackFrame) -> Vec<&str> {
+    let later = frame.excerpt.iter().filter(|(at, _)| *at >= frame.line);
+    let lines = Vec::from_iter(later.map(|(_, text)| before_comment(text)));
+    let mut end = call_length(&lines);
+    while lines
+        .get(end)
+        .is_some_and(|line| line.trim_start().starts_with('.'))
+    {
+        end += call_length(&lines[end..]);
+    }
+    lines[..end]
+        .iter()
+        .flat_map(|line| identifiers(line))
+        .collect()
+}
+
 /// Returns a line without the comment at its end.
 fn before_comment(line: &str) -> &str {
     let starts = [" # ", " // "]
@@ -541,11 +561,20 @@ mod tests {
             ("name = $1", "get_by_name", "Team.get(name=a)", 0),
             ("name = $1", "require_unique", "Team.get(name=a)", 0),
             ("name = $1", "get_team", "Team.get_or_create(name=a)", 0),
+            (
+                "name = $1",
+                "get",
+                "Team.where(name=a)\n.firstOrCreate()",
+                0,
+            ),
+            ("name = $1", "load_team", "Team.get(name=a)", 0),
             ("id = $1 AND size < 5", "get", "Team.get(size__lt=5)", 0),
         ] {
             let sql = format!("SELECT * FROM teams t WHERE {condition}");
             let names = Names::of(&sql, Dialect::Postgres);
-            let mut stack = [frame(&sql, function, call), frame(&sql, "view", "f()")];
+            // Only a framework calls `load_team`.
+            let outer = format!("{}()", function.replace("load_team", "get_response"));
+            let mut stack = [frame(&sql, function, call), frame(&sql, "view", &outer)];
             names.skip_getters(&mut stack[..1]);
             assert_eq!(stack[0].mention, Mention::Statement);
             names.skip_getters(&mut stack);

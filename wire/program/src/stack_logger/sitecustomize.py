@@ -197,8 +197,8 @@ def origin():
 
     A flush speaks for a change only if the function that has made it is still running, and the
     flush was asked for. Otherwise its line is an unrelated query, or the end of the request.
-    It never speaks for a deletion, which one call of `delete` states in full. An update has no such
-    line, because the assignments that run can vary with the input.
+    A deletion is always placed at `session.delete()`. An update has no such line, because the
+    assignments that run can vary with the input.
     """
     call = current_origin()
     if not CHANGES or not call["stack"]:
