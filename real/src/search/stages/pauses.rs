@@ -43,7 +43,7 @@ struct PausedRun {
     counterexample: Option<Counterexample>,
     /// The statements of that process.
     sent: Vec<Arc<str>>,
-    /// Whether any of them writes.
+    /// Whether it has written after its pause.
     has_written: bool,
 }
 
@@ -178,13 +178,11 @@ impl PausedRuns {
         let group = self.groups.entry(Arc::clone(&first.group)).or_default();
         let is_paused = run.path.steps[switch].default.0 == order[0].0;
         if is_paused {
-            let mut own = run
-                .path
-                .steps
+            let mut own = run.path.steps[switch..]
                 .iter()
                 .filter(|step| step.choice.0 == order[0].0);
             let paused = PausedRun {
-                has_written: own.any(|step| summarize(runner, options, run, step).is_write),
+                has_written: own.any(|step| writes_data(runner, options, run, step)),
                 counterexample: counterexample.cloned(),
                 sent: statements_of(&run.events, &first.label),
             };
@@ -296,6 +294,17 @@ fn summarize(
     }
 }
 
+/// Returns whether a step writes a table other than the one that stands in for a cache.
+fn writes_data(
+    runner: &dyn Runner,
+    options: &SearchOptions<'_>,
+    run: &RunRecord,
+    step: &Step,
+) -> bool {
+    let summary = summarize(runner, options, run, step);
+    summary.is_write && !summary.uses_only_cache
+}
+
 /// Returns the prefixes that pause a process of a run just before its first or its last write.
 pub(super) fn promising_orders(
     runner: &dyn Runner,
@@ -310,10 +319,8 @@ pub(super) fn promising_orders(
         let Some(other) = others.first().filter(|_| groups.insert(&process.group)) else {
             continue;
         };
-        let mut writes = (1..steps.len()).filter(|index| {
-            let summary = summarize(runner, options, run, steps[*index]);
-            summary.is_write && !summary.uses_only_cache
-        });
+        let mut writes =
+            (1..steps.len()).filter(|index| writes_data(runner, options, run, steps[*index]));
         for index in [writes.next(), writes.next_back()].into_iter().flatten() {
             let prefix = steps[..index].iter().chain([other]);
             orders.push(prefix.map(|step| step.choice).collect());
