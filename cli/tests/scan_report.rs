@@ -344,10 +344,24 @@ fn the_acts_after_one_read_are_one_finding_whose_lines_are_accepted_separately()
     assert_eq!(reported_lines(&scan, &[]), [30]);
     let text = render(&Findings::new(&scan, &Policy::default()), false);
     assert!(text.contains("same cause: check-then-update at bank.py:20"));
+    assert!(text.contains("if harmless, at bank.py:20") && text.contains("one of 2 races"));
     let entries = entries(&scan);
     assert!(reported_lines(&scan, &entries).is_empty());
     assert_eq!(reported_lines(&scan, &entries[..1]), [20]);
     assert_eq!(reported_lines(&scan, &entries[1..]), [30]);
+}
+
+#[test]
+fn a_finding_for_review_does_not_connect_two_violations() {
+    use FindingKind::{Answer, Lost};
+    let races = [
+        (Answer, 10, 20),
+        (Answer, 11, 20),
+        (Lost, 10, 30),
+        (Lost, 11, 40),
+    ];
+    let races = races.map(|(kind, call, act)| race_after_read("POST /a", kind, Some(call), act));
+    assert_eq!(reported_lines(&scan_of(races.into()), &[]), [30, 40, 20]);
 }
 
 #[test]

@@ -23,7 +23,7 @@ struct Read<'a> {
 
 impl<'a> Read<'a> {
     /// Returns the first check of an occurrence, if a function of the project both makes it and acts on it.
-    /// That excludes a middleware that loads the user, for example, on which unrelated code relies.
+    /// That excludes a query that a framework makes before the view, on which unrelated code relies.
     fn of(race: &'a Race, occurrence: &'a Occurrence) -> Option<Read<'a>> {
         let pair = occurrence.blame.first()?;
         let is_stale = !matches!(pair.kind, BlameKind::Interrupted | BlameKind::Deadlock);
@@ -53,25 +53,27 @@ fn reads<'a>(finding: &Finding<'a>) -> BTreeSet<Option<Read<'a>>> {
 ///
 /// One common read is not enough, since a chain of such findings could connect unrelated races. The line with
 /// the most reads is shown, and among equals that of `check-then-insert`, which is the common check itself.
-/// However, a violation is always shown in preference to a finding for review.
+/// A violation is never hidden behind a finding for review.
 pub(super) fn join(mut findings: Vec<Finding<'_>>) -> Vec<Finding<'_>> {
-    findings.sort_by_cached_key(|finding| (Reverse(reads(finding).len()), finding.rule()));
     let is_violation = |finding: &Finding<'_>| finding.occurrence.finding.kind.is_violation();
+    findings.sort_by_cached_key(|finding| {
+        (
+            !is_violation(finding),
+            Reverse(reads(finding).len()),
+            finding.rule(),
+        )
+    });
     let mut joined: Vec<(BTreeSet<_>, Finding<'_>)> = Vec::new();
-    for mut finding in findings {
+    for finding in findings {
         let own = reads(&finding);
         let is_known = finding.line().is_some() && !own.contains(&None);
         let wider = joined
             .iter_mut()
             .find(|(all, other)| is_known && other.line().is_some() && own.is_subset(all));
-        let Some((_, shown)) = wider else {
-            joined.push((own, finding));
-            continue;
-        };
-        if is_violation(&finding) && !is_violation(shown) {
-            std::mem::swap(shown, &mut finding);
+        match wider {
+            Some((_, shown)) => shown.others.extend(finding.occurrences()),
+            None => joined.push((own, finding)),
         }
-        shown.others.extend(finding.occurrences());
     }
     joined.into_iter().map(|(_, finding)| finding).collect()
 }

@@ -122,11 +122,11 @@ pub(super) fn short_form(finding: &Finding<'_>, options: &RenderOptions) -> Stri
     excerpt.render(options)
 }
 
-/// Returns the sentences about the races of an error that are not shown: how many its line has, and what
+/// Returns the sentences about the races of an error that are not shown: how many there are, and what
 /// goes wrong at each of its other lines.
 pub(super) fn further_races(finding: &Finding<'_>) -> Vec<String> {
     let lines = finding.distinct_lines();
-    let count = lines[0].distinct_races().len();
+    let count = finding.distinct_races().len();
     let here = (finding.level() == Level::Error && count > 1).then(|| {
         format!("This is one of {count} races here, and the others may need their own fixes.")
     });
@@ -137,12 +137,17 @@ pub(super) fn further_races(finding: &Finding<'_>) -> Vec<String> {
     here.into_iter().chain(elsewhere).collect()
 }
 
-/// Suggests the comment that accepts a finding. With `names_line`, it also says where the comment belongs.
-pub(super) fn if_harmless(finding: &Finding<'_>, names_line: bool) -> Option<String> {
-    let comment = finding.occurrence.site.ignore_comment()?;
-    let line = finding.line().filter(|_| names_line);
-    let place = line.map_or(String::new(), |line| format!(", at {line}"));
-    Some(format!("if harmless{place}: {comment}"))
+/// Suggests the comments that accept a finding, one for each of its lines. With `names_line`, or if there are
+/// several, each suggestion also says where its comment belongs.
+pub(super) fn if_harmless(finding: &Finding<'_>, names_line: bool) -> Vec<String> {
+    let parts = finding.distinct_lines();
+    let suggest = |part: &Finding<'_>| {
+        let comment = part.occurrence.site.ignore_comment()?;
+        let line = part.line().filter(|_| names_line || parts.len() > 1);
+        let place = line.map_or(String::new(), |line| format!(", at {line}"));
+        Some(format!("if harmless{place}: {comment}"))
+    };
+    parts.iter().filter_map(suggest).collect()
 }
 
 /// Returns the remedy for a note whose library may be the project itself, as after `pip install .`.
@@ -257,7 +262,11 @@ fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
     for text in others(finding, true).into_iter().chain(caveats(finding)) {
         out += &line(&text, Style::new());
     }
-    out.extend(if_harmless(finding, true).map(|text| format!("  {text}\n")));
+    out.extend(
+        if_harmless(finding, true)
+            .iter()
+            .map(|text| format!("  {text}\n")),
+    );
     // Names and commands are never wrapped, so that they can be copied.
     out += &format!("  test: {}\n", race.test);
     out + &format!("  repeat it: {}\n", paint(palette.strong, &race.command))
