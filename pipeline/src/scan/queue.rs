@@ -16,7 +16,7 @@ use crate::run::Failure;
 /// The maximum number of races that wait for their full search after a brief one, if they hold a paused process.
 const MAX_RESUMED: usize = 200;
 
-/// The part of a short budget during which the probes of tests that cannot wait may run: the first quarter.
+/// Under [`Order::BriefCopiesFirst`], the probes of tests that cannot wait may run in the first quarter of a budget.
 const EARLY_PROBES_DIVISOR: u32 = 4;
 
 /// How long the test suite waits after it has added the races of a test.

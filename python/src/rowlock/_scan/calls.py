@@ -149,7 +149,7 @@ def may_begin(code: CodeType) -> bool:
 def begin(start: FrameType) -> bool:
     """Begins to record a call if the test has made it, and returns whether it has."""
     global frame, _running
-    # Nearly all calls end here, and `guard` would cost more than this does.
+    # Most functions are not called by the test, and entering `guard` costs more than this check.
     if (caller := _caller(start)) is None:
         return False
     with guard:
