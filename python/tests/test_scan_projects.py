@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import types
@@ -140,3 +141,18 @@ def test_a_script_of_another_framework_gets_no_advice_for_django(load, tmp_path)
     load("flask")
     (tmp_path / "manage.py").write_text("from flask.cli import FlaskGroup")
     assert support.django_advice([tmp_path]) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("edit, directory", [("", "src"), ("# New\n", ".tox/site-packages")])
+def test_a_race_in_an_installed_copy_of_the_project_is_an_error(scan, tmp_path, edit, directory):
+    project = shutil.copytree(TESTS / "scan_since", tmp_path / "project")
+    (project / "pyproject.toml").touch()
+    installed = shutil.copytree(project / "src", project / ".tox/site-packages")
+    views = project / "src/bank/urls.py"
+    views.write_text(edit + views.read_text())
+    arguments = ["-m", "rowlock.scan", "-m", "unittest", "tests.suite.Tests.test_visit"]
+    path = f"{os.environ['PYTHONPATH']}:{installed}"
+    result, routes, _ = scan(project, *arguments, on="sim:postgres", PYTHONPATH=path)
+    assert (result.returncode, routes) == (1, {"/visit"})
+    assert f"\n1 {directory}/bank/urls.py:" in result.stdout

@@ -97,6 +97,23 @@ def test_a_package_that_is_installed_as_a_link_is_a_library(project):
     assert sources.of_file(f"{project}/site-packages/shop/jobs.py") is Source.LIBRARY
 
 
+@pytest.mark.parametrize(
+    "files, expected",
+    [
+        ("bank/jobs.py", Source.APPLICATION),
+        ("src/bank/jobs.py", Source.APPLICATION),
+        ("src/bank/other.py", Source.LIBRARY),
+        ("shop/bank/jobs.py shop/__init__.py", Source.LIBRARY),
+        ("bundle/bank/jobs.py bundle/bank-1.dist-info/RECORD", Source.LIBRARY),
+    ],
+)
+def test_an_installed_file_belongs_to_the_project_that_has_its_source(project, files, expected):
+    for name in ["pyproject.toml", *files.split()]:
+        (project / name).parent.mkdir(parents=True, exist_ok=True)
+        (project / name).touch()
+    assert sources.of_file(f"{project}/.tox/lib/site-packages/bank/jobs.py") is expected
+
+
 def test_a_module_is_found_under_another_spelling(project, monkeypatch):
     module = types.ModuleType("initial")
     module.__file__, module.down_revision = f"{project}/tests/../shop/jobs.py", None

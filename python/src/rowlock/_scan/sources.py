@@ -21,6 +21,8 @@ _LIBRARIES = tuple(
     os.path.realpath(directory) + "/"
     for directory in (os.path.dirname(os.__file__), os.path.dirname(os.path.dirname(__file__)))
 )
+# The files at the top of a project that can be installed.
+_BUILD_FILES = ("pyproject.toml", "setup.py")
 # Linux follows this many symbolic links in a path, and then assumes a loop.
 _LINKS_MAX = 40
 
@@ -66,9 +68,10 @@ def inherits(kind: type, module: str, name: str) -> bool:
 def of_file(name: str) -> Source:
     """Classifies a ``co_filename`` or a ``__file__``. Code without a file counts as a library's."""
     path = normalize(name)
-    if path is None or _is_library(path):
+    source = _source_of(path) if path and _is_library(path) else path
+    if path is None or source is None:
         return Source.LIBRARY
-    parts = path.split("/")
+    parts = source.split("/")
     # The project itself may lie in a directory with a name such as `tests`.
     for directory in _PROJECT.split("/"):
         if len(parts) == 1 or parts[0] != directory:
@@ -149,6 +152,44 @@ def _link_target(path: str) -> str | None:
 def _is_library(path: str) -> bool:
     parts = path.split("/")
     return "site-packages" in parts or "dist-packages" in parts or path.startswith(_LIBRARIES)
+
+
+def _source_of(path: str) -> str | None:
+    """Returns the file of the project from which a file was installed, as by ``pip install .``."""
+    _, is_installed, name = path.rpartition("-packages/")
+    if not is_installed or name.startswith("rowlock/"):
+        return None
+    files = (f"{each}/{name}" for each in _source_directories(_PROJECT, name.split("/")[0]))
+    return next((file for file in files if file != path and _exists(file)), None)
+
+
+@functools.cache
+def _source_directories(start: str, top: str) -> list[str]:
+    """Returns the directories of the project that have the source of a top-level package or module.
+
+    These are the nearest directory with a build file, from `start` upward, and those directly in
+    it, such as ``src``. A package does not count, nor does a target of ``pip install --target``.
+    The stack logger, which cannot import this package, applies the same rule to source lines.
+    """
+    root = start
+    while root and not any(_exists(f"{root}/{name}") for name in _BUILD_FILES):
+        root = root.rpartition("/")[0]
+    directories = [root, *(f"{root}/{name}" for name in sorted(_entries(root)))] if root else []
+    return [
+        directory
+        for directory in directories
+        if _exists(f"{directory}/{top}")
+        and (directory == root or not _exists(f"{directory}/__init__.py"))
+        and not any(name.endswith(".dist-info") for name in _entries(directory))
+    ]
+
+
+def _exists(path: str) -> bool:
+    return posix.access(path, posix.R_OK)
+
+
+def _entries(directory: str) -> list[str]:
+    return posix.listdir(directory) if _exists(f"{directory}/.") else []
 
 
 def _variables(path: str) -> dict[str, Any]:

@@ -269,6 +269,10 @@ impl StackLogger {
                 "ROWLOCK_STACK_LOGGER_PORT",
                 endpoint.port.to_string().into(),
             ),
+            (
+                "ROWLOCK_STACK_LOGGER_PROJECT",
+                std::env::current_dir().unwrap_or_default().into(),
+            ),
             prepend("PYTHONPATH", directory.into(), ":"),
             node_preload(&directory.join("stack_logger.cjs")),
         ]

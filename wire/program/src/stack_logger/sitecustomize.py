@@ -13,6 +13,7 @@ import weakref
 DIRECTORY = os.path.abspath(os.environ["ROWLOCK_STACK_LOGGER"])
 SERVER_PORT = int(os.environ["ROWLOCK_STACK_LOGGER_PORT"])
 SQLITE_PATH = os.environ.get("ROWLOCK_STACK_LOGGER_SQLITE")
+PROJECT = os.environ.get("ROWLOCK_STACK_LOGGER_PROJECT")
 OUTERMOST = globals().get("OUTERMOST")
 FRAMES_MAX = 16
 
@@ -31,6 +32,14 @@ SENDERS = ("django.contrib.", "django.forms.", "django.views.")
 
 # The files that packages have installed in each directory of `sys.path`.
 INSTALLED = {}
+
+# The results of `source_directories`, `source_of` and `reported_path`, by their argument.
+SOURCE_DIRECTORIES = {}
+SOURCES = {}
+REPORTED_PATHS = {}
+
+# The files at the top of a project that can be installed.
+BUILD_FILES = ("pyproject.toml", "setup.py")
 
 # The ORMs, by the start of the names of their modules. A cursor of Django takes only raw SQL.
 ORMS = (("django.db.models.", "django"), ("sqlalchemy.", "sqlalchemy"))
@@ -105,10 +114,14 @@ def callers():
         frame = frame.f_back
 
 
+def entries(directory):
+    return os.listdir(directory) if os.access(directory + "/.", os.R_OK) else []
+
+
 def installed_files(directory):
     if directory not in INSTALLED:
         files = INSTALLED[directory] = set()
-        for name in os.listdir(directory) if os.access(directory + "/.", os.R_OK) else ():
+        for name in entries(directory):
             record = os.path.join(directory, name, "RECORD")
             if name.endswith(".dist-info") and os.access(record, os.R_OK):
                 # A test may have replaced the built-in function.
@@ -117,7 +130,7 @@ def installed_files(directory):
     return INSTALLED[directory]
 
 
-def packaged_name(path):
+def installed_name(path):
     """Returns the path of a file below the directory in which it is installed, if it is."""
     if {"site-packages", "dist-packages"}.intersection(path.split(os.sep)):
         return path.split("-packages" + os.sep)[-1]
@@ -126,6 +139,54 @@ def packaged_name(path):
         if path.startswith(directory + os.sep) and name in installed_files(directory):
             return name
     return None
+
+
+def source_directories(top):
+    """Returns the directories of the project that have the source of a top-level package or module.
+
+    These are the nearest directory with a build file, and those directly in it, such as `src`. The
+    scan applies the same rule to direct calls, in `rowlock._scan.sources`.
+    """
+    if top not in SOURCE_DIRECTORIES:
+        root = PROJECT
+        while root and not any(os.access(root + "/" + name, os.F_OK) for name in BUILD_FILES):
+            root = root.rpartition("/")[0]
+        directories = [root] + [root + "/" + name for name in sorted(entries(root))] if root else []
+        SOURCE_DIRECTORIES[top] = [
+            directory
+            for directory in directories
+            if os.access(directory + "/" + top, os.F_OK)
+            and (directory == root or not os.access(directory + "/__init__.py", os.F_OK))
+            and not any(name.endswith(".dist-info") for name in entries(directory))
+        ]
+    return SOURCE_DIRECTORIES[top]
+
+
+def source_of(path):
+    """Returns the file of the project from which a file was installed, as by `pip install .`."""
+    if path not in SOURCES:
+        name = installed_name(path)
+        directories = source_directories(name.split("/")[0]) if name else ()
+        files = (directory + "/" + name for directory in directories)
+        SOURCES[path] = next((f for f in files if f != path and os.access(f, os.R_OK)), None)
+    return SOURCES[path]
+
+
+def packaged_name(path):
+    """Returns the `installed_name` of a library's file, or None for any other file."""
+    return None if source_of(path) else installed_name(path)
+
+
+def reported_path(file):
+    """Returns the absolute path of a file, or that of its source if both have the same lines."""
+    path = os.path.abspath(file)
+    if path not in REPORTED_PATHS:
+        source, is_same = source_of(path), False
+        if source and os.access(path, os.R_OK):
+            with io.FileIO(source) as original, io.FileIO(path) as copy:
+                is_same = original.read() == copy.read()
+        REPORTED_PATHS[path] = source if is_same else path
+    return REPORTED_PATHS[path]
 
 
 def definition(view):
@@ -140,7 +201,7 @@ def definition(view):
         # A failure is remembered too, because it comes after the whole module has been parsed.
         DEFINITIONS[view] = None
         line = inspect.getsourcelines(view)[1]
-        path = os.path.abspath(inspect.getsourcefile(view))
+        path = reported_path(inspect.getsourcefile(view))
         DEFINITIONS[view] = {"path": path, "line": line, "name": view.__name__}
     return DEFINITIONS[view]
 
@@ -169,7 +230,7 @@ def current_origin():
             continue
         if (module, code.co_name) in DISPATCHERS:
             break
-        path = os.path.abspath(code.co_filename)
+        path = reported_path(code.co_filename)
         function = None if code.co_name.startswith("<") else code.co_name
         entry = (path, frame.f_lineno, function, code.co_firstlineno)
         package = module.split(".")[0]
@@ -181,6 +242,11 @@ def current_origin():
             if not own and not packaged:
                 library = "%s:%d" % (packaged_name(path), frame.f_lineno)
             packaged.append(entry)
+        elif source_of(path):
+            # The source has changed since it was installed. A report takes a line in site-packages
+            # for the project's only if it names no library.
+            library = library if own else None
+            own.append(entry)
         elif not path.startswith(RUNTIME) and os.path.dirname(path) != SCRIPTS:
             own.append(entry)
     view = current_view()
@@ -204,7 +270,7 @@ def origin():
     changes, is_automatic = [], False
     for frame in callers():
         module, name = frame.f_globals.get("__name__"), frame.f_code.co_name
-        if (os.path.abspath(frame.f_code.co_filename), frame.f_lineno) == call["stack"][0][:2]:
+        if (reported_path(frame.f_code.co_filename), frame.f_lineno) == call["stack"][0][:2]:
             break
         if module == "sqlalchemy.orm.persistence" and name in FLUSHES:
             for state, *_ in frame.f_back.f_locals.get(FLUSHES[name], ()):
