@@ -255,6 +255,26 @@ def test_a_scan_does_not_pass_if_the_machine_makes_it_skip_a_request(world, kind
     assert "Docker" in skipped["remedy"] and "Ubuntu" in skipped["remedy"]
 
 
+# Only the probes that look for a limit give it more than two rows.
+CROWDED = """
+def register(table):
+    with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as connection:
+        connection.execute(f"INSERT INTO {table} VALUES (gen_random_uuid())")
+        if connection.execute(f"SELECT count(*) FROM {table}").fetchone()[0] > 4:
+            os.utime("uploads")
+    return 201
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_overlay", ["landlock"], indirect=True)
+def test_a_scan_does_not_pass_if_the_machine_stops_a_probe(world):
+    server = world.project / "server.py"
+    server.write_text(server.read_text().replace("class Handler", CROWDED + "class Handler"))
+    assert world.start(world.server_scan(), ["/upload"]).wait() == 3
+    assert world.results("skipped")["/upload"]["cause"] == "machine"
+
+
 def have_tests_ended(world):
     """Returns whether the tests have written their last file, and not merely created it."""
     results = world.project / "results"

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::sql_text::is_named;
 use rowlock_oracle::{AnswerKind, compared_columns};
+use rowlock_program::Scanning;
 use rowlock_real::proxy::ProxyError;
 use rowlock_real::search::ProbedTurn;
 use rowlock_reports::scan::Cost;
@@ -15,7 +16,7 @@ use super::race::{ProbeError, Probed, Racer};
 use super::results::Gap;
 use super::shape::outline;
 use super::spec::{ProbeSpec, RaceSpec};
-use super::{limit, lock, rival};
+use super::{limit, lock, reason_for, rival};
 use crate::run::Failure;
 use crate::supervise;
 
@@ -143,7 +144,9 @@ pub(super) fn run(
         cost: Cost::default(),
         failure: None,
     };
-    let specs = supervise::catch(|| follow_ups(&mut prober, probe)).unwrap_or_else(|panic| {
+    let (specs, denial) =
+        Scanning::with_machine_denial(|| supervise::catch(|| follow_ups(&mut prober, probe)));
+    let specs = specs.unwrap_or_else(|panic| {
         prober.racer.discard_server(&probe.spec);
         lock(prober.racer.context.results).skip_limit(&probe.spec, &panic.to_string());
         Vec::new()
@@ -151,6 +154,9 @@ pub(super) fn run(
     prober.cost.probe_runs = prober.cost.all_runs - prober.cost.rival_probe_runs;
     let mut results = lock(prober.racer.context.results);
     results.cost += prober.cost;
+    if let Some(denial) = denial {
+        results.deny_probe(assignment.position, &probe.spec, reason_for(&denial));
+    }
     if let Some(gap) = prober.gap {
         results.add_gap(gap, &probe.spec);
     }

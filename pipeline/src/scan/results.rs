@@ -50,6 +50,8 @@ pub(super) struct Results {
     pub(super) unraced: Vec<(Race, String)>,
     /// The routes whose probes have left something out, by the cause.
     gaps: BTreeMap<Gap, BTreeSet<String>>,
+    /// A skipped race for each probe that this machine could not run, in place of those that it might have found.
+    denied_probes: BTreeMap<Position, RaceReport>,
     /// The best rank at which fixes were tried for each finding. The races against a rival count apart,
     /// since their occurrence may be shown although it is not the worst.
     fixed: BTreeMap<(FindingKey, bool), Rank>,
@@ -127,6 +129,8 @@ impl Results {
                 // A search that has only just begun again does not undo the earlier runs.
                 report.runs = report.runs.max(earlier.runs);
             }
+            // Another machine would run this race, so the scan must not pass without it.
+            (None, Coverage::Skipped(Reason::Machine { .. })) => {}
             (None, Coverage::Skipped(reason)) if !reason.is_external() => {
                 // Rows that Rowlock has made are no reason to complain about a request.
                 if spec.race.basis.limit.is_some() {
@@ -154,6 +158,11 @@ impl Results {
         self.notes.insert(note);
     }
 
+    /// Accounts for a probe that has failed for a [`Reason::Machine`].
+    pub(super) fn deny_probe(&mut self, at: Position, spec: &RaceSpec, reason: Reason) {
+        self.denied_probes.insert(at, spec.skipped(reason));
+    }
+
     pub(super) fn add_gap(&mut self, gap: Gap, spec: &RaceSpec) {
         let routes = spec.race.routes.iter().cloned();
         self.gaps.entry(gap).or_default().extend(routes);
@@ -162,6 +171,14 @@ impl Results {
     /// Adds the results to the report of the planner.
     pub(super) fn complete(self, report: &mut ScanReport) {
         report.races.splice(..0, self.reports.into_values());
+        for probe in self.denied_probes.into_values() {
+            // The request's own race has usually been denied too.
+            let is_same =
+                |other: &RaceReport| other.race == probe.race && other.coverage == probe.coverage;
+            if !report.races.iter().any(is_same) {
+                report.races.push(probe);
+            }
+        }
         let gaps = self.gaps.iter().map(|(gap, routes)| gap.note(routes));
         report.notes.extend(gaps.chain(self.notes));
         report.cost = self.cost;
@@ -208,7 +225,13 @@ mod tests {
     #[test]
     fn a_skipped_race_that_no_test_vouches_for_is_only_a_remark() {
         let departed = || Reason::Departed(String::new());
+        let machine = || Reason::Machine {
+            cause: String::new(),
+            remedy: String::new(),
+        };
         for (name, is_tentative, reason, expected) in [
+            ("limit", false, machine(), [1, 0, 0]),
+            ("pair", true, machine(), [1, 0, 0]),
             ("a", false, departed(), [1, 0, 0]),
             ("limit", false, departed(), [0, 1, 0]),
             ("pair", true, departed(), [0, 0, 1]),
