@@ -122,7 +122,7 @@ class World:
         return self.tests(*(f"--rowlock-{option}" for option in options))
 
     def server_scan(self):
-        routes = [*ROUTES, "/stall", "/folder"]
+        routes = [*ROUTES, "/stall", "/folder", "/spool"]
         tables = [f'CREATE TABLE "{route[1:]}" (id text PRIMARY KEY);' for route in routes]
         schema = self.report.with_name("schema.sql")
         schema.write_text("\n".join(tables))
@@ -273,6 +273,16 @@ def test_a_scan_does_not_pass_if_the_machine_stops_a_probe(world):
     server.write_text(server.read_text().replace("class Handler", CROWDED + "class Handler"))
     assert world.start(world.server_scan(), ["/upload"]).wait() == 3
     assert world.results("skipped")["/upload"]["cause"] == "machine"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_overlay", ["landlock"], indirect=True)
+def test_a_reused_server_finds_no_temporary_file_of_an_earlier_run(world):
+    world.start(world.server_scan(), ["/spool"]).wait()
+    assert list(world.results("finding")) == ["/spool"]
+    summary = json.loads(world.report.read_text().splitlines()[-1])
+    # A note would say that the servers remember earlier runs and had to be restarted.
+    assert summary["notes"] == []
 
 
 def have_tests_ended(world):

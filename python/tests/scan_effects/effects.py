@@ -100,6 +100,13 @@ def use_own_means():
             own.connect(f"{directory}/own")
 
 
+def spool():
+    """Fails if its temporary file has more entries than the two requests of one run write."""
+    with open(Path(tempfile.gettempdir(), "spool"), "a") as file:
+        assert file.tell() < 2
+        file.write("x")
+
+
 def stall():
     """In a race, never returns, and shows that in the name of its process.
 
@@ -122,5 +129,6 @@ BY_ROUTE = {
     "/signal": reload_peer,
     "/harmless": use_own_means,
     "/folder": lambda: os.utime("uploads"),
+    "/spool": spool,
     "/stall": stall,
 }

@@ -221,6 +221,8 @@ impl PrivateView {
     fn create(working_directory: Option<&Path>, files: &Files) -> io::Result<PrivateView> {
         let own = OwnDirectory::get()?;
         let directory = TempDir::with_prefix_in("", own.path())?;
+        let temporary = directory.path().join("tmp");
+        fs::create_dir(&temporary)?;
         let bytecode = bytecode_directory();
         let mut own_directories = vec![own.path().to_owned()];
         own_directories.extend(bytecode.clone());
@@ -232,6 +234,7 @@ impl PrivateView {
         let view = View::create(ViewConfig {
             working_directory: &Path::new(".").join(working_directory.unwrap_or(Path::new(""))),
             own_directories: &own_directories,
+            temporary_directory: &temporary,
             mount_point: &own.mount_point(),
             base: base.map(|changes| &*changes.layer),
             keeps_changes: files.kind == Kind::Recording,
@@ -246,8 +249,6 @@ impl PrivateView {
         let mut variables =
             Vec::from_iter(bytecode.map(|path| ("PYTHONPYCACHEPREFIX", path.into())));
         if !view.overlay_covers(&std::env::temp_dir()) {
-            let temporary = directory.path().join("tmp");
-            fs::create_dir(&temporary)?;
             variables.push(("TMPDIR", temporary.into()));
         }
         Ok(PrivateView {

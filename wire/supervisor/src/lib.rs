@@ -73,6 +73,8 @@ pub struct ViewConfig<'a> {
     pub working_directory: &'a Path,
     /// The directories in which changes are real. The supervisor may create files in the first.
     pub own_directories: &'a [PathBuf],
+    /// A directory within one of `own_directories` whose changes [`View::roll_back`] undoes too.
+    pub temporary_directory: &'a Path,
     /// An empty directory that outlives the view and its [`Layer`]. It stays empty outside the view.
     pub mount_point: &'a Path,
     /// The changes with which the view begins.

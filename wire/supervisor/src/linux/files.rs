@@ -272,9 +272,7 @@ impl Change {
             (None, _) => Modification::Other,
         };
         for path in self.destination.iter().chain([&self.path]) {
-            if !view.owns(path) {
-                view.save_original(path, modification);
-            }
+            view.save_original(path, modification);
         }
     }
 
@@ -354,6 +352,7 @@ impl State {
             return Ok(Answer::Proceed);
         };
         if change.is_own(&view) {
+            change.save_originals(&view);
             return Ok(if self.is_beside_sqlite_file(&change.path) {
                 Answer::Change(*call, OnExit::EndChange(*call))
             } else {

@@ -42,8 +42,19 @@ pub struct View {
     root: Tree,
     own_directories: Vec<PathBuf>,
     method: Method,
+    /// The resolved path of [`ViewConfig::temporary_directory`].
+    temporary_directory: PathBuf,
+    /// The files in that directory. As a tree of their own, they have no link that leads a rollback to other real files.
+    temporary_files: Tree,
     /// The changes since the last checkpoint, if there has been one.
-    journal: Mutex<Option<Journal>>,
+    journals: Mutex<Option<Journals>>,
+}
+
+/// The changes to the private copies of a view, and those in its temporary directory.
+#[derive(Debug, Default)]
+struct Journals {
+    copies: Journal,
+    temporary: Journal,
 }
 
 #[derive(Debug)]
@@ -162,7 +173,9 @@ impl View {
             root: Tree(root),
             own_directories,
             method,
-            journal: Mutex::default(),
+            temporary_directory: fs::canonicalize(config.temporary_directory)?,
+            temporary_files: Tree(File::open(config.temporary_directory)?.into()),
+            journals: Mutex::default(),
         })
     }
 
@@ -247,13 +260,13 @@ impl View {
         self.overlay().map_or(Ok(()), Overlay::refresh)
     }
 
-    fn journal(&self) -> MutexGuard<'_, Option<Journal>> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+    fn journals(&self) -> MutexGuard<'_, Option<Journals>> {
+        self.journals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes the present files those to which [`roll_back`](Self::roll_back) returns.
     pub fn checkpoint(&self) {
-        *self.journal() = Some(Journal::default());
+        *self.journals() = Some(Journals::default());
     }
 
     /// Undoes what supervised programs have done to the files since the last checkpoint, if there is one.
@@ -263,17 +276,31 @@ impl View {
     /// Fails if they have renamed an older directory or changed a special file, or if the system is out of
     /// resources. The files are then in no particular state.
     pub fn roll_back(&self) -> io::Result<()> {
-        let mut journal = self.journal();
-        let changes = journal.as_mut().map(std::mem::take);
-        changes.map_or(Ok(()), |changes| changes.undo(self.changed_tree()))
+        let mut journals = self.journals();
+        let changes = journals.as_mut().map(std::mem::take).unwrap_or_default();
+        changes.copies.undo(self.changed_tree())?;
+        changes.temporary.undo(&self.temporary_files)
     }
 
     /// Notes that a program is about to change the file at a resolved path.
     pub(super) fn save_original(&self, path: &Path, modification: Modification) {
         let has_copy =
             self.is_in_store(path) || self.overlay().is_some_and(|overlay| overlay.covers(path));
-        if let Some(journal) = self.journal().as_mut().filter(|_| has_copy) {
-            journal.save(self.changed_tree(), &self.visible_path(path), modification);
+        let Some(journals) = &mut *self.journals() else {
+            return;
+        };
+        if let Ok(inner) = path.strip_prefix(&self.temporary_directory) {
+            // A program may try to create the directory itself, as `mkdir -p` does.
+            if !inner.as_os_str().is_empty() {
+                let path = Path::new("/").join(inner);
+                journals
+                    .temporary
+                    .save(&self.temporary_files, &path, modification);
+            }
+        } else if has_copy && !self.owns(path) {
+            journals
+                .copies
+                .save(self.changed_tree(), &self.visible_path(path), modification);
         }
     }
 
