@@ -156,3 +156,28 @@ def test_a_race_in_an_installed_copy_of_the_project_is_an_error(scan, tmp_path, 
     result, routes, _ = scan(project, *arguments, on="sim:postgres", PYTHONPATH=path)
     assert (result.returncode, routes) == (1, {"/visit"})
     assert f"\n1 {directory}/bank/urls.py:" in result.stdout
+
+
+NESTED_SUITES = """
+import unittest
+from rowlock import scan
+
+def run(*tests):
+    return unittest.TestSuite(tests).run(unittest.TestResult())
+
+class Tests(unittest.TestCase):
+    def outer(self):
+        run(unittest.FunctionTestCase(lambda: print("inner")))
+
+    def other(self):
+        print("other")
+
+recording = scan.Recording(False, print)
+recording.tests, recording._wanted = ["__main__.Tests.outer"], set()
+scan._record_tests(recording, [])
+run(Tests("other"), Tests("outer"))
+"""
+
+
+def test_a_later_pass_does_not_filter_the_suite_of_an_unrecorded_test():
+    assert subprocess.check_output([sys.executable, "-c", NESTED_SUITES], text=True) == "inner\n"

@@ -7,6 +7,7 @@ The program runs in this process, as it would without the scan. So a Django proj
 from __future__ import annotations
 
 import argparse
+import contextlib
 import functools
 import itertools
 import os
@@ -24,7 +25,6 @@ from rowlock import RowlockError, _fork, _options  # noqa: F401
 from rowlock._scan import launch, passes, tracing
 from rowlock._scan.command import Command
 from rowlock._scan.guard import guard
-from rowlock._scan.recorder import session
 from rowlock._scan.recording import Recording
 
 _PROGRAM = "python -m rowlock.scan"
@@ -59,6 +59,17 @@ def _record_tests(recording: Recording, words: Sequence[str]) -> None:
     positions = itertools.count()
     instances: dict[str, list[int]] = {}
 
+    # The suites and the tests that are running, from the outermost to the innermost.
+    running: list[object] = []
+
+    @contextlib.contextmanager
+    def entering(test: object) -> Iterator[None]:
+        running.append(test)
+        try:
+            yield
+        finally:
+            running.pop()
+
     def name_of(test: Any) -> str:
         """Numbers the tests that share an ID, as those of a `load_tests` with parameters do."""
         same = instances.setdefault(test.id(), [])
@@ -69,28 +80,31 @@ def _record_tests(recording: Recording, words: Sequence[str]) -> None:
 
     @functools.wraps(run_suite)
     def select_and_run(suite: Any, result: Any, *arguments: Any, **keywords: Any) -> Any:
+        # This is a part of the runner's suite, or a suite that a test or a fixture runs itself.
+        if running:
+            return run_suite(suite, result, *arguments, **keywords)
         with guard:
-            # A test may run a suite of its own.
-            is_selecting = recording.tests is not None and session.test is None
             tests = {name_of(test): test for test in _flatten(suite)}
-            if is_selecting:
+            if recording.tests is not None:
                 suite._tests = [tests[name] for name in recording.tests or () if name in tests]
                 result.failfast = False
             # A suite lets go of each test that has run, and this must not keep them.
             tests.clear()
-        return run_suite(suite, result, *arguments, **keywords)
+        with entering(suite):
+            return run_suite(suite, result, *arguments, **keywords)
 
     @functools.wraps(run)
     def run_and_record(test: Any, result: Any = None) -> Any:
         # A test may run another one, and a worker of `--parallel` shares this connection.
-        if result is None or session.test or os.getpid() != pid:
+        is_nested = any(isinstance(each, unittest.TestCase) for each in running)
+        if result is None or is_nested or os.getpid() != pid:
             return run(test, result)
         before, has_passed = None, False
         with guard:
             recording.begin_test(name_of(test), getattr(test, test._testMethodName, None))
             before = _count_failures(result)
         try:
-            with tracing.watching():
+            with entering(test), tracing.watching():
                 outcome = run(test, result)
             with guard:
                 has_passed = _count_failures(result) == before
