@@ -181,3 +181,25 @@ run(Tests("other"), Tests("outer"))
 
 def test_a_later_pass_does_not_filter_the_suite_of_an_unrecorded_test():
     assert subprocess.check_output([sys.executable, "-c", NESTED_SUITES], text=True) == "inner\n"
+
+
+REPORTING_RUNNER = """
+import sys, unittest
+sys.path.append("src")
+with open("opened-before", "w") as before, open("log", "a") as log:
+    count = unittest.main("tests.suite", exit=False).result.testsRun
+    with open("opened-after", "w") as after:
+        for file in before, after, log:
+            print(count, file=file)
+"""
+
+
+@pytest.mark.long
+def test_the_reports_of_a_unittest_runner_are_those_of_the_first_pass(scan, tmp_path):
+    project = shutil.copytree(TESTS / "scan_since", tmp_path / "project")
+    (project / "runner.py").write_text(REPORTING_RUNNER)
+    scan(
+        project, "-m", "rowlock.scan", "runner.py", "--rowlock-only=POST /visit", on="sim:postgres"
+    )
+    assert [file.read_text() for file in project.glob("opened-*")] == ["6\n", "6\n"]
+    assert (project / "log").read_text().split()[:2] == ["6", "1"]

@@ -26,6 +26,7 @@ from rowlock._scan import launch, passes, tracing
 from rowlock._scan.command import Command
 from rowlock._scan.guard import guard
 from rowlock._scan.recording import Recording
+from rowlock._scan.reports import RunnerReports
 
 _PROGRAM = "python -m rowlock.scan"
 _INTERRUPTED = 128 + signal.SIGINT
@@ -52,7 +53,9 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     return values, words
 
 
-def _record_tests(recording: Recording, words: Sequence[str]) -> None:
+def _record_tests(
+    recording: Recording, words: Sequence[str], reports: RunnerReports | None = None
+) -> None:
     run, pid = unittest.TestCase.run, os.getpid()
     origin = {"command": f"{_PROGRAM} {shlex.join(words)}", "arguments": words}
     run_suite = unittest.TestSuite.run
@@ -91,7 +94,11 @@ def _record_tests(recording: Recording, words: Sequence[str]) -> None:
             # A suite lets go of each test that has run, and this must not keep them.
             tests.clear()
         with entering(suite):
-            return run_suite(suite, result, *arguments, **keywords)
+            outcome = run_suite(suite, result, *arguments, **keywords)
+        if reports:
+            with guard:
+                reports.watch()
+        return outcome
 
     @functools.wraps(run)
     def run_and_record(test: Any, result: Any = None) -> Any:
@@ -160,12 +167,14 @@ def _main() -> int:
             later.end(remarks.problems)
         return own_status
     invocation = passes.invocation(["-m", "rowlock.scan", *sys.argv[1:]], Path.cwd())
+    reports = RunnerReports()
     command = Command(arguments, Path.cwd())
     try:
         recording.join(command.connect())
-        _record_tests(recording, [*words, *repeated])
+        _record_tests(recording, [*words, *repeated], reports)
         own_status = _run(words)
-        status, lines = command.finish([recording.finish()], "the command", invocation)
+        with reports.preserved():
+            status, lines = command.finish([recording.finish()], "the command", invocation)
     except KeyboardInterrupt:
         own_status, status, lines = _INTERRUPTED, 0, command.abandon()
     finally:

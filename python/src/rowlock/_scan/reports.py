@@ -1,0 +1,74 @@
+"""Keeps the reports that a `unittest` runner has written in the first pass, such as JUnit XML.
+
+A later pass starts the same runner with only a few tests, and no common option turns its reports
+off. A runner can write a report only when its suite has ended. So a report is a file that is open
+for writing at that time, or that this process writes afterwards.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+
+class RunnerReports:
+    """The files that the runner in this process has written after its tests."""
+
+    def __init__(self) -> None:
+        self._paths: set[Path] = set()
+        self._is_watching = False
+
+    def watch(self) -> None:
+        """Follows the end of a suite. An earlier audit hook would slow down the tests."""
+        with contextlib.suppress(FileNotFoundError):
+            for number in os.listdir("/proc/self/fd"):
+                # One of the descriptors was that of the listing itself.
+                with contextlib.suppress(OSError):
+                    if _overwrites(fcntl.fcntl(int(number), fcntl.F_GETFL)):
+                        self._paths.add(Path("/proc/self/fd", number).readlink())
+        if not self._is_watching:
+            self._is_watching = True
+            sys.addaudithook(self._audit)
+
+    def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event == "open" and _overwrites(arguments[2]) and not isinstance(arguments[0], int):
+            # The current directory may have been deleted.
+            with contextlib.suppress(OSError):
+                self._paths.add(Path(os.fsdecode(arguments[0])).absolute())
+
+    @contextlib.contextmanager
+    def preserved(self) -> Iterator[None]:
+        """Gives the reports their present contents again when the block ends."""
+        contents = {}
+        for path in self._paths.copy():
+            with contextlib.suppress(OSError):
+                if path.is_file() and not _is_inherited(path):
+                    contents[path] = path.read_bytes()
+        try:
+            yield
+        finally:
+            for path, content in contents.items():
+                try:
+                    if not path.exists() or path.read_bytes() != content:
+                        path.write_bytes(content)
+                except OSError as error:
+                    print(f"rowlock: cannot restore a test report: {error}", file=sys.stderr)
+
+
+def _overwrites(flags: int) -> bool:
+    """Excludes a log, which is opened for appending, and a database, which is also read."""
+    return flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY
+
+
+def _is_inherited(path: Path) -> bool:
+    """Returns whether other processes share a file, as after ``2>errors.txt`` in a shell."""
+    for number in map(int, os.listdir("/dev/fd")):
+        with contextlib.suppress(OSError):
+            if os.get_inheritable(number) and os.path.samestat(os.fstat(number), path.stat()):
+                return True
+    return False
