@@ -1,5 +1,6 @@
 // Tests the script that a scan loads into Node.js tests, with a stand-in for its proxy.
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import http from "node:http";
@@ -114,6 +115,21 @@ test("Fastify reports its route with the prefix of its plugin", async () => {
   await app.inject({ method: "POST", url: "/blue/tags/new" });
   assert.deepEqual(lastMatch(), ["/blue/tags/new", [], "/:team/tags/:tag"]);
 });
+
+for (const load of ["require", "import"]) {
+  test(`Hono reports its route with the prefix of its group, when it is loaded with ${load}`, () => {
+    const script = `Promise.resolve(${load}("hono")).then(async ({ Hono }) => {
+      const tags = new Hono().post("/tags/:tag", (c) => c.text(c.req.param("tag")));
+      const app = new Hono().use("/blue/*", (_, next) => next()).route("/:team", tags);
+      for (const path of ["/red/tags/old", "/blue/tags/new?a=1", "/blue/none"]) await app.request(path, { method: "POST" });
+    })`;
+    const cwd = new URL("../../examples/", import.meta.url);
+    execFileSync(process.execPath, ["--require=../wire/program/src/http/detour.cjs", "--input-type=commonjs", "-e", script], { cwd });
+    const routes = entries("route").map(({ target, pattern }) => `${target} ${pattern}`);
+    const expected = ["/red/tags/old /:team/tags/:tag", "/blue/tags/new?a=1 /:team/tags/:tag"];
+    assert.deepEqual([routes, entries("error")], [load === "require" || process.features.require_module ? expected : [], []]);
+  });
+}
 
 function fail() {
   throw new RangeError("injected\nsecret");

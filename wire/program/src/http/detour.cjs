@@ -11,7 +11,7 @@ const { readFileSync } = require('fs')
 const http = require('http')
 const net = require('net')
 const { WORKER, attempt, report, reportError } = require('./journal.cjs')
-require('./routes.cjs')
+const { observeHono } = require('./routes.cjs')
 
 const PROXY_PORT = Number(process.env.ROWLOCK_HTTP_PORT)
 const LOCAL_HOSTS = new Set(['localhost', '127.0.0.1', '0.0.0.0', '::1', '::'])
@@ -181,6 +181,7 @@ function beginCall(Request, request, input) {
   // The application makes copies of its request, and requests to other services.
   const isNested = outer && !outer.hasResponse && (input?.method || outer.origin !== url.origin)
   if (isNested || handling.getStore()) return
+  observeHono()
   const headers = [...request.headers].filter(([name]) => !TRANSFER_HEADERS.test(name))
   if (!request.headers.has('host')) headers.push(['host', url.host])
   const call = { number: callCount++, origin: url.origin, head: [request.method, url.pathname + url.search, headers] }

@@ -1,12 +1,13 @@
 // Loaded into the server and the tests while a scan records them. It reports in the journal which route the
 // application's router has matched for each request. `RouteMatch` in journal.rs describes such an entry.
 //
-// Express and Fastify are observed through the request, so it does not matter how they were loaded. Koa and
-// hapi keep the route in an object of their own, and are found only if Node.js itself has loaded them, which
+// Express and Fastify are observed through the request, so it does not matter how they were loaded. Koa, hapi
+// and Hono keep the route in an object of their own, and are found only if Node.js itself has loaded them, which
 // is not the case in a bundle or under Jest.
 'use strict'
 
 const diagnostics = require('diagnostics_channel')
+const { dirname, resolve } = require('path')
 const { attempt, report } = require('./journal.cjs')
 
 // The method and the URL with which each request has arrived. Routers and middleware change both.
@@ -19,6 +20,7 @@ const subscribe = (channel, listener) => diagnostics.subscribe?.(channel, (messa
 subscribe('http.server.request.start', ({ request, server }) => {
   arrivals.set(request, { method: request.method, target: request.url })
   observeExpress(request)
+  observeHono()
   if (!knownServers.has(server)) observeLoadedFrameworks()
   knownServers.add(server)
 })
@@ -113,3 +115,51 @@ function observeLoadedFrameworks() {
     if (file.endsWith('/@hapi/hapi/lib/request.js')) onResult(loaded.exports, 'generate', observeHapi)
   }
 }
+
+let hasLookedForHono = false
+
+// Precedes each request. Hono is usually an ES module, and Node.js has no list of those. So this loads the module
+// with Hono's `Context`, which gives the same class that the application has.
+function observeHono() {
+  if (hasLookedForHono) return
+  hasLookedForHono = true
+  for (const build of ['context.js', '../context.js']) {
+    const prototype = loadFromHono(build)?.Context?.prototype
+    const original = Object.getOwnPropertyDescriptor(prototype ?? {}, 'req')?.get
+    if (!original) continue
+    Object.defineProperty(prototype, 'req', {
+      get() {
+        const request = original.call(this)
+        attempt(observeHonoRequest, request)
+        return request
+      },
+    })
+  }
+}
+
+// Loads a file, given its path from Hono's CommonJS build. Returns undefined if the project does not have Hono, or
+// if this version of Node.js cannot `require` an ES module.
+function loadFromHono(file) {
+  try {
+    const paths = [dirname(process.argv[1] ?? '.'), process.cwd()]
+    return require(resolve(dirname(require.resolve('hono', { paths })), file))
+  } catch {
+    return undefined
+  }
+}
+
+// Hono advances `routeIndex` through the middleware and the handlers that match.
+function observeHonoRequest(request) {
+  if (arrivals.has(request)) return
+  const { pathname, search } = new URL(request.url)
+  arrivals.set(request, { method: request.method, target: pathname + search })
+  const reportCurrent = () => {
+    const route = request.matchedRoutes?.[request.routeIndex]
+    const isMiddleware = route?.method === 'ALL' && route.handler.length > 1
+    if (route && !isMiddleware) reportMatch(request, route.path, request.param())
+  }
+  onAssignment(request, 'routeIndex', reportCurrent)
+  reportCurrent()
+}
+
+module.exports = { observeHono }
