@@ -210,6 +210,23 @@ def test_requests_that_do_not_fit_the_budget_do_not_fail_the_scan(scan):
     assert summary["unreached_tests"] > 0
 
 
+# It makes the tests fail in the working directory once they have run on the base.
+SPOILER = """
+if os.getcwd() != "{0}/project":
+    open("{0}/has-run-base", "w").close()
+else:
+    assert not os.path.exists("{0}/has-run-base")
+django.setup()"""
+
+
+@pytest.mark.long
+def test_a_new_finding_has_advice_if_its_race_cannot_be_repeated_for_a_fix(scan, tmp_path):
+    spoiler = SUITE, "django.setup()", SPOILER.format(tmp_path)
+    scan(NO_LOCK, spoiler, options=["--rowlock-fixes=auto"])
+    fixes = json.loads((tmp_path / "report.json").read_text().splitlines()[0])["fixes"]
+    assert fixes["unchecked"] and not fixes["found"]
+
+
 @pytest.mark.long
 def test_a_new_finding_gets_a_fix_and_the_report_of_pytest_has_all_tests(scan, tmp_path):
     scan(NO_LOCK, options=["--rowlock-fixes=auto", f"--junitxml={tmp_path}/junit.xml"])

@@ -59,7 +59,7 @@ impl Checker<'_> {
     fn violation_to_fix<'r>(&self, report: &'r CaseReport) -> Option<&'r Violation> {
         let is_wanted = match self.config.fixes {
             TryFixes::Never => false,
-            TryFixes::Auto => !report.result()?.as_expected,
+            TryFixes::AdviceOnly | TryFixes::Auto => !report.result()?.as_expected,
             TryFixes::Always => true,
         };
         // A row lock or an isolation level could hide one symptom of an advisory lock that has failed, but
@@ -98,9 +98,10 @@ impl Checker<'_> {
     ) -> Result<(), Failure> {
         // Only the author knows the right outcome of a run for review, and no lock makes
         // a request work on another schema.
-        let is_wanted = self
-            .violation_to_fix(report)
-            .is_some_and(|found| !found.is_for_review() && !found.is_due_to_new_schema());
+        let is_wanted = self.config.fixes != TryFixes::AdviceOnly
+            && self
+                .violation_to_fix(report)
+                .is_some_and(|found| !found.is_for_review() && !found.is_due_to_new_schema());
         let explore = &self.config.explore;
         // Each change would take all episodes of the live mode.
         let is_live = report.exploration().is_some_and(|e| e.scope.live.is_some());

@@ -124,6 +124,8 @@ pub enum TryFixes {
     /// None of them.
     #[default]
     Never,
+    /// None of them, but those that the file does not expect get unchecked advice, which takes no runs.
+    AdviceOnly,
     /// Those that the file does not expect.
     Auto,
     /// All of them.

@@ -75,7 +75,9 @@ pub(super) fn scan(
     let has_named_tests = scanner.suite.has_named_tests();
     let mut with_budget = options.clone();
     // Fixes are worth their time only for a finding that has turned out to be new.
-    with_budget.check.fixes = TryFixes::Never;
+    if options.check.fixes != TryFixes::Never {
+        with_budget.check.fixes = TryFixes::AdviceOnly;
+    }
     let repeated = ScanOptions {
         shard: None,
         ..with_budget.clone()
