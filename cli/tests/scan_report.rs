@@ -225,12 +225,13 @@ fn findings_are_grouped_by_line_and_ranked() {
          = POST /users, twice at once: 200 and 200.
          = if harmless: # rowlock: ignore[check-then-update] REASON
 
-        Skipped: 1 of 6 races; -v lists the routes
+        Skipped: 1 of 6 races
           1: it hangs
             remedy: none is known; to leave the route out, use --ignore-route
-        Cut short: 1 of 6 races; -v lists the routes
+        Cut short: 1 of 6 races
           1: the time limit of the scan was reached
             remedy: raise --max-time, or divide the scan with --shard
+          --verbose lists the routes.
 
         1 bank.py:13          check-then-update  account differs (2 routes)
         2 DELETE /cards/{id}  answer             card differs
@@ -508,16 +509,45 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
     assert_eq!(findings.status(), Status::Pass);
     expect![[r#"
         Recorded: 20 requests from 4 tests; 9 writing
-        Cost: 48 runs and 5 starts of the server
-        Skipped: 2 of 2 races with a direct call; -v lists the routes
+        Skipped: 2 of 2 races with a direct call
           2: an argument is a model object
             remedy: none is known; to leave the route out, use --ignore-route
+          --verbose lists the routes.
 
         Raced 1 of 1 request that writes, 0 of 2 direct calls, and 0 pairs.
         No race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
-          Skipped or cut short: 2 of 3 races. Left out as similar to an earlier one: 3 requests
-          (see --thorough, or --rowlock-thorough).
+          Skipped or cut short: 2 of 3 races. Left out: 3 similar requests (see --thorough).
     "#]].assert_eq(&render(&findings, false));
+}
+
+#[test]
+fn the_unchecked_parts_of_a_change_form_one_list() {
+    let scan = ScanReport {
+        change: Some(ChangeReport {
+            reference: "main".to_owned(),
+            commit: "0123456789ab".to_owned(),
+            follows_functions: true,
+            has_compared_statements: true,
+            tests: vec!["test_a.py".to_owned(), "test_b.py".to_owned()],
+            dependencies: vec!["uv.lock".to_owned()],
+            ..ChangeReport::default()
+        }),
+        option_prefix: "rowlock-",
+        ..scan_of(vec![race(&["POST /a"], Vec::new())])
+    };
+    expect![[r#"
+        Recorded: 20 requests from 4 tests; 9 writing
+        Base: 0123456789, the merge base with main
+        Affected routes (paired only with requests of their own tests): POST /a
+        Changes that were not checked:
+          settings, models and other startup code, unless they alter a SQL statement or a table
+          test files: test_a.py; test_b.py
+          dependencies (the base runs with the same packages): uv.lock
+
+        Raced 1 of 1 request that the change affects, and 0 pairs.
+        No new race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
+          Left out: 3 similar requests (see --rowlock-thorough).
+    "#]].assert_eq(&render(&Findings::new(&scan, &policy(Vec::new())), false));
 }
 
 #[test]
@@ -573,8 +603,8 @@ fn a_pass_states_its_bound_and_its_gaps() {
 
         Raced 4 of 5 requests that write (1 cut short), and 1 pair.
         0 errors, 3 accepted. No new race found in 4 of 5 requests, on PostgreSQL 18.1, with two requests at
-          a time, one of which is interrupted once. Skipped or cut short: 2 of 6 races. Left out as similar
-          to an earlier one: 3 requests (see --thorough, or --rowlock-thorough).
+          a time, one of which is interrupted once. Skipped or cut short: 2 of 6 races. Left out: 3 similar
+          requests (see --thorough).
     "#]].assert_eq(&render(&findings, true));
 }
 

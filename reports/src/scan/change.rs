@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::describe::some_of;
+use super::describe::titled_list;
 use super::{FindingKey, Occurrence, Race};
 use crate::layout::pluralize;
 
@@ -45,38 +45,46 @@ impl ChangeReport {
         describe_findings(self.undecided.iter().map(|(race, found, _)| (race, found)))
     }
 
-    /// Returns its lines of the summary. Details are indented.
-    pub(super) fn lines(&self, is_verbose: bool) -> Vec<String> {
-        let indented = |line: String| format!("  {line}");
-        let mut lines = vec![format!(
+    /// Returns the line of the summary that names the base.
+    pub(super) fn base_line(&self) -> String {
+        format!(
             "Base: {:.10}, the merge base with {}",
             self.commit, self.reference
-        )];
+        )
+    }
+
+    /// Returns the lines that list the parts of the change for which no request was selected.
+    fn unchecked_lines(&self, is_verbose: bool) -> Vec<String> {
+        let mut parts = Vec::new();
         if self.has_compared_statements {
-            lines.push(String::from(if self.follows_functions {
-                "Changes to settings, models and other code that runs at startup were raced only if they alter a SQL statement or a table."
+            parts.push(String::from(if self.follows_functions {
+                "settings, models and other startup code, unless they alter a SQL statement or a table"
             } else {
-                "Not raced: any change that alters no SQL statement or table, such as a removed `catch`"
+                "any that alter no SQL statement or table, such as a removed `catch`"
             }));
         }
-        for (files, reason) in [
-            (&self.tests, "the scan takes such files for tests"),
+        for (title, files) in [
+            ("test files", &self.tests),
             (
+                "dependencies (the base runs with the same packages)",
                 &self.dependencies,
-                "the base runs with the same installed packages",
             ),
             (
+                "migrations that do not alter the tests' tables",
                 &self.idle_migrations,
-                "the tests have the same tables on the base",
             ),
         ] {
-            if !files.is_empty() {
-                let files = some_of(files, is_verbose);
-                lines.push(format!(
-                    "Not raced: the changes to {files}, because {reason}"
-                ));
-            }
+            parts.extend(titled_list(title, files, is_verbose));
         }
+        let heading = (!parts.is_empty()).then(|| "Changes that were not checked:".to_owned());
+        let details = parts.iter().map(|part| format!("  {part}"));
+        heading.into_iter().chain(details).collect()
+    }
+
+    /// Returns the lines of the summary on what was not checked or is not new. Details are indented.
+    pub(super) fn lines(&self, option_prefix: &str, is_verbose: bool) -> Vec<String> {
+        let indented = |line: String| format!("  {line}");
+        let mut lines = self.unchecked_lines(is_verbose);
         if let Some(problem) = &self.base_problem {
             let text = format!("On the base, {problem}");
             lines.extend(text.lines().map(str::to_owned));
@@ -89,7 +97,11 @@ impl ChangeReport {
         let old = self.old_findings();
         if !old.is_empty() {
             let count = pluralize(old.len() as u64, "finding");
-            let hint = if is_verbose { "" } else { "; -v lists them" };
+            let hint = if is_verbose {
+                String::new()
+            } else {
+                format!(" (see --{option_prefix}verbose)")
+            };
             lines.push(format!("Old: the base has {count} too{hint}"));
             lines.extend(old.into_iter().filter(|_| is_verbose).map(indented));
         }

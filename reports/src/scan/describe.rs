@@ -332,3 +332,17 @@ pub(super) fn some_of(names: &[String], is_verbose: bool) -> String {
         _ => names.join("; "),
     }
 }
+
+/// Returns a title with [some](some_of) names in one line, or in verbose mode with an indented line for each of
+/// several names. The result is empty if there are no names.
+pub(super) fn titled_list(title: &str, names: &[String], is_verbose: bool) -> Vec<String> {
+    match names {
+        [] => Vec::new(),
+        [_, _, ..] if is_verbose => {
+            let mut lines = vec![format!("{title}:")];
+            lines.extend(names.iter().map(|name| format!("  {name}")));
+            lines
+        }
+        _ => vec![format!("{title}: {}", some_of(names, is_verbose))],
+    }
+}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anstyle::Style;
 
-use super::describe::{self, some_of};
+use super::describe::{self, some_of, titled_list};
 use super::findings::{cut, skip};
 use super::{Finding, Findings, Level, Occurrence, RaceReport, Reason, ScanReport};
 use crate::check::detail::paragraph;
@@ -60,13 +60,17 @@ pub fn notice(race: &RaceReport, occurrence: &Occurrence) -> String {
 pub fn summary(findings: &Findings<'_>, options: &RenderOptions) -> String {
     let line = |text: String| paragraph(&text, Style::new(), options) + "\n";
     let style = findings.status().style(&options.palette);
+    // Otherwise all counts are 0, and the verdict says that nothing was raced.
+    let has_races = !findings.scan.races.is_empty();
     let mut blocks = vec![
         counts(findings, options.verbose)
             .into_iter()
             .map(line)
             .collect(),
         index(&findings.new, options) + &String::from_iter(log_hints(findings).map(line)),
-        line(raced(findings)) + &paragraph(&verdict(findings), style, options) + "\n",
+        String::from_iter(has_races.then(|| line(raced(findings))))
+            + &paragraph(&verdict(findings), style, options)
+            + "\n",
     ];
     blocks.retain(|block| !block.is_empty());
     blocks.join("\n")
@@ -201,7 +205,12 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     let mut lines = Vec::new();
     // These help to judge a scan that has found nothing, and would only distract from errors.
     if is_verbose || findings.of_level(Level::Error).next().is_none() {
-        lines.extend([recorded(scan), cost(scan)]);
+        lines.push(recorded(scan));
+    }
+    lines.extend(is_verbose.then(|| cost(scan)));
+    if let Some(change) = &scan.change {
+        lines.push(change.base_line());
+        lines.extend(affected(scan, is_verbose));
     }
     if let Some(problem) = &scan.problem {
         let text = format!("Requests may be missing: {problem}");
@@ -213,8 +222,11 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
         lines.push(text.to_owned());
     }
     if !scan.failed_routes.is_empty() {
-        let routes = some_of(&scan.failed_routes, is_verbose);
-        lines.push(format!("Never succeeded: {routes}"));
+        lines.extend(titled_list(
+            "Never succeeded",
+            &scan.failed_routes,
+            is_verbose,
+        ));
         lines.push("    remedy: add a test in which such a request succeeds".to_owned());
     }
     lines.extend(unreached(scan));
@@ -223,23 +235,19 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     let (calls, requests): (Vec<_>, Vec<_>) =
         all.iter().partition(|race| race.race.basis.has_call());
     let list = |title, races, reason| reasons(title, races, reason, scan.option_prefix, is_verbose);
-    lines.extend(list(("Skipped", ""), &requests, skip));
-    lines.extend(list(("Skipped", " with a direct call"), &calls, skip));
-    lines.extend(list(("Cut short", ""), &all, cut));
+    let mut gaps = list(("Skipped", ""), &requests, skip);
+    gaps.extend(list(("Skipped", " with a direct call"), &calls, skip));
+    gaps.extend(list(("Cut short", ""), &all, cut));
+    if !is_verbose && !gaps.is_empty() {
+        gaps.push(format!(
+            "  --{}verbose lists the routes.",
+            scan.option_prefix
+        ));
+    }
+    lines.extend(gaps);
     lines.extend(scan.notes.iter().cloned());
     if let Some(change) = &scan.change {
-        let copies = scan
-            .races
-            .iter()
-            .filter(|race| race.race.basis.is_repetition());
-        let routes = Vec::from_iter(BTreeSet::from_iter(copies.map(|race| race.race.name())));
-        if !routes.is_empty() {
-            lines.push(format!(
-                "Affected by the change, and raced only with the requests of their own tests: {}",
-                some_of(&routes, is_verbose)
-            ));
-        }
-        lines.extend(change.lines(is_verbose));
+        lines.extend(change.lines(scan.option_prefix, is_verbose));
     } else if findings.unmatched > 0 {
         let unmatched = pluralize(findings.unmatched as u64, "line");
         lines.push(format!(
@@ -247,6 +255,17 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
         ));
     }
     lines
+}
+
+/// Returns the lines that name the routes which a change affects.
+fn affected(scan: &ScanReport, is_verbose: bool) -> Vec<String> {
+    let copies = scan
+        .races
+        .iter()
+        .filter(|race| race.race.basis.is_repetition());
+    let routes = Vec::from_iter(BTreeSet::from_iter(copies.map(|race| race.race.name())));
+    let title = "Affected routes (paired only with requests of their own tests)";
+    titled_list(title, &routes, is_verbose)
 }
 
 /// Returns whether a request has not raced against itself because the scan has not come to it.
@@ -297,14 +316,9 @@ fn reasons(
     }
     let mut groups = Vec::from_iter(groups);
     groups.sort_by_key(|(_, races)| Reverse(races.len()));
-    let hint = if is_verbose {
-        ""
-    } else {
-        "; -v lists the routes"
-    };
     let total = number(total);
     let all = pluralize(races.len() as u64, "race");
-    let mut lines = vec![format!("{title}: {total} of {all}{qualifier}{hint}")];
+    let mut lines = vec![format!("{title}: {total} of {all}{qualifier}")];
     let shown = if is_verbose {
         groups.len()
     } else {
@@ -442,9 +456,9 @@ fn bound(findings: &Findings<'_>) -> String {
     let alike = match findings.scan.alike {
         0 => String::new(),
         count => format!(
-            " Left out as similar to an earlier one: {} (see --thorough, or \
-             --rowlock-thorough).",
-            pluralize(count as u64, "request")
+            " Left out: {} (see --{}thorough).",
+            pluralize(count as u64, "similar request"),
+            findings.scan.option_prefix
         ),
     };
     format!(

@@ -361,9 +361,8 @@ impl Pairs {
     pub(super) fn notes(&self, unraced: &[(Race, String)]) -> Vec<String> {
         let dropped = (self.dropped > 0).then(|| {
             format!(
-                "Not paired with later tests: {}, because a scan keeps at most {KEPT_MAX} in memory, \
-                 and at most {KEPT_ALIKE_MAX} that are similar. \
-                 Scan fewer tests or routes at a time to race those pairs.",
+                "Not paired with later tests: {}, over the limit of {KEPT_ALIKE_MAX} similar ones \
+                 or {KEPT_MAX} in all. To pair them, scan fewer tests or routes at a time.",
                 pluralize(self.dropped, "request")
             )
         });
@@ -384,9 +383,8 @@ impl Pairs {
         });
         let ((a, _), (b, _)) = pairs.next()?;
         Some(format!(
-            "Not raced: {} of routes that write what the other uses, such as `{a}` with `{b}`, \
-             because their tests differ in their rows or settings, or are far apart. A test that \
-             sends both makes them race.",
+            "Not raced: {} of routes that share data but are not tested together, such as `{a}` with `{b}`. \
+             To race a pair, send both requests in one test.",
             pluralize(pairs.count() as u64 + 1, "pair")
         ))
     }
