@@ -105,8 +105,16 @@ runs:
         # xargs removes quotes as a shell does, but expands nothing.
         xargs printf '%s\0' <<<"${INPUT_COMMAND//\\$'\n'/}" >"$directory/words" ||
           fail "The input 'command' has an unmatched quote"
-        since=$INPUT_SINCE
-        if [[ $since == none || $INPUT_COMMAND =~ \ --(rowlock-)?since[=\ ] ]]; then
+        since=$INPUT_SINCE is_after_dashes=''
+        # The command may name its own base. A `--since` after `--` belongs to the traffic command.
+        while IFS= read -r -d '' word; do
+          case ${word%%=*} in
+          --) is_after_dashes=1 ;;
+          --rowlock-since) since=none ;;
+          --since) [[ $is_after_dashes ]] || since=none ;;
+          esac
+        done <"$directory/words"
+        if [[ $since == none ]]; then
           since=''
         elif [[ -z $since && $GITHUB_EVENT_NAME == pull_request ]]; then
           since=origin/$GITHUB_BASE_REF
