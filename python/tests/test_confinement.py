@@ -122,7 +122,7 @@ class World:
         return self.tests(*(f"--rowlock-{option}" for option in options))
 
     def server_scan(self):
-        routes = [*ROUTES, "/stall", "/folder"]
+        routes = [*ROUTES, "/stall", "/folder", "/spool"]
         tables = [f'CREATE TABLE "{route[1:]}" (id text PRIMARY KEY);' for route in routes]
         schema = self.report.with_name("schema.sql")
         schema.write_text("\n".join(tables))
@@ -253,6 +253,36 @@ def test_a_scan_does_not_pass_if_the_machine_makes_it_skip_a_request(world, kind
     [skipped] = world.results("skipped").values()
     assert skipped["cause"] == "machine"
     assert "Docker" in skipped["remedy"] and "Ubuntu" in skipped["remedy"]
+
+
+# Only the probes that look for a limit give it more than two rows.
+CROWDED = """
+def register(table):
+    with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as connection:
+        connection.execute(f"INSERT INTO {table} VALUES (gen_random_uuid())")
+        if connection.execute(f"SELECT count(*) FROM {table}").fetchone()[0] > 4:
+            os.utime("uploads")
+    return 201
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_overlay", ["landlock"], indirect=True)
+def test_a_scan_does_not_pass_if_the_machine_stops_a_probe(world):
+    server = world.project / "server.py"
+    server.write_text(server.read_text().replace("class Handler", CROWDED + "class Handler"))
+    assert world.start(world.server_scan(), ["/upload"]).wait() == 3
+    assert world.results("skipped")["/upload"]["cause"] == "machine"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_overlay", ["landlock"], indirect=True)
+def test_a_reused_server_finds_no_temporary_file_of_an_earlier_run(world):
+    world.start(world.server_scan(), ["/spool"]).wait()
+    assert list(world.results("finding")) == ["/spool"]
+    summary = json.loads(world.report.read_text().splitlines()[-1])
+    # A note would say that the servers remember earlier runs and had to be restarted.
+    assert summary["notes"] == []
 
 
 def have_tests_ended(world):

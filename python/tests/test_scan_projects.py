@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import types
@@ -140,3 +141,65 @@ def test_a_script_of_another_framework_gets_no_advice_for_django(load, tmp_path)
     load("flask")
     (tmp_path / "manage.py").write_text("from flask.cli import FlaskGroup")
     assert support.django_advice([tmp_path]) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("edit, directory", [("", "src"), ("# New\n", ".tox/site-packages")])
+def test_a_race_in_an_installed_copy_of_the_project_is_an_error(scan, tmp_path, edit, directory):
+    project = shutil.copytree(TESTS / "scan_since", tmp_path / "project")
+    (project / "pyproject.toml").touch()
+    installed = shutil.copytree(project / "src", project / ".tox/site-packages")
+    views = project / "src/bank/urls.py"
+    views.write_text(edit + views.read_text())
+    arguments = ["-m", "rowlock.scan", "-m", "unittest", "tests.suite.Tests.test_visit"]
+    path = f"{os.environ['PYTHONPATH']}:{installed}"
+    result, routes, _ = scan(project, *arguments, on="sim:postgres", PYTHONPATH=path)
+    assert (result.returncode, routes) == (1, {"/visit"})
+    assert f"\n1 {directory}/bank/urls.py:" in result.stdout
+
+
+NESTED_SUITES = """
+import unittest
+from rowlock import scan
+
+def run(*tests):
+    return unittest.TestSuite(tests).run(unittest.TestResult())
+
+class Tests(unittest.TestCase):
+    def outer(self):
+        run(unittest.FunctionTestCase(lambda: print("inner")))
+
+    def other(self):
+        print("other")
+
+recording = scan.Recording(False, print)
+recording.tests, recording._wanted = ["__main__.Tests.outer"], set()
+scan._record_tests(recording, [])
+run(Tests("other"), Tests("outer"))
+"""
+
+
+def test_a_later_pass_does_not_filter_the_suite_of_an_unrecorded_test():
+    assert subprocess.check_output([sys.executable, "-c", NESTED_SUITES], text=True) == "inner\n"
+
+
+REPORTING_RUNNER = """
+import sys, unittest
+sys.path.append("src")
+with open("opened-before", "w") as before, open("log", "a") as log:
+    count = unittest.main("tests.suite", exit=False).result.testsRun
+    with open("opened-after", "w") as after:
+        for file in before, after, log:
+            print(count, file=file)
+"""
+
+
+@pytest.mark.long
+def test_the_reports_of_a_unittest_runner_are_those_of_the_first_pass(scan, tmp_path):
+    project = shutil.copytree(TESTS / "scan_since", tmp_path / "project")
+    (project / "runner.py").write_text(REPORTING_RUNNER)
+    scan(
+        project, "-m", "rowlock.scan", "runner.py", "--rowlock-only=POST /visit", on="sim:postgres"
+    )
+    assert [file.read_text() for file in project.glob("opened-*")] == ["6\n", "6\n"]
+    assert (project / "log").read_text().split()[:2] == ["6", "1"]
