@@ -109,7 +109,7 @@ pub(super) fn is_left_out(request: &Captured, options: &ScanOptions) -> bool {
 }
 
 /// Returns the text that a request shares with those that are like it. A copy of a request can affect it
-/// only through the tables that it writes, so its other reads do not count.
+/// only through the tables that it writes or locks, so its other reads do not count.
 pub(super) fn identity(request: &Captured, usage: &Usage) -> String {
     let Usage { writes, checks, .. } = usage;
     format!("{} {writes:?} {checks:?}", request.endpoint()) + &request.role.variant

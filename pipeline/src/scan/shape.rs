@@ -140,8 +140,12 @@ pub(super) fn head(sql: &str, dialect: Dialect) -> &str {
     &sql[..at]
 }
 
-/// The verbs, tables and columns of a statement. It has no constants and no lengths of lists.
+/// The verbs, tables and columns of a statement, and the expressions of an `UPDATE`. It has no constants and
+/// no lengths of lists.
 pub(super) type Shape = BTreeSet<String>;
+
+/// The element of a [`Shape`] that stands for a clause such as `FOR UPDATE`.
+const LOCKING: &str = "for update";
 
 /// Returns the tables and columns that each statement names, without regard to order and repetition.
 pub(super) fn outline<'a>(
@@ -241,7 +245,7 @@ pub(super) struct Usage {
     pub(super) written: BTreeSet<String>,
     /// The tables in `written` that a statement has named as its target, each with the command of that write.
     pub(super) targets: BTreeSet<(Verb, String)>,
-    /// The shapes of the queries that read a table in `written`.
+    /// The shapes of the queries that read a table in `written`, or that lock rows of any table.
     pub(super) checks: BTreeSet<Shape>,
     /// The tables that the request has read or written.
     pub(super) touched: BTreeSet<String>,
@@ -335,11 +339,15 @@ impl Usage {
                 // The rows that it finds matter, and not the columns that it returns.
                 let search = names().skip_while(|name| *name != "from");
                 let mut query = Shape::from_iter(search.filter(is_known).cloned());
-                query.extend(statement.locking_clause().map(|_| "for update".to_owned()));
+                query.extend(statement.locking_clause().map(|_| LOCKING.to_owned()));
                 usage.checks.insert(query);
                 continue;
             }
             shape.extend(names().filter(is_known).cloned());
+            // `SET n = n + 1` and `SET n = 2` have the same names, but only the second can lose an update.
+            if statement.verb() == Verb::Update {
+                shape.insert(essence(&statement, known));
+            }
             usage.writes.insert(shape);
         }
         usage
@@ -355,7 +363,7 @@ impl Usage {
             .retain(|(_, table)| usage.written.contains(table));
         usage
             .checks
-            .retain(|query| !query.is_disjoint(&usage.written));
+            .retain(|query| query.contains(LOCKING) || !query.is_disjoint(&usage.written));
         usage.touched.extend(usage.written.iter().cloned());
         if has_hidden_reads {
             usage.searched.clone_from(&usage.touched);
@@ -437,6 +445,27 @@ mod tests {
     fn a_parenthesis_in_a_name_does_not_end_the_head() {
         let sql = r#"INSERT INTO "prix (€)" (a) VALUES (1)"#;
         assert_eq!(head(sql, Dialect::Postgres), r#"INSERT INTO "prix (€)" "#);
+    }
+
+    #[test]
+    fn a_guarded_write_is_not_like_an_unguarded_one() {
+        let known = Vocabulary::of_tables(&["t", "parent"], &["id", "n"]);
+        let shapes = |sql: &str| {
+            let usage = Usage::of(&[sql.into()], &known);
+            (usage.writes, usage.checks)
+        };
+        let unguarded = shapes("UPDATE t SET n = 2 WHERE id = 1");
+        assert_eq!(
+            shapes("SELECT n FROM parent; UPDATE t SET n = 3 WHERE id = 4"),
+            unguarded
+        );
+        for guarded in [
+            "UPDATE t SET n = n + 1 WHERE id = 1",
+            "UPDATE t SET n = 2 WHERE id = 1 AND n = 1",
+            "SELECT n FROM parent FOR UPDATE; UPDATE t SET n = 2 WHERE id = 1",
+        ] {
+            assert_ne!(shapes(guarded), unguarded, "{guarded}");
+        }
     }
 
     #[test]
