@@ -52,8 +52,15 @@ def create_app():
     ],
 )
 def test_what_has_changed_in_a_module(old, new, functions, has_others):
-    changed, others, _ = edits.compare(MODULE.encode(), MODULE.replace(old, new).encode())
+    changed, others, *_ = edits.compare(MODULE.encode(), MODULE.replace(old, new).encode())
     assert (list(changed.values()), others) == (functions, has_others)
+
+
+def test_a_removed_function_is_reported(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "old.py").write_text("def on_conflict(error): return 409")
+    message = edits.Edits([("errors.py", "old.py")]).message()
+    assert message == {"functions": ["on_conflict in errors.py"], "has_others": True}
 
 
 def test_a_changed_constant_changes_the_functions_of_other_modules(tmp_path):

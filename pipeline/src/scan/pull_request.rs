@@ -132,7 +132,8 @@ impl<'a> PullRequest<'a, '_> {
         let edits = self.scanner.suite.edits();
         self.summary.changes_application = edits.has_others || !edits.functions.is_empty();
         // A function that no request has run may have configured the application when it started.
-        let is_explained = !edits.has_others && edits.functions.is_subset(&self.notes.functions);
+        self.summary.idle_functions = Vec::from_iter(&edits.functions - &self.notes.functions);
+        let is_explained = !edits.has_others && self.summary.idle_functions.is_empty();
         self.summary.has_compared_statements = !is_explained;
         let differing = if is_explained {
             BTreeSet::new()

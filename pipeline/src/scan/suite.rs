@@ -75,7 +75,7 @@ pub(super) fn with_output(message: &str, output: &str) -> String {
 /// The changes of the application since the base, as far as a recorder can follow them.
 #[derive(Clone, Debug, Default, serde::Deserialize)]
 pub(super) struct Edits {
-    /// The functions that are new or have changed. The recorder reports which of them each request runs.
+    /// The functions that are new, changed or removed. The recorder reports which of them each request runs.
     pub(super) functions: BTreeSet<String>,
     /// Whether anything else has changed, such as a model, a migration or a setting.
     pub(super) has_others: bool,

@@ -19,6 +19,9 @@ pub struct ChangeReport {
     pub follows_functions: bool,
     /// Whether a part of the change could be followed only by comparing the statements of both versions.
     pub has_compared_statements: bool,
+    /// The functions that are removed, or that have changed but run in no request of the tests. A handler of
+    /// duplicate keys is an example, since it may run only in a race.
+    pub idle_functions: Vec<String>,
     /// The changed files that count as tests.
     pub tests: Vec<String>,
     /// The changed migrations, if the tables of the tests are nevertheless the same in both versions.
@@ -64,6 +67,10 @@ impl ChangeReport {
             }));
         }
         for (title, files) in [
+            (
+                "functions that are removed, or that no request of the tests runs",
+                &self.idle_functions,
+            ),
             ("test files", &self.tests),
             (
                 "dependencies (the base runs with the same packages)",

@@ -212,6 +212,14 @@ fn the_base_is_noted_only_if_the_functions_of_the_requests_do_not_explain_the_ch
 }
 
 #[test]
+fn a_changed_function_that_no_request_runs_is_named() {
+    let mut tests = fakes([("a", BUY)]);
+    tests[0].function = Some("view");
+    let report = scan(&tests, edits(&["view", "on_conflict"], false)).1;
+    assert_eq!(report.change.unwrap().idle_functions, ["on_conflict"]);
+}
+
+#[test]
 fn an_action_that_never_succeeds_is_named_although_it_writes_nothing() {
     let mut test = test(&[
         ("POST", "/login", BUY),

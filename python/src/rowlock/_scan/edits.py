@@ -116,17 +116,29 @@ def _variables(tree: ast.AST, use: type = ast.Load) -> set[str]:
     return {each.id if isinstance(each, ast.Name) else f".{each.attr}" for each in used}
 
 
-def compare(before: bytes, after: bytes) -> tuple[dict[int, str], bool, set[str]]:
-    """Compares two versions of a module.
+class Difference(NamedTuple):
+    """How two versions of a module differ.
 
-    Returns the names of the new and the changed functions by their lines, and whether anything else
-    has changed. That includes a removed function, which may have overridden another, and one whose
-    result is cached. The last value has the changed constants, which other modules may import.
+    Attributes:
+        functions: The names of the new and the changed functions, by their lines.
+        has_others: Whether anything else has changed. That includes a removed function, which may
+            have overridden another, and one whose result is cached.
+        constants: The changed constants, which other modules may import.
+        removed: The names of the functions that only the old version has.
     """
+
+    functions: dict[int, str]
+    has_others: bool
+    constants: set[str]
+    removed: set[str]
+
+
+def compare(before: bytes, after: bytes) -> Difference:
+    """Compares two versions of a module."""
     try:
         old, new = _Module(before), _Module(after)
     except (SyntaxError, ValueError, RecursionError):
-        return {}, True, set()
+        return Difference({}, True, set(), set())
     common = old.bindings.keys() & new.bindings.keys()
     rebound = {name for name in common if old.bindings[name] != new.bindings[name]}
     rebound |= {name[name.index(".") :] for name in rebound if "." in name}
@@ -136,7 +148,7 @@ def compare(before: bytes, after: bytes) -> tuple[dict[int, str], bool, set[str]
     constants = {name for name in rebound if name.isupper() and name.isidentifier()}
     is_cached = any(each.is_cached for each in changed)
     has_others = bool(removed or rebound or is_cached or old.rest != new.rest)
-    return {each.line: each.name for each in changed}, has_others, constants
+    return Difference({each.line: each.name for each in changed}, has_others, constants, removed)
 
 
 class Edits:
@@ -152,6 +164,7 @@ class Edits:
     def __init__(self, files: Iterable[Sequence[Any]] = ()) -> None:
         """Each file is a path, and the path of its content in the base unless it is new."""
         self._functions: dict[tuple[str | None, int], str] = {}
+        self._removed: list[str] = []
         self._modules: list[Path] = []
         self._has_others = False
         self.constants: set[str] = set()
@@ -159,19 +172,22 @@ class Edits:
             if not path.endswith(".py"):
                 self._has_others |= not path.endswith(_SCRIPTS)
                 continue
-            changed, has_others, constants = compare(_read(original), _read(path))
+            changed, has_others, constants, removed = compare(_read(original), _read(path))
+            # The command accepts only valid Unicode.
+            file = os.path.relpath(path).encode(errors="backslashreplace").decode()
+            self._removed += [f"{name} in {file}" for name in removed]
             self._has_others |= has_others
             self.constants |= constants
             self._modules += [Path(path)] if changed or has_others else []
             for line, name in changed.items():
-                self._functions[sources.normalize(path), line] = f"{os.path.relpath(path)!a}:{name}"
+                self._functions[sources.normalize(path), line] = f"{name} in {file}"
         self.lines = frozenset(line for _, line in self._functions)
 
     def __bool__(self) -> bool:
         return self._has_others or bool(self._functions)
 
     def function(self, code: CodeType) -> str | None:
-        """Returns the file and the name of a changed function, or a changed constant in it."""
+        """Returns the name and the file of a changed function, or a changed constant in it."""
         file, line = code.co_filename, code.co_firstlineno
         if line in self.lines and (name := self._functions.get((sources.normalize(file), line))):
             return name
@@ -182,7 +198,8 @@ class Edits:
         return None
 
     def message(self) -> dict[str, object]:
-        return {"functions": sorted(self._functions.values()), "has_others": self._has_others}
+        functions = sorted([*self._functions.values(), *self._removed])
+        return {"functions": functions, "has_others": self._has_others}
 
     def problems(self) -> Iterator[str]:
         """Names a changed module if the tests have imported an installed copy in its place."""
