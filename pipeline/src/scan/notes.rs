@@ -159,21 +159,37 @@ impl Notes {
         &self.tests[test].writers[at]
     }
 
-    /// Gives the routes and the functions of the base that a change has renamed their new names. Such a route
-    /// exists only in the base, and has the same reads and writes as one that exists only in the `head`.
+    /// Gives the routes and the functions of the base that a change has renamed their new names.
+    ///
+    /// Such a route exists only in the base, and its successor only in the `head`. The best evidence is that both
+    /// have the same reads and writes. Otherwise the same test must send both, or they must write the same tables.
     pub(super) fn rename_routes_as_in(&mut self, head: &Notes) {
         let endpoints = |notes: &Notes| {
             BTreeSet::from_iter(notes.writers().map(|(_, note)| note.endpoint.clone()))
         };
         let old = endpoints(self);
         let new = endpoints(head);
-        let writers = self.tests.iter_mut().flat_map(|test| &mut test.writers);
-        for note in writers.filter(|note| !new.contains(&note.endpoint)) {
-            let renamed = head.writers().find(|(_, other)| {
-                !old.contains(&other.endpoint) && other.analysis.usage == note.analysis.usage
-            });
-            if let Some((_, renamed)) = renamed {
-                note.endpoint.clone_from(&renamed.endpoint);
+        let added = Vec::from_iter(
+            head.writers()
+                .filter(|(_, note)| !old.contains(&note.endpoint)),
+        );
+        for test in &mut self.tests {
+            let writers = test.writers.iter_mut().enumerate();
+            for (at, note) in writers.filter(|(_, note)| !new.contains(&note.endpoint)) {
+                let usage = &note.analysis.usage;
+                let evidence = added.iter().map(|((other_test, position), other)| {
+                    let signs = [
+                        other.analysis.usage == *usage,
+                        head.tests[*other_test].origin.name == test.origin.name && *position == at,
+                        other.analysis.usage.targets == usage.targets,
+                    ];
+                    (signs, &other.endpoint)
+                });
+                if let Some((_, renamed)) =
+                    evidence.filter(|(signs, _)| signs.contains(&true)).max()
+                {
+                    note.endpoint.clone_from(renamed);
+                }
             }
         }
     }

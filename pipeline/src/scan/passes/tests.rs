@@ -254,3 +254,27 @@ fn a_statement_that_leaves_its_transaction_changes_the_signature() {
     let signature = |at| notes.get((0, at)).analysis.signature;
     assert_ne!(signature(0), signature(1));
 }
+
+#[test]
+fn a_renamed_route_is_recognized_by_its_test_or_by_its_writes() {
+    let notes = |name: &str, route, sql| {
+        let mut test = test(&[("POST", route, sql)]);
+        test.origin.name = name.to_owned();
+        let mut notes = Notes::default();
+        notes.add(
+            &test,
+            &States::default().vocabulary(),
+            &ScanOptions::default(),
+        );
+        notes
+    };
+    for (name, sql, expected) in [
+        ("same", CHECKED_NOTE, "POST /new"),
+        ("other", CHECKED_BUY, "POST /new"),
+        ("other", CHECKED_NOTE, "POST /old"),
+    ] {
+        let mut base = notes("same", "/old", BUY);
+        base.rename_routes_as_in(&notes(name, "/new", sql));
+        assert_eq!(base.get((0, 0)).endpoint, expected);
+    }
+}
