@@ -209,10 +209,17 @@ impl<'a> PullRequest<'a, '_> {
             found.is_new_error() && !fail_on.status(Some(&found.finding)).is_success()
         };
         for report in &mut raced.report.races {
-            for occurrence in std::mem::take(&mut report.occurrences) {
+            for mut occurrence in std::mem::take(&mut report.occurrences) {
                 let race = report.race.clone();
                 match evidence.age(&race, &occurrence) {
-                    Age::New => report.occurrences.push(occurrence),
+                    Age::New => {
+                        let added = evidence.added_harm(&race, &occurrence).join(", ");
+                        if !added.is_empty() {
+                            occurrence.message +=
+                                &format!(" (an old race now also affects {added})");
+                        }
+                        report.occurrences.push(occurrence);
+                    }
                     Age::Old => self.summary.old.push((race, occurrence)),
                     // The gate lets it pass whether it is new or not.
                     Age::Undecided(_) if !fails(&occurrence) => report.occurrences.push(occurrence),

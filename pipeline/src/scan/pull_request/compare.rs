@@ -169,8 +169,8 @@ impl Evidence {
         open.map(|report| report.race.clone()).collect()
     }
 
-    /// Judges an occurrence in the working directory. An accepted one stays in the report, as if it were new.
-    pub(super) fn age(&self, race: &Race, occurrence: &Occurrence) -> Age {
+    /// Returns the findings of the base that may be the same race as an occurrence in the working directory.
+    fn related(&self, race: &Race, occurrence: &Occurrence) -> Vec<Finding> {
         let own = routes(race);
         // If a copy of a request could already make its check stale, a new partner does not make that race new.
         let checker = occurrence.checker.and_then(|at| race.routes.get(at));
@@ -190,8 +190,26 @@ impl Evidence {
                 && other.is_some_and(|other| self.current_lines.contains(&(routes.clone(), other)))
         };
         let related = related.filter(|old| !is_another_race(old));
-        let related =
-            Vec::from_iter(related.map(|(_, old)| self.without_changed_names(&old.finding)));
+        Vec::from_iter(related.map(|(_, old)| self.without_changed_names(&old.finding)))
+    }
+
+    /// Returns the harm that a change has added to an old race, such as a second column that goes wrong. The
+    /// result is empty if the base shows all of the occurrence's harm, or none of it.
+    pub(super) fn added_harm(&self, race: &Race, occurrence: &Occurrence) -> Vec<String> {
+        let related = self.related(race, occurrence);
+        let (old, new): (Vec<_>, Vec<_>) = harm(&occurrence.finding).partition(|subject| {
+            let mut part = Finding::of(occurrence.finding.kind);
+            part.subjects.insert((*subject).clone());
+            is_shown_by(&self.without_changed_names(&part), &related)
+        });
+        let added = new.into_iter().filter(|_| !old.is_empty());
+        added.map(Subject::to_string).collect()
+    }
+
+    /// Judges an occurrence in the working directory. An accepted one stays in the report, as if it were new.
+    pub(super) fn age(&self, race: &Race, occurrence: &Occurrence) -> Age {
+        let own = routes(race);
+        let related = self.related(race, occurrence);
         let doubt = self
             .doubts
             .iter()
@@ -207,15 +225,20 @@ impl Evidence {
     }
 }
 
-/// Returns whether the findings of the base show all the harm of a finding.
-fn is_shown_by(finding: &Finding, base: &[Finding]) -> bool {
-    // The fields of a response change with every feature, and only repeat what is wrong elsewhere.
-    let harm = Vec::from_iter(finding.subjects.iter().filter(|subject| {
+/// Returns the tables, the columns and the effects that a finding gets wrong. The fields of a response are left
+/// out, because they change with every feature, and only repeat what is wrong elsewhere.
+fn harm(finding: &Finding) -> impl Iterator<Item = &Subject> {
+    finding.subjects.iter().filter(|subject| {
         matches!(
             subject,
             Subject::Table(_) | Subject::Column(..) | Subject::Effect(_)
         )
-    }));
+    })
+}
+
+/// Returns whether the findings of the base show all the harm of a finding.
+fn is_shown_by(finding: &Finding, base: &[Finding]) -> bool {
+    let harm = Vec::from_iter(harm(finding));
     // A change that turns a duplicate row into an error about that row has not caused a race.
     let is_as_severe = |old: &&Finding| {
         let is_milder = old.kind.is_violation() && !finding.kind.is_violation();
@@ -274,6 +297,24 @@ mod tests {
         });
         let age = |report: &RaceReport| evidence.age(&report.race, &report.occurrences[0]);
         head.iter().map(age).collect()
+    }
+
+    #[test]
+    fn the_harm_that_a_change_adds_to_an_old_race_is_named() {
+        let mut evidence = Evidence::default();
+        evidence.add(ScanReport {
+            races: vec![race("a lost n")],
+            ..ScanReport::default()
+        });
+        for (head, expected) in [("a lost n m", "t.m"), ("a lost m", ""), ("a lost n", "")] {
+            let head = race(head);
+            assert_eq!(
+                evidence
+                    .added_harm(&head.race, &head.occurrences[0])
+                    .concat(),
+                expected
+            );
+        }
     }
 
     #[test]
