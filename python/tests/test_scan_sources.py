@@ -102,6 +102,7 @@ def test_a_package_that_is_installed_as_a_link_is_a_library(project):
     [
         ("bank/jobs.py", Source.APPLICATION),
         ("src/bank/jobs.py", Source.APPLICATION),
+        ("patches/bank/jobs.py", Source.LIBRARY),
         ("src/bank/other.py", Source.LIBRARY),
         ("shop/bank/jobs.py shop/__init__.py", Source.LIBRARY),
         ("bundle/bank/jobs.py bundle/bank-1.dist-info/RECORD", Source.LIBRARY),

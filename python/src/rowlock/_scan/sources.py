@@ -159,29 +159,21 @@ def _source_of(path: str) -> str | None:
     _, is_installed, name = path.rpartition("-packages/")
     if not is_installed or name.startswith("rowlock/"):
         return None
-    files = (f"{each}/{name}" for each in _source_directories(_PROJECT, name.split("/")[0]))
+    files = (f"{each}/{name}" for each in _source_directories(_PROJECT))
     return next((file for file in files if file != path and _exists(file)), None)
 
 
 @functools.cache
-def _source_directories(start: str, top: str) -> list[str]:
-    """Returns the directories of the project that have the source of a top-level package or module.
+def _source_directories(start: str) -> list[str]:
+    """Returns the nearest directory with a build file, from `start` upward, and its ``src``.
 
-    These are the nearest directory with a build file, from `start` upward, and those directly in
-    it, such as ``src``. A package does not count, nor does a target of ``pip install --target``.
-    The stack logger, which cannot import this package, applies the same rule to source lines.
+    Another subdirectory, such as ``vendor``, may hold a copy of a library. The stack logger, which
+    cannot import this package, applies the same rule to source lines.
     """
     root = start
     while root and not any(_exists(f"{root}/{name}") for name in _BUILD_FILES):
         root = root.rpartition("/")[0]
-    directories = [root, *(f"{root}/{name}" for name in sorted(_entries(root)))] if root else []
-    return [
-        directory
-        for directory in directories
-        if _exists(f"{directory}/{top}")
-        and (directory == root or not _exists(f"{directory}/__init__.py"))
-        and not any(name.endswith(".dist-info") for name in _entries(directory))
-    ]
+    return [root, f"{root}/src"] if root else []
 
 
 def _exists(path: str) -> bool:

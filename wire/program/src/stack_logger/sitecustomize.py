@@ -33,8 +33,7 @@ SENDERS = ("django.contrib.", "django.forms.", "django.views.")
 # The files that packages have installed in each directory of `sys.path`.
 INSTALLED = {}
 
-# The results of `source_directories`, `source_of` and `reported_path`, by their argument.
-SOURCE_DIRECTORIES = {}
+# The results of `source_of` and `reported_path`, by their argument.
 SOURCES = {}
 REPORTED_PATHS = {}
 
@@ -114,14 +113,10 @@ def callers():
         frame = frame.f_back
 
 
-def entries(directory):
-    return os.listdir(directory) if os.access(directory + "/.", os.R_OK) else []
-
-
 def installed_files(directory):
     if directory not in INSTALLED:
         files = INSTALLED[directory] = set()
-        for name in entries(directory):
+        for name in os.listdir(directory) if os.access(directory + "/.", os.R_OK) else ():
             record = os.path.join(directory, name, "RECORD")
             if name.endswith(".dist-info") and os.access(record, os.R_OK):
                 # A test may have replaced the built-in function.
@@ -141,32 +136,23 @@ def installed_name(path):
     return None
 
 
-def source_directories(top):
-    """Returns the directories of the project that have the source of a top-level package or module.
+def source_directories():
+    """Returns the nearest directory with a build file, and its subdirectory `src`.
 
-    These are the nearest directory with a build file, and those directly in it, such as `src`. The
-    scan applies the same rule to direct calls, in `rowlock._scan.sources`.
+    Another subdirectory, such as `vendor`, may hold a copy of a library. The scan applies the same
+    rule to direct calls, in `rowlock._scan.sources`.
     """
-    if top not in SOURCE_DIRECTORIES:
-        root = PROJECT
-        while root and not any(os.access(root + "/" + name, os.F_OK) for name in BUILD_FILES):
-            root = root.rpartition("/")[0]
-        directories = [root] + [root + "/" + name for name in sorted(entries(root))] if root else []
-        SOURCE_DIRECTORIES[top] = [
-            directory
-            for directory in directories
-            if os.access(directory + "/" + top, os.F_OK)
-            and (directory == root or not os.access(directory + "/__init__.py", os.F_OK))
-            and not any(name.endswith(".dist-info") for name in entries(directory))
-        ]
-    return SOURCE_DIRECTORIES[top]
+    root = PROJECT
+    while root and not any(os.access(root + "/" + name, os.F_OK) for name in BUILD_FILES):
+        root = root.rpartition("/")[0]
+    return [root, root + "/src"] if root else []
 
 
 def source_of(path):
     """Returns the file of the project from which a file was installed, as by `pip install .`."""
     if path not in SOURCES:
         name = installed_name(path)
-        directories = source_directories(name.split("/")[0]) if name else ()
+        directories = source_directories() if name else ()
         files = (directory + "/" + name for directory in directories)
         SOURCES[path] = next((f for f in files if f != path and os.access(f, os.R_OK)), None)
     return SOURCES[path]
