@@ -183,6 +183,25 @@ def test_a_later_pass_does_not_filter_the_suite_of_an_unrecorded_test():
     assert subprocess.check_output([sys.executable, "-c", NESTED_SUITES], text=True) == "inner\n"
 
 
+TWO_SUITES = """
+import pathlib, unittest
+from rowlock import scan
+
+reports, snapshot = scan.RunnerReports(), pathlib.Path("snapshot")
+scan._record_tests(scan.Recording(False, print), [], reports)
+for _ in range(2):
+    test = unittest.FunctionTestCase(lambda: snapshot.write_text("written by a test"))
+    unittest.TestSuite([test]).run(unittest.TestResult())
+with reports.preserved():
+    snapshot.write_text("edited")
+"""
+
+
+def test_a_file_that_a_test_writes_is_not_restored_like_a_report(tmp_path):
+    subprocess.run([sys.executable, "-c", TWO_SUITES], cwd=tmp_path, check=True)
+    assert (tmp_path / "snapshot").read_text() == "edited"
+
+
 REPORTING_RUNNER = """
 import sys, unittest
 sys.path.append("src")

@@ -93,6 +93,8 @@ def _record_tests(
                 result.failfast = False
             # A suite lets go of each test that has run, and this must not keep them.
             tests.clear()
+        if reports:
+            reports.suspend()
         with entering(suite):
             outcome = run_suite(suite, result, *arguments, **keywords)
         if reports:

@@ -21,22 +21,29 @@ class RunnerReports:
 
     def __init__(self) -> None:
         self._paths: set[Path] = set()
-        self._is_watching = False
+        self._is_watching = self._has_hook = False
 
     def watch(self) -> None:
-        """Follows the end of a suite. An earlier audit hook would slow down the tests."""
+        """Begins to collect the files that are written. Call it when a suite has ended."""
         with contextlib.suppress(FileNotFoundError):
             for number in os.listdir("/proc/self/fd"):
                 # One of the descriptors was that of the listing itself.
                 with contextlib.suppress(OSError):
                     if _overwrites(fcntl.fcntl(int(number), fcntl.F_GETFL)):
                         self._paths.add(Path("/proc/self/fd", number).readlink())
-        if not self._is_watching:
-            self._is_watching = True
+        self._is_watching = True
+        if not self._has_hook:
+            # An audit hook cannot be removed, so an earlier one would slow down the tests.
+            self._has_hook = True
             sys.addaudithook(self._audit)
 
+    def suspend(self) -> None:
+        """Stops collecting, because the files that the tests of a suite write are no reports."""
+        self._is_watching = False
+
     def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "open" and _overwrites(arguments[2]) and not isinstance(arguments[0], int):
+        is_opening = self._is_watching and event == "open"
+        if is_opening and _overwrites(arguments[2]) and not isinstance(arguments[0], int):
             # The current directory may have been deleted.
             with contextlib.suppress(OSError):
                 self._paths.add(Path(os.fsdecode(arguments[0])).absolute())
@@ -61,7 +68,7 @@ class RunnerReports:
 
 
 def _overwrites(flags: int) -> bool:
-    """Excludes a log, which is opened for appending, and a database, which is also read."""
+    """Returns whether a file is opened only to be overwritten, unlike a log or a database."""
     return flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY
 
 
