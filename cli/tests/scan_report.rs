@@ -602,9 +602,9 @@ fn the_unchecked_parts_of_a_change_form_one_list() {
     expect![[r#"
         Recorded: 20 requests from 4 tests; 9 writing
         Base: 0123456789, the merge base with main
-        Affected routes (paired only with requests of their own tests): POST /a
+        Affected routes (paired only within the tests that send them): POST /a
         Changes that were not checked:
-          settings, models and other startup code, unless they alter a SQL statement or a table
+          startup code, such as settings and models (checked only if it alters SQL or a table)
           test files: test_a.py; test_b.py
           dependencies (the base runs with the same packages): uv.lock
 

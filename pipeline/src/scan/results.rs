@@ -171,11 +171,14 @@ impl Results {
     /// Adds the results to the report of the planner.
     pub(super) fn complete(self, report: &mut ScanReport) {
         report.races.splice(..0, self.reports.into_values());
-        for probe in self.denied_probes.into_values() {
+        for mut probe in self.denied_probes.into_values() {
             // The request's own race has usually been denied too.
             let is_same =
                 |other: &RaceReport| other.race == probe.race && other.coverage == probe.coverage;
             if !report.races.iter().any(is_same) {
+                if let Coverage::Skipped(Reason::Machine { cause, .. }) = &mut probe.coverage {
+                    cause.insert_str(0, "at a limit or with other values, ");
+                }
                 report.races.push(probe);
             }
         }

@@ -61,9 +61,9 @@ impl ChangeReport {
         let mut parts = Vec::new();
         if self.has_compared_statements {
             parts.push(String::from(if self.follows_functions {
-                "settings, models and other startup code, unless they alter a SQL statement or a table"
+                "startup code, such as settings and models (checked only if it alters SQL or a table)"
             } else {
-                "any that alter no SQL statement or table, such as a removed `catch`"
+                "those that leave all SQL and all tables as they are, such as a removed `catch`"
             }));
         }
         for (title, files) in [

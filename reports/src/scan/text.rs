@@ -264,7 +264,7 @@ fn affected(scan: &ScanReport, is_verbose: bool) -> Vec<String> {
         .iter()
         .filter(|race| race.race.basis.is_repetition());
     let routes = Vec::from_iter(BTreeSet::from_iter(copies.map(|race| race.race.name())));
-    let title = "Affected routes (paired only with requests of their own tests)";
+    let title = "Affected routes (paired only within the tests that send them)";
     titled_list(title, &routes, is_verbose)
 }
 

@@ -383,7 +383,8 @@ impl Pairs {
         });
         let ((a, _), (b, _)) = pairs.next()?;
         Some(format!(
-            "Not raced: {} of routes that share data but are not tested together, such as `{a}` with `{b}`. \
+            "Not raced: {} of routes that share data, such as `{a}` with `{b}`, because their tests \
+             differ in their rows or settings, or are far apart. \
              To race a pair, send both requests in one test.",
             pluralize(pairs.count() as u64 + 1, "pair")
         ))

@@ -118,7 +118,8 @@ function observeLoadedFrameworks() {
 
 let hasLookedForHono = false
 
-// Precedes each request. Hono is usually an ES module, and Node.js has no list of those. So this loads the module
+// Makes Hono report the route of each request. The two paths are those of its CommonJS and ES builds.
+// Hono is usually an ES module, and Node.js has no list of those. So this loads the module
 // with Hono's `Context`, which gives the same class that the application has.
 function observeHono() {
   if (hasLookedForHono) return
