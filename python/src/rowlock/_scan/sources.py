@@ -180,10 +180,6 @@ def _exists(path: str) -> bool:
     return posix.access(path, posix.R_OK)
 
 
-def _entries(directory: str) -> list[str]:
-    return posix.listdir(directory) if _exists(f"{directory}/.") else []
-
-
 def _variables(path: str) -> dict[str, Any]:
     """Returns the global variables of the module whose file has this normalized path."""
     # Reading an attribute would load a lazy module.
